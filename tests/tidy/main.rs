@@ -70,7 +70,7 @@ fn every_file_of_the_sources_says_what_it_owns() {
 }
 
 /// The one file with `unsafe`.
-const UNSAFE_FILE: &str = "crates/prkdb-storage/src/log/mmap.rs";
+const UNSAFE_FILE: &str = "src/storage/log/mmap.rs";
 
 #[test]
 fn unsafe_stands_in_one_file() {
