@@ -29,10 +29,11 @@ use prkdb::storage::{
         PrepareMode,
         entry::{Entry, LogId, Payload},
     },
-    sequencer::{CheckedBatch, Sequencer, SequencerLimits, Verdict, WriteRequest},
+    sequencer::{Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 use prkdb_types::{
     BatchBuilder, Compression, ProducerStamp, ShardCommand,
+    batch::CheckedBatch,
     command::{PartitionPut, ShardChange},
 };
 

@@ -87,26 +87,53 @@ start_again "the node did not start again"
 prkdb get "key-$last" --raw | cmp - "$work/value" || fail "an acknowledged value is gone"
 echo "space came back: writes went on by themselves; all there after kill -9"
 
-# A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
-# was acknowledged is gone.
+# What filled the disk is dropped: the space comes back, though a checkpoint that frees it needs some itself.
 kill -9 "$node"
 wait "$node" 2>/dev/null || true
+rm -r "$work/disk/data"
 : >"$work/ready"
-strace -f -o /dev/null -e trace=fdatasync -e inject=fdatasync:error=EIO:when=60+ \
-  "$binary" serve --listen 127.0.0.1:0 --http none --data-dir "$work/data" \
-  >"$work/ready" 2>"$work/log" &
+"$binary" serve --listen "$PRKDB_SERVER" --http none --data-dir "$work/disk/data" \
+  --segment-bytes 8MiB --checkpoint-bytes 16MiB >"$work/ready" 2>>"$work/log" &
 node=$!
-until_ready "the node did not start under strace"
-PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
-code=0 last=0
-for n in $(seq 200); do
-  prkdb put "synced-$n" "$n" --retries 0 >/dev/null 2>"$work/error" || { code=$?; break; }
-  last=$n
+until_ready "the node did not start on an empty disk"
+prkdb collection create big --no-index -q
+if head -c 300000000 /dev/urandom | base64 -w 1000 | prkdb produce big -q 2>"$work/error"; then
+  fail "the disk was never full"
+fi
+prkdb collection drop big --confirm big -q
+free() { df --output=avail -B1M "$work/disk" | tail -n 1; }
+for n in $(seq 300); do
+  if [ "$(free)" -gt 100 ] && prkdb put after dropped -q 2>"$work/error"; then break; fi
+  [ "$n" -lt 300 ] || fail "after a drop $(free) MiB are free, and a put says: $(cat "$work/error")"
+  sleep 0.1
+done
+echo "the collection that filled the disk was dropped: $(free) MiB are free, writes go on"
+
+# A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
+# was acknowledged is gone. The node also syncs between two puts: where that fails, the next put finds no node, and
+# another sync is tried.
+kill -9 "$node"
+wait "$node" 2>/dev/null || true
+for sync in $(seq 60 70); do
+  rm -rf "$work/data"
+  : >"$work/ready"
+  strace -f -o /dev/null -e trace=fdatasync -e inject=fdatasync:error=EIO:when="$sync"+ \
+    "$binary" serve --listen 127.0.0.1:0 --http none --data-dir "$work/data" \
+    >"$work/ready" 2>"$work/log" &
+  node=$!
+  until_ready "the node did not start under strace"
+  PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
+  code=0 last=0
+  for n in $(seq 200); do
+    prkdb put "synced-$n" "$n" --retries 0 >/dev/null 2>"$work/error" || { code=$?; break; }
+    last=$n
+  done
+  ended=0
+  wait "$node" || ended=$?
+  [ "$ended" -eq 13 ] || fail "a node whose sync failed: exit $ended"
+  [ "$code" -eq 4 ] || break
 done
 [ "$code" -eq 5 ] || fail "a put whose sync failed: exit $code, $(cat "$work/error")"
-code=0
-wait "$node" || code=$?
-[ "$code" -eq 13 ] || fail "a node whose sync failed: exit $code"
 grep '^prkdb: ' "$work/log" | grep -q 'Input/output error\|input/output error' ||
   fail "the error is not named"
 : >"$work/ready"

@@ -30,7 +30,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use prkdb_types::PartitionTable;
 
-/// What reads are asked with.
+/// Options of reads.
 pub mod rpc {
     pub use prkdb_types::ReadMode;
 }

@@ -17,14 +17,14 @@ use crate::{
 /// Bytes of a file in one message.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// A backup that is being sent.
+/// A backup in progress.
 pub(super) struct Backup {
     stop: CancellationToken,
     begin: Option<v1::backup_reply::Begin>,
-    /// The shards know that they are read.
+    /// Keeps the files of the snapshots until the backup ends.
     _held: Vec<Arc<SnapshotVersion>>,
     parts: VecDeque<(u32, CopyPart)>,
-    /// Of the first part; `None` before its name was sent.
+    /// Position in the first file; `None` before its name was sent.
     position: Option<u64>,
     files: u32,
     bytes: u64,
@@ -35,10 +35,22 @@ impl Backup {
     /// Takes a checkpoint of every shard.
     ///
     /// # Errors
-    /// Those of the disk.
-    pub(super) async fn begin(node: &Node, stop: CancellationToken) -> Result<Self, Failure> {
-        // Elsewhere the catalogue may change meanwhile.
-        node.check_leads(0)?;
+    /// Errors of the disk.
+    pub(super) async fn begin(
+        node: &Node,
+        is_stale: bool,
+        stop: CancellationToken,
+    ) -> Result<Self, Failure> {
+        if !is_stale {
+            // The catalogue of another shard may change meanwhile.
+            node.check_leads(0).map_err(|failure| {
+                failure.with_hint("--consistency stale backs up what the node itself has")
+            })?;
+            // Other nodes may lead other shards: their acknowledged writes belong in the backup.
+            for handle in node.shards() {
+                handle.read_barrier().await?;
+            }
+        }
         let (mut shards, mut held) = (Vec::new(), Vec::new());
         let mut parts = VecDeque::new();
         for (shard, copy) in snapshots::take(node).await? {
@@ -71,7 +83,7 @@ impl Backup {
         })
     }
 
-    /// Returns the messages, read as the transport takes them.
+    /// Returns the messages. Files are read as the transport asks for them.
     pub(super) fn replies(self) -> impl stream::Stream<Item = Result<v1::BackupReply, Status>> {
         stream::unfold(self, async |mut backup| {
             let reply = backup.next().transpose()?;

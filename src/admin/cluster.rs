@@ -1,26 +1,26 @@
-//! The service `Members`: which nodes there are, and which leads.
+//! The service `Members`: the nodes of the cluster, and its leaders.
 
 use prkdb_proto::v1::{self, members_server::Members};
 use tonic::{Request, Response, Status};
 
 use crate::node::{
-    Node, Removal, Voters,
+    LeaderMove, Node, Removal, Voters,
     metrics::Method,
     outcome::Failure,
     security::{Action, Resource},
-    service::Context,
+    service::{Admission, Context},
 };
 
 /// The service `Members`.
 #[derive(Clone, Debug)]
 pub struct MembersService {
-    context: Context,
+    admission: Admission,
 }
 
 impl MembersService {
     /// Returns the service of a node.
-    pub fn new(context: Context) -> Self {
-        Self { context }
+    pub fn new(admission: Admission) -> Self {
+        Self { admission }
     }
 }
 
@@ -28,13 +28,13 @@ pub(super) fn to_message(Voters { before, after }: Voters) -> v1::Voters {
     v1::Voters { before, after }
 }
 
-/// Returns the members as the leader knows them: it alone knows how far the others are.
+/// Returns the leader's view of the members: only the leader knows their lag.
 fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
     node.check_leads(0)?;
     let metadata = node.shard(0)?;
     let last = metadata.shard.log_state().last.map_or(0, |last| last.index);
     let replicas = metadata.replicas().into_iter().map(|replica| {
-        // A replica that was the only one when it was named has no node: it is this one.
+        // A replica that was alone when it was registered has no address: it is this node.
         let is_leader = replica.member.node_id == 0 || replica.member.node_id == node.node_id();
         v1::ClusterMember {
             node: if is_leader { node.node_id() } else { replica.member.node_id },
@@ -62,7 +62,7 @@ fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
         let last = handle.shard.log_state().last.map_or(0, |last| last.index);
         let leader = handle.leader_elsewhere().map_or(node.node_id(), |leader| leader.node_id);
         let replicas = handle.replicas().into_iter().map(|replica| {
-            // A replica that was the only one when it was named has no node: it is this one.
+            // A replica that was alone when it was registered has no address: it is this node.
             let of =
                 if replica.member.node_id == 0 { node.node_id() } else { replica.member.node_id };
             v1::ShardReplica {
@@ -70,7 +70,7 @@ fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
                 replica: replica.id,
                 is_voter: replica.is_voter,
                 is_leader: of == leader,
-                lag: match replica.matched {
+                lag: match replica.matched.or_else(|| node.known_end(handle.number, replica.id)) {
                     _ if of == leader => Some(0),
                     matched => matched.map(|matched| last.saturating_sub(matched)),
                 },
@@ -90,110 +90,145 @@ fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
     Ok(shards.collect())
 }
 
+/// Names the node of a change for the audit log.
+fn note_member(context: &Context, node: u64, is_dry_run: bool) {
+    context.changes(format_args!("node {node}{}", if is_dry_run { " (dry run)" } else { "" }));
+}
+
 #[tonic::async_trait]
 impl Members for MembersService {
     async fn list_members(
         &self,
-        _request: Request<v1::ListMembersRequest>,
+        request: Request<v1::ListMembersRequest>,
     ) -> Result<Response<v1::ListMembersReply>, Status> {
+        let context = self.admission.of(&request);
         let listed = async {
-            self.context.authorise(Action::Observe, Resource::Cluster)?;
-            Ok(v1::ListMembersReply { members: list(&self.context.node)? })
+            context.authorise(Action::Observe, Resource::Cluster)?;
+            Ok(v1::ListMembersReply { members: list(&context.node)? })
         };
-        self.context.answer_read(Method::ListMembers, listed).await
+        context.answer_read(Method::ListMembers, listed).await
     }
 
     async fn add_member(
         &self,
         request: Request<v1::AddMemberRequest>,
     ) -> Result<Response<v1::AddMemberReply>, Status> {
+        let context = self.admission.of(&request);
         let added = async {
-            self.context.authorise(Action::Administer, Resource::Cluster)?;
-            let added = self.context.node.add_member(request.into_inner()).await?;
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            let dry_run = request.get_ref().dry_run;
+            let added = context.node.add_member(request.into_inner()).await?;
             let (node, voters, is_changed) = added;
+            note_member(&context, node, dry_run);
             Ok(v1::AddMemberReply { node, is_changed, voters: Some(to_message(voters)) })
         };
-        self.context.answer(Method::AddMember, added).await
+        context.answer(Method::AddMember, added).await
     }
 
     async fn promote_member(
         &self,
         request: Request<v1::PromoteMemberRequest>,
     ) -> Result<Response<v1::PromoteMemberReply>, Status> {
+        let context = self.admission.of(&request);
         let v1::PromoteMemberRequest { node, dry_run } = request.into_inner();
         let promoted = async {
-            self.context.authorise(Action::Administer, Resource::Cluster)?;
-            let voters = self.context.node.promote_member(node, dry_run).await?;
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            note_member(&context, node, dry_run);
+            let voters = context.node.promote_member(node, dry_run).await?;
             Ok(v1::PromoteMemberReply { voters: Some(to_message(voters)) })
         };
-        self.context.answer(Method::PromoteMember, promoted).await
+        context.answer(Method::PromoteMember, promoted).await
     }
 
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberReply>, Status> {
+        let context = self.admission.of(&request);
         let v1::RemoveMemberRequest { node, dry_run } = request.into_inner();
         let removed = async {
-            self.context.authorise(Action::Administer, Resource::Cluster)?;
-            let voters = self.context.node.remove_member(node, Removal::ForGood, dry_run).await?;
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            note_member(&context, node, dry_run);
+            let voters = context.node.remove_member(node, Removal::ForGood, dry_run).await?;
             Ok(v1::RemoveMemberReply { voters: Some(to_message(voters)) })
         };
-        self.context.answer(Method::RemoveMember, removed).await
+        context.answer(Method::RemoveMember, removed).await
     }
 
     async fn replace_member(
         &self,
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Result<Response<v1::ReplaceMemberReply>, Status> {
+        let context = self.admission.of(&request);
         let v1::ReplaceMemberRequest { node, dry_run } = request.into_inner();
         let replaced = async {
-            self.context.authorise(Action::Administer, Resource::Cluster)?;
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            note_member(&context, node, dry_run);
             let removal = Removal::ToComeBack;
-            let voters = self.context.node.remove_member(node, removal, dry_run).await?;
+            let voters = context.node.remove_member(node, removal, dry_run).await?;
             Ok(v1::ReplaceMemberReply { voters: Some(to_message(voters)) })
         };
-        self.context.answer(Method::ReplaceMember, replaced).await
+        context.answer(Method::ReplaceMember, replaced).await
     }
 
     async fn list_shards(
         &self,
-        _request: Request<v1::ListShardsRequest>,
+        request: Request<v1::ListShardsRequest>,
     ) -> Result<Response<v1::ListShardsReply>, Status> {
+        let context = self.admission.of(&request);
         let listed = async {
-            self.context.authorise(Action::Observe, Resource::Cluster)?;
-            Ok(v1::ListShardsReply { shards: list_shards(&self.context.node)? })
+            context.authorise(Action::Observe, Resource::Cluster)?;
+            Ok(v1::ListShardsReply { shards: list_shards(&context.node)? })
         };
-        self.context.answer_read(Method::ListShards, listed).await
+        context.answer_read(Method::ListShards, listed).await
+    }
+
+    async fn rebalance(
+        &self,
+        request: Request<v1::RebalanceRequest>,
+    ) -> Result<Response<v1::RebalanceReply>, Status> {
+        let context = self.admission.of(&request);
+        let v1::RebalanceRequest { dry_run } = request.into_inner();
+        let planned = async {
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            let moves = context.node.rebalance(dry_run).await?;
+            let moves = moves.into_iter().map(|LeaderMove { shard, from, to, reason }| {
+                v1::LeaderMove { shard, from, to, reason }
+            });
+            Ok(v1::RebalanceReply { moves: moves.collect() })
+        };
+        context.answer(Method::Rebalance, planned).await
     }
 
     async fn drain(
         &self,
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::DrainReply>, Status> {
+        let context = self.admission.of(&request);
         let v1::DrainRequest { undo } = request.into_inner();
         let drained = async {
-            self.context.authorise(Action::Administer, Resource::Cluster)?;
+            context.authorise(Action::Administer, Resource::Cluster)?;
             if undo {
-                self.context.node.undrain();
+                context.node.undrain();
             } else {
-                self.context.node.drain().await?;
+                context.node.drain().await?;
             }
             Ok(v1::DrainReply {})
         };
-        self.context.answer(Method::Drain, drained).await
+        context.answer(Method::Drain, drained).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderReply>, Status> {
+        let context = self.admission.of(&request);
         let to = request.into_inner().to;
         let transferred = async {
-            self.context.authorise(Action::Administer, Resource::Cluster)?;
-            let leader = self.context.node.transfer_leader((to != 0).then_some(to)).await?;
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            let leader = context.node.transfer_leader((to != 0).then_some(to)).await?;
             Ok(v1::TransferLeaderReply { leader })
         };
-        self.context.answer(Method::TransferLeader, transferred).await
+        context.answer(Method::TransferLeader, transferred).await
     }
 }

@@ -1,11 +1,11 @@
-//! Standbys: nodes that follow every shard without a vote.
+//! Adds and removes standbys: nodes that follow every shard without a vote.
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 
 use crate::node::{Node, Removal, outcome::Failure};
 
-/// Lets a standby follow.
+/// Adds a standby.
 pub(super) async fn start(
     node: &Node,
     asks: v1::StartReplicationRequest,
@@ -16,7 +16,7 @@ pub(super) async fn start(
     Ok(v1::StartReplicationReply { node, is_changed })
 }
 
-/// Lets the standby with this address or id follow no longer.
+/// Removes the standby with this address or id.
 pub(super) async fn stop(node: &Node, target: &str) -> Result<v1::StopReplicationReply, Failure> {
     node.check_leads(0)?;
     let members = node.members();

@@ -1,4 +1,4 @@
-//! The settings of a collection, as they are asked for.
+//! Parses the settings of a collection.
 
 use prkdb_proto::v1;
 use prkdb_types::{
@@ -8,12 +8,26 @@ use prkdb_types::{
 use super::collections::invalid;
 use crate::node::outcome::Failure;
 
-/// Returns the settings asked for, defaults where nothing is said.
+fn unknown(field: &str, number: i32) -> Failure {
+    invalid(format!("{field} {number} is not known"))
+}
+
+/// Returns the requested cleanup; `None` if the retention decides it.
+pub(super) fn parse_cleanup(asked: i32) -> Result<Option<Cleanup>, Failure> {
+    match v1::Cleanup::try_from(asked) {
+        Ok(v1::Cleanup::Unspecified) => Ok(None),
+        Ok(v1::Cleanup::Keep) => Ok(Some(Cleanup::Keep)),
+        Ok(v1::Cleanup::Compact) => Ok(Some(Cleanup::Compact)),
+        Ok(v1::Cleanup::Expire) => Ok(Some(Cleanup::Expire)),
+        Err(_) => Err(unknown("cleanup", asked)),
+    }
+}
+
+/// Returns the requested settings, with defaults for missing ones.
 pub(super) fn parse_settings(
     asked: Option<v1::CollectionSettings>,
 ) -> Result<CollectionSettings, Failure> {
     let asked = asked.unwrap_or_default();
-    let unknown = |field: &str, number: i32| invalid(format!("{field} {number} is not known"));
     let mut settings = match asked.partitions {
         0 => CollectionSettings::default(),
         count => CollectionSettings::with_partitions(count),
@@ -33,15 +47,11 @@ pub(super) fn parse_settings(
         }
         Err(_) => return Err(unknown("durability", asked.durability)),
     }
-    match v1::Cleanup::try_from(asked.cleanup) {
-        Ok(v1::Cleanup::Unspecified) if retention.is_none() => settings.cleanup = Cleanup::Keep,
-        // What a retention says is what this does.
-        Ok(v1::Cleanup::Unspecified) => settings.cleanup = Cleanup::Expire,
-        Ok(v1::Cleanup::Keep) => settings.cleanup = Cleanup::Keep,
-        Ok(v1::Cleanup::Compact) => settings.cleanup = Cleanup::Compact,
-        Ok(v1::Cleanup::Expire) => settings.cleanup = Cleanup::Expire,
-        Err(_) => return Err(unknown("cleanup", asked.cleanup)),
-    }
+    settings.cleanup = match parse_cleanup(asked.cleanup)? {
+        Some(cleanup) => cleanup,
+        None if retention.is_none() => Cleanup::Keep,
+        None => Cleanup::Expire,
+    };
     match v1::Placement::try_from(asked.placement) {
         Ok(v1::Placement::Unspecified) => {}
         Ok(v1::Placement::Spread) => settings.placement = Placement::Spread,

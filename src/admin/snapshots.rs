@@ -1,4 +1,4 @@
-//! Snapshots: what a shard is as files, at the entry of its last checkpoint.
+//! Snapshots: the files of each shard, as of the entry of its last checkpoint.
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
@@ -11,11 +11,11 @@ use crate::{
 
 /// Takes a checkpoint of every shard and returns them as files.
 ///
-/// The catalogue does not change until the last is taken, so that no shard misses a partition that another's
-/// catalogue has. Writes go on.
+/// The catalogue does not change until all of them are taken: otherwise a shard could lack a partition that the
+/// catalogue of another one has. Writes continue.
 ///
 /// # Errors
-/// Those of the disk.
+/// Errors of the disk.
 pub(super) async fn take(node: &Node) -> Result<Vec<(u32, ShardCopy)>, Failure> {
     let _catalogue_stands_still = node.admin_lock().lock().await;
     for handle in node.shards() {
@@ -36,7 +36,7 @@ pub(super) async fn take(node: &Node) -> Result<Vec<(u32, ShardCopy)>, Failure> 
 /// Takes a snapshot of every shard.
 ///
 /// # Errors
-/// `NotFound` where another node is meant; those of the disk.
+/// `NotFound` if the request names another node; the errors of the disk.
 pub(super) async fn create(
     node: &Node,
     wanted: Option<u64>,
@@ -56,7 +56,7 @@ pub(super) async fn create(
 /// Returns the snapshots that the node has.
 ///
 /// # Errors
-/// Those of the disk.
+/// Errors of the disk.
 pub(super) fn list(node: &Node) -> Result<v1::ListSnapshotsReply, Failure> {
     let mut snapshots = Vec::new();
     for handle in node.shards() {

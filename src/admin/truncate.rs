@@ -1,4 +1,4 @@
-//! `Collections.Truncate`: partitions begin later.
+//! `Collections.Truncate`: removes the oldest records of partitions.
 
 use prkdb_proto::v1::{
     self, truncate_collection_reply as reply, truncate_collection_request::Before,
@@ -20,7 +20,10 @@ pub(super) async fn serve(
     request: &v1::TruncateCollectionRequest,
 ) -> Result<v1::TruncateCollectionReply, Failure> {
     let route = node.route(&request.name)?;
-    let before = request.before.as_ref().ok_or_else(|| invalid("it does not say before what"))?;
+    let before = request
+        .before
+        .as_ref()
+        .ok_or_else(|| invalid("the request names no position to truncate before"))?;
     let places = match request.partition {
         Some(number) => vec![route.place(number)?],
         None => route.collection.partitions.clone(),

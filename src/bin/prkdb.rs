@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use tikv_jemallocator::Jemalloc;
 
-/// Keeps what is freed for a while instead of giving it back at once (docs/decisions/0008).
+/// Keeps freed memory for a while instead of returning it at once (docs/decisions/0008).
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

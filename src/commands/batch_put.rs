@@ -1,4 +1,4 @@
-//! `prkdb batch-put`: the next values of many keys, from a file or standard input.
+//! `prkdb batch-put`: stores values from a file or standard input.
 
 use std::time::Duration;
 
@@ -29,33 +29,33 @@ Each batch is applied whole or not at all; the command as a whole is not atomic.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Where the records go.
+    /// Target collection.
     #[command(flatten)]
     collection: CollectionArg,
-    /// Format of the file; auto goes by its extension, else delimited
+    /// Format of the file [default: by its first bytes and its extension, else delimited]
     #[arg(long, value_name = "FMT", value_enum, default_value = "auto")]
     format: FormatArg,
-    /// What is read.
+    /// Input options.
     #[command(flatten)]
     input: InputArgs,
-    /// Column of the value [default: 2; with a named key column the row as a JSON object]
+    /// Column of the value [default: 2; with a named key column, the row as a JSON object]
     #[arg(long, value_name = "C")]
     value_column: Option<String>,
-    /// How long the values last, such as 30s or 1h; without it, as the collection says
+    /// Time to live of the values, such as 30s or 1h [default: that of the collection]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     ttl: Option<Duration>,
-    /// Only keys without a value; each record is a request of its own
+    /// Put only keys that have no value; sends one request for each record
     #[arg(long, conflicts_with_all = ["checkpoint", "resume"])]
     if_absent: bool,
-    /// Most records in a batch, up to 4096
+    /// Maximum number of records in a batch, up to 4096
     #[arg(long, value_name = "N", default_value_t = 1000,
         value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_RECORDS_MAX)))]
     batch_size: u32,
-    /// Batches under way for each partition, up to 16; the order of a partition is kept
+    /// Unacknowledged batches for each partition, up to 16; records stay in order
     #[arg(long, value_name = "N", default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=16))]
     concurrency: u16,
-    /// How it goes.
+    /// Options of the run.
     #[command(flatten)]
     run: RunArgs,
 }
@@ -63,7 +63,7 @@ pub struct Args {
 /// `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum FormatArg {
-    /// By the extension of the file.
+    /// Detect it by the first bytes and the extension of the file, else delimited.
     Auto,
     /// Key, separator, value.
     Delimited,
@@ -73,7 +73,7 @@ enum FormatArg {
     Tsv,
     /// JSON objects.
     Jsonl,
-    /// Lengths and bytes.
+    /// Keys and values after their lengths.
     Frames,
 }
 
@@ -87,7 +87,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     load::run(session, &job)
 }
 
-/// Puts the records of a file in memory into a collection, as the command does with one on disk.
+/// Puts records from memory into a collection, as the command does from a file.
 ///
 /// # Errors
 /// As [`run`].
@@ -108,6 +108,7 @@ impl Args {
             input: &self.input,
             run: &self.run,
             parsing: self.parsing()?,
+            is_guessed: self.format == FormatArg::Auto && self.input.is_plain(),
             shape: Shape { ttl: self.ttl.map(Ttl::of), ..Shape::default() },
             collection,
             sending: Sending {
@@ -122,6 +123,7 @@ impl Args {
 
     fn format(&self) -> Format {
         match self.format {
+            FormatArg::Auto if self.input.has_json_lines().is_some() => Format::Jsonl,
             FormatArg::Auto => self.input.format_by_extension().unwrap_or(Format::Delimited),
             FormatArg::Delimited => Format::Delimited,
             FormatArg::Csv => Format::Csv,

@@ -1,22 +1,25 @@
-//! `prkdb collection`: named sets of partitions.
+//! `prkdb collection`: creates, changes and lists collections.
 
 mod settings;
 mod truncate;
 
 use clap::ArgGroup;
-use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl, wire};
+use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl, latest::wire};
 use prkdb_types::{ErrorCode, SettingsError};
 
 pub use self::settings::PartitionerArg;
 use self::settings::{
-    CleanupArg, DurabilityArg, RetentionArg, add_settings, check_retention, retention,
-    retention_cell, retention_or_none, settings, ttl, ttl_or_none, wire_name,
+    CleanupArg, DurabilityArg, check_retention, retention_or_none, settings, ttl_or_none,
 };
 use crate::commands::{
     complete,
     failure::{Failure, Result},
-    output::{Cell, Column, Format, Kind, Listing, Object, TimeStyle, UnitStyle},
+    output::{Cell, Format, Object, TimeStyle, UnitStyle},
     session::{self, Session},
+};
+use crate::documents::collections::{
+    self, COLUMNS_SHOWN, LISTING, PARTITIONS, RetentionArg, add_collection, name, partition_row,
+    retention, row, ttl,
 };
 
 const EXAMPLES: &str = "\
@@ -25,43 +28,6 @@ Examples:
   prkdb collection list
   prkdb collection describe flights -o json
   prkdb collection drop flights --confirm flights";
-
-const LISTING: Listing = Listing {
-    schema: "prkdb.collection-list/1",
-    columns: &[
-        Column::new("NAME", "name", Kind::Text),
-        Column::new("PARTITIONS", "partitions", Kind::Number),
-        Column::new("SHARDS", "shards", Kind::Number).minor(),
-        Column::new("DURABILITY", "durability", Kind::Text).minor(),
-        Column::new("KEYS", "keys", Kind::Number),
-        Column::new("SIZE", "size", Kind::Size),
-        Column::new("LOG-START", "log_start", Kind::Number).minor(),
-        Column::new("LOG-END", "log_end", Kind::Number).minor(),
-        Column::new("RETENTION", "retention", Kind::Text),
-        Column::new("CREATED", "created", Kind::Time).minor(),
-        // For programs, where they ask for them.
-        Column::new("TTL-MS", "ttl_ms", Kind::Number),
-        Column::new("RETENTION-MS", "retention_ms", Kind::Number),
-        Column::new("RETENTION-BYTES", "retention_bytes", Kind::Number),
-    ],
-    empty: "(no collections)",
-};
-
-/// So many of them are shown unless others are asked for.
-const COLUMNS_SHOWN: usize = 10;
-
-const PARTITIONS: Listing = Listing {
-    schema: "prkdb.collection/1",
-    columns: &[
-        Column::new("PARTITION", "partition", Kind::Number),
-        Column::new("SHARD", "shard", Kind::Number),
-        Column::new("LEADER", "leader", Kind::Number),
-        Column::new("LOG-START", "log_start", Kind::Number),
-        Column::new("LOG-END", "log_end", Kind::Number),
-        Column::new("SIZE", "size", Kind::Size),
-    ],
-    empty: "(no partitions)",
-};
 
 /// Arguments of `collection`.
 #[derive(Debug, clap::Args)]
@@ -79,11 +45,13 @@ enum Command {
     Create(CreateArgs),
     /// Describe a collection and its partitions
     Describe(DescribeArgs),
-    /// Change how long values last, what is kept, or how many partitions there are
+    /// Change the cleanup, the retention, the time to live or the number of partitions
     Alter(AlterArgs),
-    /// Let the partitions of a collection begin later
+    /// Rename a collection
+    Rename(RenameArgs),
+    /// Delete the oldest records of a collection
     Truncate(truncate::Args),
-    /// Drop a collection with everything in it
+    /// Drop a collection and all its records
     #[command(visible_alias = "delete")]
     Drop(DropArgs),
 }
@@ -93,7 +61,7 @@ enum Command {
     after_help = "Examples:\n  prkdb collection list\n  prkdb collection list --sort size:desc --limit 5\n  prkdb collection list --columns name,ttl-ms,retention-ms,retention-bytes"
 )]
 struct ListArgs {
-    /// Also those whose name begins with two underscores
+    /// Also list internal collections
     #[arg(long)]
     internal: bool,
 }
@@ -108,28 +76,28 @@ struct CreateArgs {
     /// Number of partitions
     #[arg(long, value_name = "N", default_value_t = 3)]
     pub(super) partitions: u32,
-    /// How keys find their partition [default: ring, above 1,024 partitions kafka]
+    /// Partitioner: how a key is mapped to a partition [default: ring, above 1,024 partitions kafka]
     #[arg(long, value_enum)]
     pub(super) partitioner: Option<PartitionerArg>,
-    /// Put all partitions into one shard
+    /// Place all partitions in one shard
     #[arg(long)]
     pub(super) colocate: bool,
-    /// What an acknowledgement promises
+    /// Guarantee of an acknowledgement
     #[arg(long, value_enum, default_value = "sync")]
     pub(super) durability: DurabilityArg,
-    /// What happens to old records [default: keep; with --retention expire]
+    /// Cleanup policy for old records [default: keep; with --retention expire]
     #[arg(long, value_enum)]
     pub(super) cleanup: Option<CleanupArg>,
-    /// What is kept of each partition: an age such as 7d, or a size such as 10GiB; both by giving it twice
+    /// Retention of each partition: an age such as 7d, or a size such as 10GiB; may be given twice for both
     #[arg(long, value_name = "DUR|SIZE", value_parser = retention)]
     pub(super) retention: Vec<RetentionArg>,
-    /// How long values last that state nothing else, such as 30s or 1h
+    /// Default time to live of values, such as 30s or 1h
     #[arg(long, value_name = "DUR", value_parser = ttl)]
     pub(super) ttl: Option<Ttl>,
-    /// Keep no index of keys: for records that are only read in order
+    /// Create no key index: for events, which are only read in order
     #[arg(long)]
     pub(super) no_index: bool,
-    /// Succeed, with any settings, if it exists
+    /// Succeed if the collection exists, whatever its settings
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -139,9 +107,21 @@ struct CreateArgs {
     after_help = "Examples:\n  prkdb collection describe default\n  prkdb collection describe flights -o json"
 )]
 struct DescribeArgs {
-    /// Name
+    /// Name of the collection
     #[arg(add = complete::collections())]
     name: String,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb collection rename flights flights-2013\n\nRecords, settings and the offsets of consumer groups stay. Programs that use the old name get an error."
+)]
+struct RenameArgs {
+    /// Name of the collection
+    #[arg(add = complete::collections())]
+    name: String,
+    /// New name
+    new_name: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -149,41 +129,47 @@ struct DescribeArgs {
     after_help = "Examples:\n  prkdb collection drop flights\n  prkdb collection drop flights --confirm flights --if-exists"
 )]
 struct DropArgs {
-    /// Name
+    /// Name of the collection
     #[arg(add = complete::collections())]
     name: String,
-    /// The name again, as confirmation without a terminal
+    /// Name again, to confirm without a terminal
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
-    /// Succeed if it does not exist
+    /// Succeed if the collection does not exist
     #[arg(long)]
     if_exists: bool,
 }
 
 #[derive(Debug, clap::Args)]
 #[command(
-    group = ArgGroup::new("change").args(["partitions", "ttl", "retention"]).required(true).multiple(true),
-    after_help = "Examples:\n  prkdb collection alter events --partitions 6\n  prkdb collection alter sessions --ttl 1h\n  prkdb collection alter events --retention 7d --retention 10GiB\n  prkdb collection alter sessions --ttl none"
+    group = ArgGroup::new("change").args(["partitions", "ttl", "retention", "cleanup", "partitioner"]).required(true).multiple(true),
+    after_help = "Examples:\n  prkdb collection alter events --partitions 6\n  prkdb collection alter sessions --ttl 1h\n  prkdb collection alter events --retention 7d --retention 10GiB\n  prkdb collection alter default --cleanup compact"
 )]
 struct AlterArgs {
-    /// Name
+    /// Name of the collection
     #[arg(add = complete::collections())]
     name: String,
-    /// Number of partitions it shall have: more than now, and only without a key index
+    /// Let producers choose the partition of each key, as Kafka clients expect; cannot be undone
+    #[arg(long, value_parser = ["client"], conflicts_with_all = ["partitions", "ttl", "retention", "cleanup"])]
+    partitioner: Option<String>,
+    /// New number of partitions: more than now, and only without a key index
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// How long values last that are appended from now on, such as 1h, or none
+    /// Default time to live of values written from now on, such as 1h, or none
     #[arg(long, value_name = "DUR", value_parser = ttl_or_none)]
     ttl: Option<Ttl>,
-    /// What is kept of each partition, an age such as 7d, a size such as 10GiB, or none
+    /// Retention of each partition: an age such as 7d, a size such as 10GiB, or none; may be given twice for both
     #[arg(long, value_name = "DUR|SIZE", value_parser = retention_or_none)]
     retention: Vec<RetentionArg>,
+    /// Cleanup policy for old records [default: --retention decides]
+    #[arg(long, value_enum)]
+    cleanup: Option<CleanupArg>,
 }
 
 /// Runs `collection`.
 ///
 /// # Errors
-/// 3 where it does not exist, 7 where it exists with other settings, 9 where a drop is not confirmed.
+/// 3 if it does not exist, 7 if it exists with other settings, 9 if a drop is not confirmed.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     match args.command {
@@ -191,6 +177,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Command::Create(args) => create(session, &args).await,
         Command::Describe(args) => describe(session, &args).await,
         Command::Alter(args) => alter(session, &args).await,
+        Command::Rename(args) => rename(session, &args).await,
         Command::Truncate(args) => truncate::run(session, &args).await,
         Command::Drop(args) => drop(session, &args).await,
     }
@@ -201,54 +188,22 @@ async fn list(session: &mut Session, args: &ListArgs) -> Result {
     let client = session.client().await?;
     let which = if args.internal { Which::All } else { Which::Named };
     let mut states =
-        client.list_collections(which).await.map_err(|error| session::failure(&error))?;
+        client.latest().list_collections(which).await.map_err(|error| session::failure(&error))?;
     states.sort_by(|a, b| name(a).cmp(name(b)));
     let rows = states.iter().map(row).collect();
     session.output.list_first(LISTING, COLUMNS_SHOWN, rows, &session.stderr)
 }
 
-fn name(state: &wire::CollectionState) -> &str {
-    state.collection.as_ref().map_or("", |collection| &collection.name)
-}
-
-fn row(state: &wire::CollectionState) -> Vec<Cell> {
-    let collection = state.collection.clone().unwrap_or_default();
-    let settings = collection.settings.unwrap_or_default();
-    let places = state.partitions.iter().filter_map(|partition| partition.place.as_ref());
-    let shards: std::collections::BTreeSet<u32> = places.map(|place| place.shard).collect();
-    let sum = |field: fn(&wire::PartitionState) -> u64| -> u64 {
-        state.partitions.iter().map(field).sum()
-    };
-    let number = |number| if number == 0 { Cell::Absent } else { Cell::Number(number) };
-    vec![
-        Cell::Text(collection.name),
-        Cell::Number(u64::from(settings.partitions)),
-        Cell::Number(u64::try_from(shards.len()).unwrap_or(u64::MAX)),
-        Cell::from(wire_name(settings.durability().as_str_name())),
-        match settings.key_index() {
-            wire::KeyIndex::Off => Cell::Absent,
-            _ => Cell::Number(state.keys),
-        },
-        Cell::Size(sum(|partition| partition.size_bytes)),
-        Cell::Number(sum(|partition| partition.log_start)),
-        Cell::Number(sum(|partition| partition.log_end)),
-        retention_cell(&settings),
-        Cell::Time(collection.created_ms),
-        number(settings.ttl_ms),
-        number(settings.retention_ms),
-        number(settings.retention_bytes),
-    ]
-}
-
 async fn create(session: &mut Session, args: &CreateArgs) -> Result {
     if args.partitions == 0 {
-        // On the wire it means as many as a collection has by default.
+        // The server reads 0 as the default number.
         let message = SettingsError::Partitions(0).to_string();
         return Err(Failure::of(ErrorCode::InvalidArgument, message).into());
     }
     check_retention(&args.retention)?;
     let client = session.client().await?;
-    let created = session.writing(client.create_collection(&args.name, settings(args))).await;
+    let created =
+        session.writing(client.latest().create_collection(&args.name, settings(args))).await;
     let (collection, is_changed) = match created {
         Ok(reply) => (reply.collection.unwrap_or_default(), reply.changed),
         Err(error) if args.if_not_exists && error.code() == ErrorCode::CollectionExists => {
@@ -257,10 +212,7 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
         Err(error) => return Err(session::failure(&error).into()),
     };
     if session.output.options.format.is_json() {
-        let mut document = Object::document("prkdb.collection-create/1");
-        document.add("name", collection.name).add("id", collection.id);
-        add_settings(&mut document, collection.settings.unwrap_or_default());
-        document.add("changed", is_changed);
+        let document = collections::created(&collection, is_changed);
         return session.output.document(&document);
     }
     let said = if is_changed { "created" } else { "already there:" };
@@ -281,13 +233,20 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             RetentionArg::Size(bytes) => changes.retention_bytes = Some(bytes),
         }
     }
-    let altered = session.writing(client.alter_collection(&args.name, changes)).await;
+    let altered = match args.cleanup {
+        Some(cleanup) => {
+            session.writing(client.latest().set_cleanup(&args.name, cleanup.into(), changes)).await
+        }
+        None if args.partitioner.is_some() => {
+            session.writing(client.latest().use_client_partitioner(&args.name)).await
+        }
+        None => session.writing(client.latest().alter_collection(&args.name, changes)).await,
+    };
     let reply = altered.map_err(|error| session::failure(&error))?;
     let collection = reply.collection.unwrap_or_default();
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.collection-alter/1");
-        document.add("name", collection.name).add("id", collection.id);
-        add_settings(&mut document, collection.settings.unwrap_or_default());
+        add_collection(&mut document, &collection);
         document.add("changed", reply.changed);
         return session.output.document(&document);
     }
@@ -301,37 +260,41 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
         ),
     };
     let (name, partitions) = (&args.name, settings.partitions);
-    session.output.confirmation(&format!("{said} collection {name}, {partitions} partitions{ttl}"))
+    let noun = if partitions == 1 { "partition" } else { "partitions" };
+    session.output.confirmation(&format!("{said} collection {name}, {partitions} {noun}{ttl}"))
+}
+
+async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
+    let RenameArgs { name, new_name } = args;
+    let client = session.client().await?;
+    let renamed = session.writing(client.rename_collection(name, new_name)).await;
+    let collection = renamed.map_err(|error| session::failure(&error))?;
+    let mut document = Object::document("prkdb.collection-rename/1");
+    document.add("name", collection.name).add("id", collection.id).add("old_name", name.as_str());
+    session.output.done(&document, &format!("renamed collection {name} to {new_name}"))
 }
 
 async fn existing(client: &Client, name: &str) -> Result<wire::Collection> {
-    let described = client.describe_collection(name).await;
+    let described = client.latest().describe_collection(name).await;
     Ok(described.map_err(|error| session::failure(&error))?.collection.unwrap_or_default())
 }
 
 async fn describe(session: &mut Session, args: &DescribeArgs) -> Result {
     session.output.begin(PARTITIONS)?;
     let client = session.client().await?;
-    let state =
-        client.describe_collection(&args.name).await.map_err(|error| session::failure(&error))?;
+    let state = client
+        .latest()
+        .describe_collection(&args.name)
+        .await
+        .map_err(|error| session::failure(&error))?;
     let rows: Vec<Vec<Cell>> = state.partitions.iter().map(partition_row).collect();
-    let collection = state.collection.clone().unwrap_or_default();
-    let settings = collection.settings.unwrap_or_default();
-    let time = session.output.options.time;
-    let created = Column::new("CREATED", "created", Kind::Time);
-    let mut document = Object::document("prkdb.collection/1");
-    document.add("name", collection.name).add("id", collection.id);
-    add_settings(&mut document, settings);
-    Cell::Time(collection.created_ms).add_to(&mut document, &created, time);
-    document.add("keys", state.keys);
+    let document = collections::described(&state, session.output.options.time);
     match session.output.options.format {
-        Format::Json => {
-            let items: Vec<_> = rows.iter().map(|row| partition_object(row, time)).collect();
-            document.add("partitions", items);
-            session.output.document(&document)
-        }
+        Format::Json => session.output.document(&document),
         Format::Table => {
-            for (name, value) in document.members().skip(1) {
+            for (name, value) in
+                document.members().skip(1).filter(|(name, _)| *name != "partitions")
+            {
                 let (label, value) = setting(name, value, session.output.options.units);
                 session.output.line(&format!("{label:<16} {value}"))?;
             }
@@ -342,7 +305,7 @@ async fn describe(session: &mut Session, args: &DescribeArgs) -> Result {
     }
 }
 
-/// Returns a setting as a table shows it.
+/// Returns the label and the value of a setting for a table.
 fn setting(name: &str, value: &serde_json::Value, units: UnitStyle) -> (String, String) {
     let cell = match value.as_u64() {
         Some(ms) if name.ends_with("_ms") => Cell::Duration(ms),
@@ -352,29 +315,6 @@ fn setting(name: &str, value: &serde_json::Value, units: UnitStyle) -> (String, 
     };
     let label = name.strip_suffix("_ms").unwrap_or(name).to_uppercase().replace('_', "-");
     (label, cell.text(units, TimeStyle::Utc))
-}
-
-fn partition_row(partition: &wire::PartitionState) -> Vec<Cell> {
-    let place = partition.place.clone().unwrap_or_default();
-    vec![
-        Cell::Number(u64::from(place.number)),
-        Cell::Number(u64::from(place.shard)),
-        match partition.leader_node {
-            0 => Cell::Absent,
-            node => Cell::Number(node),
-        },
-        Cell::Number(partition.log_start),
-        Cell::Number(partition.log_end),
-        Cell::Size(partition.size_bytes),
-    ]
-}
-
-fn partition_object(row: &[Cell], time: TimeStyle) -> Object {
-    let mut object = Object::default();
-    for (cell, column) in row.iter().zip(PARTITIONS.columns) {
-        cell.add_to(&mut object, column, time);
-    }
-    object
 }
 
 async fn drop(session: &mut Session, args: &DropArgs) -> Result {
@@ -387,8 +327,7 @@ async fn drop(session: &mut Session, args: &DropArgs) -> Result {
         Err(error) => return Err(session::failure(&error).into()),
     };
     if session.output.options.format.is_json() {
-        let mut document = Object::document("prkdb.collection-drop/1");
-        document.add("name", args.name.as_str()).add("changed", is_changed);
+        let document = collections::dropped(&args.name, is_changed);
         return session.output.document(&document);
     }
     let said = if is_changed { "dropped" } else { "there is no" };

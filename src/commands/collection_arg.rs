@@ -1,11 +1,11 @@
-//! The collection that a data command works on.
+//! The option `-c` of commands that work on keys.
 
 use crate::commands::{complete, session::Session};
 
-/// The collection of the data commands where none is named.
+/// Collection of these commands, unless an option or the configuration names one.
 const DEFAULT_COLLECTION: &str = "default";
 
-/// The collection of a data command.
+/// The option `-c`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct CollectionArg {
     /// Collection to work on [default: default]
@@ -22,7 +22,7 @@ pub struct CollectionArg {
 }
 
 impl CollectionArg {
-    /// Returns the collection that was named, else that of the configuration, else `default`.
+    /// Returns the collection: the named one, else that of the configuration, else `default`.
     pub fn name(&self, session: &Session) -> String {
         let configured = || session.configured_collection.clone();
         self.collection.clone().or_else(configured).unwrap_or_else(|| DEFAULT_COLLECTION.into())

@@ -1,7 +1,7 @@
-//! Completion that asks: what a shell gets when it calls the program to complete a line.
+//! Dynamic completion: the shell runs the program to complete a line.
 //!
-//! Promises: an answer within a third of a second, nothing on stderr, and no answer instead of an error.
-//! The names of collections are asked for once in a few seconds and kept in the cache directory.
+//! It answers within 300 ms, writes nothing to stderr, and prints nothing instead of an error. Names of collections
+//! and groups come from the server, and are cached for a few seconds.
 
 use std::{
     ffi::OsString,
@@ -20,18 +20,18 @@ use prkdb_types::crc32c;
 
 use crate::commands::{exit, global::Global, runtime::runtime, session::Session};
 
-/// How long asking may take.
+/// Time limit for asking a server.
 const BUDGET: Duration = Duration::from_millis(300);
-/// How long an answer is good for.
+/// Time for which a cached answer is used.
 const FRESH_MS: i64 = 5000;
-/// The most that is read of a cache: names of thousands of collections.
+/// Largest cache file that is read: enough for the names of thousands of collections.
 const CACHE_BYTES_MAX: u64 = 4 << 20;
 
-/// The tree of commands, once a shell has asked.
+/// Returns the tree of commands; set when a shell asks.
 static TREE: OnceLock<fn() -> clap::Command> = OnceLock::new();
 
-/// Answers a shell that asks for completions, before anything is written to stdout. Returns the exit code,
-/// or nothing where this is no such call.
+/// Answers a shell that asks for completions. Returns the exit code, or `None` if no shell asks. Must run before
+/// anything is written to stdout.
 pub fn hook(cli: fn() -> clap::Command) -> Option<u8> {
     let cli = *TREE.get_or_init(|| cli);
     let answered = CompleteEnv::with_factory(cli)
@@ -41,12 +41,12 @@ pub fn hook(cli: fn() -> clap::Command) -> Option<u8> {
     match answered {
         Ok(false) => None,
         Ok(true) => Some(exit::OK),
-        // An unknown shell, or nobody who reads.
+        // An unknown shell, or stdout is closed.
         Err(_) => Some(exit::USAGE),
     }
 }
 
-/// What has names that are completed.
+/// Kinds of names that the server can complete.
 #[derive(Clone, Copy, Debug)]
 enum Named {
     Collections,
@@ -67,7 +67,7 @@ fn candidates(named: Named) -> Vec<CompletionCandidate> {
     ask(named).unwrap_or_default().into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// The names that a server knows; nothing where they cannot be had in time.
+/// Returns the names that a server knows; `None` without an answer in time.
 fn ask(named: Named) -> Option<Vec<String>> {
     let options = options()?;
     let now_ms = options.clock.now_ms();
@@ -94,20 +94,24 @@ fn ask(named: Named) -> Option<Vec<String>> {
     let names =
         runtime.block_on(async { tokio::time::timeout(BUDGET, asking).await.ok().flatten() })?;
     if let Some(path) = cache {
-        // Without a cache it is asked for again.
+        // Without a cache the next call asks again.
         let _kept = keep(&path, &names);
     }
     Some(names)
 }
 
-/// How the line that is completed would reach its server.
+/// Returns the connection options of the line that is being completed.
 fn options() -> Option<ClientOptions> {
-    // What stands before `--` is for the hook.
+    // The arguments before `--` are for the hook itself.
     let line: Vec<OsString> = std::env::args_os().skip_while(|word| word != "--").skip(1).collect();
     let cli = TREE.get()?;
     let matches = cli().ignore_errors(true).try_get_matches_from(line).ok();
     let global = matches.and_then(|matches| Global::from_arg_matches(&matches).ok())?;
-    let session = Session::new(&global, false).ok()?;
+    let mut session = Session::new(&global, false).ok()?;
+    // Completion must not wait for standard input.
+    if global.token_file.is_none_or(|file| file.as_os_str() != "-") {
+        session.read_credentials().ok()?;
+    }
     Some(ClientOptions {
         timeout: Some(BUDGET),
         connect_timeout: BUDGET,
@@ -116,7 +120,7 @@ fn options() -> Option<ClientOptions> {
     })
 }
 
-/// The file for the servers of a line; nothing where there is no home.
+/// Returns the cache file for the servers of a line; `None` without a home directory.
 fn cache(options: &ClientOptions, named: Named) -> Option<PathBuf> {
     let servers: Vec<String> = options.servers.iter().map(|server| format!("{server:?}")).collect();
     let of = match named {
@@ -138,7 +142,7 @@ fn cached(path: &Path, now_ms: i64) -> Option<Vec<String>> {
     Some(text.lines().map(str::to_owned).collect())
 }
 
-/// Another shell sees the old file or the new one.
+/// Replaces the file in one step, since other shells may be reading it.
 fn keep(path: &Path, names: &[String]) -> Option<()> {
     let dir = path.parent()?;
     fs::create_dir_all(dir).ok()?;

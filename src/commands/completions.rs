@@ -15,8 +15,8 @@ Examples:
   source <(prkdb completions bash --dynamic)
   prkdb completions fish > ~/.config/fish/completions/prkdb.fish
 
-With --dynamic the shell calls prkdb for each completion, which asks the server for the names of collections:
-source it when a shell starts instead of keeping it, so that it fits the program.";
+With --dynamic the shell calls prkdb for each completion, and prkdb asks the server for the names of collections. \
+Load this script whenever a shell starts, instead of saving it: then it always fits the installed version.";
 
 /// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
@@ -24,7 +24,7 @@ source it when a shell starts instead of keeping it, so that it fits the program
 pub struct Args {
     /// Shell
     shell: clap_complete::Shell,
-    /// Let the shell ask the program, which knows the names of collections too
+    /// Also complete the names of collections and groups, which the server knows
     #[arg(long)]
     dynamic: bool,
 }
@@ -32,7 +32,7 @@ pub struct Args {
 /// Runs `completions`.
 ///
 /// # Errors
-/// 13 where it cannot be written.
+/// 13 if it cannot be written.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let mut script = Vec::new();

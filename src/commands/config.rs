@@ -1,9 +1,8 @@
-//! The configuration files of the client: defaults and connection profiles in TOML.
+//! The client's configuration files: defaults and connection profiles in TOML.
 //!
-//! Three layers, highest first: the selected profile, `[defaults]` of the person's file, `[defaults]`
-//! of the system's file. Flags and the environment stand above them, built-in values below. A key
-//! that is not known is refused with its place and the nearest name: a typing error must not pass as
-//! a setting.
+//! Settings are looked up in the selected profile, then in `[defaults]` of the user's file, then in `[defaults]` of
+//! the system's file. Options and environment variables take precedence over all of them. An unknown key is an error,
+//! with its place and the nearest known name, so a typing error is not ignored.
 
 use std::{
     collections::BTreeMap,
@@ -20,14 +19,16 @@ use crate::commands::{
     failure::{Failure, Result},
     values,
 };
+pub(crate) use crate::documents::nearest::nearest;
+use crate::documents::nearest::suggestion;
 
-/// The file for everybody on the machine.
+/// The system's configuration file.
 const SYSTEM_FILE: &str = "/etc/prkdb/config.toml";
 
-/// The most a configuration file may hold.
+/// Largest size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// When reversible commands ask.
+/// When commands whose effect can be undone ask for confirmation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ConfirmPolicy {
@@ -36,7 +37,7 @@ pub enum ConfirmPolicy {
     /// On a terminal.
     #[default]
     Tty,
-    /// Always, and without a terminal they refuse.
+    /// Always; without a terminal such a command is refused.
     Always,
 }
 
@@ -44,56 +45,65 @@ pub enum ConfirmPolicy {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Layer {
-    /// Servers to begin with.
+    /// Addresses of cluster nodes.
     #[serde(default)]
     pub servers: Option<Vec<String>>,
-    /// The output format.
+    /// File with the token. This and the next two paths are relative to the configuration file.
+    #[serde(default)]
+    pub token_file: Option<PathBuf>,
+    /// File with a client certificate and its private key.
+    #[serde(default)]
+    pub tls_cert: Option<PathBuf>,
+    /// File with the certificate of the cluster's authority.
+    #[serde(default)]
+    pub tls_ca: Option<PathBuf>,
+    /// Output format.
     #[serde(default)]
     pub output: Option<String>,
-    /// The deadline of a command; 0 = none.
+    /// Time limit of a command; 0 = none.
     #[serde(default, deserialize_with = "duration")]
     pub timeout: Option<Duration>,
-    /// The limit for reaching one address.
+    /// Time limit for connecting to one address.
     #[serde(default, deserialize_with = "duration")]
     pub connect_timeout: Option<Duration>,
-    /// How often an operation is repeated.
+    /// Number of retries of an operation.
     #[serde(default)]
     pub retries: Option<u32>,
-    /// The collection of the data commands.
+    /// Collection of commands that work on keys.
     #[serde(default)]
     pub collection: Option<String>,
-    /// When reversible commands ask.
+    /// When commands whose effect can be undone ask for confirmation.
     #[serde(default)]
     pub confirm: Option<ConfirmPolicy>,
-    /// Always ask, with the profile's name in the prompt.
+    /// Implies `confirm = "always"`, and puts the name of the profile in each question.
     #[serde(default)]
     pub protected: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+pub(super) struct File {
     #[serde(default)]
-    current: Option<String>,
+    pub(super) current: Option<String>,
     #[serde(default)]
     defaults: Layer,
     #[serde(default)]
-    profiles: BTreeMap<String, Layer>,
+    pub(super) profiles: BTreeMap<String, Layer>,
 }
 
-/// What the files say, highest layer first.
+/// All layers of settings, highest first.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// The name of the selected profile.
+    /// Name of the selected profile.
     pub profile: Option<String>,
     layers: Vec<Layer>,
 }
 
 impl Config {
-    /// Reads the files: the one named, or the person's and the system's. `none` names no file.
+    /// Reads the named file, or else the user's and the system's. `none` reads no file.
     ///
     /// # Errors
-    /// A file that cannot be read is exit 13 where it was named; one that is wrong is exit 2.
+    /// Exit 13 if a named file cannot be read, exit 2 if a file is invalid.
     pub fn load(named: Option<&Path>, profile: Option<&str>) -> Result<Self> {
         let files = match named {
             Some(path) if path == Path::new("none") => Vec::new(),
@@ -101,7 +111,7 @@ impl Config {
             None => {
                 let mut files = Vec::new();
                 for path in user_file().into_iter().chain([PathBuf::from(SYSTEM_FILE)]) {
-                    // An optional file that is not there, or may not be looked for, is no layer.
+                    // Skip a default file that does not exist or is not accessible.
                     if fs::metadata(&path).is_ok() {
                         files.push(read(&path)?);
                     }
@@ -132,12 +142,12 @@ impl Config {
         Ok(Self { profile: selected, layers })
     }
 
-    /// Returns the value of the highest layer that has one.
+    /// Returns the setting from the highest layer that has it.
     pub fn get<T>(&self, field: impl Fn(&Layer) -> Option<T>) -> Option<T> {
         self.layers.iter().find_map(field)
     }
 
-    /// Returns when reversible commands ask; a protected profile always does.
+    /// Returns when commands whose effect can be undone ask; always with a protected profile.
     pub fn confirm_policy(&self) -> ConfirmPolicy {
         if self.is_protected() {
             return ConfirmPolicy::Always;
@@ -151,7 +161,7 @@ impl Config {
     }
 }
 
-fn unknown_profile(name: &str, files: &[File]) -> Failure {
+pub(super) fn unknown_profile(name: &str, files: &[File]) -> Failure {
     let known: Vec<_> = files.iter().flat_map(|file| file.profiles.keys().cloned()).collect();
     let failure = Failure::usage(format!("unknown profile '{name}'"));
     if known.is_empty() {
@@ -161,18 +171,26 @@ fn unknown_profile(name: &str, files: &[File]) -> Failure {
     }
 }
 
-fn user_file() -> Option<PathBuf> {
+pub(super) fn user_file() -> Option<PathBuf> {
     Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml"))
 }
 
 fn read(path: &Path) -> Result<File> {
-    Ok(parse_toml(&read_text(path)?, path.display())?)
+    let mut file: File = parse_toml(&read_text(path)?, path.display())?;
+    for layer in file.profiles.values_mut().chain([&mut file.defaults]) {
+        for named in
+            [&mut layer.token_file, &mut layer.tls_cert, &mut layer.tls_ca].into_iter().flatten()
+        {
+            *named = path.with_file_name(&named);
+        }
+    }
+    Ok(file)
 }
 
-/// Reads the text of a configuration file, without its byte order mark.
+/// Reads a configuration file, without its byte order mark.
 ///
 /// # Errors
-/// 13 where it cannot be read; 2 where it is too large or not UTF-8.
+/// 13 if it cannot be read; 2 if it is too large or not UTF-8.
 pub fn read_text(path: &Path) -> Result<String> {
     let shown = path.display();
     let failed = |error: &io::Error| Failure::io(format_args!("read {shown}"), error);
@@ -191,7 +209,7 @@ pub fn read_text(path: &Path) -> Result<String> {
 /// Parses TOML into a type that refuses unknown fields.
 ///
 /// # Errors
-/// Exit 2, with line, column and, for a name that is not known, the nearest one.
+/// Exit 2, with line, column and, for an unknown name, the nearest known one.
 pub fn parse_toml<T: for<'de> Deserialize<'de>>(
     text: &str,
     file: impl Display,
@@ -207,41 +225,12 @@ pub fn parse_toml<T: for<'de> Deserialize<'de>>(
     })
 }
 
-/// Returns line and column, from 1, of a position.
+/// Returns line and column of a position, counted from 1.
 fn place(text: &str, position: usize) -> (usize, usize) {
     let before = text.get(..position).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
     (line, column)
-}
-
-/// Returns the known name nearest to the unknown one; serde's message lists both in backticks.
-fn suggestion(message: &str) -> Option<String> {
-    let mut names = message.split('`').skip(1).step_by(2);
-    let unknown = names.next().filter(|_| message.starts_with("unknown field"))?;
-    nearest(unknown, names)
-}
-
-/// Returns the name that differs least, if it differs little.
-pub fn nearest<'a>(wrong: &str, names: impl Iterator<Item = &'a str>) -> Option<String> {
-    let nearest = names.map(|name| (distance(wrong, name), name)).min()?;
-    (nearest.0 <= 1 + wrong.chars().count() / 3).then(|| nearest.1.to_owned())
-}
-
-/// Counts the letters to change, add or leave out (Levenshtein 1966).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut next = vec![i + 1];
-        for (j, to) in b.iter().enumerate() {
-            let at = |row: &[usize], j: usize| row.get(j).copied().unwrap_or(usize::MAX - 1);
-            let changed = at(&row, j) + usize::from(from != *to);
-            next.push(changed.min(at(&row, j + 1) + 1).min(at(&next, j) + 1));
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 fn duration<'de, D: Deserializer<'de>>(
@@ -255,6 +244,7 @@ fn duration<'de, D: Deserializer<'de>>(
 mod tests {
     use super::*;
     use crate::commands::failure::Stop;
+    use crate::documents::nearest::distance;
 
     fn file(text: &str) -> File {
         parse_toml(text, "config.toml").unwrap()

@@ -1,10 +1,9 @@
-//! `prkdb delete`: keys, one by one or by what they begin with.
+//! `prkdb delete`: deletes single keys, or all keys with a prefix.
 
 use std::ffi::OsString;
 
 use prkdb_client::{Client, ClientError, Delete, Scan};
 use prkdb_types::ErrorCode;
-use serde_json::Value;
 
 use crate::commands::{
     collection_arg::CollectionArg,
@@ -15,6 +14,7 @@ use crate::commands::{
     runtime::block_on_beside,
     session::{self, Session},
 };
+use crate::documents::keys;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -42,19 +42,19 @@ pub struct Args {
     keys: Vec<OsString>,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of KEY and PREFIX; without it, their bytes as they are
+    /// Encoding of KEY and PREFIX [default: their bytes as they are]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
-    /// Delete all keys that begin with it; asks first
+    /// Delete all keys with this prefix; asks first
     #[arg(long, value_name = "PREFIX", allow_hyphen_values = true)]
     prefix: Option<OsString>,
-    /// Print what --prefix would delete, and delete nothing
+    /// Print the keys that --prefix would delete, and delete nothing
     #[arg(long, requires = "prefix")]
     dry_run: bool,
     /// Fail with exit code 3 if a key has no value
     #[arg(long, conflicts_with = "prefix")]
     must_exist: bool,
-    /// Only if the key has this version
+    /// Delete only if the value has this version
     #[arg(long, value_name = "N", conflicts_with = "prefix")]
     if_version: Option<u64>,
 }
@@ -62,8 +62,8 @@ pub struct Args {
 /// Runs `delete`.
 ///
 /// # Errors
-/// 3 with `--must-exist`, 7 where the version differs, 8 where some keys are deleted and one is not, 9 where
-/// `--prefix` is not confirmed.
+/// 3 with `--must-exist`, 7 if the version is different, 8 if some keys were deleted and one was not, 9 if `--prefix`
+/// is not confirmed.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     if args.if_version.is_some() && args.keys.len() > 1 {
@@ -99,7 +99,8 @@ async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result 
     Ok(())
 }
 
-/// Says how many keys were deleted before it; where some were, that is what the exit code tells.
+/// Adds the number of keys that were deleted before the failure; if there are any, the exit code is that of a partial
+/// success.
 pub(crate) fn midway(failure: Failure, deleted: u64) -> Failure {
     if deleted == 0 {
         return failure;
@@ -126,7 +127,7 @@ async fn delete(
     Ok(deleted.map_err(|error| session::failure(&error).context(context()))?.existed)
 }
 
-/// Keys are counted first, then deleted as they are found; one that came in between is deleted too.
+/// Counts the keys with the prefix, asks, and deletes them; keys that are added meanwhile are deleted too.
 fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
     let collection = args.collection.name(session);
     let scan = Scan::new(collection.clone()).prefix(prefix.to_vec());
@@ -175,18 +176,6 @@ fn report(session: &mut Session, deleted: u64, missing: &[Vec<u8>]) -> Result {
     if !session.output.options.format.is_json() {
         return session.output.confirmation(&format!("deleted {deleted}"));
     }
-    let missing: Vec<Value> = missing.iter().map(|key| bytes_value(key)).collect();
-    let mut document = Object::document("prkdb.delete/1");
-    document.add("deleted", deleted).add("missing", missing);
+    let document = keys::deleted(deleted, missing);
     session.output.document(&document)
-}
-
-/// A key in a list of keys: text, or an object with its base64 form.
-fn bytes_value(bytes: &[u8]) -> Value {
-    let mut object = Object::default();
-    object.add_bytes("key", bytes);
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Value::from(text),
-        Err(_) => object.into(),
-    }
 }

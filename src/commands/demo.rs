@@ -1,24 +1,18 @@
-//! `prkdb demo`: what a node does, with real data, in a temporary directory.
+//! `prkdb demo`: shows a node at work with real data, in a temporary directory.
 //!
-//! The node is a child process with data of its own; it is killed without warning on the way, and
-//! started again on what it had written.
+//! The node is a child process. The demo kills it, and starts it again with the same data.
 
 mod events;
 
-use std::{
-    fs::File,
-    io::{BufRead as _, BufReader},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::Duration,
-};
+use std::time::Duration;
 
-use prkdb_client::{Client, ClientOptions, Endpoint, Get, Put, Scan, wire};
+use prkdb_client::{Client, Get, Put, Scan, wire};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
 use crate::commands::{
     batch_put,
+    child_node::Node,
     failure::{Failure, Result},
     output::{Object, escape_bytes, readable_size},
     runtime::block_on,
@@ -36,7 +30,7 @@ const FLIGHTS: &[u8] = include_bytes!("../../examples/data/flights.csv.zst");
 const COLLECTION: &str = "flights";
 const KEY_COLUMNS: &str = "year,month,day,carrier,flight,origin,sched_dep_time";
 const KEY: &str = "2013|1|1|UA|1545|EWR|515";
-/// Single puts that are timed.
+/// Number of single puts that are measured.
 const PUTS: u32 = 200;
 
 /// Arguments of `demo`.
@@ -68,7 +62,7 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
         session,
         &format!("a node serves at {}, its data is in {}", node.address, dir.path().display()),
     )?;
-    let client = connect(session, &node.address).await?;
+    let client = node.connect(session).await?;
     load(session, &client, &mut report).await?;
     single(session, &client, &mut report).await?;
     let before = count(&client).await?;
@@ -81,7 +75,7 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     let begun = Instant::now();
     let mut node = Node::start(dir.path())?;
     let recovery = begun.elapsed();
-    let client = connect(session, &node.address).await?;
+    let client = node.connect(session).await?;
     let after = count(&client).await?;
     step(
         session,
@@ -112,7 +106,7 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     session.output.flush()
 }
 
-/// Prints a line as soon as it is true.
+/// Prints a line at once.
 fn step(session: &mut Session, text: &str) -> Result {
     if session.output.options.format.is_json() {
         session.stderr.notice(text);
@@ -120,13 +114,6 @@ fn step(session: &mut Session, text: &str) -> Result {
     }
     session.output.confirmation(text)?;
     session.output.flush()
-}
-
-async fn connect(session: &Session, address: &str) -> Result<Client> {
-    let failed = |error| session::failure(&error);
-    let server = Endpoint::parse(address).map_err(failed)?;
-    let options = ClientOptions { servers: vec![server], ..session.options.clone() };
-    Ok(Client::connect(options).await.map_err(failed)?)
 }
 
 async fn load(session: &mut Session, client: &Client, report: &mut Object) -> Result {
@@ -206,63 +193,4 @@ fn milliseconds(duration: Duration) -> u64 {
 
 fn shown(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
-}
-
-/// A node as a child process; killed when dropped, unless it is kept.
-struct Node {
-    child: Child,
-    address: String,
-    is_kept: bool,
-}
-
-impl Node {
-    fn start(dir: &Path) -> Result<Self> {
-        let failed = |error: std::io::Error| Failure::io("start the node", &error);
-        let log: PathBuf = dir.join("node.log");
-        let log_file = File::options().create(true).append(true).open(&log).map_err(failed)?;
-        let program = std::env::current_exe().map_err(failed)?;
-        let mut child = Command::new(program)
-            .args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir"])
-            .arg(dir.join("data"))
-            .env_remove("PRKDB_SERVER_CONFIG")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log_file)
-            .spawn()
-            .map_err(failed)?;
-        let mut line = String::new();
-        if let Some(stdout) = child.stdout.take() {
-            BufReader::new(stdout).read_line(&mut line).map_err(failed)?;
-        }
-        let address = line.split_whitespace().find_map(|word| word.strip_prefix("grpc="));
-        let node = Self { child, address: address.unwrap_or_default().to_owned(), is_kept: false };
-        if node.address.is_empty() {
-            let said = std::fs::read_to_string(&log).unwrap_or_default();
-            let last = said.lines().last().unwrap_or("it said nothing").to_owned();
-            return Err(Failure::of(
-                ErrorCode::Internal,
-                format!("the node did not start: {last}"),
-            )
-            .into());
-        }
-        Ok(node)
-    }
-
-    /// Ends it without warning, as a power cut would end the process.
-    fn kill(&mut self) -> Result {
-        let failed = |error: std::io::Error| Failure::io("kill the node", &error);
-        self.child.kill().map_err(failed)?;
-        self.child.wait().map_err(failed)?;
-        Ok(())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if !self.is_kept {
-            // It may have ended by itself.
-            let _killed = self.child.kill();
-            let _reaped = self.child.wait();
-        }
-    }
 }

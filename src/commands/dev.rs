@@ -24,14 +24,14 @@ Examples:
   prkdb dev --nodes 1
   prkdb dev --port 50051";
 
-/// How often it is looked whether a node has ended.
+/// Interval of checks whether a node has ended.
 const LOOKS: Duration = Duration::from_millis(500);
 
 /// Arguments of `dev`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
     nodes: u16,
     /// Port of the first node, the others follow [default: free ones]
@@ -49,7 +49,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         .prefix("prkdb-dev-")
         .tempdir()
         .map_err(|error| Failure::io("create a temporary directory", &error))?;
-    // Ended before its directory goes, whatever ends the command.
+    // The nodes must end before their directory is removed, whatever ends the command.
     let mut cluster = Cluster { nodes: Vec::new() };
     block_on(session, async |session| {
         let addresses = addresses(args)?;
@@ -71,7 +71,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     })
 }
 
-/// Says how the nodes are reached.
+/// Prints the addresses of the nodes.
 fn tell(session: &mut Session, addresses: &[SocketAddr], dir: &Path) -> Result {
     let servers: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     if session.output.options.format.is_json() {
@@ -83,20 +83,20 @@ fn tell(session: &mut Session, addresses: &[SocketAddr], dir: &Path) -> Result {
     }
     session.output.flush()?;
     session.stderr.notice(&format!(
-        "{} nodes serve until Ctrl-C; their data, in {}, goes then",
+        "{} nodes serve until Ctrl-C; their data, in {}, is then removed",
         servers.len(),
         dir.display()
     ));
     Ok(())
 }
 
-/// Returns where the nodes listen: ports that follow each other, or ones that are free now.
+/// Returns the addresses of the nodes: with consecutive ports, or with free ones.
 fn addresses(args: &Args) -> Result<Vec<SocketAddr>> {
     let ports: Vec<u16> = match args.port {
         Some(first) => (first..).take(args.nodes.into()).collect(),
         None => vec![0; args.nodes.into()],
     };
-    // All are held until the last is known, so that no port comes twice.
+    // Keep all ports open until the last is known, so that none is chosen twice.
     let listeners = ports.into_iter().map(|port| {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = TcpListener::bind(address);
@@ -151,7 +151,7 @@ impl Node {
             .stdout(Stdio::piped())
             .stderr(log_file);
         for (name, _) in std::env::vars_os() {
-            // Settings of another node are none of these.
+            // Settings for another node must not reach this one.
             if name.to_string_lossy().starts_with("PRKDB_") {
                 command.env_remove(name);
             }
@@ -177,7 +177,7 @@ impl Node {
         Err(Failure::of(ErrorCode::Internal, message).into())
     }
 
-    /// Returns what is to be said of a node that has ended since the last call.
+    /// Returns a message about a node that has ended since the last call.
     fn has_ended(&mut self) -> Option<String> {
         if self.has_ended || !matches!(self.child.try_wait(), Ok(Some(_))) {
             return None;

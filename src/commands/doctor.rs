@@ -1,7 +1,7 @@
-//! `prkdb doctor`: what of this machine and directory would keep a node from running well.
+//! `prkdb doctor`: finds problems of this machine, of a data directory and of the cluster.
 //!
-//! Looks at what is local and changes nothing: the file that the disk is probed with never has a name.
-//! Each check is one row: what it found, and what helps.
+//! It changes nothing: the file that measures the disk never has a name. Each check is a row with a result and a
+//! hint.
 
 use std::{
     fmt::Display,
@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use prkdb_client::wire;
 use prkdb_types::ErrorCode;
 use rustix::process::{Resource, geteuid, getrlimit};
 
@@ -19,8 +20,10 @@ use crate::{
         exit,
         failure::{Failure, Result, Stop, reason},
         output::{Cell, Column, Kind, Listing, readable_size},
+        runtime::runtime,
         serve,
-        session::Session,
+        session::{self, Session},
+        status,
     },
     storage::{
         clock::{Clock as _, SystemClock},
@@ -49,23 +52,23 @@ const CHECKS: Listing = Listing {
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Data directory, used or not; without it, what concerns a directory is left out
+    /// Data directory to examine; a node may be using it [default: none]
     #[arg(long, value_name = "DIR", env = "PRKDB_DATA_DIR", hide_env_values = true)]
     data_dir: Option<PathBuf>,
 }
 
-/// The least room that is no reason to worry.
+/// With less free space than this, `doctor` warns.
 const FREE_BYTES: u64 = 1 << 30;
-/// Files without which no node starts, and those that it wants with all connections.
+/// Open files that a node needs to start, and those that it needs with all connections.
 const FILES_MIN: u64 = 256;
 const FILES_WANTED: u64 = 1280;
-/// What Linux allows unless it is told otherwise; every sealed segment that is read is a map.
+/// Default of Linux; each sealed segment that is read is a memory map.
 const MAPS_WANTED: u64 = 65_530;
-/// How often the probe writes and syncs, how much, and the median above which it warns.
+/// Number and size of the writes that measure the disk, and the median time above which `doctor` warns.
 const PROBES: usize = 16;
 const PROBE_BYTES: usize = 4096;
 const SYNC_SLOW: Duration = Duration::from_millis(20);
-/// The file of a node where no other is named.
+/// Default path of a node's configuration file.
 const SERVER_FILE: &str = "/etc/prkdb/server.toml";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +77,7 @@ enum Status {
     Skip,
     Warn,
     Fail,
-    /// As `Fail`; what is stored is damaged.
+    /// A failure because stored data is damaged.
     Corrupt,
 }
 
@@ -105,12 +108,12 @@ impl Check {
         Self { hint: Some(hint.into()), ..self }
     }
 
-    /// What cannot be looked at says nothing about the node.
+    /// A check that could not run.
     fn unknown(name: &'static str, why: impl Display) -> Self {
         Self::new(name, Status::Skip, why.to_string())
     }
 
-    /// An error that a start would end with.
+    /// An error that would also end a start.
     fn failed(name: &'static str, failure: &Failure) -> Self {
         let is_corrupt = failure.code() == ErrorCode::Corrupt.name();
         let status = if is_corrupt { Status::Corrupt } else { Status::Fail };
@@ -130,10 +133,11 @@ impl Check {
 /// Runs `doctor`.
 ///
 /// # Errors
-/// 11 where a check warns, 10 where one fails, 12 where what is stored is damaged.
+/// 11 if a check warns, 10 if one fails, 12 if stored data is damaged.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(CHECKS)?;
     let mut checks = vec![config(), files(), maps(), huge_pages()];
+    checks.extend(cluster(session)?);
     match args.data_dir.as_deref() {
         Some(dir) => checks.extend(directory(dir)),
         None => {
@@ -153,8 +157,33 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     Err(Stop::Quiet(code))
 }
 
-/// The configuration of a node, where a file is named or there is one. That of this command was read
-/// before it came here.
+/// Returns one check for each problem that the nodes report.
+fn cluster(session: &Session) -> Result<Vec<Check>> {
+    const NAME: &str = "cluster";
+    let (nodes, reasons) = match runtime()?.block_on(status::examine(&session.options)) {
+        Ok(examined) => examined,
+        Err(error) if error.code() == ErrorCode::Unreachable => {
+            let found = "no node answers";
+            return Ok(vec![Check::unknown(NAME, found).hint("name one with --server HOST:PORT")]);
+        }
+        Err(error) => return Ok(vec![Check::failed(NAME, &session::failure(&error))]),
+    };
+    if reasons.is_empty() {
+        let plural = if nodes == 1 { "" } else { "s" };
+        return Ok(vec![Check::new(NAME, Status::Ok, format!("{nodes} node{plural}, all well"))]);
+    }
+    let check = |reason: wire::Reason| {
+        let status = match reason.severity() {
+            wire::Severity::Critical => Status::Fail,
+            wire::Severity::Degraded | wire::Severity::Unspecified => Status::Warn,
+        };
+        let hint = if reason.hint.is_empty() { "prkdb status".to_owned() } else { reason.hint };
+        Check::new(NAME, status, reason.message).hint(hint)
+    };
+    Ok(reasons.into_iter().map(check).collect())
+}
+
+/// Checks the configuration file of a node, if there is one. The client's own file was read before.
 fn config() -> Check {
     let named = serve::named_config_file();
     let file = named.clone().unwrap_or_else(|| SERVER_FILE.into());
@@ -169,7 +198,7 @@ fn config() -> Check {
 }
 
 fn files() -> Check {
-    // A node raises its own limit as far as it may.
+    // A node raises its own limit as far as it is allowed to.
     let Some(found) = getrlimit(Resource::Nofile).maximum else {
         return Check::new("open-files", Status::Ok, "no limit");
     };
@@ -209,7 +238,7 @@ fn huge_pages() -> Check {
     Check::new(NAME, Status::Ok, format!("transparent huge pages: {chosen}"))
 }
 
-/// Everything about the directory: what is there, who may enter, who uses it, room, and the disk.
+/// Checks a data directory: content, permissions, lock, free space, and the speed of the disk.
 fn directory(dir: &Path) -> Vec<Check> {
     const NAME: &str = "data-dir";
     let metadata = match fs::metadata(dir) {
@@ -339,7 +368,7 @@ fn space(dir: &Path) -> Check {
     Check::new(NAME, status, found).hint("writes are refused when the disk is full: make room")
 }
 
-/// Writes and syncs as a log does, in a file that has no name and is gone when it is closed.
+/// Measures writes and syncs like those of a log, in a file without a name.
 fn sync(dir: &Path) -> Check {
     const NAME: &str = "fsync";
     let mut times = match probe(dir) {

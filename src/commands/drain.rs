@@ -1,9 +1,10 @@
-//! `prkdb drain`: a node that is to be stopped or watched leads nothing.
+//! `prkdb drain`: moves all leaderships away from a node.
 
 use prkdb_client::{Client, ClientOptions, Endpoint, ErrorCode};
 
 use crate::commands::{
     failure::{Failure, Result},
+    output::Object,
     session::{self, Session},
 };
 
@@ -14,7 +15,7 @@ pub struct Args {
     /// Id of the node
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Let it lead again
+    /// Allow the node to lead again
     #[arg(long)]
     undo: bool,
 }
@@ -22,10 +23,13 @@ pub struct Args {
 /// Runs `drain`.
 ///
 /// # Errors
-/// 3 where the node is no member, 4 where it does not answer, 7 where no other node takes over.
+/// 3 if the node is no member, 4 if it does not answer, 7 if no other node can lead.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     let Args { node, undo } = args;
+    if !undo {
+        session.confirmation.routine(&format!("drain node {node}"))?;
+    }
     let failed = |error| session::failure(&error);
     let client = session.client().await?;
     let known = client.status().await.map_err(failed)?.nodes;
@@ -37,14 +41,17 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         );
         failure.hint("prkdb member list")
     })?;
-    let servers = vec![Endpoint::parse(&address).map_err(failed)?];
-    // A second attempt might go to another node.
-    let options = ClientOptions { servers, retries: 0, ..session.options.clone() };
+    let server = Endpoint::parse(&address).map_err(failed)?;
+    // A retry could reach another node.
+    let options = ClientOptions { retries: 0, ..session.options.for_server(&server) };
     let own = Client::connect(options).await.map_err(failed)?;
     session.writing(own.drain(undo)).await.map_err(failed)?;
-    session.output.confirmation(&if undo {
+    let mut document = Object::document("prkdb.drain/1");
+    document.add("node", node).add("drained", !undo);
+    let text = if undo {
         format!("node {node} may lead again")
     } else {
-        format!("node {node} leads nothing until it starts again, or: prkdb drain {node} --undo")
-    })
+        format!("node {node} leads no shard until it restarts, or until: prkdb drain {node} --undo")
+    };
+    session.output.done(&document, &text)
 }

@@ -1,4 +1,4 @@
-//! What mutated bytes are given to: readers of the command line that are not part of its interface.
+//! Entry points for fuzzing parsers of the command line that are not public.
 
 use crate::commands::{config::Config, metrics};
 
@@ -9,12 +9,12 @@ pub use crate::commands::{
     serve::fuzz::config as serve_config,
 };
 
-/// Reads a configuration file of the client.
+/// Parses a configuration file of the client.
 pub fn client_config(text: &str) -> Option<Config> {
     Config::parse(text, "config.toml").ok()
 }
 
-/// Reads the metrics of a node, in every form.
+/// Parses the metrics of a node, in every form.
 pub fn metrics(exposition: &str) -> usize {
     metrics::described(exposition).len() + metrics::samples(exposition, None).len()
 }

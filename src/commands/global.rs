@@ -1,4 +1,4 @@
-//! The options that all commands share.
+//! Options of all commands.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::commands::{
     values,
 };
 
-/// Which colours to use.
+/// When to use colours.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ColorChoice {
     /// On a terminal, unless the environment says otherwise.
@@ -21,7 +21,7 @@ pub enum ColorChoice {
     Never,
 }
 
-/// Which units to print.
+/// Units of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Units {
     /// 12.3 MiB and 3m 2s in tables, integers elsewhere.
@@ -35,9 +35,9 @@ pub enum Units {
 #[command(next_help_heading = "Global options")]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub struct Global {
-    /// Servers to begin with
+    /// Addresses of cluster nodes; one is enough
     ///
-    /// HOST, HOST:PORT, [V6]:PORT or http://...; port 9090 unless given
+    /// HOST, HOST:PORT, [V6]:PORT or http://... [default port: 9090]
     #[arg(short, long = "server", value_name = "ADDR", global = true, env = "PRKDB_SERVER",
         value_delimiter = ',', action = ArgAction::Append, hide_env_values = true)]
     pub servers: Vec<String>,
@@ -61,10 +61,18 @@ pub struct Global {
         hide_short_help = true
     )]
     pub config: Option<PathBuf>,
+    /// File with your token; '-' reads a line of standard input
+    #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
+    pub token_file: Option<PathBuf>,
+    /// File with your client certificate and its private key, in place of a token
+    #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
+    pub tls_cert: Option<PathBuf>,
+    /// Output of 'prkdb auth ca', for a client certificate of another authority
+    #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
+    pub tls_ca: Option<PathBuf>,
     /// Output format
     ///
-    /// One of table, plain, json, ndjson, csv, raw, prometheus; unless given: table on a terminal, plain
-    /// elsewhere
+    /// One of table, plain, json, ndjson, csv, raw, prometheus [default: table on a terminal, plain elsewhere]
     #[arg(
         short,
         long,
@@ -75,7 +83,7 @@ pub struct Global {
         hide_possible_values = true
     )]
     pub output: Option<Format>,
-    /// Write integers of JSON as strings, for programs that round those above 2^53
+    /// Write integers in JSON as strings, for programs that round integers above 2^53
     #[arg(long, global = true, hide_short_help = true)]
     pub json_int_strings: bool,
     /// Print no header row
@@ -110,7 +118,7 @@ pub struct Global {
         hide_short_help = true
     )]
     pub time: TimeStyle,
-    /// Which colours to use.
+    /// When to use colours.
     #[arg(
         long,
         help = "Colours; NO_COLOR and CLICOLOR_FORCE are respected",
@@ -123,13 +131,13 @@ pub struct Global {
     /// Print no confirmations, hints or progress
     #[arg(short, long, global = true, hide_short_help = true)]
     pub quiet: bool,
-    /// How much is logged.
+    /// Number of `-v` options.
     #[arg(short, long, help = "Log to stderr; repeat for more (PRKDB_LOG takes filters)", global = true, action = ArgAction::Count, hide_short_help = true)]
     pub verbose: u8,
     /// Draw no progress
     #[arg(long, global = true, hide_short_help = true)]
     pub no_progress: bool,
-    /// Confirm what is not severe
+    /// Answer yes to all questions, except where a name must be typed
     #[arg(short, long, global = true, env = "PRKDB_YES", hide_env_values = true,
         value_parser = FalseyValueParser::new(), hide_short_help = true)]
     pub yes: bool,
@@ -137,15 +145,15 @@ pub struct Global {
     #[arg(long, global = true, env = "PRKDB_NO_INPUT", hide_env_values = true,
         value_parser = FalseyValueParser::new(), hide_short_help = true)]
     pub no_input: bool,
-    /// Deadline of the whole command, of a streaming one until its first answer; 0 = none [default: 10s]
+    /// Time limit of the command; of a streaming command, until its first answer; 0 = none [default: 10s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub timeout: Option<Duration>,
-    /// Limit for reaching one address [default: 2s]
+    /// Time limit for connecting to one address [default: 2s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_CONNECT_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub connect_timeout: Option<Duration>,
-    /// Repetitions of an operation; a write is applied once [default: 3]
+    /// Number of retries of an operation; a retried write is applied once [default: 3]
     #[arg(
         long,
         value_name = "N",

@@ -1,14 +1,15 @@
-//! `prkdb health`: does the node serve, in one line and one exit code.
+//! `prkdb health`: checks whether a node serves, for scripts.
 
 use std::time::Duration;
 
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, Health};
+use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, Health, wire};
 use prkdb_types::{ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
 use crate::commands::{
     collection_arg::CollectionArg,
-    failure::{Failure, Result},
+    diagnosis,
+    failure::{Failure, Result, Stop},
     output::Object,
     session::{self, Session},
     values,
@@ -20,28 +21,28 @@ Examples:
   prkdb health --live
   prkdb health --ready --wait 30s";
 
-/// Between two attempts of `--wait`.
+/// Pause between two attempts of `--wait`.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Arguments of `health`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Only whether the process answers
+    /// Check only that the process answers
     #[arg(long, conflicts_with = "ready")]
     live: bool,
-    /// Whether it serves, proven by a linearizable read; the default
+    /// Check that the node serves, with a linearizable read (default)
     #[arg(long)]
     ready: bool,
     /// Ask this node: HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Try again, whatever fails, until this time has passed; then exit 5
+    /// Keep trying for this time, then exit with 5
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     wait: Option<Duration>,
 }
 
-/// What a node answered.
+/// Answer of a node.
 enum Answer {
     Yes,
     No(String),
@@ -50,12 +51,16 @@ enum Answer {
 /// Runs `health`.
 ///
 /// # Errors
-/// 10 where the node answers that it does not serve, 4 where it does not answer, 5 after `--wait`.
+/// 10 if the node answers that it does not serve, 4 if it does not answer, 5 after `--wait`.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
+    if let Err(Stop::Failed(failure)) = session.read_credentials() {
+        session.stderr.warning(&format!("asking without credentials: {}", failure.message()));
+    }
     let mut options = session.options.clone();
     if let Some(node) = &args.node {
-        options.servers = vec![Endpoint::parse(node).map_err(|error| session::failure(&error))?];
+        options =
+            options.for_server(&Endpoint::parse(node).map_err(|error| session::failure(&error))?);
     }
     let answer = match args.wait {
         None => ask(session, &options, &args).await.map_err(|error| session::failure(&error))?,
@@ -64,7 +69,11 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let word = if args.live { "live" } else { "ready" };
     match answer {
         Answer::Yes => print(session, word, None),
-        Answer::No(reason) => {
+        Answer::No(mut reason) => {
+            let why = diagnosis::why(&options).await;
+            if let Some(why) = why.filter(|why| !reason.contains(why.as_str())) {
+                reason = format!("{reason}; {why}");
+            }
             print(session, word, Some(&reason))?;
             session.output.flush()?;
             Err(Failure::unhealthy(format!("not {word}: {reason}")).into())
@@ -108,10 +117,21 @@ async fn ask(
     if args.live {
         return Ok(Answer::Yes);
     }
-    read(session, &client).await
+    // Only a secured node reports its readiness in this way: a probe may have no right to read there.
+    if client.health(prkdb_proto::READINESS_SERVICE).await? == Health::Serving {
+        return Ok(Answer::Yes);
+    }
+    match read(session, &client).await {
+        Err(error)
+            if matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) =>
+        {
+            Ok(Answer::No("the node does not serve; its /readyz says why".to_owned()))
+        }
+        answer => answer,
+    }
 }
 
-/// A key of the default collection is read; that there is none is an answer like any other.
+/// Reads a key of the default collection; it does not matter whether it exists.
 async fn read(session: &Session, client: &Client) -> std::result::Result<Answer, ClientError> {
     let collection = CollectionArg { collection: None }.name(session);
     match client.get(Get::new(collection, "health")).await {
@@ -125,10 +145,14 @@ async fn read(session: &Session, client: &Client) -> std::result::Result<Answer,
     }
 }
 
-/// A node that answers reads may refuse writes: its disk is full.
+/// Checks for writes: a node with a full disk answers reads and refuses writes.
 async fn writes(client: &Client) -> std::result::Result<Answer, ClientError> {
     let reasons = client.status().await?.reasons;
-    let full = reasons.into_iter().find(|reason| reason.code == ErrorCode::DiskFull.name());
+    // If only this node is full, other nodes accept writes.
+    let is_full = |reason: &wire::Reason| {
+        reason.code == ErrorCode::DiskFull.name() && reason.severity() == wire::Severity::Critical
+    };
+    let full = reasons.into_iter().find(is_full);
     Ok(full.map_or(Answer::Yes, |reason| Answer::No(reason.message)))
 }
 

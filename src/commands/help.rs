@@ -1,4 +1,4 @@
-//! `prkdb help`: for a command, or for a topic that belongs to all of them.
+//! `prkdb help`: prints help for a command or a topic.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ Examples:
   prkdb help collection create
   prkdb help exit-codes";
 
-/// Topics that are no command.
+/// Topics that are not commands.
 pub const TOPICS: [&str; 3] = ["exit-codes", "environment", "formats"];
 
 /// Arguments of `help`.
@@ -31,7 +31,7 @@ pub struct Args {
 /// Runs `help`.
 ///
 /// # Errors
-/// 2 where there is no such command or topic.
+/// 2 if there is no such command or topic.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
@@ -62,29 +62,32 @@ fn command_help(session: &mut Session, words: &[&str]) -> Result {
         };
         command = found;
     }
-    // The commands are what somebody looks for who names none: they fit a screen.
+    // Without a command, print the short form: the list of commands fits on a screen.
     let help = if words.is_empty() { command.render_help() } else { command.render_long_help() };
     let text =
         if session.output.options.is_coloured { help.ansi().to_string() } else { help.to_string() };
     session.output.bytes(text.as_bytes())
 }
 
-/// Variables that belong to no flag.
+/// Variables that do not replace an option.
 pub const OTHER_VARIABLES: &[(&str, &str)] = &[
     ("PRKDB_LOG", "filter of the logs on stderr, such as info or prkdb_client=debug"),
+    ("PRKDB_TOKEN", "your token"),
+    ("PRKDB_TOKEN_FILE", "as --token-file"),
+    ("PRKDB_CLUSTER_KEY", "other commands: act as the admin with this key, if there is no token"),
     ("PRKDB_SERVER_CONFIG", "serve: as --config"),
-    ("COMPLETE", "a shell: print what completes a line of it, as completions --dynamic sets it up"),
+    ("COMPLETE", "name of the shell that asks for completions; set by completions --dynamic"),
     ("NO_COLOR", "no colours, if not empty"),
-    ("CLICOLOR_FORCE", "colours also where there is no terminal, if not 0"),
+    ("CLICOLOR_FORCE", "colours even without a terminal, if not 0"),
     ("TERM", "'dumb' turns colours and progress off"),
     ("CI", "turns progress off, if set"),
     ("COLUMNS", "width of tables"),
     ("TZ", "time zone of --time local"),
-    ("XDG_CONFIG_HOME", "where prkdb/config.toml is looked for; else ~/.config"),
-    ("NOTIFY_SOCKET", "serve: where the service manager is told of ready and stopping"),
+    ("XDG_CONFIG_HOME", "directory of prkdb/config.toml; else ~/.config"),
+    ("NOTIFY_SOCKET", "serve: socket for notifying the service manager"),
 ];
 
-/// Returns every variable, with the flag it stands for.
+/// Returns the list of environment variables.
 pub fn environment() -> String {
     let mut rows = Vec::new();
     collect_variables(&cli(), &mut rows);
@@ -107,7 +110,7 @@ fn collect_variables(command: &clap::Command, rows: &mut Vec<(String, String)>) 
             let name = name.to_string_lossy().into_owned();
             let is_global = arg.is_global_set();
             let scope = if is_global { String::new() } else { format!("{}: ", command.get_name()) };
-            // A flag that several commands have is told once.
+            // List a variable once if several commands have the option.
             if is_global || !rows.iter().any(|(known, _)| *known == name) {
                 let scope = if ["PRKDB_COLLECTION", "PRKDB_DATA_DIR"].contains(&name.as_str()) {
                     String::new()
@@ -123,7 +126,7 @@ fn collect_variables(command: &clap::Command, rows: &mut Vec<(String, String)>) 
     }
 }
 
-/// What `help formats` prints.
+/// Output of `help formats`.
 pub const FORMATS: &str = "\
 table       aligned, with units; the default on a terminal. Control characters of stored data are
             printed as escapes.
@@ -137,7 +140,7 @@ raw         get: the exact bytes of one value, without a line break.
 prometheus  metrics: the text that /metrics serves.
 
 JSON names are in snake_case; sizes end in _bytes, durations in _ms, times are RFC 3339. Bytes that
-are UTF-8 stand under their name, others as base64 under name_b64. Integers are JSON numbers of up to
+are UTF-8 appear under their name, others as base64 under name_b64. Integers are JSON numbers of up to
 64 bits: a reader that keeps numbers as doubles is exact up to 2^53.
 
 Results are on stdout, everything else on stderr. An error is one line 'prkdb: what: why', then

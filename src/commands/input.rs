@@ -1,7 +1,7 @@
-//! What comes in: keys and values as arguments, in an encoding, from a file, from stdin.
+//! Reads keys and values from arguments, files and standard input.
 //!
-//! Bytes are bytes: an argument is taken as the system hands it over, also where it is not UTF-8, and
-//! nothing is trimmed. A terminal is never waited for without the person's knowing it.
+//! Bytes are taken unchanged: an argument need not be UTF-8, and nothing is trimmed. A command never silently waits
+//! for input from a terminal.
 
 use std::{
     ffi::OsStr,
@@ -15,7 +15,7 @@ use base64::Engine as _;
 
 use crate::commands::failure::{Failure, Result};
 
-/// How an argument stands for bytes.
+/// Encoding of an argument.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Encoding {
     /// The argument as it is, which must be UTF-8.
@@ -26,16 +26,16 @@ pub enum Encoding {
     Base64,
     /// Text with `\\ \n \r \t \0 \xNN \u{...}`.
     Escape,
-    /// The argument as it is.
+    /// The bytes of the argument, unchanged.
     #[default]
     #[value(skip)]
     Bytes,
 }
 
-/// Returns the bytes an argument stands for.
+/// Decodes an argument.
 ///
 /// # Errors
-/// A message that says what is wrong, without the argument.
+/// A message that says what is wrong, without the argument itself.
 pub fn decode(argument: &OsStr, encoding: Encoding) -> std::result::Result<Vec<u8>, String> {
     let bytes = argument.as_bytes();
     match encoding {
@@ -55,15 +55,15 @@ pub fn decode(argument: &OsStr, encoding: Encoding) -> std::result::Result<Vec<u
     }
 }
 
-/// Resolves C-like escapes.
+/// Replaces C-like escapes.
 ///
 /// # Errors
-/// A message that names the position of a wrong escape.
+/// A message with the position of the wrong escape.
 pub fn unescape(bytes: &[u8]) -> std::result::Result<Vec<u8>, String> {
     unescape_before(bytes, &[])
 }
 
-/// Resolves C-like escapes, and a backslash before a separator, unless that is empty.
+/// Like [`unescape`], and also removes the backslash before a separator, unless that is empty.
 ///
 /// # Errors
 /// As [`unescape`].
@@ -88,7 +88,7 @@ pub fn unescape_before(bytes: &[u8], separator: &[u8]) -> std::result::Result<Ve
     Ok(out)
 }
 
-/// Resolves the escape that `bytes` begins with; returns what follows it.
+/// Replaces the escape at the start of `bytes`; returns the bytes after it.
 fn unescape_one<'a>(bytes: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     let rest = bytes.get(2..)?;
     let byte = match bytes.get(1)? {
@@ -121,10 +121,10 @@ fn unescape_one<'a>(bytes: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// Returns the bytes of a key argument.
+/// Decodes a key.
 ///
 /// # Errors
-/// An empty key, or one that does not fit its encoding, is exit 2.
+/// Exit 2 for an empty key, or one that does not fit its encoding.
 pub fn key(argument: &OsStr, encoding: Encoding) -> Result<Vec<u8>> {
     let key = decode(argument, encoding).map_err(|why| Failure::usage(format!("key: {why}")))?;
     if key.is_empty() {
@@ -133,16 +133,16 @@ pub fn key(argument: &OsStr, encoding: Encoding) -> Result<Vec<u8>> {
     Ok(key)
 }
 
-/// Reads stdin to its end, at most one byte more than `limit`.
+/// Reads standard input to its end, but at most one byte more than `limit`.
 ///
 /// # Errors
-/// A terminal is exit 2, at once; a failing read is exit 13.
+/// Exit 2 at once if it is a terminal; exit 13 if a read fails.
 pub fn stdin(what: &str, hint: &str, limit: u64) -> Result<Vec<u8>> {
     refuse_terminal(what, hint)?;
     bounded(io::stdin().lock(), "read standard input", limit)
 }
 
-/// Refuses to wait for a terminal.
+/// Refuses to read from a terminal.
 ///
 /// # Errors
 /// Exit 2.
@@ -155,7 +155,7 @@ pub fn refuse_terminal(what: &str, hint: &str) -> Result {
     Ok(())
 }
 
-/// Reads a file to its end, at most one byte more than `limit`.
+/// Reads a file to its end, but at most one byte more than `limit`.
 ///
 /// # Errors
 /// Exit 13.
@@ -165,7 +165,7 @@ pub fn file(path: &Path, limit: u64) -> Result<Vec<u8>> {
     bounded(file, &format!("read {}", path.display()), limit)
 }
 
-/// One byte over the limit is enough to be refused, without the memory for the rest.
+/// One byte over the limit is enough for the caller to refuse the input.
 fn bounded(reader: impl Read, what: &str, limit: u64) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     match reader.take(limit.saturating_add(1)).read_to_end(&mut bytes) {

@@ -1,7 +1,10 @@
-//! `prkdb leader`: which node leads.
+//! `prkdb leader`: shows or transfers the leadership.
+
+use prkdb_types::ErrorCode;
 
 use crate::commands::{
-    failure::Result,
+    failure::{Failure, Result},
+    output::Object,
     session::{self, Session},
 };
 
@@ -20,9 +23,9 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Print which node leads
+    /// Show the leader
     Show(ShowArgs),
-    /// Let another node lead
+    /// Transfer the leadership to another node
     Transfer(TransferArgs),
 }
 
@@ -33,7 +36,7 @@ struct ShowArgs {}
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb leader transfer\n  prkdb leader transfer --to 2")]
 struct TransferArgs {
-    /// Id of the node [default: the one that is furthest]
+    /// Id of the new leader [default: the most up-to-date follower]
     #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     to: Option<u64>,
 }
@@ -41,20 +44,32 @@ struct TransferArgs {
 /// Runs `leader`.
 ///
 /// # Errors
-/// 3 where the node is no member, 7 where it does not take over.
+/// 3 if the node is no member, 7 if it cannot lead.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
+    if matches!(args.command, Command::Transfer(_)) {
+        session.confirmation.routine("transfer the leadership")?;
+    }
     let client = session.client().await?;
     match args.command {
         Command::Show(ShowArgs {}) => {
             let members = client.list_members().await.map_err(|error| session::failure(&error))?;
-            let leader = members.into_iter().find(|member| member.is_leader).unwrap_or_default();
+            let leader = members.into_iter().find(|member| member.is_leader);
+            let leader = leader
+                .ok_or_else(|| Failure::of(ErrorCode::NoLeader, "no node leads the cluster"))?;
+            if session.output.options.format.is_json() {
+                let mut document = Object::document("prkdb.leader-show/1");
+                document.add("node", leader.node).add("address", leader.address);
+                return session.output.document(&document);
+            }
             session.output.line(&format!("node {} ({})", leader.node, leader.address))
         }
         Command::Transfer(TransferArgs { to }) => {
             let leader = client.transfer_leader(to).await;
             let leader = leader.map_err(|error| session::failure(&error))?;
-            session.output.confirmation(&format!("node {leader} leads"))
+            let mut document = Object::document("prkdb.leader-transfer/1");
+            document.add("node", leader);
+            session.output.done(&document, &format!("node {leader} leads"))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Logs of the process, on stderr.
+//! Sets up the logs on stderr.
 
 use std::{io::IsTerminal as _, sync::Arc};
 
@@ -9,13 +9,13 @@ use crate::commands::{
     serve::LogFormat,
 };
 
-/// The variable that holds a filter, such as `info` or `prkdb_client=debug`.
+/// Environment variable with a log filter, such as `info` or `prkdb_client=debug`.
 pub(crate) const VARIABLE: &str = "PRKDB_LOG";
 
-/// Installs the logs of a client command: warnings, more with each `-v`.
+/// Installs the logger of a client command: warnings, and more with each `-v`.
 ///
 /// # Errors
-/// A wrong filter in the environment is exit 2.
+/// Exit 2 for an invalid filter in the environment.
 pub(crate) fn client(verbose: u8) -> Result {
     let level = match verbose {
         0 => "warn",
@@ -35,24 +35,24 @@ pub(crate) fn client(verbose: u8) -> Result {
         .with_target(false)
         .log_internal_errors(false)
         .finish();
-    // A second installation in one process, as in tests, keeps the first.
+    // Tests install it repeatedly in one process: the first one stays.
     let _installed = tracing::subscriber::set_global_default(subscriber);
     Ok(())
 }
 
-/// Changes what a running node logs.
+/// Changes the log filter of a running node.
 pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
 
-/// Installs the logs of a node; returns what changes their filter.
+/// Installs the logger of a node; returns a function that changes its filter.
 ///
 /// # Errors
-/// A wrong filter is exit 2.
+/// Exit 2 for an invalid filter.
 pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter> {
     let builder = fmt()
         .with_env_filter(server_filter(level)?)
         .with_writer(std::io::stderr)
         .with_ansi(false)
-        // It would tell them to stderr, too: a node whose logs nobody reads any more would end by a panic.
+        // Errors of the logger itself also go to stderr: if that is closed, they would end the node by a panic.
         .log_internal_errors(false);
     let is_journal = std::env::var_os("JOURNAL_STREAM").is_some();
     let is_text = match format {
@@ -60,15 +60,15 @@ pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter>
         LogFormat::Text => true,
         LogFormat::Json => false,
     };
-    // Builders of different formats are of different types.
+    // The builders for text and JSON have different types.
     macro_rules! install {
         ($builder:expr) => {{
             let builder = $builder.with_filter_reloading();
             let handle = builder.reload_handle();
-            // A second installation in one process, as in tests, keeps the first.
+            // Tests install it repeatedly in one process: the first one stays.
             let _installed = tracing::subscriber::set_global_default(builder.finish());
             Arc::new(move |level: Option<&str>| {
-                // Without a subscriber there is nothing to change.
+                // Fails only if another logger is installed.
                 let _changed = handle.reload(server_filter(level)?);
                 Ok(())
             })
@@ -76,15 +76,15 @@ pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter>
     }
     Ok(match (is_text, is_journal) {
         (true, false) => install!(builder),
-        // The journal has its own timestamps.
+        // The journal adds its own timestamps.
         (true, true) => install!(builder.without_time()),
         (false, _) => install!(builder.json()),
     })
 }
 
 fn server_filter(level: Option<&str>) -> Result<EnvFilter> {
-    // The library of consensus tells its own steps at `info`: a person need not read them.
-    let level = level.unwrap_or(crate::node::LOG_FILTER);
-    EnvFilter::try_new(level)
-        .map_err(|error| Failure::usage(format!("--log-level: '{level}': {error}")).into())
+    EnvFilter::try_new(crate::node::log_filter(level)).map_err(|error| {
+        let level = level.unwrap_or_default();
+        Failure::usage(format!("--log-level: '{level}': {error}")).into()
+    })
 }

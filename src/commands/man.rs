@@ -1,4 +1,4 @@
-//! `prkdb man`: the manual pages, made from the tree of commands.
+//! `prkdb man`: manual pages, generated from the tree of commands.
 
 use std::{fs, path::PathBuf};
 
@@ -33,16 +33,16 @@ pub struct Args {
 /// One page.
 #[derive(Clone, Debug)]
 pub struct Page {
-    /// The name of its file, such as `prkdb-put.1`.
+    /// File name, such as `prkdb-put.1`.
     pub file: String,
-    /// Its text, as roff.
+    /// Text in roff format.
     pub text: Vec<u8>,
 }
 
 /// Runs `man`.
 ///
 /// # Errors
-/// 2 where there is no such page, 13 where it cannot be written.
+/// 2 if there is no such page, 13 if a file cannot be written.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let pages = pages().map_err(|error| Failure::io("make the manual", &error))?;
@@ -67,10 +67,10 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.confirmation(&format!("{} pages in {}", pages.len(), dir.display()))
 }
 
-/// Returns every page, the root's first.
+/// Returns all pages, beginning with that of `prkdb`.
 ///
 /// # Errors
-/// Those of a writer into memory: none.
+/// None in practice: it writes to memory.
 pub fn pages() -> std::io::Result<Vec<Page>> {
     let mut root = cli();
     root.build();
@@ -99,7 +99,9 @@ fn add_pages(command: &clap::Command, pages: &mut Vec<Page>) -> std::io::Result<
     }
     text.extend(section("EXIT STATUS", &exit_status()).into_bytes());
     text.extend(section("ENVIRONMENT", &variables()).into_bytes());
-    text.extend(section("EXAMPLES", &example_lines(&examples)).into_bytes());
+    let (examples, notes) = examples.split_once("\n\n").unwrap_or((&examples, ""));
+    text.extend(section("EXAMPLES", &example_lines(examples)).into_bytes());
+    text.extend(paragraphs("NOTES", notes).into_bytes());
     text.extend(see_also(&name).into_bytes());
     pages.push(Page { file: format!("{name}.1"), text });
     for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
@@ -108,20 +110,26 @@ fn add_pages(command: &clap::Command, pages: &mut Vec<Page>) -> std::io::Result<
     Ok(())
 }
 
-/// A section of lines that are printed as they stand.
+/// Returns a section whose line breaks are kept.
 fn section(title: &str, lines: &str) -> String {
-    let mut text = format!(".SH \"{title}\"\n.nf\n");
-    for line in lines.lines() {
-        let line = line.replace('\\', "\\e").replace('-', "\\-").replace('\'', "\\(aq");
-        // A line that begins with a dot would be a request.
-        if line.starts_with('.') {
-            text.push_str("\\&");
-        }
-        text.push_str(&line);
-        text.push('\n');
+    let lines: String = lines.lines().map(escaped).collect();
+    format!(".SH \"{title}\"\n.nf\n{lines}.fi\n")
+}
+
+/// Returns a section that is wrapped to the width of the page; nothing without text.
+fn paragraphs(title: &str, text: &str) -> String {
+    if text.is_empty() {
+        return String::new();
     }
-    text.push_str(".fi\n");
-    text
+    let paragraphs: Vec<String> = text.split("\n\n").map(escaped).collect();
+    format!(".SH \"{title}\"\n{}", paragraphs.join(".PP\n"))
+}
+
+fn escaped(line: &str) -> String {
+    let line = line.replace('\\', "\\e").replace('-', "\\-").replace('\'', "\\(aq");
+    // A line that begins with a dot would be a roff request.
+    let guard = if line.starts_with('.') { "\\&" } else { "" };
+    format!("{guard}{line}\n")
 }
 
 fn exit_status() -> String {

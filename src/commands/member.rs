@@ -1,21 +1,21 @@
-//! `prkdb member`: the nodes of a cluster.
+//! `prkdb member`: lists, adds and removes nodes of a cluster.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::{
     Client, Endpoint, ErrorCode,
-    wire::{AddMemberRequest, Voters},
+    wire::{AddMemberRequest, ClusterShard, Voters},
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::{
     failure::{Failure, Result},
-    output::{Cell, Column, Kind, Listing},
+    output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
     values,
 };
 
-/// How often it is looked whether a node is back.
+/// Interval at which `--wait` checks the node.
 const LOOKS: Duration = Duration::from_millis(200);
 
 const MEMBER_EXAMPLES: &str = "\
@@ -48,13 +48,13 @@ pub struct Args {
 enum Command {
     /// List the nodes of the cluster
     List(ListArgs),
-    /// Take in a node that was started with --standby, and let it vote
+    /// Add a node that was started with --standby, with a vote
     Add(AddArgs),
-    /// Let a standby vote
+    /// Give a standby a vote
     Promote(PromoteArgs),
-    /// Take a node out for good
+    /// Remove a node permanently
     Remove(RemoveArgs),
-    /// Let a node that lost its data directory join again with an empty one
+    /// Replace the data of a node that lost its directory: it joins again with an empty one
     Replace(ReplaceArgs),
 }
 
@@ -67,13 +67,13 @@ struct ListArgs {}
     after_help = "Examples:\n  prkdb member add 127.0.0.1:50054 --wait\n  prkdb member add 4=127.0.0.1:50054"
 )]
 struct AddArgs {
-    /// Address of the node; with an id, unless the cluster is to give it one
+    /// Address of the node, with its id [default id: the cluster chooses one]
     #[arg(value_name = "[ID=]ADDR", value_parser = address)]
     node: (u64, String),
-    /// Wait until it has everything and votes, at most so long
+    /// Wait until the node has all entries and votes, at most for this time [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
-    /// Check everything, print who would vote, and change nothing
+    /// Check everything, print which nodes would vote, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -84,7 +84,7 @@ struct PromoteArgs {
     /// Id of the node
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Check everything, print who would vote, and change nothing
+    /// Check everything, print which nodes would vote, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -97,7 +97,7 @@ struct RemoveArgs {
     /// Id of the node, which may run
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Check everything, print who would vote, and change nothing
+    /// Check everything, print which nodes would vote, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -110,15 +110,15 @@ struct ReplaceArgs {
     /// Id of the node, which must be stopped
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
-    /// Wait until the node runs again and has everything, at most so long
+    /// Wait until the node runs again and has all entries, at most for this time [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
-    /// Check everything, print who would vote meanwhile, and change nothing
+    /// Check everything, print which nodes would vote meanwhile, and change nothing
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Parses an address that may have an id before it.
+/// Parses an address with an optional id before it.
 fn address(text: &str) -> std::result::Result<(u64, String), String> {
     let (id, address) = match text.split_once('=') {
         None => (0, text),
@@ -134,39 +134,60 @@ fn address(text: &str) -> std::result::Result<(u64, String), String> {
 /// Runs `member`.
 ///
 /// # Errors
-/// 3 where the node is no member, 4 where it does not answer, 7 where the change is refused, 5 where it is not done in
-/// time.
+/// 3 if the node is no member, 4 if it does not answer, 7 if the change is refused, 5 if it takes longer than
+/// `--wait`.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     match args.command {
         Command::List(ListArgs {}) => list(session).await,
         Command::Add(args) => add(session, args).await,
         Command::Promote(PromoteArgs { node, dry_run }) => {
+            if !dry_run {
+                session.confirmation.routine(&format!("promote node {node}"))?;
+            }
             let client = session.client().await?;
             let promoted = session.writing(client.promote_member(node, dry_run)).await;
             let voters = promoted.map_err(|error| session::failure(&error))?;
-            if dry_run {
-                return print_voters(session, &voters);
-            }
-            session.output.confirmation(&format!("node {node} votes"))
+            let change = Change { node, is_changed: !dry_run, voters };
+            print(session, &change, dry_run, &format!("node {node} votes"))
         }
         Command::Remove(RemoveArgs { node, dry_run }) => {
             let client = session.client().await?;
             if !dry_run {
-                session.confirmation.destructive(&format!("take node {node} out for good"))?;
+                session
+                    .confirmation
+                    .destructive(&format!("remove node {node} from the cluster for good"))?;
             }
             let removed = session.writing(client.remove_member(node, dry_run)).await;
             let voters = removed.map_err(|error| session::failure(&error))?;
-            if dry_run {
-                return print_voters(session, &voters);
-            }
-            session.output.confirmation(&format!("node {node} is out, and ends if it runs"))
+            let change = Change { node, is_changed: !dry_run, voters };
+            print(session, &change, dry_run, &format!("node {node} is removed; its process ends"))
         }
         Command::Replace(args) => replace(session, args).await,
     }
 }
 
-/// Prints who votes before and after a change, and how many must agree.
+/// A change of a member, made or planned.
+struct Change {
+    node: u64,
+    is_changed: bool,
+    voters: Voters,
+}
+
+/// Prints a change; `text` describes it for people.
+fn print(session: &mut Session, change: &Change, dry_run: bool, text: &str) -> Result {
+    let Change { node, is_changed, voters } = change;
+    if session.output.options.format.is_json() {
+        let mut document = Object::document("prkdb.member-change/1");
+        document.add("node", *node).add("dry_run", dry_run).add("changed", *is_changed);
+        document.add("voters_before", voters.before.as_slice());
+        document.add("voters_after", voters.after.as_slice());
+        return session.output.document(&document);
+    }
+    if dry_run { print_voters(session, voters) } else { session.output.confirmation(text) }
+}
+
+/// Prints which nodes vote before and after a change, and how many of them must agree.
 fn print_voters(session: &mut Session, voters: &Voters) -> Result {
     let shown = |ids: &[u64]| {
         let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
@@ -182,36 +203,36 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     let asks = AddMemberRequest { address: address.clone(), node, is_standby: false, dry_run };
     let added = session.writing(client.add_member(asks)).await;
     let added = added.map_err(|error| session::failure(&error))?;
-    if dry_run {
-        return print_voters(session, &added.voters.unwrap_or_default());
-    }
     let node = added.node;
-    session.output.confirmation(&if added.is_changed {
+    let text = if added.is_changed {
         format!("node {node} ({address}) joins: it votes once it has everything")
     } else {
         format!("node {node} ({address}) is a member")
-    })?;
-    wait_for_vote(session, &client, node, wait).await
+    };
+    let is_changed = added.is_changed && !dry_run;
+    let change = Change { node, is_changed, voters: added.voters.unwrap_or_default() };
+    print(session, &change, dry_run, &text)?;
+    wait_for_vote(session, &client, node, wait.filter(|_| !dry_run)).await
 }
 
 async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
     let ReplaceArgs { node, wait, dry_run } = args;
     let client = session.client().await?;
     if !dry_run {
-        session.confirmation.destructive(&format!("give up what node {node} has stored"))?;
+        session.confirmation.destructive(&format!(
+            "remove the replicas of node {node}, with all that they store"
+        ))?;
     }
     let replaced = session.writing(client.replace_member(node, dry_run)).await;
     let voters = replaced.map_err(|error| session::failure(&error))?;
-    if dry_run {
-        return print_voters(session, &voters);
-    }
-    session.output.confirmation(&format!(
-        "node {node} is out: start it with an empty data directory, and it joins again"
-    ))?;
-    wait_for_vote(session, &client, node, wait).await
+    let text = format!(
+        "node {node} is removed: start it with an empty data directory, and it joins again"
+    );
+    print(session, &Change { node, is_changed: !dry_run, voters }, dry_run, &text)?;
+    wait_for_vote(session, &client, node, wait.filter(|_| !dry_run)).await
 }
 
-/// Waits until a node has everything, if it is asked to.
+/// Waits until a node has all entries and votes, if `wait` is set.
 async fn wait_for_vote(
     session: &mut Session,
     client: &Client,
@@ -219,22 +240,26 @@ async fn wait_for_vote(
     wait: Option<Duration>,
 ) -> Result {
     let Some(limit) = wait else { return Ok(()) };
-    // A script starts the node when it reads what was said so far.
+    // A script may start the node as soon as it reads the first message.
     session.output.flush()?;
     let began = Instant::now();
     if timeout(limit, votes(&client.with_deadline(None), node)).await.is_err() {
         let message = format!("node {node} does not have everything after {limit:?}");
         return Err(Failure::of(ErrorCode::Deadline, message).hint("prkdb member list").into());
     }
+    if session.output.options.format.is_json() {
+        // The JSON document was printed already, and the exit code says the rest.
+        return Ok(());
+    }
     let took = began.elapsed().as_secs_f64();
     session.output.confirmation(&format!("node {node} has everything after {took:.1} s"))
 }
 
-/// Waits until a node votes in every shard, and has all that was committed when it got its vote.
+/// Waits until a node votes in every shard and has all entries that were committed at that time.
 async fn votes(client: &Client, node: u64) {
     let mut wanted: Option<Vec<u64>> = None;
     loop {
-        // Who is asked may be about to lead, or to stop: it is asked again.
+        // The asked node may be stopping, or taking over the leadership: try again.
         let shards = client.list_shards().await.unwrap_or_default();
         let has = shards.iter().map(|shard| {
             let own = shard.replicas.iter().find(|own| own.node == node && own.is_voter)?;
@@ -251,10 +276,21 @@ async fn votes(client: &Client, node: u64) {
     }
 }
 
+/// Returns the largest lag of each node over all shards; `None` if the lag in a shard is unknown.
+pub(super) fn lags(shards: Vec<ClusterShard>) -> BTreeMap<u64, Option<u64>> {
+    let mut lags: BTreeMap<u64, Option<u64>> = BTreeMap::new();
+    for replica in shards.into_iter().flat_map(|shard| shard.replicas) {
+        let worst = lags.entry(replica.node).or_insert(Some(0));
+        *worst = worst.zip(replica.lag).map(|(worst, lag)| worst.max(lag));
+    }
+    lags
+}
+
 async fn list(session: &mut Session) -> Result {
     session.output.begin(MEMBERS)?;
     let client = session.client().await?;
     let members = client.list_members().await.map_err(|error| session::failure(&error))?;
+    let lags = lags(client.list_shards().await.map_err(|error| session::failure(&error))?);
     let rows = members.into_iter().map(|member| {
         let role = match (member.is_leader, member.is_voter) {
             (true, _) => "leader",
@@ -266,7 +302,7 @@ async fn list(session: &mut Session) -> Result {
             Cell::Number(member.node),
             Cell::Text(member.address),
             Cell::from(role),
-            member.lag.map_or(Cell::Absent, Cell::Number),
+            lags.get(&member.node).copied().flatten().map_or(Cell::Absent, Cell::Number),
         ]
     });
     session.output.list(MEMBERS, rows.collect(), &session.stderr)

@@ -1,4 +1,4 @@
-//! `prkdb metrics`: the numbers of a node, and how fast they change.
+//! `prkdb metrics`: prints the metrics of a node, and their changes per second.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use crate::commands::{
     failure::Result,
     output::{Cell, Column, Format, Kind, Listing},
+    repeat::{WatchArgs, repeat},
     session::{self, Session},
-    watch::{WatchArgs, repeat},
 };
 
 const EXAMPLES: &str = "\
@@ -30,7 +30,7 @@ const PER_SECOND: Column = Column::new("PER-SECOND", "per_second", Kind::Number)
 const SAMPLES: Listing =
     Listing { schema: "prkdb.metrics/1", columns: &[METRIC, LABELS, VALUE], empty: "(no metrics)" };
 
-/// As [`SAMPLES`], where it is looked again and again.
+/// Columns with `--watch`.
 const RATES: Listing = Listing { columns: &[METRIC, LABELS, VALUE, PER_SECOND], ..SAMPLES };
 
 const NAMES: Listing = Listing {
@@ -52,7 +52,7 @@ pub struct Args {
     /// Ask this node: HOST:PORT
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Only metrics in whose name this regular expression is found
+    /// Only metrics whose name matches this regular expression
     #[arg(long = "match", value_name = "RE", value_parser = pattern)]
     pattern: Option<Regex>,
     #[command(flatten)]
@@ -61,7 +61,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// List names, types and meanings
+    /// List the names, types and meanings of all metrics
     Names(NamesArgs),
 }
 
@@ -72,7 +72,7 @@ struct NamesArgs {}
 /// Runs `metrics`.
 ///
 /// # Errors
-/// 4 where the node does not answer.
+/// 4 if the node does not answer.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     let mut looks = Looks::default();
     repeat(session, args.watch, async |session| show(session, &args, &mut looks).await).await
@@ -91,9 +91,8 @@ async fn show(session: &mut Session, args: &Args, looks: &mut Looks) -> Result {
     let client = match &args.node {
         None => session.client().await?,
         Some(node) => {
-            let mut options = session.options.clone();
-            options.servers =
-                vec![Endpoint::parse(node).map_err(|error| session::failure(&error))?];
+            let server = Endpoint::parse(node).map_err(|error| session::failure(&error))?;
+            let options = session.options.for_server(&server);
             Client::connect(options).await.map_err(|error| session::failure(&error))?
         }
     };
@@ -115,17 +114,17 @@ fn pattern(text: &str) -> std::result::Result<Regex, String> {
     Regex::new(text).map_err(|error| format!("not a regular expression: {error}"))
 }
 
-/// What a look at a node found.
+/// Previous values, for the change per second.
 #[derive(Debug, Default)]
 struct Looks {
     at: Option<Instant>,
-    /// By series.
+    /// Values by series.
     values: BTreeMap<String, f64>,
 }
 
 impl Looks {
-    /// Returns the samples in order, each with its change per second since the look before. Where nobody asked for
-    /// certain ones, zeros and the buckets of histograms are left out: the rest fits a screen.
+    /// Returns the samples in order, each with its change per second. Without a pattern, zeros and the buckets of
+    /// histograms are left out, so that the rest fits on a screen.
     fn again(&mut self, exposition: &str, pattern: Option<&Regex>, now: Instant) -> Vec<Vec<Cell>> {
         let passed = self.at.replace(now).map(|before| now.duration_since(before).as_secs_f64());
         let before = std::mem::take(&mut self.values);
@@ -155,7 +154,10 @@ pub(super) fn samples(exposition: &str, pattern: Option<&Regex>) -> Vec<Vec<Cell
 }
 
 /// Returns name, labels and value of each sample.
-fn series<'a>(exposition: &'a str, pattern: Option<&Regex>) -> Vec<(&'a str, &'a str, &'a str)> {
+pub(super) fn series<'a>(
+    exposition: &'a str,
+    pattern: Option<&Regex>,
+) -> Vec<(&'a str, &'a str, &'a str)> {
     let lines = exposition.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let read = |line: &'a str| {
         let (series, value) = split_value(line)?;
@@ -169,7 +171,8 @@ fn series<'a>(exposition: &'a str, pattern: Option<&Regex>) -> Vec<(&'a str, &'a
     lines.filter_map(read).filter(is_asked).collect()
 }
 
-/// Separates a series from its value; label values may hold spaces, a timestamp or exemplar may follow.
+/// Splits a line into series and value. Values of labels can contain spaces, and a timestamp or an exemplar can
+/// follow the value.
 fn split_value(line: &str) -> Option<(&str, &str)> {
     let mut is_quoted = false;
     let mut is_escaped = false;
@@ -199,7 +202,7 @@ fn number(text: &str) -> Cell {
     }
 }
 
-/// Returns name, type and meaning of each metric.
+/// Returns name, type and description of each metric.
 pub(super) fn described(exposition: &str) -> Vec<(String, String, String)> {
     let mut rows: Vec<(String, String, String)> = Vec::new();
     for line in exposition.lines() {

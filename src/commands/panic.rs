@@ -1,7 +1,7 @@
-//! What happens when the program has a defect.
+//! Handles defects of the program.
 //!
-//! A panic is told in one line and a hint instead of a trace; the process ends with 101. A server
-//! ends as a whole: a node that lost one of its threads must not go on.
+//! A panic prints one line and a hint instead of a backtrace, and the process exits with 101. A node ends as a whole:
+//! it must not continue without one of its threads.
 
 use std::{
     panic::{self, PanicHookInfo},
@@ -10,10 +10,10 @@ use std::{
 
 use crate::commands::{exit, stderr::Stderr};
 
-/// Whether a panic of any thread ends the process.
+/// A panic in any thread ends the process.
 static ENDS_PROCESS: AtomicBool = AtomicBool::new(false);
 
-/// Installs the hook.
+/// Installs the panic hook.
 pub fn install() {
     panic::set_hook(Box::new(|info| {
         let stderr = Stderr::plain();
@@ -26,7 +26,7 @@ pub fn install() {
     }));
 }
 
-/// From now on a panic of any thread ends the process.
+/// From now on, a panic in any thread ends the process.
 pub fn end_process() {
     ENDS_PROCESS.store(true, Ordering::SeqCst);
 }

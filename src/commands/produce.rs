@@ -1,4 +1,4 @@
-//! `prkdb produce`: events from a file or standard input.
+//! `prkdb produce`: appends events from a file or standard input.
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::commands::{
     complete,
     failure::{Failure, Result},
     load::{
-        self, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally, column,
+        self, Format, InputArgs, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally, column,
         read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
     },
     session::Session,
@@ -23,15 +23,15 @@ Examples:
   echo 'door opened' | prkdb produce events --key door-7 --header room=lab
   prkdb produce events readings.jsonl --key-field sensor --timestamp-field at --print-offsets
 
-Duplicates are kept, and a key is optional. With --checkpoint a run that is resumed appends nothing twice.";
+Duplicates are kept, and a key is optional. A run that is resumed with --checkpoint appends no record twice.";
 
-const KEY_FIELD: &str = "jsonl: the line is the value, this field of it the key; else \
+const KEY_FIELD: &str = "jsonl: the line is the value, and this field of it is the key. Without it, lines are \
     {\"key\",\"value\",\"headers\":[[\"k\",\"v\"]],\"timestamp\",\"partition\"}, with key_b64, value_b64, \
     headers_b64 for bytes";
 
-/// What `--create` stands for alone.
+/// Number of partitions of `--create` without a value.
 const PARTITIONS: &str = "3";
-/// The most records that a batch may be told to have.
+/// Upper limit of `--batch-size`.
 const BATCH_SIZE_MAX: i64 = 1_000_000;
 
 /// Arguments of `produce`.
@@ -41,10 +41,10 @@ pub struct Args {
     /// Collection to append to
     #[arg(add = complete::collections())]
     collection: String,
-    /// What is read.
+    /// Input options.
     #[command(flatten)]
     input: InputArgs,
-    /// Format of the file; auto goes by its extension, else lines: each is a value
+    /// Format of the file [default: by its first bytes and its extension, else lines]
     #[arg(long, value_name = "FMT", value_enum, default_value = "auto")]
     format: FormatArg,
     /// Column of the value [default: the row as a JSON object, named by the first row]
@@ -53,13 +53,13 @@ pub struct Args {
     /// Column of the time
     #[arg(long, value_name = "C")]
     timestamp_column: Option<String>,
-    /// The field of the key.
+    /// Field of the key.
     #[arg(long, value_name = "F", help = KEY_FIELD)]
     key_field: Option<String>,
-    /// jsonl: the line is the value, this field of it the time
+    /// jsonl: the line is the value, and this field of it is the time
     #[arg(long, value_name = "F")]
     timestamp_field: Option<String>,
-    /// How times are written, as in strftime [default: RFC 3339, or 10, 13 or 16 digits since 1970]
+    /// Format of times, as in strftime [default: RFC 3339, or a number of 10, 13 or 16 digits since 1970]
     #[arg(long, value_name = "STRFTIME", value_parser = TimestampFormat::parse)]
     timestamp_format: Option<TimestampFormat>,
     /// Key of every record
@@ -70,43 +70,43 @@ pub struct Args {
         conflicts_with_all = ["key_column", "key_field"]
     )]
     key: Option<OsString>,
-    /// Partition of every record; with a key index it must be the one of its key
+    /// Partition of every record; in a collection with a key index only the one of its key is allowed
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
-    /// Time of every record [default: when it is read; with --checkpoint when the run began]
+    /// Time of every record [default: when it is read; with --checkpoint, the start of the run]
     #[arg(long, value_name = "T", conflicts_with_all = ["timestamp_column", "timestamp_field"])]
     timestamp: Option<String>,
-    /// Header of every record; repeat for more
+    /// Header of every record; may be repeated
     #[arg(long = "header", value_name = "K=V")]
     headers: Vec<OsString>,
-    /// This text of a key means that there is none
+    /// Text that means: this record has no key
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     null_key: Option<OsString>,
-    /// This text of a value means that there is none
+    /// Text that means: this record has no value
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     tombstone: Option<OsString>,
-    /// How batches are compressed
+    /// Compression of batches
     #[arg(long, value_name = "CODEC", value_enum, default_value = "none")]
     compression: CompressionArg,
-    /// Most records in a batch; 4096 with a key index
+    /// Maximum number of records in a batch; 4096 with a key index
     #[arg(long, value_name = "N", default_value_t = 10_000,
         value_parser = clap::value_parser!(u32).range(1..=BATCH_SIZE_MAX))]
     batch_size: u32,
-    /// How long a record that came by a pipe waits for others
+    /// Time to wait for more records of a pipe before a batch is sent
     #[arg(long, value_name = "DUR", default_value = "0ms", value_parser = values::duration)]
     linger: Duration,
-    /// Batches under way for each partition, up to 16; the order of a partition is kept
+    /// Unacknowledged batches for each partition, up to 16; records stay in order
     #[arg(long, value_name = "N", default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=16))]
     in_flight: u16,
-    /// Create the collection if it does not exist, with 3 partitions unless told
+    /// Create the collection if it does not exist [default: with 3 partitions]
     #[arg(long, value_name = "PARTITIONS", num_args = 0..=1, require_equals = true,
         default_missing_value = PARTITIONS, value_parser = clap::value_parser!(u32).range(1..))]
     create: Option<u32>,
     /// Print partition, offset, time and key of each record
     #[arg(long, conflicts_with = "dry_run")]
     print_offsets: bool,
-    /// How it goes.
+    /// Options of the run.
     #[command(flatten)]
     run: RunArgs,
 }
@@ -114,9 +114,9 @@ pub struct Args {
 /// `--format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum FormatArg {
-    /// By the extension of the file.
+    /// Detect it by the first bytes and the extension of the file, else lines.
     Auto,
-    /// Values alone.
+    /// Each line is a value.
     Lines,
     /// Key, separator, value.
     Delimited,
@@ -126,14 +126,14 @@ enum FormatArg {
     Tsv,
     /// JSON objects.
     Jsonl,
-    /// Lengths and bytes.
+    /// Keys and values after their lengths.
     Frames,
 }
 
 /// `--compression`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum CompressionArg {
-    /// Not at all.
+    /// No compression.
     None,
     /// LZ4.
     Lz4,
@@ -148,13 +148,13 @@ enum CompressionArg {
 /// Runs `produce`.
 ///
 /// # Errors
-/// As [`load::run()`]; 3 where the collection does not exist and is not to be created.
+/// As [`load::run()`]; 3 if the collection does not exist and `--create` is not set.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     load::run(session, &args.job()?)
 }
 
-/// Produces records of a table in memory, as the command does with a file.
+/// Appends the records of a table in memory, as the command does with a file.
 ///
 /// # Errors
 /// As [`run`].
@@ -174,6 +174,7 @@ impl Args {
             input: &self.input,
             run: &self.run,
             parsing: self.parsing()?,
+            is_guessed: self.format == FormatArg::Auto && self.input.is_plain(),
             shape: self.shape()?,
             collection: self.collection.clone(),
             sending: Sending {
@@ -192,9 +193,23 @@ impl Args {
         })
     }
 
+    /// Returns the detected format, and whether each JSON line is a value as a whole.
+    fn detected_format(&self) -> (Format, bool) {
+        let named = self.input.format_by_extension();
+        let has_fields = self.key_field.is_some() || self.timestamp_field.is_some();
+        let is_table = named.is_some_and(Format::is_table);
+        match self.input.has_json_lines() {
+            Some(JsonLines { is_consumed }) if named.is_none() && (is_consumed || has_fields) => {
+                (Format::Jsonl, false)
+            }
+            Some(_) if is_table || self.input.is_json() => (Format::Jsonl, true),
+            _ => (named.unwrap_or(Format::Lines), false),
+        }
+    }
+
     fn format(&self) -> Format {
         match self.format {
-            FormatArg::Auto => self.input.format_by_extension().unwrap_or(Format::Lines),
+            FormatArg::Auto => self.detected_format().0,
             FormatArg::Lines => Format::Lines,
             FormatArg::Delimited => Format::Delimited,
             FormatArg::Csv => Format::Csv,
@@ -224,7 +239,9 @@ impl Args {
             Format::Lines => Ok(self.input.lines()),
             Format::Delimited => self.input.delimited(),
             Format::Csv | Format::Tsv => self.table(format),
-            Format::Jsonl if has_fields => {
+            Format::Jsonl
+                if has_fields || self.format == FormatArg::Auto && self.detected_format().1 =>
+            {
                 let fields = ObjectFields {
                     key: self.key_field.clone(),
                     timestamp: self.timestamp_field.clone(),
@@ -246,7 +263,7 @@ impl Args {
         let is_time_named =
             table.timestamp_column.as_ref().is_some_and(|(column, _)| column.is_name());
         let is_named = named.any(ColumnName::is_name) || is_time_named;
-        // Without a column for the value, the first row names the members of the object.
+        // Without a value column, the value is a JSON object, and the first row contains the names of its fields.
         table.has_header = table.has_header || is_named || table.value_column.is_none();
         Ok(Parsing::Table(table))
     }
@@ -271,7 +288,7 @@ impl Args {
     }
 }
 
-/// `name=value`; the value may hold more of `=` and any bytes.
+/// Parses `name=value`; the value can contain any bytes, including `=`.
 fn header(text: &OsString) -> Result<Header> {
     let wrong = |why: &str| Failure::usage(format!("--header: {why}"));
     let bytes = text.as_bytes();

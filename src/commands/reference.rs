@@ -1,12 +1,18 @@
-//! The reference pages of `docs/`, made from the same tables as help.
+//! Generates the reference pages of `docs/` from the same tables as the help.
 
 use std::fmt::Write as _;
 
 use prkdb_types::{ErrorCode, Retry};
 
-use crate::commands::{exit, help, metrics, tree::cli};
+use crate::{
+    commands::{exit, help, tree::cli},
+    node::{
+        metrics::{Description, LIMIT_REMEDIES, Metrics},
+        problems::{PROBLEMS, Problem},
+    },
+};
 
-/// Says at the head of a page where it comes from.
+/// First line of a generated page.
 const MADE: &str = "<!-- Made from the program: UPDATE=1 cargo test --test cli -->\n";
 
 /// Returns `docs/reference/cli.md`.
@@ -14,8 +20,14 @@ pub fn cli_page() -> String {
     let mut root = cli().term_width(100);
     root.build();
     let mut text = format!(
-        "{MADE}# Command line\n\nWhat `prkdb COMMAND --help` prints, for every command. Global options are told once, at the root.\n"
+        "{MADE}# Command line\n\nThe output of `prkdb COMMAND --help`, for every command. Global options are listed once, under `prkdb`.\n"
     );
+    text.push_str("\n| command | purpose |\n|---|---|\n");
+    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let name = command.get_name();
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let _ = writeln!(text, "| [`{name}`](#prkdb-{name}) | {about} |");
+    }
     add_command(&mut root, true, &mut text);
     let _ = write!(text, "\n## Environment\n\n```text\n{}```\n", help::environment());
     let _ = write!(text, "\n## Output formats\n\n```text\n{}```\n", help::FORMATS);
@@ -41,7 +53,7 @@ fn add_command(command: &mut clap::Command, is_root: bool, text: &mut String) {
     }
 }
 
-/// Leaves out the section of the options that the root's page tells.
+/// Removes the global options, which are described on the page of `prkdb`.
 fn without_global_options(help: &str) -> String {
     let mut out = String::new();
     let mut is_inside = false;
@@ -64,14 +76,18 @@ pub fn errors_page() -> String {
     let mut text = format!(
         "{MADE}# Errors\n\nThe name is `error.code` of the JSON form and `code` on the wire; the kind says what to do. \
          *Repeated* errors are sent again by the client itself, within its deadline and under the same sequence.\n\n\
-         | code | gRPC | kind | exit | repeated | what happened |\n|---|---|---|---|---|---|\n"
+         | code | gRPC | HTTP | kind | exit | repeated | what happened |\n|---|---|---|---|---|---|---|\n"
     );
     for code in ErrorCode::ALL {
         let grpc = code.grpc_code().map_or("-".to_owned(), |number| number.to_string());
         let repeated = if code.retry() == Retry::Automatic { "yes" } else { "no" };
         let (name, kind, exit, summary) =
             (code.name(), code.kind(), code.exit_code(), code.summary());
-        let _ = writeln!(text, "| {name} | {grpc} | {kind:?} | {exit} | {repeated} | {summary} |");
+        let http = code.http_status();
+        let _ = writeln!(
+            text,
+            "| {name} | {grpc} | {http} | {kind:?} | {exit} | {repeated} | {summary} |"
+        );
     }
     text.push_str("\n## Exit codes\n\n| code | name | when |\n|---|---|---|\n");
     for row in exit::TABLE {
@@ -83,9 +99,9 @@ pub fn errors_page() -> String {
 /// Returns `docs/reference/server-file.md`.
 pub fn server_file_page() -> String {
     let mut text = format!(
-        "{MADE}# The file of a server\n\n`prkdb serve --config FILE` takes its flags from a file as well, with `_` for `-`. A \
-         flag or variable wins over the file. Texts, sizes and durations stand in quotes.\n\n\
-         | key | value | what |\n|---|---|---|\n"
+        "{MADE}# Server configuration\n\n`prkdb serve --config FILE` takes its flags from a file as well, with `_` for `-`. A \
+         flag or variable wins over the file. Texts, sizes and durations are quoted.\n\n\
+         | key | value | meaning |\n|---|---|---|\n"
     );
     let mut root = cli();
     root.build();
@@ -101,11 +117,12 @@ pub fn server_file_page() -> String {
     text
 }
 
-/// Says what may stand behind a key.
+/// Describes the values of a key.
 fn value_of(flag: &clap::Arg) -> String {
     let choices: Vec<String> = flag
         .get_possible_values()
         .iter()
+        .filter(|value| !value.is_hide_set())
         .map(|value| format!("`\"{}\"`", value.get_name()))
         .collect();
     if !flag.get_action().takes_values() {
@@ -125,16 +142,27 @@ fn value_of(flag: &clap::Arg) -> String {
     }
 }
 
-/// Returns `docs/reference/metrics.md`, from what a node shows under `/metrics`.
-pub fn metrics_page(exposition: &str) -> String {
+/// Returns `docs/reference/metrics.md`.
+pub fn metrics_page() -> String {
     let mut text = format!(
-        "{MADE}# Metrics\n\nServed as OpenMetrics text under `/metrics` of the HTTP address, and by `prkdb \
-         metrics`. Names and labels are stable; labels have few values: methods, codes, limits, shards. A \
-         counter's samples end in `_total`, a histogram's in `_bucket`, `_sum` and `_count`; seconds and bytes \
-         are what the names say.\n\n| name | type | what |\n|---|---|---|\n"
+        "{MADE}# Metrics\n\nA node serves these as OpenMetrics text under `/metrics` of its HTTP address, and to `prkdb \
+         metrics`. [Monitoring](../guide/monitoring.md) has dashboards and alerts for them. Names and labels are \
+         stable. A counter's samples end in `_total`, a histogram's in `_bucket`, `_sum` and `_count`.\n\n\
+         A metric by collection or group has at most 1,000 series: further names share the series of the empty name. \
+         The coordinator of a group reports its lag. For the age it reads at most 1,024 batches in a scrape, from each \
+         group's partitions with most lag.\n\n| name | type | labels | meaning |\n|---|---|---|---|\n"
     );
-    for (name, kind, help) in metrics::described(exposition) {
-        let _ = writeln!(text, "| {name} | {kind} | {help} |");
+    for Description { name, kind, labels, help } in Metrics::descriptions() {
+        let _ = writeln!(text, "| {name} | {} | {} | {help}. |", kind.as_str(), labels.join(", "));
+    }
+    text += "\n## Problems\n\nThe reasons that `prkdb status` prints, and the label `code` of `prkdb_problem`.\n\n\
+             | reason | severity | what to do |\n|---|---|---|\n";
+    for Problem { code, severities, advice } in PROBLEMS {
+        let _ = writeln!(text, "| `{code}` | {} | {advice} |", severities.join(" or "));
+    }
+    text += "\n## Limits\n\nThe label `limit` of `prkdb_limit_rejections`.\n\n| limit | on | what to do |\n|---|---|---|\n";
+    for [name, limited, remedy] in LIMIT_REMEDIES {
+        let _ = writeln!(text, "| `{name}` | {limited} | {remedy} |");
     }
     text
 }

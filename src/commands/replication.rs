@@ -1,20 +1,21 @@
-//! `prkdb replication`: standbys, which follow the cluster without a vote.
+//! `prkdb replication`: adds, lists and removes standbys.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use prkdb_client::{Client, Endpoint, ErrorCode, wire::ClusterMember};
 use tokio::time::{sleep, timeout};
 
 use crate::commands::{
     failure::{Failure, Result},
-    output::{Cell, Column, Kind, Listing},
+    member::lags,
+    output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
     values,
 };
 
-/// How often it is looked how far a standby is.
+/// Interval at which the lag of a standby is checked.
 const LOOKS: Duration = Duration::from_millis(200);
-/// A standby that has not answered for so long is told to be gone.
+/// A standby without an answer for this long is shown as unreachable.
 const SILENCE_MAX_MS: u64 = 2000;
 
 const EXAMPLES: &str = "\
@@ -46,13 +47,13 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Let a node that was started with --standby follow
+    /// Add a standby: a node that was started with --standby
     Add(AddArgs),
-    /// Let a standby follow no longer
+    /// Remove a standby
     Remove(RemoveArgs),
-    /// List the standbys, and how far they are
+    /// List the standbys and their lag
     List(ListArgs),
-    /// Wait until standbys have everything
+    /// Wait until standbys have all entries
     Wait(WaitArgs),
 }
 
@@ -64,7 +65,7 @@ struct AddArgs {
     /// Address of the standby
     #[arg(value_name = "ADDR")]
     target: String,
-    /// Wait until it has everything, at most so long
+    /// Wait until the standby has all entries, at most for this time
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
     /// Check everything and change nothing
@@ -80,7 +81,7 @@ struct RemoveArgs {
     /// Id or address of the standby
     #[arg(value_name = "ID|ADDR")]
     target: String,
-    /// Do not fail where there is no such standby
+    /// Succeed if there is no such standby
     #[arg(long)]
     if_exists: bool,
 }
@@ -97,7 +98,7 @@ struct WaitArgs {
     /// Id of the standby [default: all of them]
     #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
-    /// So many entries may be missing
+    /// Number of entries that may still be missing
     #[arg(long, value_name = "N", default_value_t = 0)]
     lag: u64,
 }
@@ -105,34 +106,40 @@ struct WaitArgs {
 /// Runs `replication`.
 ///
 /// # Errors
-/// 3 where there is no such standby, 4 where it does not answer, 7 where it is none, 5 where it is behind for too long.
+/// 3 if there is no such standby, 4 if it does not answer, 7 if the node is not a standby, 5 if it does not catch up
+/// in time.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     match args.command {
         Command::Add(args) => add(session, args).await,
         Command::Remove(RemoveArgs { target, if_exists }) => {
             let target = normal(&target)?;
+            session.confirmation.reversible(&format!("remove standby {target}"))?;
             let client = session.client().await?;
-            session.confirmation.reversible(&format!("let standby {target} follow no longer"))?;
-            match session.writing(client.stop_replication(&target)).await {
-                Ok(id) => session.output.confirmation(&format!("standby {id} follows no longer")),
+            let (id, text) = match session.writing(client.stop_replication(&target)).await {
+                Ok(id) => (Some(id), format!("removed standby {id}")),
                 Err(error) if if_exists && error.code() == ErrorCode::NodeNotFound => {
-                    session.output.confirmation(&format!("{target} is no standby"))
+                    (None, format!("{target} is no standby"))
                 }
-                Err(error) => Err(session::failure(&error).into()),
-            }
+                Err(error) => return Err(session::failure(&error).into()),
+            };
+            let mut document = Object::document("prkdb.replication-remove/1");
+            document.add("node", id).add("changed", id.is_some());
+            session.output.done(&document, &text)
         }
         Command::List(ListArgs {}) => list(session).await,
         Command::Wait(WaitArgs { id, lag }) => {
             let client = session.client().await?;
             let limit = session.timeout;
             wait(&client, id, lag, limit).await?;
-            session.output.confirmation("the standbys have everything")
+            let mut document = Object::document("prkdb.replication-wait/1");
+            document.add("node", id).add("lag_limit", lag);
+            session.output.done(&document, "the standbys have all entries")
         }
     }
 }
 
-/// Returns an id as it is, and an address with its port.
+/// Adds the default port to an address; leaves an id unchanged.
 fn normal(target: &str) -> Result<String> {
     if target.parse::<u64>().is_ok() {
         return Ok(target.to_owned());
@@ -147,18 +154,26 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     let started = session.writing(client.start_replication(&target, dry_run)).await;
     let started = started.map_err(|error| session::failure(&error))?;
     let id = started.node;
-    session.output.confirmation(&match (started.is_changed, dry_run) {
+    let text = match (started.is_changed, dry_run) {
         (false, _) => format!("already replicating to {target} (id {id})"),
         (true, true) => format!("{target} can be a standby (id {id})"),
         (true, false) => format!("added replication target {target} (id {id})"),
-    })?;
+    };
+    let mut document = Object::document("prkdb.replication-add/1");
+    document.add("node", id).add("address", target);
+    document.add("dry_run", dry_run).add("changed", started.is_changed && !dry_run);
+    session.output.done(&document, &text)?;
     let Some(limit) = limit.filter(|_| !dry_run) else { return Ok(()) };
     session.output.flush()?;
     wait(&client, Some(id), 0, Some(limit)).await?;
+    if session.output.options.format.is_json() {
+        // The JSON document was printed already, and the exit code says the rest.
+        return Ok(());
+    }
     session.output.confirmation(&format!("standby {id} has everything"))
 }
 
-/// Waits until standbys lack at most so many entries.
+/// Waits until standbys lack at most `most` entries.
 async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duration>) -> Result {
     let client = client.with_deadline(None);
     let behind = async {
@@ -186,16 +201,12 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
     })
 }
 
-/// Returns the standbys, and the most entries that each lacks in a shard.
+/// Returns the standbys with their lag: the largest one over all shards.
 async fn standbys(client: &Client) -> Result<Vec<(ClusterMember, Option<u64>)>> {
     let failed = |error| session::failure(&error);
     let members = client.list_members().await.map_err(failed)?;
     let shards = client.list_shards().await.map_err(failed)?;
-    let mut lags: BTreeMap<u64, Option<u64>> = BTreeMap::new();
-    for replica in shards.into_iter().flat_map(|shard| shard.replicas) {
-        let worst = lags.entry(replica.node).or_insert(Some(0));
-        *worst = worst.zip(replica.lag).map(|(worst, lag)| worst.max(lag));
-    }
+    let lags = lags(shards);
     let standbys = members.into_iter().filter(|member| member.is_standby);
     let lag = |member: &ClusterMember| lags.get(&member.node).copied().flatten();
     Ok(standbys

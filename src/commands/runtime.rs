@@ -1,8 +1,12 @@
-//! Runs a command until it ends or a signal ends it.
+//! Runs a command until it ends, or until a signal stops it.
 
-use std::time::Duration;
+use std::{os::fd::AsFd as _, time::Duration};
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    io::Interest,
+    net::unix::pipe,
+    signal::unix::{Signal, SignalKind, signal},
+};
 
 use crate::commands::{
     exit,
@@ -10,15 +14,15 @@ use crate::commands::{
     session::Session,
 };
 
-/// How long a command that was ended by a signal may take to remove what it has not finished.
+/// Time for a command to clean up after a signal.
 const CLEARING_UP: Duration = Duration::from_secs(5);
-/// How long after a signal a command that prints may still wait for the reader.
+/// Time to wait for the reader of stdout after a signal.
 const STUCK: Duration = Duration::from_secs(2);
 
-/// Runs a command on the thread it was called on, until it ends or a signal does.
+/// Runs a command on the calling thread.
 ///
 /// # Errors
-/// Those of the command; 130 or 143 after a signal.
+/// Errors of the command; 130 or 143 after a signal.
 pub fn block_on(
     session: &mut Session,
     command: impl AsyncFnOnce(&mut Session) -> Result,
@@ -26,8 +30,8 @@ pub fn block_on(
     run_in(runtime()?, session, command)
 }
 
-/// As [`block_on`], for a command that prints without end: a reader of stdout that pauses holds up neither the
-/// connection nor, for long, a signal.
+/// Like [`block_on`], for a command with unlimited output. A slow reader of stdout blocks neither its connection nor,
+/// for long, a signal.
 ///
 /// # Errors
 /// As [`block_on`].
@@ -53,13 +57,13 @@ fn run_in(
             code = signals.next() => Err(interrupted(code, is_writing.get())),
         }
     });
-    // Work on a thread that blocks clears up after itself, if it can.
+    // Blocking work on other threads gets some time to clean up.
     runtime.shutdown_timeout(CLEARING_UP);
     ended
 }
 
-/// Ends the process after a signal, where the thread that should do so waits for a reader of stdout. It goes with
-/// its runtime, and so does nothing where that ends in time.
+/// Ends the process after a signal if the main thread is blocked by the reader of stdout. Does nothing if the runtime
+/// ends in time, since it is dropped with it.
 pub async fn end_a_stuck_process() {
     let Ok(mut signals) = Signals::new() else { return };
     let code = signals.next().await;
@@ -68,7 +72,18 @@ pub async fn end_a_stuck_process() {
     std::process::exit(i32::from(code));
 }
 
-/// Returns a runtime on the calling thread; it starts faster than one with threads.
+/// Waits until the reader of stdout has ended; forever if that cannot be detected.
+pub async fn reader_gone() {
+    let watched = std::io::stdout().as_fd().try_clone_to_owned();
+    if let Ok(stdout) = watched.and_then(pipe::Sender::from_owned_fd_unchecked)
+        && stdout.ready(Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Returns a runtime on the calling thread, which starts faster than one with threads.
 ///
 /// # Errors
 /// Exit 13.
@@ -77,7 +92,7 @@ pub fn runtime() -> Result<tokio::runtime::Runtime> {
     runtime.map_err(|error| Failure::io("start the runtime", &error).into())
 }
 
-/// Returns a runtime with a thread of its own, for a command that blocks on the calling one.
+/// Returns a runtime with one thread, for a command that blocks the calling thread.
 ///
 /// # Errors
 /// Exit 13.
@@ -89,20 +104,20 @@ pub fn threaded_runtime() -> Result<tokio::runtime::Runtime> {
 
 fn interrupted(code: u8, is_writing: bool) -> Stop {
     if is_writing {
-        let message = "interrupted: the write under way may or may not be applied";
+        let message = "interrupted: the pending write may or may not be applied";
         return Failure::interrupted(code, message).outcome(Outcome::Unknown).into();
     }
     Stop::Quiet(code)
 }
 
-/// The signals that end a client command.
+/// The signals that stop a client command.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
 }
 
 impl Signals {
-    /// Takes the signals over; call it inside a runtime.
+    /// Installs handlers for the signals. Needs a tokio runtime.
     ///
     /// # Errors
     /// Exit 13.
@@ -116,9 +131,9 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal and returns the exit code that stands for it.
+    /// Waits for a signal; returns the exit code for it.
     ///
-    /// Cancel safety: a signal is not lost when the future is dropped.
+    /// Cancel safety: dropping the future loses no signal.
     pub async fn next(&mut self) -> u8 {
         tokio::select! {
             _ = self.interrupt.recv() => exit::INTERRUPTED,

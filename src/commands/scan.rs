@@ -1,17 +1,18 @@
-//! `prkdb scan`: keys in order.
+//! `prkdb scan`: prints keys in order.
 
 use std::ffi::OsString;
 
-use prkdb_client::{Row, Scan, ScanStream};
+use prkdb_client::{Scan, ScanStream};
 
 use crate::commands::{
     collection_arg::CollectionArg,
     failure::{Failure, Result},
     get::Level,
     input::{self, Encoding},
-    output::{Cell, Column, Kind, Listing, Object, Rows},
+    output::Rows,
     session::{self, Session},
 };
+use crate::documents::keys::{self, KEYS, ROWS};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,30 +21,15 @@ Examples:
   prkdb scan --count -c flights
   prkdb scan -o ndjson > backup.jsonl";
 
-const KEY: Column = Column::new("KEY", "key", Kind::Bytes);
-const VALUE: Column = Column::new("VALUE", "value", Kind::Bytes);
-const VERSION: Column = Column::new("VERSION", "version", Kind::Number);
-const PARTITION: Column = Column::new("PARTITION", "partition", Kind::Number);
-
-const TTL: Column = Column::new("TTL", "ttl", Kind::Duration);
-
-const ROWS: Listing = Listing {
-    schema: "prkdb.scan/1",
-    columns: &[KEY, VALUE, VERSION, PARTITION, TTL],
-    empty: "(no keys)",
-};
-
-const KEYS: Listing = Listing { schema: "prkdb.scan/1", columns: &[KEY], empty: "(no keys)" };
-
 /// Arguments of `scan`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Only keys that begin with it
+    /// Only keys with this prefix
     prefix: Option<OsString>,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of PREFIX and of the keys in --from and --to; without it, their bytes as they are
+    /// Encoding of PREFIX and of the keys in --from and --to [default: their bytes as they are]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
     /// First key, inclusive
@@ -55,10 +41,10 @@ pub struct Args {
     /// From the last key to the first
     #[arg(long)]
     reverse: bool,
-    /// Print keys alone
+    /// Print keys without values
     #[arg(long)]
     keys_only: bool,
-    /// Print only how many keys there are
+    /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["keys_only", "reverse"])]
     count: bool,
     /// How fresh the read must be
@@ -69,17 +55,17 @@ pub struct Args {
 /// Runs `scan`.
 ///
 /// # Errors
-/// 3 where the collection does not exist.
+/// 3 if the collection does not exist.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     if session.output.options.sort.is_some() {
-        let failure = Failure::usage("scan --sort: keys come in their own order");
-        return Err(failure.hint("--reverse turns it round").into());
+        let failure = Failure::usage("scan --sort: keys are always printed in order");
+        return Err(failure.hint("--reverse reverses the order").into());
     }
     let scan = request(session, &args)?;
     let listing = if args.keys_only { KEYS } else { ROWS };
-    // Wrong columns are refused before anything is asked.
-    // What is written as JSON is read again, and then lasts as long. Lines of text stay as they are.
+    // Refuse unknown columns before asking the server. JSON output can be loaded again, so it includes the time to
+    // live; lines of text do not.
     let columns = if session.output.options.format.is_json() { 5 } else { 4 };
     let rows = session.output.begin_first(listing, columns)?;
     let client = session.client().await?;
@@ -88,7 +74,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         let count = stream.finish().await.map_err(|error| session::failure(&error))?;
         return print_count(session, count);
     }
-    print_rows(session, &args, rows, &mut stream).await
+    print_rows(session, rows, &mut stream).await
 }
 
 fn request(session: &Session, args: &Args) -> Result<Scan> {
@@ -111,14 +97,9 @@ fn request(session: &Session, args: &Args) -> Result<Scan> {
     Ok(if args.count { scan.count_only() } else { scan })
 }
 
-async fn print_rows(
-    session: &mut Session,
-    args: &Args,
-    mut rows: Rows,
-    stream: &mut ScanStream,
-) -> Result {
+async fn print_rows(session: &mut Session, mut rows: Rows, stream: &mut ScanStream) -> Result {
     while let Some(row) = stream.next_row().await.map_err(|error| session::failure(&error))? {
-        rows.row(&mut session.output, &cells(args, &row))?;
+        rows.row(&mut session.output, &keys::row(&row))?;
     }
     rows.end(&mut session.output, &session.stderr)?;
     if stream.revisions().len() > 1 {
@@ -129,23 +110,9 @@ async fn print_rows(
     Ok(())
 }
 
-fn cells(args: &Args, row: &Row) -> Vec<Cell> {
-    if args.keys_only {
-        return vec![Cell::Bytes(row.key.to_vec())];
-    }
-    vec![
-        Cell::Bytes(row.key.to_vec()),
-        Cell::Bytes(row.value.to_vec()),
-        Cell::Number(row.version),
-        Cell::Number(u64::from(row.partition)),
-        row.ttl_ms.map_or(Cell::Absent, Cell::Duration),
-    ]
-}
-
 fn print_count(session: &mut Session, count: u64) -> Result {
     if session.output.options.format.is_json() {
-        let mut document = Object::document("prkdb.scan-count/1");
-        document.add("count", count);
+        let document = keys::count(count);
         return session.output.document(&document);
     }
     session.output.line(&count.to_string())

@@ -1,51 +1,54 @@
-//! One run of a client command: its settings, its outputs, its connection.
+//! Settings, output and connection of a client command.
 //!
-//! Turns global options, environment and configuration files into settings, opens the client when a
-//! command needs it, and turns the client's errors into ours.
+//! It combines global options, environment variables and configuration files into settings, and turns errors of the
+//! client into those of commands.
 
-use std::{
-    cell::Cell, error::Error as _, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Duration,
-};
+use std::{cell::Cell, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Duration};
 
 use clap::ValueEnum as _;
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint};
+use prkdb_client::{Client, ClientOptions, Endpoint};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
 use crate::commands::{
+    access::credentials::Source,
     config::Config,
     confirm::Confirmation,
-    failure::{Failure, Outcome, Result},
+    failure::{Failure, Result},
     global::{Global, Units},
-    output::{Format, Output, OutputOptions, UnitStyle},
+    output::{Format, Output, OutputOptions, TimeStyle, UnitStyle},
     stderr::{self, Stderr},
+    zone,
 };
+pub(crate) use crate::documents::client_error::failure;
 
-/// A command's surroundings.
+/// Context of a client command.
 pub struct Session {
-    /// Where results go.
+    /// Output to stdout.
     pub output: Output,
-    /// Where the rest goes.
+    /// Output to stderr.
     pub stderr: Stderr,
-    /// How confirmations are answered.
+    /// How questions are answered.
     pub confirmation: Confirmation,
-    /// How the client is made.
+    /// Connection options.
     pub options: ClientOptions,
-    /// The deadline of the whole command.
+    /// Where [`Session::read_credentials`] finds them.
+    pub credentials: Source,
+    /// Time limit of the whole command.
     pub timeout: Option<Duration>,
-    /// Set while a write is under way, so that an interrupt can say so.
+    /// Set while a write is in progress, so that an interrupt can report it.
     pub is_writing: Rc<Cell<bool>>,
-    /// Whether a flag names a server.
+    /// Whether an option names a server.
     pub is_server_named: bool,
-    /// The collection that the configuration names.
+    /// Collection that the configuration names.
     pub configured_collection: Option<String>,
 }
 
 impl Session {
-    /// Prepares a command.
+    /// Creates the context from options, environment and configuration files.
     ///
     /// # Errors
-    /// A wrong configuration or address is exit 2.
+    /// Exit 2 for an invalid configuration or address.
     pub fn new(global: &Global, is_server_named: bool) -> Result<Self> {
         let config = Config::load(global.config.as_deref(), global.profile.as_deref())?;
         let output = Output::stdout(output_options(global, &config)?);
@@ -72,6 +75,7 @@ impl Session {
             stderr,
             confirmation,
             options: client_options(global, &config, timeout)?,
+            credentials: Source::of(global, &config),
             timeout,
             is_writing: Rc::default(),
             is_server_named,
@@ -79,20 +83,29 @@ impl Session {
         })
     }
 
-    /// Connects; every operation of the handle ends with the command's deadline.
+    /// Adds the credentials to the connection options.
     ///
     /// # Errors
-    /// Exit 4 where no server answers.
+    /// As [`Source::read`].
+    pub fn read_credentials(&mut self) -> Result {
+        self.options = self.options.clone().with_credentials(self.credentials.read()?);
+        Ok(())
+    }
+
+    /// Connects. All operations of the client end with the deadline of the command.
+    ///
+    /// # Errors
+    /// Exit 4 if no server answers.
     pub async fn client(&self) -> Result<Client> {
         self.client_until(self.deadline()).await
     }
 
-    /// Returns when what begins now must have ended; `None` = no limit.
+    /// Returns the deadline of an operation that starts now; `None` = no limit.
     pub fn deadline(&self) -> Option<Instant> {
         self.timeout.map(|timeout| Instant::now() + timeout)
     }
 
-    /// Connects with a deadline for connecting alone, for commands that stream.
+    /// Connects with a deadline, which does not apply to the operations of the client: for streaming commands.
     ///
     /// # Errors
     /// As [`Session::client`].
@@ -112,13 +125,13 @@ impl Session {
         Ok(connected.map_err(|error| failure(&error))?.with_deadline(deadline))
     }
 
-    /// The error of a command whose deadline passed before anything was sent.
+    /// Returns the error of a command that timed out before it sent anything.
     pub fn deadline_passed(&self, what: &str) -> Failure {
         let timeout = humantime::format_duration(self.timeout.unwrap_or_default());
         Failure::of(ErrorCode::Deadline, format!("{what}: no answer within {timeout}"))
     }
 
-    /// Marks a write as under way while the future runs.
+    /// Runs a future, and marks a write as in progress meanwhile.
     pub async fn writing<T>(&self, write: impl Future<Output = T>) -> T {
         self.is_writing.set(true);
         let done = write.await;
@@ -127,63 +140,11 @@ impl Session {
     }
 }
 
-/// Turns an error of the client into one of a command.
-pub fn failure(error: &ClientError) -> Failure {
-    if let ClientError::Address { .. } = error {
-        return Failure::usage(error.to_string());
-    }
-    let (code, message) = match error {
-        // A status without a cause was sent by a server, not made by the transport.
-        ClientError::Broken { source, operation, .. } if source.source().is_none() => {
-            (code_of(source.code()), format!("{operation}: {}", source.message()))
-        }
-        _ => (error.code(), error.to_string()),
-    };
-    let mut failure = Failure::of(code, message).retryable(error.is_retryable());
-    if let Some(hint) = hint(error) {
-        failure = failure.hint(hint);
-    }
-    if let Some(outcome) = error.outcome() {
-        failure = failure.outcome(match outcome {
-            prkdb_client::Outcome::NotApplied => Outcome::NotApplied,
-            prkdb_client::Outcome::Unknown => Outcome::Unknown,
-            prkdb_client::Outcome::Applied => Outcome::Applied,
-        });
-    }
-    match error {
-        ClientError::Broken { address, .. } | ClientError::Protocol { address, .. } => {
-            failure.node(address.clone())
-        }
-        ClientError::Refused(refusal) if !refusal.leader_address.is_empty() => {
-            failure.node(refusal.leader_address.clone())
-        }
-        _ => failure,
-    }
-}
-
-/// The codes that a break of the connection may have, where a server sent them without a detail.
-fn code_of(code: tonic::Code) -> ErrorCode {
-    match code {
-        tonic::Code::Cancelled => ErrorCode::Deadline,
-        tonic::Code::Unavailable => ErrorCode::Unreachable,
-        _ => ErrorCode::Internal,
-    }
-}
-
-fn hint(error: &ClientError) -> Option<String> {
-    match error {
-        ClientError::Unreachable { .. } => {
-            Some("start a node with: prkdb serve, or name one with: --server HOST:PORT".to_owned())
-        }
-        ClientError::Refused(refusal) if !refusal.hint.is_empty() => Some(refusal.hint.clone()),
-        ClientError::UnknownOutcome { .. } => {
-            Some("read the key to see whether it was applied".to_owned())
-        }
-        _ => None,
-    }
-}
-
 fn output_options(global: &Global, config: &Config) -> Result<OutputOptions> {
+    if global.time == TimeStyle::Local {
+        zone::check_local()
+            .map_err(|why| Failure::usage(format!("--time local: {why}")).hint("--time utc"))?;
+    }
     let is_terminal = std::io::stdout().is_terminal();
     let format = match (global.output, config.get(|layer| layer.output.clone())) {
         (Some(format), _) => format,
@@ -224,7 +185,7 @@ fn sort_key(text: &str) -> Result<(String, bool)> {
     }
 }
 
-/// `COLUMNS` wins over the terminal, as it does elsewhere.
+/// `COLUMNS` takes precedence over the terminal, as usual.
 fn terminal_width() -> Option<u16> {
     let columns = std::env::var("COLUMNS").ok().and_then(|text| u16::from_str(&text).ok());
     columns.or_else(|| terminal_size::terminal_size().map(|(width, _)| width.0))
@@ -249,7 +210,9 @@ fn client_options(
         global.servers.clone()
     };
     let mut servers = Vec::new();
-    for address in &named {
+    // Lists written by people or scripts can contain spaces, and a comma at the end.
+    for address in named.iter().map(|address| address.trim()).filter(|address| !address.is_empty())
+    {
         servers.push(Endpoint::parse(address).map_err(|error| failure(&error))?);
     }
     let defaults = ClientOptions::default();

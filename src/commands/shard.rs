@@ -1,4 +1,4 @@
-//! `prkdb shard`: the parts that a cluster's data is divided into, and their replicas.
+//! `prkdb shard`: lists shards and their replicas.
 
 use prkdb_client::{
     ErrorCode,
@@ -73,7 +73,7 @@ struct DescribeArgs {
 /// Runs `shard`.
 ///
 /// # Errors
-/// 3 where there is no such shard.
+/// 3 if there is no such shard.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     let listing = match args.command {
@@ -87,13 +87,14 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Command::List(ListArgs {}) => shards.iter().map(shard_row).collect(),
         Command::Describe(DescribeArgs { shard: number }) => {
             let shard = shards.into_iter().find(|shard| shard.shard == number);
-            let shard = shard.ok_or_else(|| {
+            let mut shard = shard.ok_or_else(|| {
                 let failure = Failure::of(
                     ErrorCode::PartitionNotFound,
                     format!("no shard {number} in the cluster"),
                 );
                 failure.hint("prkdb shard list")
             })?;
+            shard.replicas.sort_by_key(|replica| replica.node);
             shard.replicas.iter().map(replica_row).collect()
         }
     };

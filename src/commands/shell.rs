@@ -1,8 +1,8 @@
-//! Words as a shell reads them, for commands that are told.
+//! Quotes words for commands that users copy into a shell.
 
 use std::{ffi::OsStr, fmt::Write as _, os::unix::ffi::OsStrExt as _};
 
-/// Returns a word as it is, in quotes, or, where it has bytes that cannot be shown, with escapes.
+/// Returns a word, quoted if necessary, with escapes for bytes that cannot be printed.
 pub(crate) fn quoted(word: &OsStr) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=+:,./@%".contains(c);
     match word.to_str() {

@@ -1,7 +1,6 @@
-//! What a command says on stderr: errors, hints, warnings, notices.
+//! Prints errors, hints, warnings and notices to stderr.
 //!
-//! Owns stderr. It never writes results, and it never fails: where stderr is gone there is nobody
-//! left to tell.
+//! It never prints results, and ignores errors: if stderr is closed, nobody can be notified.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -9,27 +8,27 @@ use anstyle::{AnsiColor, Style};
 
 use crate::commands::{failure::Failure, global::ColorChoice, output::one_line};
 
-/// How much, and in which form, a command talks.
+/// Settings of the output to stderr.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent switches, each with a flag")]
 pub struct Stderr {
-    /// No notices, hints or progress.
+    /// Print no notices, hints or progress.
     pub is_quiet: bool,
-    /// Errors also as one JSON line.
+    /// Print errors also as one line of JSON.
     pub is_json: bool,
-    /// Escape sequences for colours.
+    /// Use colours.
     pub is_coloured: bool,
-    /// Progress may be drawn.
+    /// Draw progress.
     pub has_progress: bool,
 }
 
 impl Stderr {
-    /// What is used before the command line is understood.
+    /// Returns the settings for errors in the command line.
     pub fn plain() -> Self {
         Self { is_quiet: false, is_json: false, is_coloured: false, has_progress: false }
     }
 
-    /// Tells how a command ended.
+    /// Prints the error that ended a command.
     pub fn failure(&self, failure: &Failure) {
         self.line("prkdb:", AnsiColor::Red, &failure.message());
         if let Some(hint) = failure.hint_text()
@@ -45,31 +44,31 @@ impl Stderr {
         }
     }
 
-    /// Says what went wrong with one item while the command goes on.
+    /// Prints the error of one item, while the command continues.
     pub fn item_failed(&self, message: &str) {
         self.line("prkdb:", AnsiColor::Red, &one_line(message));
     }
 
-    /// Warns; also with `--quiet`.
+    /// Prints a warning, also with `--quiet`.
     pub fn warning(&self, message: &str) {
         self.line("warning:", AnsiColor::Yellow, &one_line(message));
     }
 
-    /// Adds a hint to what was said.
+    /// Prints a hint.
     pub fn hint(&self, message: &str) {
         if !self.is_quiet {
             self.line("hint:", AnsiColor::Cyan, &one_line(message));
         }
     }
 
-    /// Says something that is neither result nor error.
+    /// Prints a message that is neither a result nor an error.
     pub fn notice(&self, message: &str) {
         if !self.is_quiet {
             write(format!("{}\n", one_line(message)).as_bytes());
         }
     }
 
-    /// Writes text of several lines, such as the help for an empty command line.
+    /// Prints a text of several lines, such as the help for an empty command line.
     pub fn text(&self, text: &str) {
         write(text.as_bytes());
     }
@@ -85,12 +84,12 @@ impl Stderr {
     }
 }
 
-/// One `write` for each message, so that lines of several processes do not mix.
+/// One `write` for each message: messages of several processes do not mix.
 fn write(bytes: &[u8]) {
     let _written = io::stderr().lock().write_all(bytes);
 }
 
-/// Decides about colour for one of the two outputs: the flag wins over the environment.
+/// Returns whether an output is coloured: the option takes precedence over the environment.
 pub fn is_coloured(choice: ColorChoice, is_terminal: bool) -> bool {
     let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     match choice {

@@ -1,4 +1,4 @@
-//! `prkdb ttl`, `prkdb expire`, `prkdb persist`: how long a key's value lasts.
+//! `prkdb ttl`, `prkdb expire`, `prkdb persist`: show and change the time to live of a key.
 
 use std::{ffi::OsString, time::Duration};
 
@@ -17,14 +17,14 @@ use crate::commands::{
 
 const EXPIRES_AT: Column = Column::new("EXPIRES-AT", "expires_at", Kind::Time);
 
-/// The key that each of the commands is about.
+/// Options that the three commands share.
 #[derive(Debug, clap::Args)]
 pub struct KeyArgs {
     /// Key
     key: OsString,
     #[command(flatten)]
     collection: CollectionArg,
-    /// Encoding of KEY; without it, its bytes as they are
+    /// Encoding of KEY [default: its bytes as they are]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
 }
@@ -43,7 +43,7 @@ pub struct Args {
 pub struct ExpireArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// After so long, such as 30s or 1h; without it, now
+    /// Time to live, such as 30s or 1h [default: expire now]
     #[arg(long = "in", value_name = "DUR", value_parser = values::duration)]
     after: Option<Duration>,
 }
@@ -72,7 +72,7 @@ fn not_found(key: &[u8]) -> Failure {
 /// Runs `ttl`.
 ///
 /// # Errors
-/// 3 where the key has no value.
+/// 3 if the key has no value.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     let (collection, key) = args.key.parse(session)?;
@@ -99,7 +99,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 /// Runs `expire`.
 ///
 /// # Errors
-/// 3 where the key has no value.
+/// 3 if the key has no value.
 pub async fn expire(session: &mut Session, args: ExpireArgs) -> Result {
     session.output.refuse_special_formats()?;
     let (collection, key) = args.key.parse(session)?;
@@ -111,7 +111,7 @@ pub async fn expire(session: &mut Session, args: ExpireArgs) -> Result {
 /// Runs `persist`.
 ///
 /// # Errors
-/// 3 where the key has no value.
+/// 3 if the key has no value.
 pub async fn persist(session: &mut Session, args: PersistArgs) -> Result {
     session.output.refuse_special_formats()?;
     let (collection, key) = args.key.parse(session)?;

@@ -1,6 +1,6 @@
-//! What is said about a command line that cannot be understood, or that asks for help.
+//! Messages for an invalid command line, and for help.
 //!
-//! The parser's text of several lines becomes the one line and the hint that every error has.
+//! An error of the parser, which has several lines, is turned into one line and a hint, like every other error.
 
 mod hint;
 
@@ -18,7 +18,7 @@ use crate::commands::{
     stderr::{self, Stderr},
 };
 
-/// Prints what the parser has to say and returns the exit code.
+/// Prints the message of the parser; returns the exit code.
 pub(crate) fn unparsed(error: &clap::Error, args: &[OsString]) -> u8 {
     let choice = color_choice(args);
     match error.kind() {
@@ -31,7 +31,7 @@ pub(crate) fn unparsed(error: &clap::Error, args: &[OsString]) -> u8 {
             Stderr::plain().text(&text(error, is_coloured));
             exit::USAGE
         }
-        // A variable that stands for a flag keeps the parser from seeing that nothing was given.
+        // With a variable that replaces an option, the parser does not notice that the command line is empty.
         ErrorKind::MissingSubcommand => {
             Stderr::plain().text(&hint::called(args).render_help().to_string());
             exit::USAGE
@@ -53,7 +53,7 @@ fn text(error: &clap::Error, is_coloured: bool) -> String {
     if is_coloured { rendered.ansi().to_string() } else { rendered.to_string() }
 }
 
-/// The parser's first paragraph is the message; its tip, or else its usage line, is the hint.
+/// The first paragraph of the parser is the message. Its tip, or else its usage line, is the hint.
 fn failure(error: &clap::Error, args: &[OsString]) -> Failure {
     let text = error.render().to_string();
     let mut paragraphs = text.split("\n\n");
@@ -82,7 +82,7 @@ fn failure(error: &clap::Error, args: &[OsString]) -> Failure {
     }
 }
 
-/// The flag counts even where the rest of the line cannot be understood.
+/// Finds `--color` even if the rest of the command line is invalid.
 fn color_choice(args: &[OsString]) -> ColorChoice {
     match value_of(args, &["--color"]) {
         Some("always") => ColorChoice::Always,
@@ -119,7 +119,7 @@ fn value_of<'a>(args: &'a [OsString], names: &[&str]) -> Option<&'a str> {
     found
 }
 
-/// Writes text that is a result, such as help, to stdout.
+/// Prints a result, such as help, to stdout.
 fn print(text: &str) -> u8 {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {

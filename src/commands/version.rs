@@ -1,4 +1,4 @@
-//! `prkdb version`: of this program and, where a server is named, of that one.
+//! `prkdb version`: of this program and, if a server is named, of that one.
 
 use std::sync::LazyLock;
 
@@ -15,11 +15,11 @@ Examples:
 
 /// The version of the package.
 pub const PACKAGE: &str = env!("CARGO_PKG_VERSION");
-/// The commit and its date, where the build says them.
+/// Commit and date, if the build has set them.
 const COMMIT: Option<&str> = option_env!("PRKDB_COMMIT");
 const DATE: Option<&str> = option_env!("PRKDB_COMMIT_DATE");
 
-/// Version, commit and target, as `--version` prints them after the name.
+/// Version, commit and target, as `--version` prints them.
 pub static VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = [COMMIT, DATE].into_iter().flatten().collect::<Vec<_>>().join(" ");
     let separator = if commit.is_empty() { "" } else { ", " };
@@ -39,7 +39,7 @@ pub struct Args {}
 /// Runs `version`.
 ///
 /// # Errors
-/// 4 where a server is named and none answers.
+/// 4 if a server is named and none answers.
 pub async fn run(session: &mut Session, _: Args) -> Result {
     session.output.refuse_special_formats()?;
     let server = if session.is_server_named {

@@ -1,69 +1,178 @@
-//! Showing the same again and again.
+//! `prkdb watch`: prints the changes of keys.
 
-use std::time::Duration;
+use std::{ffi::OsString, time::Duration};
 
-use super::{
+use clap::builder::NonEmptyStringValueParser;
+use futures_util::FutureExt as _;
+use prkdb_client::{EventType, Watch, WatchEvent, WatchStream};
+use tokio::time::sleep;
+
+use crate::commands::{
+    collection_arg::CollectionArg,
     exit,
-    failure::{Result, Stop},
-    output::Format,
-    session::Session,
+    failure::{Failure, Result, Stop},
+    input::{self, Encoding},
+    output::Rows,
+    runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
+    session::{self, Session},
     values,
 };
+use crate::documents::keys::{CHANGES, change_row};
 
-/// From the first cell of a terminal on, with nothing on it.
-const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
+const EXAMPLES: &str = "\
+Examples:
+  prkdb watch user:
+  prkdb watch user: --initial -o ndjson
+  prkdb watch -c sessions --events delete,expired --prev-value";
 
-/// How often to show something.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct WatchArgs {
-    /// Show it every so often until interrupted: a table drawn anew on a terminal, NDJSON elsewhere
-    #[arg(
-        long,
-        short = 'w',
-        value_name = "DUR",
-        num_args = 0..=1,
-        default_missing_value = "2s",
-        value_parser = values::duration
-    )]
-    watch: Option<Duration>,
+/// Pause between two attempts to reconnect.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Type of an output row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum RowType {
+    Put,
+    Delete,
+    Expired,
+    Progress,
 }
 
-impl WatchArgs {
-    /// Returns whether it is shown again and again.
-    pub(super) fn is_on(self) -> bool {
-        self.watch.is_some()
-    }
+/// Arguments of `watch`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Only keys that begin with it
+    prefix: Option<OsString>,
+    #[command(flatten)]
+    collection: CollectionArg,
+    /// Encoding of PREFIX [default: its bytes as they are]
+    #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
+    key_encoding: Option<Encoding>,
+    /// Print the current keys first, as puts
+    #[arg(long, conflicts_with = "from")]
+    initial: bool,
+    /// Continue after the token of an earlier event
+    #[arg(long, value_name = "TOKEN", value_parser = NonEmptyStringValueParser::new())]
+    from: Option<String>,
+    /// Print the value that each change replaced
+    #[arg(long, alias = "prev")]
+    prev_value: bool,
+    /// Types to print; progress is a fresh token after each idle second
+    #[arg(long, value_name = "TYPES", value_delimiter = ',', default_value = "put,delete,expired")]
+    events: Vec<RowType>,
+    /// Stop after N events
+    #[arg(short = 'n', long, alias = "max-events", value_name = "N", value_parser = values::limit)]
+    count: Option<u64>,
+    /// Stop after this time
+    #[arg(long = "for", value_name = "DUR", value_parser = values::duration)]
+    duration: Option<Duration>,
+    /// Stop after the changes that were written before the start
+    #[arg(long)]
+    exit_at_end: bool,
+    /// Keep trying to reconnect for this time
+    #[arg(long, value_name = "DUR", default_value = "5m", value_parser = values::duration)]
+    reconnect_timeout: Duration,
 }
 
-/// Shows something once, or as often as asked for. While it is shown again, a server that does not
-/// answer is told and asked again.
+/// Runs `watch`.
 ///
 /// # Errors
-/// Those of `show`; while it is shown again only those that another try cannot mend.
-pub(super) async fn repeat(
+/// 3 if the collection does not exist or the token is too old, 130 or 143 after a signal.
+pub fn run(session: &mut Session, args: &Args) -> Result {
+    if session.output.options.sort.is_some() {
+        return Err(Failure::usage("watch --sort: changes are printed as they happen").into());
+    }
+    let watch = request(session, args)?;
+    let columns = if session.output.options.format.is_json() {
+        CHANGES.columns.len()
+    } else if args.events.contains(&RowType::Progress) {
+        7
+    } else {
+        5 + usize::from(args.prev_value)
+    };
+    let mut rows = session.output.begin_first(CHANGES, columns)?;
+    let runtime = threaded_runtime()?;
+    runtime.spawn(end_a_stuck_process());
+    runtime.block_on(async {
+        let mut signals = Signals::new()?;
+        let opening = async {
+            let opened = session.client().await?.watch(watch).await;
+            opened.map_err(|error| Stop::from(session::failure(&error)))
+        };
+        let mut stream = tokio::select! {
+            opened = opening => opened?,
+            code = signals.next() => return Err(Stop::Quiet(code)),
+        };
+        let ended = tokio::select! {
+            ended = print(session, args, &mut rows, &mut stream) => ended,
+            code = signals.next() => Err(Stop::Quiet(code)),
+            () = sleep(args.duration.unwrap_or(Duration::MAX)) => Ok(()),
+            () = reader_gone() => return Err(Stop::Quiet(exit::OK)),
+        };
+        rows.end(&mut session.output, &session.stderr)?;
+        if !matches!(&ended, Err(Stop::Failed(failure)) if !failure.is_transient()) {
+            session.stderr.notice(&format!("continue with --from {}", stream.token()));
+        }
+        ended
+    })
+}
+
+fn request(session: &Session, args: &Args) -> Result<Watch> {
+    let prefix = args.prefix.as_ref().filter(|prefix| !prefix.is_empty());
+    let prefix = prefix.map(|prefix| input::key(prefix, args.key_encoding.unwrap_or_default()));
+    let mut watch =
+        Watch::new(args.collection.name(session), prefix.transpose()?.unwrap_or_default());
+    watch = if args.initial { watch.initial() } else { watch };
+    watch = if args.prev_value { watch.prev_value() } else { watch };
+    Ok(watch.after(args.from.clone().unwrap_or_default()))
+}
+
+async fn print(
     session: &mut Session,
-    args: WatchArgs,
-    mut show: impl AsyncFnMut(&mut Session) -> Result,
+    args: &Args,
+    rows: &mut Rows,
+    stream: &mut WatchStream,
 ) -> Result {
-    let Some(every) = args.watch else { return show(session).await };
-    let is_screen = session.output.is_terminal && session.output.options.format == Format::Table;
-    if !is_screen {
-        session.output.options.format = Format::Ndjson;
-    }
-    // Such a terminal knows no sequences: one table stands below the other.
-    let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-    loop {
-        if is_screen && !is_dumb {
-            session.output.bytes(CLEAR)?;
-        }
-        match show(session).await {
-            Ok(()) | Err(Stop::Quiet(exit::UNHEALTHY | exit::DEGRADED)) => {}
-            Err(Stop::Failed(failure)) if failure.is_transient() => {
-                session.stderr.warning(&failure.message());
+    let limit = args.count.into_iter().chain(session.output.options.limit).min();
+    let mut left = limit.unwrap_or(u64::MAX);
+    let (mut was_interrupted, mut was_compacted) = (false, false);
+    while left > 0 && !(args.exit_at_end && stream.is_synced()) {
+        // Lets signals through while events keep coming.
+        tokio::task::coop::consume_budget().await;
+        let next = match stream.next_or_progress().now_or_never() {
+            Some(next) => next,
+            None => {
+                rows.flush(&mut session.output)?;
+                stream.next_or_progress().await
             }
-            Err(stop) => return Err(stop),
+        };
+        let event = match (next, stream.interrupted_since()) {
+            (Ok(event), _) => event,
+            (Err(error), Some(since)) if since.elapsed() < args.reconnect_timeout => {
+                if !std::mem::replace(&mut was_interrupted, true) {
+                    session.stderr.warning(&format!("{error}; reconnecting"));
+                }
+                sleep(PAUSE).await;
+                continue;
+            }
+            (Err(error), _) => return Err(session::failure(&error).into()),
+        };
+        was_interrupted = false;
+        if stream.is_compacted() && !std::mem::replace(&mut was_compacted, true) {
+            session.stderr.warning(
+                "compaction has removed replaced values; the last change of each key is still printed",
+            );
         }
-        session.output.flush()?;
-        tokio::time::sleep(every).await;
+        let row_type = match event.as_ref().map(WatchEvent::event_type) {
+            Some(EventType::Put) => RowType::Put,
+            Some(EventType::Delete) => RowType::Delete,
+            Some(EventType::Expired) => RowType::Expired,
+            None => RowType::Progress,
+        };
+        if args.events.contains(&row_type) {
+            rows.row(&mut session.output, &change_row(event.as_ref(), stream.token()))?;
+            left -= 1;
+        }
     }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The thread that applies what is committed, and answers who waits for it.
+//! The thread that applies committed entries and answers their callers.
 //!
 //! Durable, then applied and visible, then answered: in that order, and in the order of the log.
 
@@ -26,10 +26,10 @@ use crate::{
     storage::{Shard, StorageError, log::entry::LogId},
 };
 
-/// Most entries applied as one group.
+/// Maximum number of entries applied as one group.
 const GROUP_ENTRIES_MAX: usize = 1024;
 
-/// An entry on its way, and who waits for it.
+/// An unapplied entry and its callback.
 pub(super) struct Waiting {
     pub(super) id: LogId,
     pub(super) sequence: u64,
@@ -37,7 +37,7 @@ pub(super) struct Waiting {
     pub(super) reply: OnDone,
 }
 
-/// What the thread works with.
+/// State of the thread.
 #[derive(Default)]
 pub(super) struct Applier {
     under_way: Mutex<VecDeque<Waiting>>,
@@ -57,17 +57,17 @@ impl fmt::Debug for Applier {
 }
 
 impl Applier {
-    /// Tells it whose entries it applies. Called once.
+    /// Sets the engine whose entries are applied. Called once.
     pub(super) fn serve(&self, engine: &Arc<Engine>) {
         let _set = self.engine.set(Arc::downgrade(engine));
     }
 
-    /// Takes an entry that is about to be appended.
+    /// Registers an entry that is about to be appended.
     pub(super) fn expect(&self, waiting: Waiting) {
         lock(&self.under_way).push_back(waiting);
     }
 
-    /// Hears that the entries up to `index` are committed.
+    /// Records that the entries up to `index` are committed.
     pub(super) fn committed(&self, index: u64) {
         self.committed.fetch_max(index, Ordering::AcqRel);
         self.signal.wake();
@@ -84,10 +84,10 @@ impl Applier {
         self.groups.load(Ordering::Relaxed)
     }
 
-    /// Ends the database: nothing that was not answered is known.
+    /// Fails the database: unanswered writes have an unknown outcome.
     pub(super) fn fail(&self, error: Arc<StorageError>) {
         lock(&self.failure).get_or_insert(error);
-        // The one who appends may hold the lock of the engine: it is closed by the thread.
+        // The caller may hold the engine's lock, so the applier's thread closes the engine.
         self.signal.stop();
     }
 
@@ -108,7 +108,7 @@ impl Applier {
         if let Some(engine) = self.engine.get().and_then(Weak::upgrade) {
             engine.end();
         }
-        // Those that are left are answered by being dropped: nobody knows.
+        // Dropping the remaining callbacks reports an unknown outcome.
         let left = std::mem::take(&mut *lock(&self.under_way));
         drop(left);
     }

@@ -1,9 +1,9 @@
 //! Decides writes and appends their entries.
 //!
-//! There is one replica, so what Raft does in a node comes down to this: an entry is committed when it is
-//! written as the database was told to ([`Durability`]), in the order of the log. Every opening is a term of its
-//! own. Callers decide and append one after the other under one lock, and never wait for the disk in it;
-//! what they append while a sync is under way is covered by the next one.
+//! With one replica, Raft is not needed: entries commit in log order, once they are as durable as
+//! configured ([`Durability`]). Each opening starts a new term. Callers decide and append under one
+//! lock, and never wait for the disk while they hold it. Entries appended during a sync are covered
+//! by the next sync.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,6 +17,7 @@ use super::{
     DbError,
     applier::{Applier, Waiting},
     builder::Durability,
+    feed::WaitingFeeds,
     reply::{Replier, Reply},
 };
 use crate::{
@@ -35,20 +36,20 @@ use crate::{
 
 /// Largest entry, and so the largest batch or transaction.
 pub(super) const ENTRY_BYTES_MAX: u64 = 64 << 20;
-/// Most bytes of entries appended and not applied. A larger one goes alone.
+/// Maximum bytes of entries appended and not applied. A larger one goes alone.
 const IN_FLIGHT_BYTES_MAX: u64 = 128 << 20;
-/// Most entries appended and not applied.
+/// Maximum number of entries appended and not applied.
 const IN_FLIGHT_ENTRIES_MAX: usize = 16 << 10;
-/// Most writes that wait for those.
+/// Maximum number of writes that wait for room among those entries.
 const WAITING_MAX: usize = 64 << 10;
 
-/// On a full disk the mark may wait for room, and a close for this.
+/// Time limit of a purge: on a full disk it waits for space, and would block a close.
 const PURGE_LIMIT: Duration = Duration::from_secs(5);
 
 /// How a write ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Done {
-    /// The entry that holds it; for what appended nothing, the last one applied.
+    /// The entry with the write; the last applied entry if nothing was appended.
     pub(super) revision: u64,
     /// When it was accepted.
     pub(super) append_time_ms: i64,
@@ -56,10 +57,10 @@ pub(super) struct Done {
     pub(super) frame: Option<AppliedFrame>,
 }
 
-/// Where the answer to a write goes. Called once, or dropped if nobody knows. Must be short.
+/// Callback for the result of a write. Called once, or dropped if the outcome is unknown. Must return quickly.
 pub(super) type OnDone = Box<dyn FnOnce(Result<Done, DbError>) + Send>;
 
-/// A write and who waits for it.
+/// A write and its callback.
 pub(super) struct Submission {
     pub(super) request: WriteRequest,
     pub(super) reply: OnDone,
@@ -73,18 +74,19 @@ struct Core {
     last_lsn: Lsn,
     /// Writes that cannot be decided yet, in order. Nothing overtakes them.
     waiting: VecDeque<Submission>,
-    /// What the first of them waits for: this entry to be applied, or room.
+    /// The first waiting write needs this entry to be applied, or needs room.
     waits_for: Option<u64>,
-    /// Answers that rest on an entry under way.
+    /// Answers that depend on an unapplied entry.
     waiting_answers: BTreeMap<u64, Vec<(OnDone, Answer)>>,
     is_closed: bool,
     log_clock: LogClock,
 }
 
-/// The one shard, and who writes to it.
+/// The only shard and its sequencer.
 pub(super) struct Engine {
     pub(super) shard: Arc<Shard>,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) feeds: WaitingFeeds,
     durability: Durability,
     flusher: Flusher,
     applier: Arc<Applier>,
@@ -120,7 +122,8 @@ impl Engine {
             is_closed: false,
             log_clock: LogClock::default(),
         };
-        Self { shard, clock, durability, flusher, applier, core: Mutex::new(core) }
+        let feeds = WaitingFeeds::default();
+        Self { shard, clock, feeds, durability, flusher, applier, core: Mutex::new(core) }
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {
@@ -164,8 +167,8 @@ impl Engine {
         tell(told);
     }
 
-    /// Decides what waits, as far as it can be. What is answered at once is told when nothing is locked: who
-    /// hears of it may call again, or drop the last of the database.
+    /// Decides as many queued writes as possible. Replies after releasing the lock: a callback may call back into the
+    /// engine, or drop the last handle of the database.
     fn advance(&self, core: &mut Core, told: &mut Vec<Told>) {
         while core.waits_for.is_none() && core.sequencer.has_room() {
             let Some(Submission { request, reply }) = core.waiting.pop_front() else { return };
@@ -180,7 +183,7 @@ impl Engine {
                     core.waits_for = Some(entry);
                     core.waiting.push_front(Submission { request, reply });
                 }
-                // Never: nothing is gathered from one write to the next.
+                // Unreachable: each write gets its own entry.
                 Verdict::Full => told.push((reply, Err(DbError::Closed))),
                 Verdict::Answered { rests_on: None, answer } => {
                     told.push((reply, self.answered(answer, None)));
@@ -209,13 +212,14 @@ impl Engine {
                     Durability::Relaxed => self.flusher.when_written(lsn, committed),
                 }
             }
-            // The log failed before: whoever waits hears of it.
+            // The log failed earlier; waiting callers get that error.
             Err(error) => self.applier.fail(Arc::new(error)),
         }
     }
 
-    /// Hears that entries up to `sequence` are applied, the last one as `revision`.
+    /// Records that entries up to `sequence` are applied, the last one as `revision`.
     pub(super) fn applied(&self, sequence: u64, revision: u64) {
+        self.feeds.wake();
         let mut told = Vec::new();
         let mut core = self.core();
         core.sequencer.resolved(sequence);
@@ -242,12 +246,12 @@ impl Engine {
             return reply.answer(Err(self.applier.failure().unwrap_or(DbError::Closed)));
         }
         let last_lsn = core.last_lsn;
-        // Who hears of it at once may call again.
+        // A callback that runs at once may call back into the engine.
         drop(core);
         self.flusher.when_synced(last_lsn, Box::new(move || reply.answer(Ok(()))));
     }
 
-    /// Takes no more writes, and answers those that wait. What was appended goes on.
+    /// Refuses new writes, and answers the waiting ones. Appended entries are still applied.
     pub(super) fn close(&self) {
         let waiting = {
             let mut core = self.core();
@@ -262,6 +266,7 @@ impl Engine {
     /// Ends: nothing will be applied any more.
     pub(super) fn end(&self) {
         self.close();
+        self.feeds.close();
         let waiting_answers = std::mem::take(&mut self.core().waiting_answers);
         for (reply, _) in waiting_answers.into_values().flatten() {
             reply(Err(self.applier.failure().unwrap_or(DbError::Closed)));
@@ -293,7 +298,7 @@ impl Engine {
     }
 }
 
-/// An answer, and whose it is.
+/// An answer and its callback.
 type Told = (OnDone, Result<Done, DbError>);
 
 fn tell(told: Vec<Told>) {
@@ -314,7 +319,7 @@ impl Purge for OwnPurge {
         let lsn = self.shard.purge(up_to).map_err(|error| error.to_string())?;
         let (done, synced) = std::sync::mpsc::channel();
         let told = move || {
-            // Nobody waits any more where the cleaner has ended.
+            // The receiver is dropped if the cleaner has ended.
             let _sent = done.send(());
         };
         self.flusher.when_synced(lsn, Box::new(told));
@@ -323,7 +328,7 @@ impl Purge for OwnPurge {
     }
 }
 
-/// Returns what a caller is told of its applied frame.
+/// Returns the reply for an applied frame.
 pub(super) fn done(applied: &Applied, frame: usize) -> Result<Done, DbError> {
     let frame = applied.frames.get(frame).copied().ok_or(DbError::Unknown)?;
     Ok(Done {

@@ -1,5 +1,5 @@
-//! The thread that writes what nobody asks for: tombstones for keys whose time is over, and where partitions
-//! begin that hold more than their retention. As in a node these are decisions, and stand in the log.
+//! The thread for expiry and retention: it appends tombstones for expired keys, and trims
+//! partitions. As in a node, both are entries of the log.
 
 use std::{
     io,
@@ -16,12 +16,13 @@ use tracing::debug;
 
 use super::{
     DbError,
+    clock::ClockOffset,
     engine::Engine,
     trim::{BYTES_AT_ONCE, KEYS_AT_ONCE, trim},
 };
 use crate::storage::sequencer::{LogClock, WriteRequest};
 
-/// So often it is looked for what is due.
+/// Interval of checks for due work.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Between two batches others get their turn: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -36,19 +37,19 @@ impl Janitor {
     /// Starts it.
     ///
     /// # Errors
-    /// That the system gives no thread.
-    pub(super) fn start(engine: Arc<Engine>) -> io::Result<Self> {
+    /// The system cannot create a thread.
+    pub(super) fn start(engine: Arc<Engine>, clock_offset: ClockOffset) -> io::Result<Self> {
         let (stop, stopped) = channel();
-        let mut work = Work { engine, stopped, clock: LogClock::default() };
-        // The first time is believed.
+        let mut work = Work { engine, stopped, clock: LogClock::default(), clock_offset };
+        // The first reading of the clock is trusted.
         work.now_ms();
         let thread =
             thread::Builder::new().name("janitor-0".to_owned()).spawn(move || work.run())?;
         Ok(Self { stop, thread })
     }
 
-    /// Tells it to end, and returns what is to be joined: it may wait for a write that is answered only when
-    /// the database has ended.
+    /// Signals the thread to stop, and returns its handle. Join it after the database has ended: it
+    /// may be waiting for a write.
     pub(super) fn finish(self) -> JoinHandle<()> {
         let Self { stop, thread } = self;
         drop(stop);
@@ -56,20 +57,48 @@ impl Janitor {
     }
 }
 
+/// Appends tombstones for some of the keys that expired while the database was closed. The entry also carries the log's
+/// time on, so from then on nobody reads the other expired values either.
+///
+/// # Errors
+/// Errors of every write.
+pub(super) fn sweep_at_opening(engine: &Engine) -> Result<(), DbError> {
+    let now_ms = engine.clock.wall_ms().max(engine.shard.log_time_ms());
+    sweep_some(engine, now_ms).map(drop)
+}
+
+/// Appends a batch of tombstones for expired keys. Returns whether there may be more of them.
+fn sweep_some(engine: &Engine, now_ms: i64) -> Result<bool, DbError> {
+    let shard = &engine.shard;
+    if shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
+        return Ok(false);
+    }
+    let Some(expired) = shard.expired(now_ms, KEYS_AT_ONCE, BYTES_AT_ONCE) else {
+        return Ok(false);
+    };
+    let (partition, collection, keys) = (expired.partition, expired.collection, expired.keys);
+    let count = keys.len();
+    let reason = Operation::Expired;
+    let done = engine.write(WriteRequest::Sweep { partition, collection, keys, reason })?;
+    debug!(count, "keys expired");
+    Ok(done)
+}
+
 struct Work {
     engine: Arc<Engine>,
     stopped: Receiver<()>,
-    /// Ages go by the log's time, also where nothing is written: a clock that is set forward is not believed.
+    /// Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
     clock: LogClock,
+    clock_offset: ClockOffset,
 }
 
 impl Work {
     fn run(&mut self) {
         while !self.is_stopped_within(LOOK_EVERY) {
-            // Whatever is refused is tried at the next look: a full disk refuses tombstones, and takes what
-            // gives room back.
+            // The next check retries refused writes. A full disk refuses tombstones, but accepts
+            // writes that free space.
             if let Err(error) = self.sweep() {
-                debug!(%error, "expiry goes on later");
+                debug!(%error, "cannot remove expired keys; will retry");
             }
             self.retain();
         }
@@ -82,6 +111,7 @@ impl Work {
     fn now_ms(&mut self) -> i64 {
         let clock = &self.engine.clock;
         let now = self.clock.now(clock.wall_ms(), clock.monotonic());
+        self.clock_offset.note(now.clock_offset_ms, &self.engine.shard);
         now.ms.max(self.engine.shard.log_time_ms())
     }
 
@@ -89,27 +119,13 @@ impl Work {
     fn sweep(&mut self) -> Result<(), DbError> {
         loop {
             let now_ms = self.now_ms();
-            let shard = &self.engine.shard;
-            if shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
-                return Ok(());
-            }
-            let Some(expired) = shard.expired(now_ms, KEYS_AT_ONCE, BYTES_AT_ONCE) else {
-                return Ok(());
-            };
-            let (partition, collection, keys) =
-                (expired.partition, expired.collection, expired.keys);
-            let reason = Operation::Expired;
-            let count = keys.len();
-            let done =
-                self.engine.write(WriteRequest::Sweep { partition, collection, keys, reason })?;
-            debug!(count, "keys expired");
-            if !done || self.is_stopped_within(PAUSE) {
+            if !sweep_some(&self.engine, now_ms)? || self.is_stopped_within(PAUSE) {
                 return Ok(());
             }
         }
     }
 
-    /// Lets partitions begin later that hold more than they should.
+    /// Trims partitions that exceed their retention.
     fn retain(&mut self) {
         let now_ms = self.now_ms();
         for past_retention in self.engine.shard.past_retention(now_ms) {
@@ -118,7 +134,7 @@ impl Work {
             if let Err(error) =
                 trim(&self.engine, place, (past_retention.begun, past_retention.point), is_stopped)
             {
-                debug!(partition = past_retention.partition, %error, "trimmed later");
+                debug!(partition = past_retention.partition, %error, "cannot trim a partition; will retry");
             }
         }
     }

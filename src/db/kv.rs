@@ -6,7 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_types::{headers::Ttl, limits, transaction::Order};
+use prkdb_types::{
+    batch::{InputError, check_key, check_value},
+    headers::Ttl,
+    limits,
+    transaction::Order,
+};
 
 use super::{
     Collection, DbError, PrkDb, Reply,
@@ -15,7 +20,7 @@ use super::{
 use crate::storage::{
     Found, KeyRange, ValueReader, after_prefix,
     kv::tree::{Leaf, NEVER},
-    sequencer::{Condition, Refusal, WriteRequest, check_key, check_value},
+    sequencer::{Condition, WriteRequest},
 };
 
 /// Longest key.
@@ -23,17 +28,17 @@ pub(super) const KEY_BYTES_MAX: usize = limits::MAX_KEY_CEILING;
 /// Longest value.
 pub(super) const VALUE_BYTES_MAX: usize = limits::MAX_VALUE_CEILING;
 
-/// So often a key's record is written once more that is written to meanwhile.
+/// Maximum number of attempts to rewrite a key that changes concurrently.
 const RENEWALS_MAX: usize = 16;
 
 /// The keys of one collection. A clone is another handle.
 #[derive(Clone, Debug)]
 pub struct Kv {
-    db: PrkDb,
+    pub(super) db: PrkDb,
     collection: Collection,
 }
 
-/// What a key holds.
+/// The value of a key, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     /// Its bytes.
@@ -44,7 +49,7 @@ pub struct Value {
     pub partition: u32,
     /// When it was written, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// From when on it is gone, in milliseconds since 1970 by the log's time; `None` if it stays.
+    /// Expiry, in milliseconds since 1970 by the log's time; `None` if it never expires.
     pub expires_ms: Option<i64>,
 }
 
@@ -63,8 +68,8 @@ pub struct Written {
     pub existed: bool,
 }
 
-pub(super) fn invalid(refusal: Refusal) -> DbError {
-    refused(refusal.code, refusal.message)
+pub(super) fn invalid(error: InputError) -> DbError {
+    refused(error.code, error.message)
 }
 
 pub(super) fn checked_key(key: &Bytes) -> Result<(), DbError> {
@@ -72,7 +77,7 @@ pub(super) fn checked_key(key: &Bytes) -> Result<(), DbError> {
 }
 
 pub(super) fn checked_value(value: &Bytes) -> Result<(), DbError> {
-    check_value(value, VALUE_BYTES_MAX).map_err(invalid)
+    check_value(value.len(), VALUE_BYTES_MAX).map_err(invalid)
 }
 
 impl Kv {
@@ -88,13 +93,13 @@ impl Kv {
     /// Stores a value.
     ///
     /// # Errors
-    /// `KeyEmpty`, `KeyTooLarge`, `ValueTooLarge`; `IndexMemory` and `DiskFull` where there is no room.
+    /// `KeyEmpty`, `KeyTooLarge`, `ValueTooLarge`; `IndexMemory` and `DiskFull` if there is no room.
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Reply<Written> {
         self.put_if(key.into(), value.into(), Condition::None, None)
     }
 
-    /// Stores a value that is gone after a while, which begins when it is accepted. Without this call a
-    /// value lasts as long as its collection says.
+    /// Stores a value with a time to live, counted from when the write is accepted. It overrides
+    /// the collection's default.
     ///
     /// # Errors
     /// As [`Kv::put`].
@@ -155,7 +160,7 @@ impl Kv {
         }
     }
 
-    /// Returns how much longer a key's value lasts; `None` if it stays, or there is none.
+    /// Returns a key's remaining time to live; `None` if it never expires, or has no value.
     ///
     /// # Errors
     /// As [`Kv::get`].
@@ -171,17 +176,17 @@ impl Kv {
         Reply::ready(left)
     }
 
-    /// Lets a key's value be gone after a while, which begins when this is accepted. Returns whether there
-    /// is a value. Its version changes: it is written once more. Whoever waits for the reply calls again where
-    /// the key was written to meanwhile: dropped, it may have changed nothing.
+    /// Sets a key's time to live, counted from when the write is accepted. Returns whether the key
+    /// has a value. The record is rewritten, so its version changes. Waiting for the reply retries
+    /// after a concurrent write; if the reply is dropped, the call may have no effect.
     ///
     /// # Errors
-    /// As [`Kv::put`]; `VersionMismatch` where the key is written to all the time.
+    /// As [`Kv::put`]; `VersionMismatch` if the key is written to all the time.
     pub fn expire(&self, key: impl Into<Bytes>, ttl: Duration) -> Reply<bool> {
         self.renew(key.into(), Ttl::of(ttl))
     }
 
-    /// Lets a key's value stay. Returns whether it would have been gone.
+    /// Removes a key's time to live. Returns whether it had one.
     ///
     /// # Errors
     /// As [`Kv::expire`].
@@ -202,8 +207,8 @@ impl Kv {
         })
     }
 
-    /// Returns what writes a key's record once more, but for how long it lasts, unless it was written to
-    /// meanwhile; `None` where nothing would change.
+    /// Returns a conditional write of a key's record with another time to live; `None` if nothing
+    /// would change.
     fn renewal(&self, key: &Bytes, ttl: Ttl) -> Result<Option<WriteRequest>, DbError> {
         checked_key(key)?;
         let (_, partition) = self.place(key)?;
@@ -216,7 +221,7 @@ impl Kv {
         Ok(Some(shard.renewal((partition, collection), key.clone(), leaf, ttl)?))
     }
 
-    /// Takes a key's value away. A key without one is left alone: `existed` is false then.
+    /// Deletes a key. If it has no value, nothing is written and `existed` is false.
     ///
     /// # Errors
     /// As [`Kv::put`].
@@ -224,7 +229,7 @@ impl Kv {
         self.delete_if(key.into(), Condition::None)
     }
 
-    /// Takes a key's value away if its latest record has this offset.
+    /// Deletes a key if its latest record has this offset.
     ///
     /// # Errors
     /// As [`Kv::put_if_absent`].
@@ -253,7 +258,7 @@ impl Kv {
     /// the disk.
     ///
     /// # Errors
-    /// [`DbError::Storage`] where it cannot be read.
+    /// [`DbError::Storage`] if it cannot be read.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Reply<Option<Value>> {
         let found = self.collection.check_keyed().and_then(|()| {
             let found = self.db.shard().get(self.collection.id(), key.as_ref())?;
@@ -262,8 +267,9 @@ impl Kv {
         Reply::ready(found)
     }
 
-    /// Reads the keys that start with a prefix, in order, as they are now; an empty one is the start of all. With
-    /// `.rev()` the last key comes first. Values are read from the log as they are asked for.
+    /// Reads the keys that start with a prefix, in order, as they are now; an empty prefix selects
+    /// all keys. With `.rev()` the last key comes first. Values are read from the log as they are
+    /// asked for.
     ///
     /// # Errors
     /// As [`Kv::scan`].
@@ -287,7 +293,7 @@ impl Kv {
     /// are asked for.
     ///
     /// # Errors
-    /// [`DbError::NoSuchCollection`] where the collection was dropped.
+    /// [`DbError::NoSuchCollection`] if the collection was dropped.
     pub fn scan(
         &self,
         from: Bound<&[u8]>,
@@ -321,13 +327,13 @@ impl Kv {
     }
 }
 
-/// Keys of one moment, in order.
+/// The keys of a snapshot, in order.
 #[derive(Debug)]
 pub struct Scan {
-    rest: KeyRange,
-    order: Order,
-    values: ValueReader,
-    collection: Collection,
+    pub(super) rest: KeyRange,
+    pub(super) order: Order,
+    pub(super) values: ValueReader,
+    pub(super) collection: Collection,
 }
 
 impl Scan {

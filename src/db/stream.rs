@@ -1,8 +1,10 @@
 //! The records of one collection by their offsets.
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use prkdb_types::{
-    Batch, BatchBuilder, Compression, DecompressLimit, ErrorCode, ProducerStamp, limits,
+    BatchBuilder, Compression, DecompressLimit, ErrorCode, ProducerStamp,
+    batch::{Batches, CheckedBatch, KeyRules, Keyless},
+    limits::{MAX_DECOMPRESSED_BATCH, MAX_KEYED_BATCH_RECORDS},
 };
 
 use super::{
@@ -11,11 +13,7 @@ use super::{
     kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX, invalid},
     trim::trim,
 };
-use crate::storage::{
-    Bounds,
-    kv::state::DECOMPRESSED_BYTES_MAX,
-    sequencer::{CheckedBatch, KeyRules, Keyless, WriteRequest},
-};
+use crate::storage::{Bounds, sequencer::WriteRequest};
 
 /// The records of one collection. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -29,11 +27,11 @@ pub struct Stream {
 pub struct Event {
     /// Its key; `None` for a pure event.
     pub key: Option<Bytes>,
-    /// Its value; `None` takes the key's value away.
+    /// Its value; `None` deletes the key.
     pub value: Option<Bytes>,
     /// Its time in milliseconds since 1970; `None` = now.
     pub timestamp_ms: Option<i64>,
-    /// Names and values beside it.
+    /// Headers: names and values.
     pub headers: Vec<(String, Bytes)>,
 }
 
@@ -51,14 +49,14 @@ impl Event {
     }
 }
 
-/// Records that were read, and where to go on.
+/// Records that were read, and where to continue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Events {
     /// Offset and record, in order.
     pub events: Vec<(u64, Event)>,
-    /// The offset to go on from.
+    /// The offset to continue from.
     pub next_offset: u64,
-    /// The offset behind the last record there is.
+    /// The offset after the last record there is.
     pub end: u64,
 }
 
@@ -67,7 +65,7 @@ impl Stream {
         Self { db, collection }
     }
 
-    /// Returns the number in frames of a partition that is there.
+    /// Returns an existing partition's number in frames.
     fn place(&self, number: u32) -> Result<u32, DbError> {
         let place = self.collection.place(number)?;
         match self.db.shard().partition_state(place) {
@@ -83,7 +81,7 @@ impl Stream {
     /// belong to the partition.
     ///
     /// # Errors
-    /// `BatchInvalid` for none or too many, `WrongPartition`, and those of [`super::Kv::put`].
+    /// `BatchInvalid` for none or too many, `WrongPartition`, and the errors of [`super::Kv::put`].
     pub fn append(&self, partition: u32, events: &[Event]) -> Reply<Written> {
         let request = self.request(partition, events);
         match request {
@@ -119,8 +117,8 @@ impl Stream {
         let rules = KeyRules {
             bytes_max: KEY_BYTES_MAX,
             value_bytes_max: VALUE_BYTES_MAX,
-            records_max: limits::MAX_KEYED_BATCH_RECORDS,
-            decompressed_bytes_max: DECOMPRESSED_BYTES_MAX,
+            records_max: MAX_KEYED_BATCH_RECORDS,
+            decompressed_bytes_max: MAX_DECOMPRESSED_BATCH,
             number,
             partition_of: &|key| self.collection.partition_of(key),
             keyless: Keyless::Allowed,
@@ -134,8 +132,8 @@ impl Stream {
     /// is one. Waits for the disk, and not for records to come.
     ///
     /// # Errors
-    /// `OffsetOutOfRange` where the partition does not reach from before the offset to it;
-    /// `PartitionNotFound`, also where the collection was dropped.
+    /// `OffsetOutOfRange` if the offset is outside the partition; `PartitionNotFound`, also if the
+    /// collection was dropped.
     pub fn read(&self, partition: u32, from: u64, bytes_max: usize) -> Result<Events, DbError> {
         let place = self.place(partition)?;
         let Bounds { log_start, high_watermark } = self.db.shard().stream_bounds(place);
@@ -146,18 +144,14 @@ impl Stream {
             return Err(refused(ErrorCode::OffsetOutOfRange, message));
         }
         let fetched = self.db.shard().fetch(place, from, bytes_max)?;
-        let mut bytes = BytesMut::with_capacity(fetched.bytes);
-        fetched.parts.iter().for_each(|part| bytes.extend_from_slice(part));
         let mut events =
             Events { events: Vec::new(), next_offset: fetched.next_offset, end: high_watermark };
         let damaged =
             |error: prkdb_types::BatchError| refused(ErrorCode::Corrupt, error.to_string());
-        let mut rest = bytes.freeze();
-        while !rest.is_empty() {
-            let (batch, len) = Batch::split_first(&rest).map_err(damaged)?;
-            rest.advance(len);
+        for batch in Batches::new(fetched.parts) {
+            let batch = batch.map_err(damaged)?;
             batch.verify_crc().map_err(damaged)?;
-            let records = batch.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX));
+            let records = batch.records(DecompressLimit::new(MAX_DECOMPRESSED_BATCH));
             for record in &records.map_err(damaged)? {
                 let record = record.map_err(damaged)?;
                 // A batch may begin before the offset asked for.
@@ -184,17 +178,18 @@ impl Stream {
     /// `None` if no record is so late.
     ///
     /// # Errors
-    /// `PartitionNotFound`, and those of reading the log.
+    /// `PartitionNotFound`, and the errors of reading the log.
     pub fn offset_at_time(&self, partition: u32, time_ms: i64) -> Result<Option<u64>, DbError> {
         let place = self.place(partition)?;
         Ok(self.db.shard().offset_at_time(place, time_ms)?.map(|(offset, _)| offset))
     }
 
-    /// Lets a partition begin at an offset, or at its end if that is earlier, and answers with the offset
-    /// it begins at. The keys go whose latest record goes; the room comes back when the log is cleaned.
+    /// Removes the records before an offset, at most up to the end, and returns the new first
+    /// offset. Deletes the keys whose latest record is removed. Cleaning frees the disk space
+    /// later.
     ///
     /// # Errors
-    /// `PartitionNotFound`, and those of writing.
+    /// `PartitionNotFound`, and the errors of writing.
     pub fn truncate(&self, partition: u32, before: u64) -> Reply<u64> {
         let place = match self.place(partition) {
             Ok(place) => place,
@@ -210,7 +205,7 @@ impl Stream {
         })
     }
 
-    /// Returns the first offset of a partition, and the one behind its last record.
+    /// Returns the first offset of a partition, and the one after its last record.
     ///
     /// # Errors
     /// `PartitionNotFound`.

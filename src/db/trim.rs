@@ -1,4 +1,4 @@
-//! Letting a partition begin later.
+//! Removes the oldest records of a partition.
 
 use prkdb_types::headers::Operation;
 use tracing::debug;
@@ -9,12 +9,12 @@ use crate::storage::{TrimPoint, sequencer::WriteRequest};
 /// Keys, and bytes of keys, that get their tombstones in one batch.
 pub(super) const KEYS_AT_ONCE: usize = 1000;
 pub(super) const BYTES_AT_ONCE: usize = 256 << 10;
-/// Keys that are looked at in one go.
+/// Number of keys that one step examines.
 const LOOKS_AT_ONCE: usize = 20_000;
 
-/// Lets a partition of a collection begin later, that began at an offset when the point was found. The keys go
-/// first whose latest record goes. Asked between two batches, `is_stopped` ends it: it is done again whole, or
-/// never.
+/// Trims a partition, given its first offset when the trim point was found. First deletes the keys
+/// whose latest record is removed. `is_stopped` is checked between batches; an aborted trim must be
+/// repeated from the start.
 pub(super) fn trim(
     engine: &Engine,
     place: (u32, u32),

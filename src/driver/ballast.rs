@@ -12,7 +12,7 @@ use crate::storage::{
     disk::Disk,
 };
 
-/// What a full disk is met with: a file, and the right to open some, that can be given up.
+/// A file and some file descriptors that can be released when the disk is full.
 #[derive(Debug)]
 pub(crate) struct Ballast {
     directory: Arc<DataDir>,
@@ -20,7 +20,7 @@ pub(crate) struct Ballast {
     spare: Mutex<Vec<File>>,
 }
 
-/// Files that one shard keeps open to be given up: entries under way may need a segment each.
+/// Spare file descriptors of a shard: each pending entry may need a segment.
 const SPARE_FILES: usize = 32;
 
 impl Ballast {

@@ -1,5 +1,5 @@
-//! The thread that takes a shard's checkpoints: as they are due, and when somebody asks. It also does what no
-//! checkpoint may be taken beside.
+//! The thread that takes a shard's checkpoints, when due and on request. It also runs work that
+//! must not overlap a checkpoint.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::storage::{CheckpointDone, CheckpointJob, Shard, StorageError};
 
-/// Why there is no checkpoint of what was applied.
+/// Why a checkpoint was not taken.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum NoCheckpoint {
     /// The disk is too full.
@@ -26,9 +26,9 @@ pub(crate) enum NoCheckpoint {
     Failed(#[source] Arc<StorageError>),
 }
 
-/// Somebody who waits for a checkpoint.
+/// A request for a checkpoint.
 pub(super) struct Asked {
-    /// What it must have.
+    /// The entry that the checkpoint must include.
     applied: Option<u64>,
     done: oneshot::Sender<Result<(), NoCheckpoint>>,
 }
@@ -36,7 +36,7 @@ pub(super) struct Asked {
 /// Work that is done between two checkpoints.
 type Work = Box<dyn FnOnce(&Shard) + Send>;
 
-/// What the thread was told to do; nothing more once it has ended.
+/// Requests to the thread. None are accepted once it has ended.
 #[derive(Default)]
 pub(super) struct Orders {
     asked: Vec<Asked>,
@@ -45,7 +45,7 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    /// Returns whether somebody waits for a checkpoint.
+    /// Returns whether a checkpoint is requested.
     pub(super) fn is_asked(&self) -> bool {
         !self.asked.is_empty()
     }
@@ -60,13 +60,13 @@ impl Checkpointer {
         Self(Arc::clone(shared))
     }
 
-    /// Lets it be looked whether one is due.
+    /// Wakes the thread to check whether a checkpoint is due.
     pub(crate) fn wake(&self) {
         self.0.checkpoint.wake();
     }
 
-    /// Returns once there is a checkpoint of everything that was applied before the call, or why there is
-    /// none. Nothing is sent where the thread ends first, or has.
+    /// Requests a checkpoint of everything applied so far. The receiver gets no result if the
+    /// thread ends first.
     pub(crate) fn ask(&self) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
         let (done, answer) = oneshot::channel();
         let applied = self.0.shard.applied().0.map(|id| id.index);
@@ -74,8 +74,7 @@ impl Checkpointer {
         answer
     }
 
-    /// Does some work beside which no checkpoint is taken. Nothing is sent where the thread ends first, or
-    /// has.
+    /// Runs work between two checkpoints. The receiver gets no result if the thread ends first.
     #[cfg(feature = "server")]
     pub(crate) fn run<T: Send + 'static>(
         &self,
@@ -83,7 +82,7 @@ impl Checkpointer {
     ) -> oneshot::Receiver<T> {
         let (done, answer) = oneshot::channel();
         let work: Work = Box::new(move |shard| {
-            // Nobody waits any more: whoever asked was stopped.
+            // The caller may have been cancelled.
             let _sent = done.send(work(shard));
         });
         self.order(|orders| orders.works.push_back(work));
@@ -122,7 +121,7 @@ pub(super) fn run(shared: &Shared) {
     end(shared);
 }
 
-/// Takes no orders any more, and drops those there are: who waits for them hears of it.
+/// Refuses new requests and drops the pending ones, which wakes their callers.
 pub(super) fn end(shared: &Shared) {
     let mut orders = lock(&shared.orders);
     orders.has_ended = true;
@@ -132,7 +131,7 @@ pub(super) fn end(shared: &Shared) {
     drop(left);
 }
 
-/// Answers, unless what was applied has to be synced before: then it is asked again at the next look.
+/// Answers a request, or postpones it until the applied entries are synced.
 fn answer(shared: &Shared, one: Asked, taken: &Result<(), NoCheckpoint>) {
     let last = shared.shard.last_checkpoint().map(|(last, _)| last.index);
     let answer = if last >= one.applied {
@@ -149,7 +148,7 @@ fn answer(shared: &Shared, one: Asked, taken: &Result<(), NoCheckpoint>) {
         }
         return;
     };
-    // Nobody waits any more: whoever asked was stopped.
+    // The caller may have been cancelled.
     let _sent = one.done.send(answer);
 }
 

@@ -7,22 +7,21 @@ use tracing::{debug, warn};
 use super::{Checkpointer, Observer, sidecars};
 use crate::storage::{CleanJob, CleanStep, Shard, clock::Clock, log::entry::LogId};
 
-/// So often it is looked for what could be cleaned.
+/// Interval of checks for garbage.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// A reader that found a place in a segment reads there within this time.
 const READERS_LOOK_MAX: Duration = Duration::from_secs(5);
 /// After a cleaning, or a sidecar, that failed.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-/// Bytes that are read before it is looked at the time.
+/// Bytes to read between two checks of the time.
 const PIECE_BYTES: u64 = 1 << 20;
-/// While little waits half of the time is left to others: a piece is followed by as long a pause as it
-/// took, up to this.
+/// Longest pause. With little garbage, the cleaner pauses for as long as each piece took.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The pauses are shorter the more there is to clean, and none where it is so much: what is written
-/// faster than it is cleaned would fill the disk.
+/// Amount of garbage at which the pauses shrink to zero: otherwise fast writers would fill the
+/// disk.
 const GARBAGE_BYTES_MAX: u64 = 512 << 20;
 
-/// Moves the mark below which the log is history. Whoever orders the entries does that.
+/// Moves the purge mark. Implemented by the component that orders the entries.
 pub(crate) trait Purge: Send + Sync + fmt::Debug {
     /// Returns once the mark is on the disk.
     ///
@@ -31,14 +30,14 @@ pub(crate) trait Purge: Send + Sync + fmt::Debug {
     fn purge(&self, up_to: LogId) -> Result<(), String>;
 }
 
-/// What cleans one shard.
+/// The cleaner of one shard.
 #[derive(Debug)]
 pub(crate) struct Cleaner {
     stop: std::sync::mpsc::Sender<()>,
     thread: thread::JoinHandle<()>,
 }
 
-/// What it works with.
+/// Dependencies of a cleaner.
 #[derive(Debug)]
 pub(crate) struct CleanerParts {
     pub(crate) number: u32,
@@ -49,21 +48,21 @@ pub(crate) struct CleanerParts {
     pub(crate) observer: Arc<dyn Observer>,
 }
 
-/// It is to stop.
+/// The cleaner was asked to stop.
 struct Stopped;
 
 impl Cleaner {
     /// Starts the thread.
     ///
     /// # Errors
-    /// That the system gives none.
+    /// The system cannot create a thread.
     pub(crate) fn start(parts: CleanerParts) -> std::io::Result<Self> {
         let (stop, stopped) = std::sync::mpsc::channel();
         let name = format!("clean-{}", parts.number);
         let thread = thread::Builder::new().name(name).spawn(move || {
             let (mut pause, mut forgotten) = (LOOK_EVERY, parts.clock.monotonic());
             let mut retried = forgotten;
-            // Anything but the end of the time means that it is to stop.
+            // Any result but a timeout is a request to stop.
             while stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let now = parts.clock.monotonic();
                 if now.saturating_sub(forgotten) >= READERS_LOOK_MAX {
@@ -83,7 +82,7 @@ impl Cleaner {
         Ok(Self { stop, thread })
     }
 
-    /// Ends the thread; a cleaning under way is finished first, without pauses.
+    /// Ends the thread; a cleaning in progress is finished first, without pauses.
     pub(crate) fn stop(self) {
         let Self { stop, thread } = self;
         drop(stop);
@@ -94,16 +93,16 @@ impl Cleaner {
 
 impl CleanerParts {
     fn look(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<Duration, Stopped> {
-        // What is not committed yet is committed by the next checkpoint, if that is worth it.
+        // The next checkpoint commits finished cleanings, if they free enough space.
         self.checkpointer.wake();
-        // A log at rest wakes nobody else up.
+        // An idle log wakes no other thread.
         sidecars::write(self.number, &self.shard);
         match self.shard.next_cleaning() {
             None => Ok(LOOK_EVERY),
             Some(CleanStep::Purge(up_to)) => match self.purge.purge(up_to) {
                 Ok(()) => Ok(Duration::ZERO),
                 Err(reason) => {
-                    debug!(shard = self.number, reason, "the log is purged later");
+                    debug!(shard = self.number, reason, "cannot purge the log; will retry");
                     Ok(LOOK_EVERY)
                 }
             },
@@ -135,7 +134,7 @@ impl CleanerParts {
             Err(failed) => {
                 warn!(shard = self.number, error = %failed, "the log was not cleaned");
                 self.shard.not_cleaned(&failed);
-                // What can be read is cleaned without the rest.
+                // Clean the readable segments, and skip the others.
                 return Ok(if failed.unreadable.is_some() { LOOK_EVERY } else { RETRY_AFTER });
             }
         };
@@ -152,7 +151,7 @@ impl CleanerParts {
     }
 }
 
-/// Returns how long others are left alone after a piece that took so long.
+/// Returns the pause after a piece of this duration.
 fn pause_after(took: Duration, garbage_bytes: u64) -> Duration {
     let calm = GARBAGE_BYTES_MAX.saturating_sub(garbage_bytes) >> 20;
     let calm = u32::try_from(calm).unwrap_or(u32::MAX);
@@ -160,7 +159,7 @@ fn pause_after(took: Duration, garbage_bytes: u64) -> Duration {
     took.min(PAUSE_MAX) * calm / most
 }
 
-/// What was read since the last pause.
+/// Progress since the last pause.
 struct Pieces {
     bytes: u64,
     since: Duration,

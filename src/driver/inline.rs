@@ -8,7 +8,7 @@ use super::{
 };
 use crate::storage::log::PrepareMode;
 
-/// What the threads of a shard would do, done by the caller.
+/// Runs the jobs of a shard on the caller's thread.
 #[derive(Debug)]
 pub(crate) struct Inline {
     shared: Arc<Shared>,
@@ -21,22 +21,22 @@ impl Inline {
         Self { shared: Arc::new(Shared::new(parts)), synced_at: Duration::ZERO }
     }
 
-    /// Returns a handle for those who append.
+    /// Returns a handle for waiting on syncs.
     pub(crate) fn flusher(&self) -> Flusher {
         Flusher(Arc::clone(&self.shared))
     }
 
-    /// Returns a handle for those who want a checkpoint.
+    /// Returns a handle for requesting checkpoints.
     pub(crate) fn checkpointer(&self) -> Checkpointer {
         Checkpointer::new(&self.shared)
     }
 
-    /// The defect: tells everybody who waits that everything is synced.
+    /// A planted defect: reports to all waiters that everything is synced.
     pub(crate) fn acknowledge_too_early(&self) {
         self.shared.synced.reach(u64::MAX >> 1);
     }
 
-    /// Prepares segments, writes and syncs what waits. Returns whether the log goes on.
+    /// Prepares segments, and writes and syncs pending entries. Returns false if the log has failed.
     pub(crate) fn run(&mut self) -> bool {
         let shard = &self.shared.shard;
         loop {

@@ -1,4 +1,4 @@
-//! What runs a shard's jobs, in a node and embedded.
+//! Runs a shard's jobs, in a node and embedded.
 //!
 //! The storage engine hands out blocking work and owns no threads. Here are the threads that run it: one
 //! writes and syncs groups, one prepares segments, one takes checkpoints, one cleans.

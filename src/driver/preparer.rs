@@ -1,6 +1,6 @@
-//! The thread that prepares segments, and does what becomes due when one is full.
+//! The thread that prepares segments, and runs the work that follows a full one.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 
 use tracing::debug;
 
@@ -17,15 +17,17 @@ use crate::storage::log::{PrepareMode, Prepared};
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// Above this rate of appended bytes per second, zeroing ahead would take the rate from the writer.
 const ZERO_BELOW_BYTES_PER_SECOND: u64 = 64 << 20;
+/// The longest pause between two steps of zeros.
+const PAUSE_MAX: Duration = Duration::from_millis(10);
 
-/// Runs until it is told to stop.
+/// Runs until the driver stops.
 pub(super) fn run(shared: &Shared) {
     let mut retry = None;
     let mut has_released = false;
     let mut rate = AppendRate::default();
     let mut room = Room::default();
     loop {
-        // Whoever waits for a segment asks again and again: a disk without room is not tried as often.
+        // The flusher keeps asking for a segment: ignore it between the retries on a full disk.
         let wake = match retry.take() {
             Some(limit) => shared.prepare.pause(limit),
             None => shared.prepare.wait(shared.reserve.is_lacking().then_some(FULL_DISK_RETRY)),
@@ -39,7 +41,7 @@ pub(super) fn run(shared: &Shared) {
             let is_calm = rate.bytes_per_second < ZERO_BELOW_BYTES_PER_SECOND && !has_released;
             let mode = if is_calm { PrepareMode::Zero } else { PrepareMode::Allocate };
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
-            let result = job.run(mode);
+            let result = job.run_paced(mode, pace(shared, &mut rate));
             let reason = result.as_ref().err().map(ToString::to_string);
             let prepared = shared.shard.prepared(job, result);
             shared
@@ -50,7 +52,7 @@ pub(super) fn run(shared: &Shared) {
                 Ok(Prepared::Ready) => {}
                 Ok(Prepared::DiskFull) => {
                     let reason = reason.unwrap_or_default();
-                    debug!(shard = shared.number, reason, "no segment can be prepared for now");
+                    debug!(shard = shared.number, reason, "cannot prepare a segment; will retry");
                     if !has_released && shared.shard.has_unflushed() {
                         has_released =
                             room::release(shared.number, &shared.shard, &*shared.reserve);
@@ -70,7 +72,7 @@ pub(super) fn run(shared: &Shared) {
         sidecars::write(shared.number, &shared.shard);
         shared.checkpoint.wake();
         if !has_released && retry.is_none() && shared.reserve.is_lacking() {
-            // Without it is how it started: whoever writes is not kept from that.
+            // The shard started without a reserve, so a failure here does not stop writes.
             let _later = shared.reserve.restore();
         }
         if has_released && retry.is_none() {
@@ -79,5 +81,29 @@ pub(super) fn run(shared: &Shared) {
             retry = has_released.then_some(FULL_DISK_RETRY);
         }
         room.look(shared.number, &shared.shard);
+    }
+}
+
+/// Returns the function to call between steps of zeros. It leaves the disk to the writer for as long as the step took,
+/// and ends the zeroing when the writer needs the segment or the disk's full rate.
+fn pace(shared: &Shared, rate: &mut AppendRate) -> impl FnMut() -> ControlFlow<()> {
+    let mut begun = shared.clock.monotonic();
+    move || {
+        let now = shared.clock.monotonic();
+        rate.sample(now, shared.observer.written_bytes());
+        if rate.bytes_per_second >= ZERO_BELOW_BYTES_PER_SECOND || shared.shard.is_short_of_room() {
+            return ControlFlow::Break(());
+        }
+        match shared.prepare.pause(now.saturating_sub(begun).min(PAUSE_MAX)) {
+            Wake::Stop => return ControlFlow::Break(()),
+            // A large segment takes seconds, which checkpoints should not wait for.
+            Wake::Work => {
+                sidecars::write(shared.number, &shared.shard);
+                shared.checkpoint.wake();
+            }
+            Wake::Quiet => {}
+        }
+        begun = shared.clock.monotonic();
+        ControlFlow::Continue(())
     }
 }

@@ -10,7 +10,7 @@ pub(super) struct AppendRate {
     pub(super) bytes_per_second: u64,
 }
 
-/// Shorter windows tell of one group or none.
+/// A shorter window would contain at most one group.
 const RATE_WINDOW: Duration = Duration::from_millis(100);
 
 impl AppendRate {

@@ -1,18 +1,18 @@
-//! What a shard does on a full disk, and what the log says of it.
+//! Handles a full disk, and logs when that state changes.
 
 use tracing::{error, info, warn};
 
 use super::Reserve;
 use crate::storage::Shard;
 
-/// What was said last.
+/// The state that was logged last.
 #[derive(Debug, Default)]
 pub(super) struct Room {
     is_full: bool,
 }
 
 impl Room {
-    /// Looks again.
+    /// Checks the state again.
     pub(super) fn look(&mut self, number: u32, shard: &Shard) {
         let is_full = shard.disk_is_full();
         if is_full == self.is_full {
@@ -27,16 +27,16 @@ impl Room {
     }
 }
 
-/// What was admitted before the disk filled up gets the room set aside for it.
+/// Releases the reserve for writes that were admitted before the disk filled up.
 pub(super) fn release(number: u32, shard: &Shard, reserve: &dyn Reserve) -> bool {
-    warn!(shard = number, "the disk is full: giving up the reserve for what was admitted");
+    warn!(shard = number, "the disk is full: releasing the reserve for admitted writes");
     match reserve.release() {
         Ok(()) => {
             shard.on_reserve(true);
             true
         }
         Err(error) => {
-            error!(shard = number, %error, "the reserve cannot be given up");
+            error!(shard = number, %error, "cannot release the disk reserve");
             false
         }
     }

@@ -4,7 +4,7 @@ use tracing::warn;
 
 use crate::storage::Shard;
 
-/// Writes those that wait.
+/// Writes the pending sidecars.
 pub(super) fn write(number: u32, shard: &Shard) {
     while let Some(job) = shard.next_sidecar() {
         let result = job.run();

@@ -1,4 +1,4 @@
-//! What wakes a thread that runs jobs.
+//! Wakes a thread that runs jobs.
 
 use std::{
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
@@ -7,7 +7,7 @@ use std::{
 
 /// Takes a lock.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic ends the process; until it has, what the lock guards is whole.
+    // A panic ends the process, and the guarded data stays consistent until then.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -16,9 +16,9 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) enum Wake {
     /// There may be work.
     Work,
-    /// There was none for as long as the thread was willing to wait.
+    /// The wait timed out.
     Quiet,
-    /// It is to stop, and there is no work.
+    /// A stop was requested, and no work is left.
     Stop,
 }
 
@@ -36,11 +36,11 @@ struct SignalState {
 }
 
 impl Signal {
-    /// Says that there is work.
+    /// Signals new work.
     pub(crate) fn wake(&self) {
-        let mut state = lock(&self.state);
-        if !state.has_work {
-            state.has_work = true;
+        let had_work = std::mem::replace(&mut lock(&self.state).has_work, true);
+        // Notify after releasing the lock, or the thread wakes up only to wait for it.
+        if !had_work {
             self.changed.notify_one();
         }
     }
@@ -55,7 +55,7 @@ impl Signal {
         state.has_work = false;
     }
 
-    /// Says that it is time to stop, after what work there is.
+    /// Requests a stop after the pending work.
     pub(crate) fn stop(&self) {
         lock(&self.state).is_stopping = true;
         self.changed.notify_one();
@@ -70,6 +70,7 @@ impl Signal {
             .unwrap_or_else(PoisonError::into_inner);
         match *state {
             SignalState { has_work: false, is_stopping: true } => Wake::Stop,
+            SignalState { has_work: false, .. } => Wake::Quiet,
             SignalState { .. } => {
                 state.has_work = false;
                 Wake::Work

@@ -1,8 +1,8 @@
 //! The threads of a shard, and the one that writes and syncs groups.
 //!
-//! Whoever appended hears of it through [`Flusher::when_synced`], in the order of the log, from the
-//! flusher's thread. A failed write or sync is never tried again: nobody is told anything any more
-//! (their outcome is unknown), and whoever observes hears of the error.
+//! The flusher's thread calls the callbacks of [`Flusher::when_synced`] in the order of the log. A failed write or
+//! sync is never retried: the remaining callbacks are dropped, since their outcome is unknown, and the observer gets
+//! the error.
 
 use std::{
     fmt, io,
@@ -30,14 +30,14 @@ use crate::storage::{
     log::{FlushJob, header::Lsn},
 };
 
-/// A log that has nothing to write for so long gets a SYNC entry.
+/// A log that has nothing to write for this long gets a SYNC entry.
 const IDLE_BEFORE_SYNC: Duration = Duration::from_millis(100);
-/// A group that takes longer is worth a line in the log of who asks for it.
+/// A slower group is logged at debug level.
 const SLOW_GROUP: Duration = Duration::from_millis(10);
-/// After so many bytes the other threads look whether something is due: no checkpoint is due after less.
+/// The other threads are woken after this many bytes: no checkpoint is due after fewer.
 const LOOK_BYTES: u64 = 64 << 10;
 
-/// Hears what the threads of a shard do. Called from them: it must be short.
+/// Observes the threads of a shard. Its methods run on those threads, and must be short.
 pub(crate) trait Observer: Send + Sync + fmt::Debug {
     /// A group was written and synced, or failed.
     fn flushed(&self, bytes: u64, entries: usize, took: Duration);
@@ -45,24 +45,24 @@ pub(crate) trait Observer: Send + Sync + fmt::Debug {
     fn written_bytes(&self) -> u64;
     /// A checkpoint was written.
     fn checkpointed(&self, bytes: u64, took: Duration);
-    /// A part of the log was cleaned: so many bytes were read, and so many of them left.
+    /// A part of the log was cleaned, with the bytes read and the bytes kept.
     fn cleaned(&self, read: u64, written: u64, took: Duration);
-    /// The log failed: nothing is written or told any more.
+    /// The log failed: nothing more is written or acknowledged.
     fn failed(&self, error: StorageError);
 }
 
-/// Room set aside for a full disk: given up when something admitted waits for a segment, and taken
-/// back when there is room again.
+/// Disk space in reserve: released when an admitted write needs a segment, and restored when space
+/// is free again.
 pub(crate) trait Reserve: Send + Sync + fmt::Debug {
-    /// Gives it up.
+    /// Releases the reserve.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Errors of the disk.
     fn release(&self) -> io::Result<()>;
-    /// Takes it again.
+    /// Restores the reserve.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Errors of the disk.
     fn restore(&self) -> io::Result<()>;
     /// Returns whether there was no room for it at the start, and it is not there yet.
     fn is_lacking(&self) -> bool {
@@ -70,7 +70,7 @@ pub(crate) trait Reserve: Send + Sync + fmt::Debug {
     }
 }
 
-/// What both threads and every handle share.
+/// State shared by both threads and every handle.
 pub(super) struct Shared {
     pub(super) number: u32,
     pub(super) shard: Arc<Shard>,
@@ -83,9 +83,9 @@ pub(super) struct Shared {
     pub(super) flush: Signal,
     pub(super) prepare: Signal,
     pub(super) checkpoint: Signal,
-    /// What the thread that takes checkpoints was told to do.
+    /// Requests to the checkpoint thread.
     pub(super) orders: Mutex<checkpoints::Orders>,
-    /// The last preparation failed, so that what waits for a segment waits in vain.
+    /// The last preparation failed, so waiting for a segment is pointless.
     pub(super) has_no_segment: AtomicBool,
     /// Bytes that were written since the other threads were woken.
     unseen_bytes: AtomicU64,
@@ -118,8 +118,8 @@ impl Shared {
         }
     }
 
-    /// Wakes the other threads where a group has left them something to do: to do so for each group takes more time
-    /// than what they do.
+    /// Wakes the other threads only if they have work: waking them for each group costs more than
+    /// the work.
     fn tell_others(&self, bytes: u64) {
         let unseen = self.unseen_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let is_asked = lock(&self.orders).is_asked();
@@ -135,8 +135,8 @@ impl Shared {
 pub(crate) enum FlushMode {
     /// Each at once.
     Synced,
-    /// After a while, when the segment is full, and when nothing is written: those who wait for the
-    /// sync wait as long.
+    /// After an interval, when the segment is full, and when the log is idle. Callers that need the
+    /// sync wait until then.
     Written,
 }
 
@@ -145,12 +145,12 @@ pub(crate) enum FlushMode {
 pub(crate) struct Flusher(pub(super) Arc<Shared>);
 
 impl Flusher {
-    /// Returns once everything up to `lsn` is synced. Nothing is sent where the log fails first.
+    /// Returns once everything up to `lsn` is synced. Nothing is sent if the log fails first.
     #[cfg(feature = "server")]
     pub(crate) fn synced(&self, lsn: Lsn) -> oneshot::Receiver<()> {
         let (done, synced) = oneshot::channel();
         let told = move || {
-            // Nobody waits any more: the caller was stopped.
+            // The caller has stopped waiting.
             let _sent = done.send(());
         };
         self.when_synced(lsn, Box::new(told));
@@ -179,7 +179,7 @@ pub(crate) struct Driver {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What a driver is made of.
+/// Dependencies of a driver.
 #[derive(Debug)]
 pub(crate) struct DriverParts {
     /// The shard's number, for names and messages.
@@ -188,7 +188,7 @@ pub(crate) struct DriverParts {
     pub(crate) shard: Arc<Shard>,
     /// The clock.
     pub(crate) clock: Arc<dyn Clock>,
-    /// Who hears what was done.
+    /// The observer of the threads.
     pub(crate) observer: Arc<dyn Observer>,
     /// The reserve of room.
     pub(crate) reserve: Arc<dyn Reserve>,
@@ -200,7 +200,7 @@ impl Driver {
     /// Starts the threads.
     ///
     /// # Errors
-    /// That the system gives no thread.
+    /// The system cannot create a thread.
     pub(crate) fn start(parts: DriverParts) -> io::Result<Self> {
         let number = parts.number;
         let shared = Arc::new(Shared::new(parts));
@@ -213,7 +213,7 @@ impl Driver {
             match named.spawn(move || run(&shared)) {
                 Ok(thread) => driver.threads.push(thread),
                 Err(error) => {
-                    // Nobody prepares one, and what is left can wait for the next start.
+                    // No thread prepares a segment, and the rest can wait for the next start.
                     driver.shared.has_no_segment.store(true, Ordering::Release);
                     driver.stop();
                     return Err(error);
@@ -224,20 +224,20 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Returns a handle for those who append.
+    /// Returns a handle for waiting on syncs.
     pub(crate) fn flusher(&self) -> Flusher {
         Flusher(Arc::clone(&self.shared))
     }
 
-    /// Returns a handle for those who want a checkpoint.
+    /// Returns a handle for requesting checkpoints.
     pub(crate) fn checkpointer(&self) -> Checkpointer {
         Checkpointer::new(&self.shared)
     }
 
-    /// Writes what waits, marks it synced, and ends the threads.
+    /// Writes pending entries, marks them synced, and ends the threads.
     pub(crate) fn stop(self) {
         let Self { shared, threads } = self;
-        // The flusher first: what it has left may wait for a segment.
+        // Stop the flusher first: its last entries may need a new segment.
         let signals = [&shared.flush, &shared.prepare, &shared.checkpoint];
         for (signal, thread) in signals.into_iter().zip(threads) {
             signal.stop();
@@ -248,7 +248,7 @@ impl Driver {
 }
 
 fn run_flusher(shared: &Shared) {
-    // Err: whoever waits has heard of it.
+    // After an error, the waiters are already dropped.
     if let Ok(()) = flush_until_stop(shared) {
         shared.synced.end();
         shared.written.end();
@@ -259,14 +259,14 @@ fn flush_until_stop(shared: &Shared) -> Result<(), ()> {
     let mut is_marked = false;
     let mut synced_at = shared.clock.monotonic();
     loop {
-        // Something was written since the last SYNC: wait no longer than that is due.
+        // Entries follow the last SYNC: wait only until the next one is due.
         let limit = (!is_marked).then_some(IDLE_BEFORE_SYNC);
         let wake = shared.flush.wait(limit);
         if flush_all(shared, shared.mode, &mut synced_at)? > 0 {
             is_marked = false;
         }
         match wake {
-            // Only silence is marked: woken for what was written already, the next write may be near.
+            // Write a SYNC only after a timeout: after a spurious wake-up, the next write may be near.
             Wake::Work => sync_if_due(shared, &mut synced_at)?,
             Wake::Quiet => {
                 sync_written(shared)?;
@@ -279,7 +279,7 @@ fn flush_until_stop(shared: &Shared) -> Result<(), ()> {
     }
 }
 
-/// Writes what is left and the last SYNC. What cannot be written was not acknowledged.
+/// Writes the remaining entries and the last SYNC. Entries that cannot be written were never acknowledged.
 fn finish(shared: &Shared, synced_at: &mut Duration) -> Result<(), ()> {
     sync_written(shared)?;
     shared.shard.mark_synced();
@@ -302,7 +302,7 @@ pub(super) fn flush_all(
     shared.shard.set_now(shared.clock.wall_ms());
     loop {
         let Some(job) = shared.shard.next_flush() else {
-            // It may wait for what is not synced: the segment is full.
+            // The segment is full, and the next one may need a sync first.
             let is_full = mode == FlushMode::Written && shared.shard.waits_for_sync();
             if is_full {
                 sync_written(shared)?;
@@ -360,7 +360,7 @@ fn write_and_sync(shared: &Shared, job: &FlushJob) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs what was written without a sync, if that was not done for a while.
+/// Syncs the unsynced entries if the interval has passed.
 fn sync_if_due(shared: &Shared, synced_at: &mut Duration) -> Result<(), ()> {
     let now = shared.clock.monotonic();
     if now.saturating_sub(*synced_at) < IDLE_BEFORE_SYNC {
@@ -370,14 +370,14 @@ fn sync_if_due(shared: &Shared, synced_at: &mut Duration) -> Result<(), ()> {
     sync_written(shared)
 }
 
-/// Syncs what was written without a sync.
+/// Syncs the unsynced entries.
 fn sync_written(shared: &Shared) -> Result<(), ()> {
     let Some(job) = shared.shard.next_sync() else { return Ok(()) };
     let result = job.run();
     match shared.shard.synced(job, result) {
         Ok(lsn) => {
             shared.synced.reach(lsn);
-            // A checkpoint has only what is synced.
+            // A checkpoint covers only synced entries.
             shared.checkpoint.wake();
             Ok(())
         }
@@ -385,7 +385,7 @@ fn sync_written(shared: &Shared) -> Result<(), ()> {
     }
 }
 
-/// Tells nobody anything any more.
+/// Drops all present and future callbacks.
 pub(super) fn end<T>(shared: &Shared, what: &str, source: StorageError) -> Result<T, ()> {
     error!(shard = shared.number, error = %source, "{what} failed: stopping");
     shared.synced.end();

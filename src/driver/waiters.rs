@@ -1,4 +1,4 @@
-//! Who waits for the log to have come so far.
+//! Callbacks that wait for a position of the log.
 
 use std::{
     collections::VecDeque,
@@ -11,34 +11,34 @@ use std::{
 use super::signal::lock;
 use crate::storage::log::header::Lsn;
 
-/// Called when the log has come so far. Must be short: it runs on the flusher's thread.
+/// Called when the log reaches a position. Must be short: it runs on the flusher's thread.
 pub(crate) type WhenReached = Box<dyn FnOnce() + Send>;
 
-/// Those who wait for the log to have come so far.
+/// Callbacks, in the order of their positions.
 pub(super) struct Waiters {
     reached: AtomicU64,
-    /// `None`: it comes no further.
+    /// `None`: the log has ended.
     waiting: Mutex<Option<VecDeque<(Lsn, WhenReached)>>>,
 }
 
 impl Waiters {
-    /// Returns nobody, for a log that has come so far.
+    /// Returns an empty queue for a log at `reached`.
     pub(super) fn from(reached: Lsn) -> Self {
         Self { reached: AtomicU64::new(reached), waiting: Mutex::new(Some(VecDeque::new())) }
     }
 
-    /// Takes one who waits for `lsn`: called at once where the log has come so far, dropped where it ends first.
+    /// Adds a callback. It runs at once if the log has reached `lsn`, and is dropped if the log ends first.
     pub(super) fn push(&self, lsn: Lsn, done: WhenReached) {
         match &mut *lock(&self.waiting) {
             Some(waiting) => waiting.push_back((lsn, done)),
-            // Dropped behind the lock.
+            // Drop the callback after releasing the lock.
             None => return,
         }
-        // It may have come so far between the append and this call.
+        // The log may have reached it between the append and this call.
         self.call_ready();
     }
 
-    /// Calls those who wait for `lsn`, or less.
+    /// Runs the callbacks up to `lsn`.
     pub(super) fn reach(&self, lsn: Lsn) {
         self.reached.fetch_max(lsn, Ordering::AcqRel);
         self.call_ready();
@@ -57,10 +57,10 @@ impl Waiters {
         }
     }
 
-    /// Tells nobody anything any more, now or later.
+    /// Drops all callbacks, including those that are added later.
     pub(super) fn end(&self) {
         let left = lock(&self.waiting).take();
-        // Not under the lock: who waits hears of it.
+        // Drop after releasing the lock: that wakes the callers.
         drop(left);
     }
 }

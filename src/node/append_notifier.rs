@@ -1,7 +1,7 @@
-//! Those who wait for partitions of a shard to grow.
+//! Wakes readers when partitions of a shard grow.
 //!
-//! Apply says which partitions got records; a listener is woken once and finds the names of its own that
-//! grew since it last looked. Nobody is woken for another's partition.
+//! Apply reports which partitions got records. A subscriber is woken once, only for its own partitions, and takes the
+//! set of those that grew.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,15 +13,15 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// Who listens to which partition of a shard.
+/// The subscribers of each partition of a shard.
 #[derive(Debug, Default)]
 pub struct AppendNotifier {
     by_partition: Mutex<BTreeMap<u32, Vec<Arc<Subscriber>>>>,
-    /// So that apply takes no lock where nobody listens.
+    /// Lets apply skip the lock if there are no listeners.
     listeners: AtomicUsize,
 }
 
-/// What a listener hears: one for all the shards it listens to.
+/// The partitions that grew, over all shards that one reader follows.
 #[derive(Debug, Default)]
 pub struct Subscriber {
     grown: Mutex<BTreeSet<u32>>,
@@ -29,7 +29,7 @@ pub struct Subscriber {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic ends the process; until it has, what the lock guards is whole.
+    // A panic ends the process, and the guarded data stays consistent until then.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -56,7 +56,7 @@ impl Subscriber {
 }
 
 impl AppendNotifier {
-    /// Lets `subscriber` hear of partitions until the listener is dropped.
+    /// Subscribes to partitions until the listener is dropped.
     pub fn listen(
         self: &Arc<Self>,
         partitions: Vec<u32>,
@@ -74,7 +74,7 @@ impl AppendNotifier {
         }
     }
 
-    /// Says that partitions have grown. Whoever begins to listen meanwhile reads what is there first.
+    /// Reports that partitions have grown. A new subscriber misses nothing, because it reads before it waits.
     pub(super) fn grew(&self, partitions: impl Iterator<Item = u32>) {
         if self.listeners.load(Ordering::SeqCst) == 0 {
             return;
@@ -87,7 +87,7 @@ impl AppendNotifier {
         }
     }
 
-    /// Says that any partition may have changed, or gone.
+    /// Reports that any partition may have changed or been removed.
     pub(super) fn changed(&self) {
         for (partition, listening) in lock(&self.by_partition).iter() {
             for subscriber in listening {
@@ -97,7 +97,7 @@ impl AppendNotifier {
     }
 }
 
-/// Somebody who listens.
+/// A subscription, which ends when it is dropped.
 #[derive(Debug)]
 pub struct Listener {
     append_notifier: Arc<AppendNotifier>,

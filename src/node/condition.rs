@@ -1,11 +1,11 @@
-//! What keeps a node from serving, in the words that `status`, `/readyz` and the log share.
+//! Reasons why a node does not serve, shared by `status`, `/readyz` and the log.
 
 use super::{
     core::{Node, Phase},
     shard_handle::ShardHandle,
 };
 
-/// Returns why the node is not ready; `None` where it takes reads and writes.
+/// Returns why the node is not ready; `None` if it takes reads and writes.
 pub fn not_ready(node: &Node) -> Option<String> {
     match node.phase() {
         Phase::Replaying => {
@@ -22,7 +22,7 @@ pub fn not_ready(node: &Node) -> Option<String> {
     }
 }
 
-/// Returns that a shard refuses writes for want of room, if it does.
+/// Returns a message if a shard refuses writes because the disk is full.
 pub fn lacks_room(handle: &ShardHandle) -> Option<String> {
     let message = || format!("the disk is full: shard {} refuses writes", handle.number);
     handle.shard.disk_is_full().then(message)

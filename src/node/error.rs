@@ -1,4 +1,4 @@
-//! What ends a node, and the exit code of the process it ends.
+//! Fatal errors of a node, and their exit codes.
 
 use std::{
     borrow::Cow,
@@ -19,7 +19,7 @@ use crate::storage::{
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The configuration contradicts itself or asks for what is refused.
+    /// The configuration is inconsistent or not allowed.
     #[error("{}", problems.join("; "))]
     Config {
         /// Every problem.
@@ -27,6 +27,9 @@ pub enum NodeError {
         /// The flag that helps, or empty.
         hint: &'static str,
     },
+    /// The cluster key or a certificate cannot be used.
+    #[error(transparent)]
+    Security(#[from] prkdb_tls::FileError),
     /// A socket could not be bound.
     #[error("listen on {address}: {source}")]
     Bind {
@@ -39,15 +42,15 @@ pub enum NodeError {
     /// The process may not open enough files.
     #[error("the limit of open files is {limit}, a node needs {needed}")]
     FewFiles {
-        /// What it may open.
+        /// The current limit.
         limit: u64,
-        /// The least it needs.
+        /// The required limit.
         needed: u64,
     },
     /// A name could not be resolved.
     #[error("resolve {address}: {source}")]
     Resolve {
-        /// What was given.
+        /// The given address.
         address: String,
         /// What the system said.
         #[source]
@@ -61,7 +64,7 @@ pub enum NodeError {
     Shard {
         /// The shard.
         shard: u32,
-        /// What the storage engine said.
+        /// The storage engine's error.
         #[source]
         source: StorageError,
     },
@@ -84,7 +87,7 @@ pub enum NodeError {
         /// Why.
         reason: String,
     },
-    /// Other nodes do not fit to this one.
+    /// Other nodes are incompatible with this one.
     #[error("{reason}")]
     Cluster {
         /// The row of the error table.
@@ -109,7 +112,8 @@ impl NodeError {
     /// Returns the row of the error table.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Config { .. } => ErrorCode::InvalidArgument,
+            Self::Security(prkdb_tls::FileError::Read(..)) => ErrorCode::Io,
+            Self::Config { .. } | Self::Security(_) => ErrorCode::InvalidArgument,
             Self::Bind { .. } | Self::FewFiles { .. } | Self::Resolve { .. } | Self::Io { .. } => {
                 ErrorCode::Io
             }
@@ -123,12 +127,13 @@ impl NodeError {
     /// Returns the exit code of `prkdb serve`.
     pub fn exit_code(&self) -> u8 {
         match self {
+            Self::Security(_) if self.code() != ErrorCode::Io => USAGE,
             Self::Config { .. } => USAGE,
             other => other.code().exit_code(),
         }
     }
 
-    /// Returns the data directory whose log is damaged, if it is that: the `wal` tools look at it.
+    /// Returns the data directory if the error is a damaged log, for hints about `prkdb wal`.
     pub fn damaged(&self) -> Option<&Path> {
         match self {
             Self::Shard { source: StorageError::Corrupt { path, .. }, .. } => data_dir_of(path),
@@ -136,27 +141,30 @@ impl NodeError {
         }
     }
 
-    /// Returns what the operator can do; empty where there is nothing to say.
+    /// Returns a remedy for the operator; empty if there is none.
     pub fn hint(&self) -> Cow<'_, str> {
         Cow::Borrowed(match self {
             Self::Config { hint, .. } => hint,
+            Self::Security(error) => return error.hint().unwrap_or_default().into(),
             Self::Cluster { hint, .. } => hint,
             Self::Bind { source, .. } => match source.kind() {
                 io::ErrorKind::AddrInUse => {
                     "another process listens there: choose another address, or port 0"
                 }
                 io::ErrorKind::AddrNotAvailable => "choose an address of this machine",
-                io::ErrorKind::PermissionDenied => "ports below 1024 need a right: choose another",
+                io::ErrorKind::PermissionDenied => {
+                    "ports below 1024 need privileges: choose another"
+                }
                 _ => "",
             },
             Self::Directory(DirError::WrongKind { found: Kind::Embedded, .. }) => {
-                "a program has it inside (PrkDb): let that program copy its data into a node through a \
+                "it belongs to an embedded database (PrkDb): let that program copy its data into a node through a \
                  client, and give the node a directory of its own"
             }
             Self::Directory(DirError::Io { action: "create", source, .. })
                 if source.kind() == io::ErrorKind::NotFound =>
             {
-                "the directory that it stands in is missing: create that first"
+                "its parent directory is missing: create that first"
             }
             Self::Directory(DirError::OtherNode { .. }) => {
                 "name the directory of this node, or leave --node-id out: the directory knows its node"

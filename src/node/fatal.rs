@@ -1,4 +1,4 @@
-//! How a thread of the node ends it: the first error wins, and whoever waits hears of it.
+//! Lets any thread end the node with an error. The first error wins.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},

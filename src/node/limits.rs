@@ -1,7 +1,7 @@
-//! What one client, and all of them together, may take of the node.
+//! Resource limits for each client and for the whole node.
 //!
-//! Owns the counts of connections and of bytes in flight. Each limit has a name; what it turns away
-//! is counted under that name by the caller. Guards give back what they took when they are dropped.
+//! Counts connections and bytes in flight. Each limit has a name, under which the caller counts
+//! rejections. Guards release their share when they are dropped.
 
 use std::{
     collections::BTreeSet,
@@ -15,29 +15,28 @@ use std::{
 
 use prkdb_types::ErrorCode;
 
-use super::{
-    config::{Config, WINDOW_BYTES},
-    outcome::Failure,
-    proposer::queue::Flow,
-};
+use super::{config::Config, outcome::Failure, proposer::queue::Flow};
 
-/// Most streams of one connection at once: 256 callers of single calls fit beside streams. What they
-/// may hold in memory is bounded by the bytes in flight, not by their number.
+/// Maximum number of streams of one connection at once: 256 callers of single calls fit beside
+/// streams. Their memory is bounded by the bytes in flight, not by their number.
 pub const CONNECTION_STREAMS_MAX: u32 = 1024;
-/// Most bytes of admitted requests of one connection.
+/// Maximum bytes of admitted requests of one connection.
 pub const CONNECTION_BYTES_MAX: u64 = 64 << 20;
-/// Least room for admitted requests of all connections, on a node that allows few connections.
-const NODE_BYTES_MIN: u64 = 256 << 20;
-/// Nobody waits longer than this for a single call, whatever deadline it came with.
+/// Maximum bytes of answers that one connection has not taken yet.
+pub const CONNECTION_ANSWERS_MAX: u64 = 64 << 20;
+/// Maximum number of excess connections that get an error before they are closed.
+const CONNECTIONS_BEYOND_MAX: u64 = 64;
+/// Longest duration of a single call, whatever its deadline.
 pub const REQUEST_TIME_MAX: Duration = Duration::from_mins(1);
-/// Most connections of other nodes that are no clients': each has three, and may be about to replace them.
+/// Connections reserved for other nodes: each has three, and may be replacing them.
 const PEER_CONNECTIONS_MAX: u64 = 64;
-/// Most addresses of other nodes that are remembered.
+/// Maximum number of addresses of other nodes that are remembered.
 const PEER_ADDRESSES_MAX: usize = 64;
-/// A connection that has not said in this time that it speaks HTTP/2 is closed.
+/// Time limit for a connection's HTTP/2 preface.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Most HTTP connections at once: probes and scrapers.
-pub const HTTP_CONNECTIONS_MAX: usize = 64;
+/// Maximum number of HTTP connections at once. One more closes the oldest idle one, so that silent
+/// clients cannot hide the node from monitoring.
+pub const HTTP_CONNECTIONS_MAX: usize = 256;
 
 /// The names under which rejections are counted.
 pub mod names {
@@ -45,25 +44,49 @@ pub mod names {
     pub const CONNECTIONS: &str = "max-connections";
     /// Bytes in flight of the node.
     pub const NODE_BYTES: &str = "node-in-flight-bytes";
+    /// Bytes of answers in flight of the node.
+    pub const NODE_ANSWERS: &str = "node-answer-bytes";
+    /// Bytes of answers in flight of a connection.
+    pub const CONNECTION_ANSWERS: &str = "connection-answer-bytes";
     /// Bytes in flight of a connection.
     pub const CONNECTION_BYTES: &str = "connection-in-flight-bytes";
     /// Connections to the HTTP port.
     pub const HTTP_CONNECTIONS: &str = "http-connections";
+    /// Event streams of the HTTP API.
+    pub const HTTP_STREAMS: &str = "http-streams";
+    /// Bytes of requests and unread answers of the HTTP API.
+    pub const HTTP_BYTES: &str = "http-bytes";
     /// Key, value or message sizes.
     pub const SIZE: &str = "request-size";
     /// Writes that wait for a shard's proposer.
     pub const SHARD_QUEUE: &str = "shard-queue-writes";
     /// Snapshots kept for transactions.
     pub const TXN_SNAPSHOTS: &str = "transaction-snapshots";
+    /// Passwords that are checked at the same time.
+    pub const PASSWORD_CHECKS: &str = "password-checks";
+    /// Size of a Kafka request.
+    pub const KAFKA_REQUEST_BYTES: &str = "kafka-request-bytes";
+    /// Members of a group of Kafka clients.
+    pub const KAFKA_GROUP_MEMBERS: &str = "kafka-group-members";
+    /// Size of a Kafka consumer's subscription or assignment.
+    pub const KAFKA_MEMBER_BYTES: &str = "kafka-member-bytes";
     /// All of them.
-    pub const ALL: [&str; 7] = [
+    pub const ALL: [&str; 15] = [
         CONNECTIONS,
         NODE_BYTES,
         CONNECTION_BYTES,
+        NODE_ANSWERS,
+        CONNECTION_ANSWERS,
         HTTP_CONNECTIONS,
+        HTTP_STREAMS,
+        HTTP_BYTES,
         SIZE,
         SHARD_QUEUE,
         TXN_SNAPSHOTS,
+        PASSWORD_CHECKS,
+        KAFKA_REQUEST_BYTES,
+        KAFKA_GROUP_MEMBERS,
+        KAFKA_MEMBER_BYTES,
     ];
 }
 
@@ -110,14 +133,17 @@ impl Drop for Taken {
 #[derive(Debug)]
 pub struct Limits {
     connections: Arc<Budget>,
-    /// Of other nodes: clients leave them their places.
+    /// Connections of other nodes; clients cannot use these slots.
     peer_connections: Arc<Budget>,
     /// Where other nodes have connected from.
     peer_addresses: Mutex<BTreeSet<IpAddr>>,
     bytes: Arc<Budget>,
+    answers: Arc<Budget>,
+    /// Excess connections, which only get an error.
+    beyond: Arc<Budget>,
 }
 
-/// A connection that was let in; it counts until its last clone is dropped.
+/// An admitted connection; it counts until its last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Connection(Arc<Admitted>);
 
@@ -125,8 +151,10 @@ pub struct Connection(Arc<Admitted>);
 struct Admitted {
     flow: Flow,
     bytes: Arc<Budget>,
+    answers: Arc<Budget>,
+    is_beyond_limit: bool,
     from: IpAddr,
-    /// Among those of clients, or of nodes.
+    /// Its slot among clients or among nodes.
     place: Mutex<Taken>,
     is_peer: AtomicBool,
 }
@@ -147,14 +175,31 @@ pub struct NoRoom {
 }
 
 impl Connection {
-    /// Returns what its single calls come from.
+    fn new(from: IpAddr, place: Taken, is_beyond_limit: bool) -> Self {
+        Self(Arc::new(Admitted {
+            flow: Flow::new(),
+            bytes: Budget::new(CONNECTION_BYTES_MAX),
+            answers: Budget::new(CONNECTION_ANSWERS_MAX),
+            is_beyond_limit,
+            from,
+            place: Mutex::new(place),
+            is_peer: AtomicBool::new(false),
+        }))
+    }
+
+    /// Returns the flow of its single calls.
     pub fn flow(&self) -> Flow {
         self.0.flow
+    }
+
+    /// Returns whether it exceeds the limit, and so only gets an error.
+    pub fn is_beyond_limit(&self) -> bool {
+        self.0.is_beyond_limit
     }
 }
 
 impl HeldBytes {
-    /// Returns how many they are.
+    /// Returns the number of bytes.
     pub fn bytes(&self) -> u64 {
         self.of_node.amount
     }
@@ -162,24 +207,21 @@ impl HeldBytes {
 
 impl From<NoRoom> for Failure {
     fn from(refused: NoRoom) -> Self {
-        let message =
-            format!("requests under way have {} bytes already ({})", refused.bytes, refused.limit);
+        let message = format!("{} bytes are already in flight ({})", refused.bytes, refused.limit);
         Self::new(ErrorCode::Overloaded, message)
     }
 }
 
 impl Limits {
-    /// Returns the limits that a configuration asks for. Bytes in flight may take what the windows
-    /// of all connections could hold: a quarter of memory where the number of connections is the
-    /// default.
+    /// Returns the limits that a configuration asks for.
     pub fn new(config: &Config) -> Self {
-        let connections = config.max_connections as u64;
-        let bytes = connections.saturating_mul(WINDOW_BYTES.into()).max(NODE_BYTES_MIN);
         Self {
-            connections: Budget::new(connections),
+            connections: Budget::new(config.max_connections as u64),
             peer_connections: Budget::new(PEER_CONNECTIONS_MAX),
             peer_addresses: Mutex::default(),
-            bytes: Budget::new(bytes),
+            bytes: Budget::new(config.in_flight_bytes),
+            answers: Budget::new(config.in_flight_bytes),
+            beyond: Budget::new(CONNECTIONS_BEYOND_MAX),
         }
     }
 
@@ -187,22 +229,21 @@ impl Limits {
         self.peer_addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets a connection in, if there is a place: from where other nodes are, even if clients have taken theirs.
+    /// Admits a connection if a slot is free. Addresses of other nodes can also use the reserved slots.
     pub fn connect(&self, from: IpAddr) -> Option<Connection> {
         let place = self.connections.try_take(1).or_else(|| {
             let is_known = self.peer_addresses().contains(&from);
             is_known.then(|| self.peer_connections.try_take(1)).flatten()
         })?;
-        Some(Connection(Arc::new(Admitted {
-            flow: Flow::new(),
-            bytes: Budget::new(CONNECTION_BYTES_MAX),
-            from,
-            place: Mutex::new(place),
-            is_peer: AtomicBool::new(false),
-        })))
+        Some(Connection::new(from, place, false))
     }
 
-    /// Counts a connection no longer among those of clients: another node asks something on it.
+    /// Admits an excess connection, only to send it an error.
+    pub fn connect_beyond_limit(&self, from: IpAddr) -> Option<Connection> {
+        Some(Connection::new(from, self.beyond.try_take(1)?, true))
+    }
+
+    /// Moves a connection to the slots of nodes, after a node has used it.
     pub fn recognise_peer(&self, connection: &Connection) {
         let admitted = &*connection.0;
         if admitted.is_peer.swap(true, Ordering::Relaxed) {
@@ -223,17 +264,24 @@ impl Limits {
     /// # Errors
     /// [`NoRoom`] with the name of the limit that was met.
     pub fn hold(&self, connection: Option<&Connection>, bytes: u64) -> Result<HeldBytes, NoRoom> {
-        let of_connection = match connection {
-            None => None,
-            Some(connection) => {
-                let budget = &connection.0.bytes;
-                let no_room = || NoRoom { limit: names::CONNECTION_BYTES, bytes: budget.used() };
-                Some(budget.try_take(bytes).ok_or_else(no_room)?)
-            }
-        };
-        let no_room = || NoRoom { limit: names::NODE_BYTES, bytes: self.bytes.used() };
-        let of_node = self.bytes.try_take(bytes).ok_or_else(no_room)?;
-        Ok(HeldBytes { of_node, _of_connection: of_connection })
+        let of_connection = connection.map(|connection| &connection.0.bytes);
+        let limits = (names::CONNECTION_BYTES, names::NODE_BYTES);
+        take_both((of_connection, &self.bytes), limits, bytes)
+    }
+
+    /// Takes room for an answer, until the client has taken it.
+    ///
+    /// # Errors
+    /// As [`Limits::hold`].
+    pub fn hold_answer(
+        &self,
+        connection: Option<&Connection>,
+        bytes: u64,
+    ) -> Result<HeldBytes, NoRoom> {
+        let of_connection = connection.map(|connection| &connection.0.answers);
+        let limits = (names::CONNECTION_ANSWERS, names::NODE_ANSWERS);
+        // One that is larger than the limit is sent alone.
+        take_both((of_connection, &self.answers), limits, bytes.min(CONNECTION_ANSWERS_MAX))
     }
 
     /// Returns how many connections there are.
@@ -241,13 +289,25 @@ impl Limits {
         self.connections.used()
     }
 
-    /// Returns how many bytes of requests are under way.
+    /// Returns how many bytes of requests are in progress.
     pub fn in_flight_bytes(&self) -> u64 {
         self.bytes.used()
     }
 }
 
-/// Says how large something is and may be, in the largest unit that tells the two apart.
+fn take_both(
+    (of_connection, of_node): (Option<&Arc<Budget>>, &Arc<Budget>),
+    (connection_limit, node_limit): (&'static str, &'static str),
+    bytes: u64,
+) -> Result<HeldBytes, NoRoom> {
+    let take = |budget: &Arc<Budget>, limit| {
+        budget.try_take(bytes).ok_or_else(|| NoRoom { limit, bytes: budget.used() })
+    };
+    let taken = of_connection.map(|budget| take(budget, connection_limit)).transpose()?;
+    Ok(HeldBytes { of_node: take(of_node, node_limit)?, _of_connection: taken })
+}
+
+/// Formats a size and its limit, in the largest unit that distinguishes them.
 pub fn size_and_limit(size: usize, limit: usize) -> String {
     const UNITS: [(&str, usize); 2] = [("MiB", 1 << 20), ("KiB", 1 << 10)];
     for (unit, bytes) in UNITS {
@@ -269,6 +329,7 @@ mod tests {
     use std::{net::Ipv4Addr, path::PathBuf};
 
     use super::*;
+    use crate::node::config::IN_FLIGHT_BYTES_MIN;
 
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
@@ -312,14 +373,14 @@ mod tests {
         let held = limits.hold(Some(&connection), CONNECTION_BYTES_MAX).unwrap();
         let refused = limits.hold(Some(&connection), 1).unwrap_err();
         assert_eq!(refused.limit, names::CONNECTION_BYTES);
-        let rest = limits.hold(None, NODE_BYTES_MIN - CONNECTION_BYTES_MAX).unwrap();
+        let rest = limits.hold(None, IN_FLIGHT_BYTES_MIN - CONNECTION_BYTES_MAX).unwrap();
         assert_eq!(limits.hold(None, 1).unwrap_err().limit, names::NODE_BYTES);
         assert_eq!(Failure::from(refused).code, ErrorCode::Overloaded);
         drop(held);
         drop(rest);
         assert_eq!(limits.in_flight_bytes(), 0);
-        // What the node refused does not stay with the connection.
-        let all = limits.hold(None, NODE_BYTES_MIN).unwrap();
+        // Refused bytes do not count against the connection.
+        let all = limits.hold(None, IN_FLIGHT_BYTES_MIN).unwrap();
         assert!(limits.hold(Some(&connection), 1).is_err());
         drop(all);
         limits.hold(Some(&connection), CONNECTION_BYTES_MAX).unwrap();

@@ -1,4 +1,4 @@
-//! The time of a shard's log, which every replica keeps: a new leader goes on from it, whatever its own clock says.
+//! The time of a shard's log, which every replica keeps: a new leader continues from it, whatever its own clock says.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -18,8 +18,8 @@ pub(super) struct SharedLogTime {
 }
 
 impl SharedLogTime {
-    /// Returns the time of a log of which nothing is known but the clock on the wall, which is `ahead_ms` before the
-    /// time that other nodes have; `None` where they were not asked.
+    /// Starts the log's time from the wall clock, which is `ahead_ms` ahead of the other nodes;
+    /// `None` if they were not asked.
     pub(super) fn new(clock: Arc<dyn Clock>, ahead_ms: Option<i64>) -> Self {
         let mut log = LogClock::default();
         if let Some(ahead_ms) = ahead_ms {
@@ -28,15 +28,15 @@ impl SharedLogTime {
         Self { clock, log: Arc::new(Mutex::new(log)) }
     }
 
-    /// Returns the time of a log that other nodes keep too, none of which has said what time it is: it goes on from the
-    /// last entry, since a clock that is ahead would end keys for good.
+    /// Continues the time of a replicated log from its last entry, while no peer has reported its
+    /// time. A fast local clock would expire keys irreversibly.
     pub(super) fn going_on(clock: Arc<dyn Clock>, last_ms: i64) -> Self {
         let mut log = LogClock::default();
         log.observe(last_ms, clock.monotonic());
         Self { clock, log: Arc::new(Mutex::new(log)) }
     }
 
-    /// Hears from other nodes how far the own clock is ahead.
+    /// Sets how far the local clock is ahead of the other nodes.
     pub(super) fn learn(&self, ahead_ms: i64) {
         self.observe(self.clock.wall_ms().saturating_sub(ahead_ms));
     }
@@ -52,7 +52,18 @@ impl SharedLogTime {
         self.log().now(wall_ms, monotonic)
     }
 
-    /// Takes in the time of an entry that was applied, whoever gave it.
+    /// Returns how far the machine's clock is ahead of the log's time; negative if it is behind.
+    pub(super) fn clock_offset_ms(&self) -> i64 {
+        self.now().clock_offset_ms
+    }
+
+    /// Lets the log's time jump to the machine's clock.
+    pub(super) fn set_to_clock(&self) {
+        let (wall_ms, monotonic) = (self.clock.wall_ms(), self.clock.monotonic());
+        self.log().set(wall_ms, monotonic);
+    }
+
+    /// Records the time of an applied entry, from any leader.
     pub(super) fn observe(&self, log_time_ms: i64) {
         let monotonic: Duration = self.clock.monotonic();
         self.log().observe(log_time_ms, monotonic);
@@ -74,8 +85,8 @@ mod tests {
         follower.observe(log_ms);
         clock.advance(Duration::from_mins(10));
         let time = follower.now();
-        assert!((600_000..=601_000).contains(&(time.ms - log_ms)), "{time:?}");
-        assert!(time.held_back_ms > DAY_MS - 2000, "{time:?}");
+        assert!((600_000..=600_600).contains(&(time.ms - log_ms)), "{time:?}");
+        assert!(time.clock_offset_ms > DAY_MS - 2000, "{time:?}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reading the batches of partitions, each from a place on, in turn.
+//! Reads batches from several partitions in turn.
 //!
 //! A reader knows which of its partitions may have more: those that grew, and those it has not read to
 //! the end. It goes round them, a piece each, so that none waits for another to end.
@@ -33,21 +33,21 @@ pub enum Position {
     Latest,
 }
 
-/// What a position stands for.
+/// A resolved position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resolved {
     /// The offset.
     pub offset: u64,
     /// The record's timestamp, for a time that some record has reached.
     pub timestamp_ms: Option<i64>,
-    /// What can be read of the partition.
+    /// The readable offsets of the partition.
     pub bounds: Bounds,
 }
 
 /// Finds the offset that a position stands for.
 ///
 /// # Errors
-/// Those of reading a segment, for a time.
+/// The errors of reading a segment, for a time.
 pub fn resolve(
     node: &Node,
     place: PartitionPlace,
@@ -76,7 +76,7 @@ struct Cursor {
     number: u32,
     handle: Arc<ShardHandle>,
     next_offset: u64,
-    /// Something was sent of it, if only how far it goes.
+    /// Whether a piece was sent, even one with only the bounds.
     is_told: bool,
 }
 
@@ -85,8 +85,8 @@ struct Cursor {
 pub struct Piece {
     /// The number of the partition in its collection.
     pub number: u32,
-    /// Its batches; none where only the bounds are told.
-    pub fetched: Fetched,
+    /// Its batches; none in a report of the bounds. A partition that failed is not read any more.
+    pub fetched: Result<Fetched, Failure>,
 }
 
 /// Reads several partitions.
@@ -97,104 +97,168 @@ pub struct Reader {
     collection_id: u32,
     collection: String,
     cursors: BTreeMap<u32, Cursor>,
+    /// Partitions that could not be opened.
+    failed: VecDeque<(u32, Failure)>,
     /// Partitions that may have more.
     ready: VecDeque<u32>,
     subscriber: Arc<Subscriber>,
-    _listeners: Vec<Listener>,
+    /// Keep the subscriptions until the reader is dropped.
+    listeners: Vec<Listener>,
 }
 
 impl Reader {
-    /// Returns a reader of partitions, named by their numbers in the collection.
+    /// Returns a reader of partitions, named by their numbers in the collection. The first piece of
+    /// a partition reports its error.
     ///
     /// # Errors
-    /// [`ErrorCode::PartitionNotFound`]; [`ErrorCode::OffsetOutOfRange`] with the range there is;
     /// [`ErrorCode::InvalidArgument`] for a partition that is named twice.
     pub async fn open(
         node: &Node,
         route: &Route,
         starts: &[(u32, Position)],
     ) -> Result<Self, Failure> {
-        let collection = route.collection.name.as_str().to_owned();
-        let mut cursors = BTreeMap::new();
-        let mut by_shard: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-        for (number, _) in starts {
-            let place = route.place(*number)?;
-            by_shard.entry(place.shard).or_default().push(place.partition);
-        }
-        for shard in by_shard.keys() {
-            node.shard(*shard)?.read_barrier().await?;
-        }
+        let mut reader = Self {
+            metadata: Arc::clone(&node.shard(0)?.shard),
+            collection_id: route.collection.id,
+            collection: route.collection.name.as_str().to_owned(),
+            cursors: BTreeMap::new(),
+            failed: VecDeque::new(),
+            ready: VecDeque::new(),
+            subscriber: Arc::default(),
+            listeners: Vec::new(),
+        };
+        let mut named = BTreeSet::new();
+        let mut by_shard: BTreeMap<u32, Vec<(PartitionPlace, Position)>> = BTreeMap::new();
         for (number, position) in starts {
-            let place = route.place(*number)?;
-            let Resolved { offset, bounds, .. } = resolve(node, place, *position)?;
-            if offset < bounds.log_start || offset > bounds.high_watermark {
-                return Err(out_of_range(&collection, *number, offset, bounds));
-            }
-            let handle = Arc::clone(node.shard(place.shard)?);
-            let cursor = Cursor { number: *number, handle, next_offset: offset, is_told: false };
-            if cursors.insert(place.partition, cursor).is_some() {
+            if !named.insert(number) {
                 let message = format!("partition {number} is named twice");
                 return Err(Failure::new(ErrorCode::InvalidArgument, message));
             }
+            match route.place(*number) {
+                Ok(place) => by_shard.entry(place.shard).or_default().push((place, *position)),
+                Err(failure) => reader.failed.push_back((*number, failure)),
+            }
         }
-        let subscriber = Arc::new(Subscriber::default());
-        let mut listeners = Vec::with_capacity(by_shard.len());
-        for (shard, partitions) in by_shard {
-            listeners.push(node.shard(shard)?.append_notifier().listen(partitions, &subscriber));
+        for (shard, starts) in by_shard {
+            if let Err(failure) = reader.add(node, shard, &starts).await {
+                let failed = starts.iter().map(|(place, _)| (place.number, failure.clone()));
+                reader.failed.extend(failed);
+            }
         }
-        let ready = cursors.keys().copied().collect();
-        let metadata = Arc::clone(&node.shard(0)?.shard);
-        let collection_id = route.collection.id;
-        Ok(Self {
-            metadata,
-            collection_id,
-            collection,
-            cursors,
-            ready,
-            subscriber,
-            _listeners: listeners,
-        })
+        reader.ready = reader.cursors.keys().copied().collect();
+        Ok(reader)
+    }
+
+    /// Adds partitions of one shard.
+    async fn add(
+        &mut self,
+        node: &Node,
+        shard: u32,
+        starts: &[(PartitionPlace, Position)],
+    ) -> Result<(), Failure> {
+        let handle = node.shard(shard)?;
+        handle.read_barrier().await?;
+        let mut partitions = Vec::with_capacity(starts.len());
+        for (place, position) in starts {
+            let number = place.number;
+            let found =
+                resolve(node, *place, *position).and_then(|Resolved { offset, bounds, .. }| {
+                    if (bounds.log_start..=bounds.high_watermark).contains(&offset) {
+                        return Ok(offset);
+                    }
+                    Err(out_of_range(&self.collection, number, offset, bounds))
+                });
+            match found {
+                Ok(next_offset) => {
+                    let handle = Arc::clone(handle);
+                    let cursor = Cursor { number, handle, next_offset, is_told: false };
+                    self.cursors.insert(place.partition, cursor);
+                    partitions.push(place.partition);
+                }
+                Err(failure) => self.failed.push_back((number, failure)),
+            }
+        }
+        self.listeners.push(handle.append_notifier().listen(partitions, &self.subscriber));
+        Ok(())
+    }
+
+    /// Returns whether all partitions have failed, and each failure was reported.
+    pub fn is_over(&self) -> bool {
+        self.cursors.is_empty() && self.failed.is_empty()
+    }
+
+    /// Takes the failure of a partition that could not be opened.
+    pub fn take_failure(&mut self) -> Option<(u32, Failure)> {
+        self.failed.pop_front()
     }
 
     /// Reads the next piece of about `bytes_max` bytes. `None`: there is nothing at present.
     ///
-    /// # Errors
-    /// [`ErrorCode::PartitionNotFound`] for a partition that was dropped, [`ErrorCode::NoLeader`] for one that is being
-    /// created, and those of reading.
-    pub fn next(&mut self, bytes_max: usize) -> Result<Option<Piece>, Failure> {
+    /// A partition fails with [`ErrorCode::PartitionNotFound`] if it was dropped, with [`ErrorCode::NoLeader`] while it is
+    /// being created, with [`ErrorCode::OffsetOutOfRange`] if its records were removed, and with the errors of reading.
+    pub fn next(&mut self, bytes_max: usize) -> Option<Piece> {
+        if let Some((number, failure)) = self.take_failure() {
+            return Some(Piece { number, fetched: Err(failure) });
+        }
         self.hear();
         while let Some(partition) = self.ready.pop_front() {
-            let Some(cursor) = self.cursors.get_mut(&partition) else { continue };
-            let shard = &cursor.handle.shard;
-            if !shard.hosts(partition) {
-                let (number, name) = (cursor.number, &self.collection);
-                let message = format!("partition {number} of collection '{name}' was dropped");
-                let dropped = || Failure::new(ErrorCode::PartitionNotFound, message);
-                let (catalog, at) = (self.metadata.catalog(), cursor.handle.number);
-                let created = being_created(&catalog, [(self.collection_id, partition)], at);
-                return Err(created.unwrap_or_else(dropped));
-            }
-            let from = cursor.next_offset;
-            let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
-                let next = shard.offset_behind(partition, from);
-                scrub::unreadable((&self.collection, cursor.number, from), next, &error)
-            })?;
-            if cursor.next_offset < fetched.bounds.log_start {
-                // What it was at was trimmed meanwhile.
-                let (number, offset) = (cursor.number, cursor.next_offset);
-                return Err(out_of_range(&self.collection, number, offset, fetched.bounds));
-            }
-            cursor.next_offset = fetched.next_offset;
-            if fetched.next_offset < fetched.bounds.high_watermark {
-                self.ready.push_back(partition);
-            }
-            let is_passed = fetched.bytes == 0 && fetched.next_offset > from;
-            if fetched.bytes > 0 || is_passed || !std::mem::replace(&mut cursor.is_told, true) {
-                cursor.is_told = true;
-                return Ok(Some(Piece { number: cursor.number, fetched }));
+            let Some(mut cursor) = self.cursors.remove(&partition) else { continue };
+            let number = cursor.number;
+            match self.read(partition, &mut cursor, bytes_max) {
+                Ok(fetched) => {
+                    self.cursors.insert(partition, cursor);
+                    if let Some(fetched) = fetched {
+                        return Some(Piece { number, fetched: Ok(fetched) });
+                    }
+                }
+                Err(failure) => return Some(Piece { number, fetched: Err(failure) }),
             }
         }
-        Ok(None)
+        None
+    }
+
+    /// Continues to read one partition. `None`: it has nothing new.
+    fn read(
+        &mut self,
+        partition: u32,
+        cursor: &mut Cursor,
+        bytes_max: usize,
+    ) -> Result<Option<Fetched>, Failure> {
+        let (number, shard) = (cursor.number, &cursor.handle.shard);
+        if !shard.hosts(partition) {
+            let name = &self.collection;
+            let message = format!("partition {number} of collection '{name}' was dropped");
+            let dropped = || Failure::new(ErrorCode::PartitionNotFound, message);
+            let (catalog, at) = (self.metadata.catalog(), cursor.handle.number);
+            let created = being_created(&catalog, [(self.collection_id, partition)], at);
+            return Err(created.unwrap_or_else(dropped));
+        }
+        let from = cursor.next_offset;
+        let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
+            let next = shard.offset_behind(partition, from);
+            scrub::unreadable((&self.collection, number, from), next, &error)
+        })?;
+        if from < fetched.bounds.log_start {
+            // The reader's offset was trimmed meanwhile.
+            return Err(out_of_range(&self.collection, number, from, fetched.bounds));
+        }
+        cursor.next_offset = fetched.next_offset;
+        if fetched.next_offset < fetched.bounds.high_watermark {
+            self.ready.push_back(partition);
+        }
+        let is_news = fetched.bytes > 0 || fetched.next_offset > from || !cursor.is_told;
+        cursor.is_told |= is_news;
+        Ok(is_news.then_some(fetched))
+    }
+
+    /// Makes the next piece report the bounds of a partition once more, though nothing was appended.
+    pub fn tell_again(&mut self) {
+        if let Some((partition, cursor)) = self.cursors.iter_mut().next() {
+            cursor.is_told = false;
+            if !self.ready.contains(partition) {
+                self.ready.push_front(*partition);
+            }
+        }
     }
 
     /// Waits until there may be more.
@@ -206,8 +270,11 @@ impl Reader {
 
     /// Notes which partitions have grown.
     fn hear(&mut self) {
-        let waiting: BTreeSet<u32> = self.ready.iter().copied().collect();
         let grown = self.subscriber.take();
+        if grown.is_empty() {
+            return;
+        }
+        let waiting: BTreeSet<u32> = self.ready.iter().copied().collect();
         self.ready.extend(grown.into_iter().filter(|partition| !waiting.contains(partition)));
     }
 }

@@ -7,6 +7,9 @@ use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::
 use super::outcome::Failure;
 use crate::storage::kv::catalog::{Catalog, CollectionEntry};
 
+/// The property of a collection in which producers choose the partition of a key.
+pub(super) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
+
 /// A collection and how its keys are partitioned.
 #[derive(Debug)]
 pub struct Route {
@@ -14,13 +17,30 @@ pub struct Route {
     pub collection: CollectionEntry,
     /// Its partitioner's table.
     pub table: Arc<PartitionTable>,
+    /// Its named texts.
+    pub properties: BTreeMap<String, String>,
 }
 
 impl Route {
-    fn new(collection: CollectionEntry) -> Self {
+    fn new(collection: CollectionEntry, catalog: &Catalog) -> Self {
         let settings = &collection.settings;
         let table = PartitionTable::shared(settings.partitioner, settings.partitions);
-        Self { collection, table }
+        let properties = catalog.properties.get(&collection.id).cloned().unwrap_or_default();
+        Self { collection, table, properties }
+    }
+
+    /// Returns whether producers choose the partition of a key. The table then only places new keys.
+    pub fn has_client_partitioner(&self) -> bool {
+        let (name, value) = CLIENT_PARTITIONER;
+        self.properties.get(name).is_some_and(|own| own == value)
+    }
+
+    /// Converts a partition's number in frames to its number in the collection.
+    pub fn number_of(&self, partition: u32) -> u32 {
+        let places = &self.collection.partitions;
+        // Both numbers rise together.
+        let index = places.partition_point(|place| place.partition < partition);
+        places.get(index).map_or(0, |place| place.number)
     }
 
     /// Returns the partition a key belongs to.
@@ -74,7 +94,7 @@ pub(super) fn being_created(
 ) -> Option<Failure> {
     let one = |(collection, partition): (u32, u32)| {
         let row = catalog.collections.get(&collection).filter(|row| !row.is_dropped)?;
-        // Numbers are given out rising.
+        // Numbers are assigned in increasing order.
         let at = row.partitions.binary_search_by_key(&partition, |place| place.partition).ok()?;
         let place = row.partitions.get(at).filter(|place| place.shard == shard)?;
         Some((place.number, row.name.as_str()))
@@ -97,7 +117,7 @@ impl Routes {
     pub(super) fn new(catalog: Arc<Catalog>) -> Self {
         let by_name = catalog
             .live()
-            .map(|entry| (entry.name.folded(), Arc::new(Route::new(entry.clone()))))
+            .map(|entry| (entry.name.folded(), Arc::new(Route::new(entry.clone(), &catalog))))
             .collect();
         Self { catalog, by_name }
     }
@@ -110,9 +130,9 @@ impl Routes {
     /// Returns the route of a collection.
     ///
     /// # Errors
-    /// [`ErrorCode::InvalidArgument`] for what is no name, [`ErrorCode::CollectionNotFound`].
+    /// [`ErrorCode::InvalidArgument`] for an invalid name, [`ErrorCode::CollectionNotFound`].
     pub(super) fn get(&self, name: &str) -> Result<Arc<Route>, Failure> {
-        // A name that stands in the catalogue as it is needs no check and no copy.
+        // A name that matches the catalogue exactly needs no check and no copy.
         if let Some(route) = self.by_name.get(name) {
             return Ok(Arc::clone(route));
         }

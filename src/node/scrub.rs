@@ -1,6 +1,6 @@
-//! Reads the logs of the node for damage: all of them from time to time, slowly, and soon after somebody met damage.
+//! Scrubs the node's logs for damage: periodically at a limited rate, and soon after a read finds damage.
 //!
-//! What is damaged is told in the log of the node, counted, and a reason why the node is not well.
+//! Damage is logged, counted, and reported by `status`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,21 +27,21 @@ use crate::{
     },
 };
 
-/// Between two readings, whoever meets damage.
+/// Minimum pause between two scrubs.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
-/// So many damaged places are told one by one.
+/// Maximum number of damaged places that are logged individually.
 const PLACES_TOLD_MAX: usize = 1000;
 
-/// What is known to be damaged.
+/// The known damage.
 #[derive(Default)]
 pub struct Damage {
     shards: Mutex<BTreeMap<u32, ShardDamage>>,
     signal: Signal,
-    /// Somebody met damage since the last reading began.
+    /// A read found damage since the last scrub began.
     is_met: AtomicBool,
 }
 
-/// What is damaged in the log of a shard.
+/// The damage in a shard's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardDamage {
     /// How many places.
@@ -57,22 +57,22 @@ impl std::fmt::Debug for Damage {
 }
 
 impl Damage {
-    /// Returns what is damaged in the log of a shard, as far as it was read.
+    /// Returns the damage found so far in a shard's log.
     pub fn of(&self, shard: u32) -> ShardDamage {
         lock(&self.shards).get(&shard).cloned().unwrap_or_default()
     }
 
-    /// Hears how a request failed: where it met damage, all logs are read soon.
+    /// Schedules a scrub if a request failed because of damage.
     pub(super) fn hear(&self, failure: &Failure) {
         if failure.code == ErrorCode::Corrupt && !self.is_met.swap(true, Ordering::AcqRel) {
-            error!(%failure, "a reader met damage");
+            error!(%failure, "a read found damage");
             self.signal.wake();
         }
     }
 }
 
 impl Node {
-    /// Returns what is known to be damaged.
+    /// Returns the known damage.
     pub fn damage(&self) -> &Damage {
         &self.damage
     }
@@ -80,7 +80,7 @@ impl Node {
 
 /// Returns the failure of a reader that came to a place of a partition: collection, number and offset. `next` is where the
 /// next batch begins.
-pub(super) fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageError) -> Failure {
+pub(crate) fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageError) -> Failure {
     let failure = Failure::from(error);
     if failure.code != ErrorCode::Corrupt {
         return failure;
@@ -90,7 +90,7 @@ pub(super) fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageErro
         "collection '{collection}', partition {number}: damaged at offset {offset}: {}",
         failure.message
     );
-    let hint = format!("an earlier backup may have it; --from {next} reads on behind it");
+    let hint = format!("an earlier backup may have it; --from {next} continues after it");
     Failure { message: message.into(), ..failure }.with_hint(hint)
 }
 
@@ -104,7 +104,7 @@ impl Scrubber {
     /// Starts the thread, which begins to read at once.
     ///
     /// # Errors
-    /// That the system gives none.
+    /// The system gives none.
     pub(super) fn start(node: &Arc<Node>) -> io::Result<Self> {
         let reading = Arc::clone(node);
         let thread =
@@ -155,7 +155,7 @@ fn read_all(node: &Node, told: &mut BTreeSet<String>) -> Result<(), Stopped> {
     Ok(())
 }
 
-/// Reads the log of a shard, and tells what is damaged and was not told before.
+/// Scrubs the log of a shard, and logs new damage.
 fn read(node: &Node, handle: &ShardHandle, told: &mut BTreeSet<String>) -> Result<(), Stopped> {
     let shard = handle.number;
     let mut found = ShardDamage::default();
@@ -185,12 +185,12 @@ fn read(node: &Node, handle: &ShardHandle, told: &mut BTreeSet<String>) -> Resul
     Ok(())
 }
 
-/// Returns how long reading so many bytes takes at a rate.
+/// Returns how long reading this many bytes takes at a rate.
 fn time_for(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_second.max(1))
 }
 
-/// Returns what is lost, with the names that clients know.
+/// Describes the lost records, with the names that clients know.
 fn describe(node: &Node, handle: &ShardHandle, damaged: &Damaged) -> String {
     let Lost::Records { partition, offset, count } = damaged.lost else {
         return damaged.lost.to_string();

@@ -1,4 +1,4 @@
-//! A shard of this node, as services and what keeps the node together know it.
+//! The handle of a shard, for services and background tasks.
 
 use std::{
     fmt,
@@ -21,7 +21,7 @@ use super::{
 use crate::driver::{Checkpointer, NoCheckpoint};
 use crate::storage::Shard;
 
-/// A replica that is so far behind is caught up with in a moment.
+/// Largest lag at which a replica counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1000;
 const LAG_BYTES_MAX: u64 = 32 << 20;
 
@@ -47,7 +47,7 @@ impl ShardHandle {
     /// Returns once there is a checkpoint of everything that is applied.
     ///
     /// # Errors
-    /// That it could not be written, for want of room too.
+    /// It could not be written, for want of room too.
     pub async fn checkpoint(&self) -> Result<(), Failure> {
         let failed = |reason: &dyn fmt::Display| {
             let message = format!("no checkpoint of shard {}: {reason}", self.number);
@@ -63,9 +63,9 @@ impl ShardHandle {
         }
     }
 
-    /// Returns the node that leads, if it is another one.
+    /// Returns the node that leads, if it is another one. Without a majority nobody does.
     pub(crate) fn leader_elsewhere(&self) -> Option<Member> {
-        self.group.leader_elsewhere()
+        self.group.leader_elsewhere().filter(|_| !self.group.is_cut_off())
     }
 
     /// Returns whether some node leads, as this one knows.
@@ -97,12 +97,12 @@ impl ShardHandle {
         self.group.lacks_quorum()
     }
 
-    /// Returns whether this replica is to lead nothing.
+    /// Returns whether this replica is drained.
     pub fn is_drained(&self) -> bool {
         self.group.is_drained()
     }
 
-    /// Returns the term of the shard, whoever leads: each election raises it.
+    /// Returns the shard's current term: each election raises it.
     pub fn current_term(&self) -> u64 {
         self.group.term()
     }
@@ -122,8 +122,8 @@ impl ShardHandle {
         self.open_term.clone()
     }
 
-    /// Returns how many milliseconds the wall clock was ahead of the log's time at the last write: more
-    /// than it may be, it is being followed slowly. 0 = it is followed.
+    /// Returns how many milliseconds the wall clock was ahead of the log's time at the last write;
+    /// 0 if within the tolerance.
     pub fn clock_skew_ms(&self) -> i64 {
         self.clock_skew_ms.load(Ordering::Relaxed)
     }
@@ -133,7 +133,7 @@ impl ShardHandle {
         self.group.lag()
     }
 
-    /// Returns those who wait for its partitions to grow.
+    /// Returns the notifier for new records.
     pub fn append_notifier(&self) -> &Arc<AppendNotifier> {
         self.group.append_notifier()
     }

@@ -28,10 +28,10 @@ use crate::storage::{
     sequencer::{Condition, WriteRequest},
 };
 
-struct Running {
-    node: Arc<Node>,
+pub(crate) struct Running {
+    pub(crate) node: Arc<Node>,
     booted: Booted,
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
 }
 
 /// Returns a node whose shards are not opened yet, and the lock of its directory.
@@ -46,7 +46,7 @@ pub(super) fn unbooted(dir: &Path) -> (Arc<Node>, Arc<crate::storage::dir::DataD
 }
 
 impl Running {
-    fn start(dir: &Path) -> Self {
+    pub(crate) fn start(dir: &Path) -> Self {
         let (node, directory) = unbooted(dir);
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let opened = open_shards(&node, &directory, 1).unwrap();
@@ -68,7 +68,7 @@ impl Running {
         self.runtime.block_on(self.node.write(1, request, None))
     }
 
-    fn stop(self) {
+    pub(crate) fn stop(self) {
         self.runtime.block_on(self.booted.stop());
     }
 }
@@ -148,7 +148,7 @@ fn a_write_that_comes_before_its_partition_is_one_to_repeat() {
     };
     assert_eq!(refused().0, ErrorCode::PartitionNotFound, "nobody knows of it");
 
-    // The catalogue has it, and nobody tells the shard.
+    // The catalogue has the partition, but the shard gets no command.
     tell_catalogue(1, false);
     let message = "partition 0 of collection 'orders' is being created".to_owned();
     assert_eq!(refused(), (ErrorCode::NoLeader, message));
@@ -250,7 +250,15 @@ fn a_small_write_does_not_wait_behind_the_backlog_of_another_flow() {
             let bytes = bytes as u64;
             node.submit(
                 1,
-                Submission { request, from: flow, bytes, term: None, deadline: None, reply },
+                Submission {
+                    request,
+                    from: flow,
+                    bytes,
+                    term: None,
+                    deadline: None,
+                    may_arrive_again: false,
+                    reply,
+                },
             );
             answered
         };

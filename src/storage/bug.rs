@@ -1,7 +1,7 @@
-//! Defects that a test can plant, to show that the check that is green without them sees them.
+//! Defects that a test can plant, to show that its checks detect them.
 //!
 //! A defect is planted for the calling thread, in builds with `debug_assertions` alone: a release
-//! has none of this. Where a test can plant one from outside, in a disk or a driver, it does, and no
+//! has none of this. If a test can plant one from outside, in a disk or a driver, it does, and no
 //! switch is needed.
 
 /// A defect.
@@ -14,13 +14,13 @@ pub enum Bug {
     WatermarkOffByOne,
     /// Damage below the watermark is cut like a torn tail.
     CorruptionCut,
-    /// What cannot be read is set aside before the page that replaces it is synced.
+    /// An unreadable file is set aside before the page that replaces it is synced.
     SetAsideFirst,
-    /// Entries that were perhaps never on disk are believed where they stand.
+    /// Entries that were perhaps never on disk are trusted without a copy.
     CopyNotMade,
     /// The page of recovery's segment is written together with what it vouches for.
     PageFirst,
-    /// A sidecar that lies there is taken for the right one.
+    /// An existing sidecar is trusted without a comparison.
     SidecarNotCompared,
     /// A checkpoint covers an entry that is not synced yet.
     CheckpointAheadOfSync,
@@ -28,37 +28,37 @@ pub enum Bug {
     GenerationTriedTwice,
     /// A checkpoint has no windows of producers.
     CheckpointWithoutWindows,
-    /// What a checkpoint spared from reading is not checked when it is read first.
+    /// Entries before a checkpoint are not checked at their first read.
     HistoryNotChecked,
-    /// Looking at a log does not look behind its end for what tells that more was synced.
+    /// Inspection does not search past the end of a log for higher watermarks.
     BehindNotRead,
     /// A sweep takes keys that are not expired.
     SweptUnexpired,
-    /// A sweep does not look at what is under way.
+    /// A sweep ignores pending writes.
     SweptUnseen,
-    /// A sweep passes over keys of a partition into which a batch is under way.
+    /// A sweep skips keys of a partition into which a batch is in progress.
     SweepPassesOver,
-    /// Cleaning takes out nothing but what was trimmed.
+    /// Cleaning removes only trimmed records.
     CleanKeepsReplaced,
-    /// Cleaning takes tombstones out that are young.
+    /// Cleaning removes recent tombstones.
     CleanForgetsTombstones,
     /// Cleaning does not point the key index elsewhere.
     CleanForgetsKeys,
-    /// What was replaced is removed before a checkpoint says so.
+    /// Replaced segments are removed before a checkpoint commits the cleaning.
     RemovedBeforeCheckpoint,
     /// A history segment is not synced when it is finished.
     HistoryNotSynced,
     /// A snapshot of another replica comes with the vote of that one.
     InstallTakesVote,
-    /// A snapshot of another replica takes the entries behind it away.
+    /// Installing a snapshot removes the entries after it.
     InstallDropsOwn,
-    /// What a log truncated comes back with the snapshot that has its segments.
+    /// Truncated entries return with a snapshot that contains their segments.
     InstallRevives,
     /// A checkpoint is taken while keys are pointed at a history segment.
     CheckpointInRelocation,
     /// Readers do not look at when a key expires.
     ExpiryNotRead,
-    /// A decoder believes a length before it looks whether so many bytes are there.
+    /// A decoder trusts a length without checking that the bytes exist.
     LengthBelieved,
     /// A transaction may write what was written since its snapshot.
     WritesNotValidated,
@@ -72,7 +72,7 @@ pub enum Bug {
     RemovalsIgnored,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
-    /// What rests on the versions of keys is written whatever versions they have.
+    /// Version conditions are ignored.
     VersionsNotCompared,
     /// A replica forgets whom it voted for when it dies.
     VoteForgotten,
@@ -80,10 +80,16 @@ pub enum Bug {
     TruncationForgotten,
     /// A replica applies what a majority has, written here or not.
     AppliedUnwritten,
-    /// What was decided on a write that never came is applied all the same.
+    /// An entry whose predecessor was lost is applied anyway.
     VoidApplied,
+    /// An answer without a record leaves the sequence of its write unused.
+    SequenceNotUsedUp,
+    /// A leader answers without confirming its leadership.
+    TermNotConfirmed,
     /// A partition of a consumer group has its next owner before the last one has let it go.
     PartitionGivenTwice,
+    /// A watch starts to follow the log only when its initial keys have ended.
+    WatchFollowsAfterInitial,
 }
 
 #[cfg(debug_assertions)]
@@ -96,7 +102,7 @@ mod planted {
         static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
     }
 
-    /// Takes the defect away when it goes out of scope.
+    /// Removes the defect when it goes out of scope.
     #[derive(Debug)]
     #[must_use = "the defect is gone when this is dropped"]
     pub struct Planted(());
@@ -107,13 +113,13 @@ mod planted {
         }
     }
 
-    /// Plants a defect in what this thread does.
+    /// Plants a defect for this thread.
     pub fn plant(bug: Bug) -> Planted {
         PLANTED.set(Some(bug));
         Planted(())
     }
 
-    /// Returns whether a defect is planted in what this thread does.
+    /// Returns whether a defect is planted for this thread.
     pub fn is_planted(bug: Bug) -> bool {
         PLANTED.get() == Some(bug)
     }

@@ -1,4 +1,4 @@
-//! Where time and randomness come in.
+//! Sources of time and randomness.
 //!
 //! Nothing in storage asks the machine for the time or for random numbers but through these traits,
 //! so that a run with a [`ManualClock`] and a [`SeededRng`] repeats itself exactly. This is the one
@@ -21,7 +21,7 @@ pub trait Clock: Send + Sync + Debug {
     /// Returns the time of day in milliseconds since 1970 (UTC). It may jump either way.
     fn wall_ms(&self) -> i64;
 
-    /// Returns the time since some fixed moment. It never goes back, and goes on while a machine sleeps.
+    /// Returns the time since some fixed moment. It never goes back, and continues while a machine sleeps.
     fn monotonic(&self) -> Duration;
 }
 
@@ -65,7 +65,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that moves when it is told to.
+/// A clock that is moved by hand.
 #[derive(Debug)]
 pub struct ManualClock {
     now: Mutex<(i64, Duration)>,
@@ -157,7 +157,7 @@ impl OsRng {
     /// Returns a generator, having read its first block.
     ///
     /// # Errors
-    /// What the operating system says when it has no generator.
+    /// The operating system has no generator.
     pub fn new() -> io::Result<Self> {
         let mut fresh = Self { block: [0; 256], used: 0 };
         fresh.refill()?;

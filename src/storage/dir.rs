@@ -5,11 +5,12 @@
 //! | `LOCK` | see `lock.rs` |
 //! | `IDENTITY` | see `identity.rs` |
 //! | `BALLAST` | zeros: room that is freed when the disk is full |
+//! | `CLOCK` | see `clock.rs` |
 //!
-//! A directory that is not ours is left as it is. One is ours when it has an `IDENTITY`, or when it
-//! is empty but for what a process that died while creating it leaves behind. What lies in it
-//! besides is not looked at.
+//! A foreign directory is left unchanged. A directory is ours if it has an `IDENTITY`, or contains
+//! only leftovers of an interrupted creation. Other files in our directory are ignored.
 
+mod clock;
 mod error;
 mod identity;
 mod lock;
@@ -25,6 +26,7 @@ use std::{
 };
 
 pub use self::{
+    clock::CLOCK,
     error::DirError,
     identity::{ClusterId, FORMAT, IDENTITY, Identity, Kind},
     lock::{Holder, LOCK},
@@ -42,10 +44,10 @@ pub const BALLAST: &str = "BALLAST";
 /// The room it keeps: votes and control entries of many hours.
 pub const BALLAST_BYTES: u64 = 64 << 20;
 
-/// What may lie in a directory that we take for empty.
+/// Names that a directory may contain and still count as empty.
 const HARMLESS: [&str; 3] = ["lost+found", LOCK, IDENTITY_TEMP];
 
-/// What a directory is opened for.
+/// The identity that the caller expects.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     /// The use.
@@ -84,12 +86,12 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks a directory and checks whose it is; creates it with mode 0700 where it is missing, and
-    /// gives it an identity where it is empty. When it returns, the identity is durable.
+    /// Locks a directory and checks its identity; creates it with mode 0700 if it is missing, and
+    /// gives it an identity if it is empty. When it returns, the identity is durable.
     ///
     /// # Errors
     /// `WrongDirectory` if it is not ours or of another kind; `IdentityMismatch` if it is another
-    /// node's or cluster's; `Locked`, `NewerFormat`, `Corrupt`; `Io` for everything else, a missing
+    /// node's or cluster's; `Locked`, `NewerFormat`, `Corrupt`; `Io` foreverything else, a missing
     /// parent directory too. A directory that is not ours is unchanged.
     pub fn open(
         disk: &dyn Disk,
@@ -106,7 +108,7 @@ impl DataDir {
         let privacy =
             disk.make_private(path).map_err(|source| io_error("make private", path, source))?;
         let lock = lock::lock(disk, path)?;
-        // Looked at again: before the lock another process may have created the identity.
+        // Check again: before the lock another process may have created the identity.
         let names = names(disk, path)?;
         check_ours(path, &names)?;
         let (identity, age) = if holds(&names, IDENTITY) {
@@ -127,10 +129,10 @@ impl DataDir {
         Ok(Self { path: path.into(), identity, age, privacy, lacks_ballast, _lock: lock })
     }
 
-    /// Says whose a directory is and changes nothing; `None` where there is nothing in it yet.
+    /// Reads the identity of a directory, and changes nothing; `None` if it is empty.
     ///
     /// # Errors
-    /// As [`DataDir::open`]; `Locked` where a process uses it, which leaves the rest unknown.
+    /// As [`DataDir::open`]; `Locked` if a process uses it, which leaves the rest unknown.
     pub fn inspect(
         disk: &dyn Disk,
         path: &Path,
@@ -171,7 +173,7 @@ impl DataDir {
         }
     }
 
-    /// Locks a directory that is to become a data directory, as long as what it returns lives.
+    /// Locks a directory that is to become a data directory, until the guard is dropped.
     ///
     /// # Errors
     /// `Locked` if another process has it; `Io`.
@@ -179,12 +181,12 @@ impl DataDir {
         lock::lock(disk, path).map(Reserved)
     }
 
-    /// Returns where it is.
+    /// Returns the path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns whose it is.
+    /// Returns the identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -194,7 +196,7 @@ impl DataDir {
         self.age
     }
 
-    /// Returns whether others could enter it until now, which its user should be told.
+    /// Returns whether others could enter it until now, which deserves a warning.
     pub fn privacy(&self) -> Privacy {
         self.privacy
     }
@@ -217,7 +219,7 @@ impl DataDir {
     /// Makes sure that the ballast is there, with blocks, and durable.
     ///
     /// # Errors
-    /// `Io`; a full disk is told by [`is_disk_full`](super::disk::is_disk_full) on the source.
+    /// `Io`; a full disk is recognised by [`is_disk_full`](super::disk::is_disk_full) on the source.
     pub fn ensure_ballast(&self, disk: &dyn Disk) -> Result<(), DirError> {
         let path = self.path.join(BALLAST);
         let failed = |source| io_error("allocate", &path, source);
@@ -228,9 +230,9 @@ impl DataDir {
             created => created,
         }
         .map_err(failed)?;
-        // Also where the file has its length: whether its blocks were synced nobody knows.
+        // Even if the file has its full length: its blocks may not be synced.
         if let Err(source) = file.allocate(0, BALLAST_BYTES).and_then(|()| file.sync_all()) {
-            // A part of it is no reserve, and takes the room that others are out of.
+            // A partial ballast is useless, and takes scarce space.
             let _removed = disk.remove(&path);
             return Err(failed(source));
         }
@@ -239,7 +241,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Gives the ballast up where the disk has no more room than that: a log that is opened may need some.
+    /// Gives the ballast up if the disk has no more room than that: a log that is opened may need some.
     ///
     /// # Errors
     /// `Io`.
@@ -335,7 +337,7 @@ fn remove_leftover(disk: &dyn Disk, path: &Path, names: &[OsString]) -> Result<(
     Ok(())
 }
 
-/// Makes a name durable in the directory it stands in.
+/// Syncs the parent directory of a name.
 fn sync_name(disk: &dyn Disk, path: &Path) -> Result<(), DirError> {
     let Some(parent) = path.parent() else { return Ok(()) };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };

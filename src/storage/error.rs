@@ -1,4 +1,4 @@
-//! What can go wrong in the storage engine, and what a caller should do about it.
+//! Errors of the storage engine, and how callers handle them.
 
 use std::{
     io,
@@ -14,7 +14,7 @@ pub enum StorageError {
     /// A call to the disk failed.
     #[error("{action} {}: {source}", path.display())]
     Io {
-        /// What was tried, such as "open segment".
+        /// The failed operation, such as "open segment".
         action: &'static str,
         /// On which file.
         path: PathBuf,
@@ -22,7 +22,7 @@ pub enum StorageError {
         #[source]
         source: io::Error,
     },
-    /// Stored bytes are not what was stored.
+    /// Stored bytes are damaged.
     #[error(
         "corrupt {}: at byte {position}: expected {expected}, found {found}",
         path.display()
@@ -34,7 +34,7 @@ pub enum StorageError {
         position: u64,
         /// What should be there.
         expected: String,
-        /// What is there.
+        /// The actual content.
         found: String,
     },
     /// The file was written by a later version.
@@ -52,9 +52,9 @@ pub enum StorageError {
     Foreign {
         /// The file.
         path: PathBuf,
-        /// Whose it should be.
+        /// The expected owner.
         expected: String,
-        /// Whose it is.
+        /// The actual owner.
         found: String,
     },
     /// An earlier write or sync failed; nothing is accepted after it.
@@ -68,7 +68,7 @@ pub enum StorageError {
     Discontinuous {
         /// Its index.
         index: u64,
-        /// What does not fit.
+        /// The mismatch.
         reason: String,
     },
     /// An accepted write contradicts the applied state: a defect.
@@ -76,7 +76,7 @@ pub enum StorageError {
     Apply {
         /// Its index.
         index: u64,
-        /// What does not fit.
+        /// The mismatch.
         reason: String,
     },
     /// A snapshot of another replica cannot be installed. Nothing was changed.
@@ -109,7 +109,7 @@ impl StorageError {
         }
     }
 
-    /// Returns what a caller should do about it.
+    /// Returns the kind of the error, which determines how to handle it.
     pub fn kind(&self) -> ErrorKind {
         self.code().kind()
     }

@@ -1,6 +1,6 @@
-//! What mutated bytes are given to: decoders of the storage engine that are not part of its interface.
+//! Entry points for fuzzing: decoders of the storage engine that are not part of its interface.
 //!
-//! Each returns what it made of the bytes and what it would write for it.
+//! Each returns the decoded value and its encoding.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The storage engine: one log per shard, and what it adds up to.
+//! The storage engine: one log per shard, and the state that it produces.
 //!
 //! Synchronous and pure of threads, clocks and runtimes: blocking work is handed out as jobs that a
 //! driver runs. It can be used, tested and measured alone, and is the same code in a node and

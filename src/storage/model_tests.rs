@@ -41,12 +41,12 @@ enum Step {
     IfVersion(u8, bool),
     Delete(u8),
     Batch(Vec<(u8, Option<u8>)>),
-    /// The clock goes on.
+    /// The clock continues.
     Wait(u8),
-    /// Expired keys get their tombstones, so many at most.
+    /// Expired keys get their tombstones, this many at most.
     Sweep(usize),
     Commit,
-    /// A checkpoint is taken, and what nobody needs goes from the log.
+    /// A checkpoint is taken, and the log is cleaned.
     Clean,
     /// A snapshot is taken and kept.
     Hold,
@@ -82,7 +82,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 20..=200)
 }
 
-/// What a key has.
+/// The state of a key.
 #[derive(Clone, Debug)]
 struct Kept {
     value: Vec<u8>,

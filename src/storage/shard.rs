@@ -1,4 +1,4 @@
-//! One shard on one replica: its log, what that adds up to, and what readers see of it.
+//! One shard on one replica: its log, its applied state, and the views of readers.
 //!
 //! The log has one lock, the applied state another, the index of the streams a third; none is held
 //! across a call to the disk but in the rare cases of a truncation and of a snapshot that is installed.
@@ -7,7 +7,7 @@
 //! - `apply`: the log becomes state.
 //! - `stream`: the batches of a partition from an offset on.
 //! - `checkpoint`: when one is due, and what a shard opens with.
-//! - `clean`: what nobody can need any more is taken out of the log. `retention`: what may go.
+//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention.
 //! - `jobs`: the log's calls.
 //! - `copy`: the files of the last one, for a backup. `install`: those of another replica, here.
 //! - `damage`: reads all of the log, to see what is damaged.
@@ -65,7 +65,7 @@ use super::{
     stream::StreamIndex,
 };
 
-/// What a shard is told when it is opened.
+/// The options of a shard.
 #[derive(Clone, Debug)]
 pub struct ShardOptions {
     /// The shard.
@@ -174,9 +174,9 @@ pub struct Shard {
     roots: ArcSwap<Roots>,
     /// Entries from this index on are read by it, and stay where they are.
     keep_from: AtomicU64,
-    /// So many more groups of entries are shown to readers as they are applied.
+    /// Number of further groups that are published to readers as they are applied.
     groups_with_readers: AtomicU32,
-    /// The log's time as applied: what is expired by it, readers do not see.
+    /// The log's applied time. Readers do not see keys that are expired at this time.
     log_time_ms: AtomicI64,
     catalog: ArcSwap<Catalog>,
 }
@@ -206,7 +206,7 @@ impl Shard {
     /// Opens the shard in `dir`: recovers its log and applies it up to the committed index it saved.
     ///
     /// # Errors
-    /// Those of [`Log::open`].
+    /// The errors of [`Log::open`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -225,7 +225,7 @@ impl Shard {
     /// As [`Log::judge`].
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn judge(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -259,7 +259,7 @@ impl Shard {
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
-        // A panic ends the process; until it has, what the lock guards is whole.
+        // A panic ends the process, and the guarded data stays consistent until then.
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -275,6 +275,18 @@ impl Shard {
         now_ms: i64,
     ) -> Verdict {
         sequencer.decide(&self.state(), request, now_ms)
+    }
+
+    /// Decides a write of which another attempt may arrive: an answer without a record uses up its sequence.
+    pub fn decide_repeatable(
+        &self,
+        sequencer: &mut Sequencer,
+        request: &WriteRequest,
+        now_ms: i64,
+    ) -> Verdict {
+        let state = self.state();
+        let verdict = sequencer.decide(&state, request, now_ms);
+        sequencer.use_up(&state, request, verdict)
     }
 
     /// Returns the catalogue as applied.

@@ -33,7 +33,7 @@ struct Kept {
 }
 
 impl ValueReader {
-    /// Returns a reader of what the keys of a snapshot point at.
+    /// Returns a reader of a snapshot's values.
     pub(super) fn new(segments: &PinnedSegments) -> Self {
         // The clone counts a reference.
         Self { segments: segments.clone(), kept: VecDeque::new() }
@@ -84,7 +84,7 @@ pub(super) fn read(segment: Option<&Segment>, leaf: Leaf) -> Result<Found, Stora
         .with_record(u64::from(leaf.position), leaf.start, |record| found(segment, leaf, record))?
 }
 
-/// Looks at the value of the record at a leaf, without a copy of it.
+/// Examines the value of the record at a leaf, without a copy of it.
 ///
 /// # Errors
 /// As [`read`].

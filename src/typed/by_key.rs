@@ -1,4 +1,4 @@
-//! Values by keys of a store, in the order in which the keys came: what is committed has no order by chance.
+//! A map by store key that keeps insertion order, so that commits are deterministic.
 
 use std::collections::HashMap;
 
@@ -22,7 +22,7 @@ impl<V> ByKey<V> {
         self.values.get(*places.get(key)?).map(|(.., value)| value)
     }
 
-    /// Makes room for so many more keys of a space.
+    /// Makes room for this many more keys of a space.
     pub(super) fn reserve(&mut self, space: Space, keys: usize) {
         self.places_in(space).reserve(keys);
         self.values.reserve(keys);

@@ -1,5 +1,5 @@
-//! Indexes over what a closure makes of a record. A store cannot keep a closure: such an index ends with the store, and
-//! is made again after the next opening.
+//! Indexes over values that a closure computes from a record. A store cannot keep a closure: such
+//! an index ends with the store, and is made again after the next opening.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,7 +48,7 @@ impl Store {
     /// An index over fields is better declared: `#[collection(index(fields(role, age)))]`. The store keeps that one.
     ///
     /// # Errors
-    /// What every write fails with.
+    /// The errors of any write.
     pub fn create_compound_index<T: Collection>(
         &self,
         name: &str,
@@ -66,7 +66,7 @@ impl Store {
     /// Records that are there already are indexed before this answers.
     ///
     /// # Errors
-    /// What every write fails with.
+    /// The errors of any write.
     pub fn create_text_index<T, F>(&self, name: &str, text: F) -> Reply<()>
     where
         T: Collection,
@@ -138,7 +138,7 @@ impl Store {
     /// equals in the order of their keys.
     ///
     /// # Errors
-    /// Those of [`Store::query_compound`].
+    /// The errors of [`Store::query_compound`].
     pub fn search<T: Collection>(&self, name: &str, text: &str) -> Reply<Vec<T>> {
         let found = self.schema::<T>().and_then(|schema| {
             let view = self.view()?;

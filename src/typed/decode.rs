@@ -1,8 +1,9 @@
-//! Reads the fields of a record, which stand there as `MessagePack` by their names.
+//! Reads the fields of a record, which are stored as `MessagePack` by their names.
 //!
-//! `rmp-serde` reads all of `MessagePack`. What nearly all records consist of is read here, since lookups spend a good part
-//! of their time on it: a map with the names of the fields in their order, texts, numbers and options. Whatever is written
-//! in another way is left to `rmp-serde`, value by value, so both read the same.
+//! `rmp-serde` reads all of `MessagePack`. The common subset is read here, since lookups spend a
+//! good part of their time on it: a map with the names of the fields in their order, texts, numbers
+//! and options. Whatever is written in another way is left to `rmp-serde`, value by value, so both
+//! read the same.
 
 use rmp_serde::{MSGPACK_EXT_STRUCT_NAME, decode::Error};
 use serde::{
@@ -23,7 +24,7 @@ mod marker {
     pub(super) const TEXT_8: u8 = 0xd9;
 }
 
-/// Reads a value. What follows it is not looked at.
+/// Reads a value. Ignores trailing bytes.
 pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let mut rest = bytes;
     T::deserialize(Value { rest: &mut rest })
@@ -332,7 +333,7 @@ mod tests {
         let bytes = rmp_serde::to_vec_named(&outer(1)).unwrap();
         let compare = |bytes: &[u8]| {
             let both = (read::<Outer>(bytes), rmp_serde::from_slice::<Outer>(bytes));
-            // Compared as text, since what is not a number differs from itself.
+            // Compared as text, since NaN differs from itself.
             let shown = |read: Result<Outer, Error>| read.ok().map(|value| format!("{value:?}"));
             assert_eq!(shown(both.0), shown(both.1), "{}", bytes.escape_ascii());
         };

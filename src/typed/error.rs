@@ -8,6 +8,11 @@ pub(super) fn refused(code: ErrorCode, message: String) -> DbError {
     DbError::Refused { code, message, current_version: None }
 }
 
+/// Returns whether an error says that a stored record does not fit its type.
+pub(super) fn is_unreadable(error: &DbError) -> bool {
+    error.code() == ErrorCode::InvalidArgument
+}
+
 impl From<AdapterError> for DbError {
     fn from(error: AdapterError) -> Self {
         let message = error.to_string();

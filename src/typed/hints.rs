@@ -1,9 +1,10 @@
 //! Where a unique value was found last: the key of its record, and where the record was, kept in memory.
 //!
-//! An index leads from a value to the key of a record by two steps: its entry is looked for, and then read from the log. A
-//! hint saves both, and the search for the key as long as no record of the collection is written. It is never believed:
-//! the caller reads the record and compares its value. So hints need no lock and are not told of writes. Of a half-written
-//! one at most the key is used.
+//! An index leads from a value to the key of a record by two steps: its entry is looked for, and
+//! then read from the log. A hint saves both, and the search for the key as long as no record of
+//! the collection is written. It is never trusted: the caller reads the record and compares its
+//! value. So hints need no lock and no update on writes. Of a half-written one at most the key is
+//! used.
 
 use std::{
     array,
@@ -101,7 +102,7 @@ impl Hints {
         }
     }
 
-    /// Goes on with a larger table when a quarter of the current one was replaced.
+    /// Continues with a larger table when a quarter of the current one was replaced.
     fn note_replaced(&self, current: usize) {
         let Some(size) = SIZES.get(current).filter(|_| current + 1 < SIZES.len()) else { return };
         if self.replaced.fetch_add(1, Relaxed) >= 1 << (size - 2)

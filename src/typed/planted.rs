@@ -14,7 +14,7 @@ pub enum Defect {
     FiltersForgotten,
     /// The results stay in the order of the index.
     ResultsNotSorted,
-    /// An entry is believed whose record has another value.
+    /// An entry is trusted whose record has another value.
     StaleEntryBelieved,
     /// An update leaves the entries of the values before.
     OldEntriesKept,

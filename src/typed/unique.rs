@@ -15,7 +15,7 @@ impl Store {
     /// Returns the record with a value in a unique index.
     ///
     /// # Errors
-    /// Those of [`Store::query_by`]. `index_type_mismatch` also if the index is not unique.
+    /// The errors of [`Store::query_by`]. `index_type_mismatch` also if the index is not unique.
     pub fn query_unique_by<T: Collection>(
         &self,
         index: &str,
@@ -28,7 +28,7 @@ impl Store {
                     ", and two records may have the same: use query_by",
                 ));
             }
-            // The number of the index will stand before the value.
+            // The number of the index will come before the value.
             let mut entry = Vec::with_capacity(128);
             entry.extend([0, 0]);
             put_literal::<T, _>(index, value, &mut entry)?;
@@ -55,21 +55,21 @@ impl Store {
     ) -> Result<(Option<T>, FoundAt), DbError> {
         let (mut found, mut found_at) = (None, hint.found_at);
         self.0.look_again(T::DESCRIPTOR.name, hint.as_ref(), &mut found_at, &mut |stored| {
-            found = Some(schema.record(stored)?);
+            found = Some(schema.record(hint.as_ref(), stored)?);
             Ok(())
         })?;
         Ok((found, found_at))
     }
 
-    /// Reads the record with a value in a unique index, without a view. The value stands in `entry`, behind two bytes for
-    /// the number of the index. Returns `None` if that cannot tell: the collection is not open yet, or the entry and the
-    /// record are of different moments.
+    /// Reads the record with a value in a unique index, without a view. The value is in `entry`,
+    /// after two bytes for the number of the index. Returns `None` if that cannot tell: the
+    /// collection is not open yet, or the entry and the record are of different moments.
     fn latest_with<T: Collection>(
         &self,
         position: usize,
         entry: &mut Vec<u8>,
     ) -> Result<Option<Option<T>>, DbError> {
-        self.0.registry().with_schema(|schema: &Schema<T>| {
+        self.with_schema(|schema: &Schema<T>| {
             let declared = T::DESCRIPTOR.indexes.get(position);
             let Some((declared, index)) = declared.zip(schema.open_index(position)) else {
                 return Ok(None);
@@ -101,7 +101,7 @@ impl Store {
             }
             let mut found = None;
             let is_there = self.0.look_by_entry(T::DESCRIPTOR.name, entry, &mut |stored| {
-                found = Some(schema.record(stored)?);
+                found = Some(schema.record(&[], stored)?);
                 Ok(())
             })?;
             if !is_there {

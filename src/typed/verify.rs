@@ -11,10 +11,10 @@ use super::{
 };
 use crate::db::{DbError, Reply};
 
-/// Most problems that one call tells.
+/// Maximum number of problems that one call reports.
 const PROBLEMS_MAX: usize = 1000;
 
-/// What [`Store::verify`] found.
+/// The result of [`Store::verify`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verification {
@@ -22,7 +22,7 @@ pub struct Verification {
     pub records: usize,
     /// The entries of indexes that were read.
     pub entries: usize,
-    /// What does not fit together; the first 1,000.
+    /// The first 1,000 inconsistencies.
     pub problems: Vec<Problem>,
 }
 
@@ -39,19 +39,19 @@ impl Verification {
     }
 }
 
-/// Something that does not fit together.
+/// An inconsistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
     /// The collection.
     pub collection: String,
-    /// What is wrong.
+    /// The problem.
     pub what: ProblemKind,
     /// The record or the entry.
     pub detail: String,
 }
 
-/// What can be wrong with a typed collection.
+/// The kind of an inconsistency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProblemKind {
@@ -78,7 +78,7 @@ impl Store {
     /// Reads all records of the collections that types use, and all entries of their indexes, and compares them.
     ///
     /// # Errors
-    /// [`DbError::Storage`] if the store cannot be read. What is wrong with the records is no error: see
+    /// [`DbError::Storage`] if the store cannot be read. Inconsistencies are not errors: see
     /// [`Verification::problems`].
     pub fn verify(&self) -> Reply<Verification> {
         let store = self.clone();

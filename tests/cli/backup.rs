@@ -249,3 +249,43 @@ fn a_backup_that_is_cut_short_leaves_no_file() {
     let said = fake.run("backup verify b.prkdb");
     assert_eq!(said.code, 13, "there is no such file: {}", said.stderr);
 }
+
+#[test]
+fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
+    let node = Node::start();
+    node.write("a.csv", lines(500, |n| format!("k{n},{n}")));
+    node.write(
+        "e.jsonl",
+        "{\"key_b64\":\"/w==\",\"value\":null,\"headers\":[[\"h\",\"1\"]],\"timestamp\":\"2013-06-01T00:00:00Z\"}\n",
+    );
+    node.done("collection create a --partitions 4 --partitioner kafka");
+    node.done("batch-put a.csv -c a");
+    node.done("produce a e.jsonl");
+    node.done("backup create b.backup");
+    let records = |name: &str| {
+        let printed = node.done(&format!(
+            "consume {name} --exit-at-end --columns partition,offset,timestamp,key,value,headers"
+        ));
+        let mut lines: Vec<String> = printed.lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    };
+    let before = records("a");
+    assert_eq!(before.len(), 502);
+    for (line, code) in [
+        ("backup restore b.backup --collection a", 7),
+        ("backup restore b.backup --collection nope", 3),
+        ("backup restore b.backup", 2),
+        ("backup restore b.backup --collection a --as copy", 0),
+        ("collection drop a --confirm a", 0),
+        ("backup restore b.backup --collection a", 0),
+    ] {
+        let said = node.run(line);
+        assert_eq!(said.code, code, "{line}: {}", said.stderr);
+    }
+    assert_eq!(records("a"), before);
+    assert_eq!(records("copy"), before);
+    assert_eq!(node.done("get -c a k7"), "7\n");
+    let about = node.done("collection describe a -o json");
+    assert!(about.contains("\"partitioner\": \"kafka\""), "{about}");
+}

@@ -48,8 +48,7 @@ fn an_interrupted_write_says_that_its_outcome_is_unknown() {
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{stderr}");
         assert!(
-            stderr
-                .starts_with("prkdb: interrupted: the write under way may or may not be applied\n"),
+            stderr.starts_with("prkdb: interrupted: the pending write may or may not be applied\n"),
             "{stderr}"
         );
         assert!(stderr.contains("\"outcome\":\"unknown\""), "{stderr}");

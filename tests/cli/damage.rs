@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::{
     serve::Node,
-    support::{Home, lines},
+    support::{Home, NOBODY, lines},
 };
 
 /// How many records are damaged.
@@ -66,7 +66,7 @@ fn every_damaged_record_is_named_and_none_is_served() {
     assert_eq!(checked.code, 12, "{}", checked.stderr);
     assert_eq!(offsets(&checked.text()), all);
     assert!(checked.text().starts_with("shard 0: sound, "), "{}", checked.text());
-    let looked = home.run("doctor --data-dir d --columns check,status");
+    let looked = home.run(&format!("doctor -s {NOBODY} --data-dir d --columns check,status"));
     assert_eq!(
         (looked.code, looked.text().contains("logs\tFAIL")),
         (12, true),
@@ -87,7 +87,7 @@ fn every_damaged_record_is_named_and_none_is_served() {
     let refused = node.run("consume events --exit-at-end");
     assert_eq!((refused.code, refused.text().contains("needle")), (12, false));
     assert!(refused.stderr.contains("damaged at offset 0"), "{}", refused.stderr);
-    assert!(refused.stderr.contains("--from 1 reads on"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("--from 1 continues"), "{}", refused.stderr);
     let sound = node.done(&format!("consume events --from {COUNT} --exit-at-end --no-headers"));
     assert_eq!(sound.lines().count(), 10, "{sound}");
     let refused = node.run("backup create damaged.backup");
@@ -105,7 +105,7 @@ fn a_reader_that_meets_damage_has_the_logs_read() {
     assert_eq!(node.run("status --fail-on critical").code, 0);
     assert_eq!(node.run("consume events --exit-at-end").code, 12);
     while node.run("status").code != 10 {}
-    assert!(node.log().contains("a reader met damage"), "{}", node.log());
+    assert!(node.log().contains("a read found damage"), "{}", node.log());
 }
 
 #[test]

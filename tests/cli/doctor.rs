@@ -1,17 +1,18 @@
 //! What `doctor` finds on this machine, whatever machine it is, and in directories made for it.
 
-use std::{fs, os::unix::fs::PermissionsExt as _};
+use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 
 use serde_json::Value;
 
 use crate::{
     directory::{content, unchanged, used},
     serve::Node,
-    support::{Home, Said, said},
+    support::{Home, NOBODY, Said, said},
 };
 
+/// Examines the directory, and no cluster.
 fn doctor(home: &Home) -> Said {
-    home.run("doctor --data-dir d -o json")
+    home.run(&format!("doctor -s {NOBODY} --data-dir d -o json"))
 }
 
 /// Status and text of a check.
@@ -48,8 +49,9 @@ fn the_exit_code_is_the_worst_of_the_checks() {
     }
     assert!(check(&found, "fsync").1.contains(" of 16"), "{text}");
     unchanged(&before, &dir);
-    let without = home.run("doctor -o json");
+    let without = home.run(&format!("doctor -s {NOBODY} -o json"));
     assert_eq!(status(&without, "data-dir"), "SKIP");
+    assert_eq!(status(&without, "cluster"), "SKIP");
 }
 
 #[test]
@@ -111,10 +113,32 @@ fn a_wrong_server_file_fails_with_its_place() {
     let home = Home::new();
     for (content, expected) in [("node_id = 3\n", "OK"), ("node_idd = 3\n", "FAIL")] {
         fs::write(home.dir.path().join("s.toml"), content).unwrap();
-        let mut command = home.command(["doctor", "-o", "json"]);
+        let mut command = home.command(["doctor", "-s", NOBODY, "-o", "json"]);
         let found = said(command.env("PRKDB_SERVER_CONFIG", "s.toml"));
         let (status, text) = check(&found, "server-config");
         assert_eq!(status, expected, "{text}");
         assert!(status == "OK" || text.contains("s.toml:1:1: unknown key 'node_idd'"), "{text}");
     }
+}
+
+#[test]
+fn what_is_wrong_with_the_cluster_is_found_too() {
+    let node = Node::start();
+    let found = node.run("doctor -o json");
+    let (status, text) = check(&found, "cluster");
+    // The disk of this machine may be nearly full, which the node reports.
+    let is_low = status == "WARN" && text.contains(" are free on the disk");
+    assert!(is_low || (&*status, &*text) == ("OK", "1 node, all well | null"), "{status} {text}");
+    let home = Home::new();
+    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let mut standby = Node::command_at(home.dir.path(), &free, &["--standby"]).spawn().unwrap();
+    // It may not listen yet.
+    while node.run(&format!("replication add {free}")).code != 0 {
+        assert_eq!(standby.try_wait().unwrap(), None);
+    }
+    standby.kill().unwrap();
+    standby.wait().unwrap();
+    let found = node.run("doctor -o json").text();
+    let is_named = |line: &str| line.contains(&free) && line.contains("does not answer");
+    assert!(found.lines().any(is_named), "{found}");
 }

@@ -26,9 +26,6 @@ fn prepare(node: &Node) {
     let _absent = fs::remove_file(node.home.dir.path().join("new.prkdb"));
     let _absent = fs::remove_file(node.home.dir.path().join("new.csv"));
     let _absent = fs::remove_dir_all(node.home.dir.path().join("restored"));
-    if !node.home.dir.path().join("nightly.backup").exists() {
-        assert_eq!(node.run("backup create nightly.backup").code, 0);
-    }
     for line in [
         "snapshot create",
         "collection create flights --if-not-exists",
@@ -46,6 +43,9 @@ fn prepare(node: &Node) {
     ] {
         let said = node.run(line);
         assert_eq!(said.code, 0, "{line}\n{}", said.stderr);
+    }
+    if !node.home.dir.path().join("nightly.backup").exists() {
+        assert_eq!(node.run("backup create nightly.backup").code, 0);
     }
 }
 
@@ -68,7 +68,8 @@ fn here(example: &str, node: &Node) -> String {
     if line.starts_with("prkdb serve") && !line.ends_with("--check") {
         line.push_str(" --check");
     }
-    if line.starts_with("prkdb consume ") && !line.contains("--exit-at-end") {
+    let follows = line.starts_with("prkdb consume ") || line.starts_with("prkdb watch ");
+    if follows && !line.contains("--exit-at-end") {
         // It would follow.
         line.push_str(" --exit-at-end");
     }
@@ -78,9 +79,11 @@ fn here(example: &str, node: &Node) -> String {
     line
 }
 
-/// Whether an example starts nodes of its own: there are tests for those.
+/// Whether an example starts nodes of its own, or needs a secured one: there are tests for those.
 fn is_tested_elsewhere(example: &str) -> bool {
-    ["prkdb demo", "prkdb dev"].iter().any(|command| example.starts_with(command))
+    ["prkdb demo", "prkdb dev", "prkdb auth ca", "prkdb user", "prkdb token", "prkdb profile"]
+        .iter()
+        .any(|command| example.starts_with(command))
 }
 
 /// The code that an example ends with here.
@@ -88,11 +91,14 @@ fn expected(example: &str) -> i32 {
     match example {
         // It asks for a name, and nobody can type it.
         "prkdb collection drop flights" => 9,
+        // There is no terminal.
+        "prkdb top" | "prkdb top --interval 5s" => 2,
         // One node has none beside it.
         "prkdb leader transfer" => 7,
         "prkdb leader transfer --to 2"
         | "prkdb member replace 3 --yes"
         | "prkdb member replace 3 --yes --wait 10m"
+        | "prkdb consumer remove-member my-group pod-3"
         | "prkdb drain 2"
         | "prkdb drain 2 --undo" => 3,
         // There is no fourth node either, and nobody listens where it would be.

@@ -140,6 +140,7 @@ impl State {
         let place =
             |number| v1::PartitionPlace { number, shard: 1, leader_address: self.address.clone() };
         let collection = v1::Collection {
+            client_partitioner: false,
             id: u32::try_from(self.collections.len()).unwrap() + 1,
             name: name.to_owned(),
             settings: Some(settings),
@@ -345,6 +346,13 @@ impl collections_server::Collections for Service {
         let collection = Some(collection.clone());
         state.writes += 1;
         Ok(Response::new(v1::AlterCollectionReply { collection, changed }))
+    }
+
+    async fn rename(
+        &self,
+        _: Request<v1::RenameCollectionRequest>,
+    ) -> Result<Response<v1::RenameCollectionReply>, Status> {
+        Err(Status::unimplemented("not here"))
     }
 
     async fn truncate(

@@ -52,6 +52,7 @@ fn reference_pages_are_fresh() {
     let docs = root().join("docs/reference");
     check(&docs.join("cli.md"), reference::cli_page().as_bytes());
     check(&docs.join("errors.md"), reference::errors_page().as_bytes());
+    check(&docs.join("kafka.md"), prkdb::kafka::reference_page().as_bytes());
     let page = reference::server_file_page();
     assert!(page.contains("| `max_value` | size, such as `\"256MiB\"` |"), "{page}");
     check(&docs.join("server-file.md"), page.as_bytes());
@@ -59,10 +60,11 @@ fn reference_pages_are_fresh() {
 
 #[test]
 fn the_metrics_page_has_every_metric_of_a_running_node() {
-    // A metric without a sample is not shown, and those of shards have their first when a node starts.
     let shown = Node::start().run("metrics -o prometheus");
     assert_eq!(shown.code, 0, "{}", shown.stderr);
-    let page = reference::metrics_page(&shown.text());
-    assert!(page.contains("| prkdb_keys |"), "{page}");
+    let page = reference::metrics_page();
+    for line in shown.text().lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+        assert!(page.contains(&format!("| {} |", line.replace(' ', " | "))), "{line}");
+    }
     check(&root().join("docs/reference/metrics.md"), page.as_bytes());
 }

@@ -84,8 +84,19 @@ fn a_commit_whose_records_are_gone_is_an_error_that_says_what_to_do() {
     assert_eq!(said.code, 1, "{}", said.stderr);
     assert!(said.stderr.contains("there are 10 to 20"), "{}", said.stderr);
     assert!(said.stderr.contains("prkdb reset-offset g --topic t:"), "{}", said.stderr);
+    // It goes on by itself if it is told to, and says what it has missed.
+    node.done("consumer delete g --yes");
+    node.done("reset-offset g --topic t --to-earliest --allow-new");
+    node.done("collection truncate t --before 12 --yes");
+    let said = node.run(&format!("{READ} --exit-at-end --skip-trimmed"));
+    assert_eq!((said.code, said.text().lines().count()), (0, 16), "{}", said.stderr);
+    assert!(
+        said.stderr.contains("4 records were removed before they were read"),
+        "{}",
+        said.stderr
+    );
     node.done("reset-offset g --topic t --to-earliest");
-    assert_eq!(node.done(&format!("{READ} --exit-at-end")).lines().count(), 20);
+    assert_eq!(node.done(&format!("{READ} --exit-at-end")).lines().count(), 16);
 }
 
 #[test]
@@ -144,4 +155,39 @@ fn a_group_with_members_is_left_alone_unless_they_are_put_out() {
     node.done("consumer delete g --yes");
     assert_eq!(node.run("consumer describe g").code, 3);
     node.done("consumer delete g --yes --if-exists");
+}
+
+#[test]
+fn of_two_members_with_one_instance_id_the_first_ends_and_says_why() {
+    let node = with_numbers();
+    let flags = ["consume", "t", "--group", "g", "--instance-id", "pod-0"];
+    let mut first = node.follow(&flags);
+    let mut output = BufReader::new(first.stdout.take().unwrap());
+    output.read_line(&mut String::new()).unwrap();
+    let second = node.follow(&flags);
+    assert_eq!(first.wait().unwrap().code(), Some(7));
+    let mut said = String::new();
+    first.stderr.take().unwrap().read_to_string(&mut said).unwrap();
+    assert!(said.contains("instance id") && !said.contains("defect"), "{said}");
+    signal(&second, "-INT");
+    assert_eq!(second.wait_with_output().unwrap().status.code(), Some(130));
+}
+
+#[test]
+fn a_member_is_put_out_by_its_name_and_a_group_is_waited_for_before_it_exists() {
+    let node = with_numbers();
+    assert_eq!(node.run("consumer wait late --state empty").code, 3);
+    let mut waiting =
+        node.follow(&["consumer", "wait", "late", "--state", "stable", "--allow-new"]);
+    let member =
+        ["consume", "t", "--group", "late", "--instance-id", "pod-0", "--session-timeout", "30m"];
+    let mut gone = node.follow(&member);
+    assert_eq!(waiting.wait().unwrap().code(), Some(0));
+    gone.kill().unwrap();
+    gone.wait().unwrap();
+    // It would be waited for half an hour.
+    assert_eq!(node.run("consumer delete late --yes").code, 7);
+    assert_eq!(node.run("consumer remove-member late pod-1").code, 3);
+    node.done("consumer remove-member late pod-0");
+    node.done("consumer delete late --yes");
 }

@@ -104,7 +104,7 @@ fn row_6_separator_line() {
 fn row_7_same_name_twice() {
     let node = Node::start();
     let bytes = b"id,phone,phone\n1,555-0100,555-0101\n2,555-0102,555-0103\n";
-    node.refuses("same-name-twice.csv", bytes, (2, "column 'phone' stands twice, at 2 and 3"));
+    node.refuses("same-name-twice.csv", bytes, (2, "column 'phone' appears twice, at 2 and 3"));
     let flags = ["--header-row", "--value-column", "2"];
     node.stores("twice.csv", bytes, &flags, "555-0100\n555-0102\n");
 }
@@ -196,6 +196,13 @@ fn row_14_empty_variables() {
         let said = said(node.home.command(line.split(' ')).env(name, ""));
         assert_eq!(said.code, 0, "{name}: {}", said.stderr);
     }
+    for servers in [format!("{}, ", node.address), format!(" {0},{0},", node.address)] {
+        let said = said(node.prepare("get k").env("PRKDB_SERVER", &servers));
+        assert_eq!(said.code, 0, "'{servers}': {}", said.stderr);
+    }
+    let peers = "2=127.0.0.1:7002, 3=127.0.0.1:7003,";
+    let said_of_peers = said(node.home.command(["serve", "--check"]).env("PRKDB_PEERS", peers));
+    assert_eq!(said_of_peers.code, 0, "{}", said_of_peers.stderr);
     let wrong = said(node.prepare("get k").env("PRKDB_TIMEOUT", "soon"));
     assert_eq!(wrong.code, 2);
     assert!(wrong.stderr.contains("'soon' for PRKDB_TIMEOUT"), "{}", wrong.stderr);

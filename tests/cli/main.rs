@@ -3,10 +3,13 @@
 #![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
 
+mod added;
 mod backup;
 mod batch;
 mod broken;
 mod cases;
+mod changes;
+mod client_file;
 mod codes;
 mod completing;
 mod consume;
@@ -17,15 +20,18 @@ mod doctor;
 mod examples;
 mod fake;
 mod flights;
+mod formats;
 mod generated;
 mod groups;
 mod help;
 mod input;
 mod inputs;
+mod monitoring;
 mod offsets;
 mod output;
 mod produce;
 mod rejected;
+mod renamed;
 mod restarts;
 mod schemas;
 mod serve;
@@ -37,5 +43,6 @@ mod supervised;
 mod support;
 mod terminal;
 mod ttl;
+mod unserved;
 mod wal;
 mod watching;

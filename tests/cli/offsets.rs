@@ -154,3 +154,85 @@ fn who_is_not_known_is_not_made_by_a_typing_error() {
     assert_eq!(node.reset("reset-offset g --topic u --to-latest").code, 7);
     node.done("reset-offset g --topic u --to-latest --allow-new");
 }
+
+#[test]
+fn what_other_commands_print_is_read_in_every_format() {
+    let node = with_days();
+    node.write("at.csv", "t,0,2\nt,1,1,\n");
+    node.done("reset-offset g --from-file at.csv --allow-new");
+    for command in [
+        "consumer describe g",
+        "consumer lag g",
+        "reset-offset g --topic t:0-1 --to-current --dry-run",
+    ] {
+        for format in [
+            "plain",
+            "csv",
+            "json",
+            "ndjson",
+            "json --json-int-strings",
+            "ndjson --json-int-strings",
+        ] {
+            node.write("printed", node.done(&format!("{command} -o {format}")));
+            node.done("reset-offset g --topic t --to-latest");
+            // A plan in JSON is carried out on the offsets that it was made of.
+            let is_plan = command.starts_with("reset") && format.contains("json");
+            let said = node.run("reset-offset g --from-file printed");
+            assert_eq!(
+                said.code,
+                if is_plan { 7 } else { 0 },
+                "{command} -o {format}: {}",
+                said.stderr
+            );
+            node.done("reset-offset g --from-file at.csv");
+            let again = node.run("reset-offset g --from-file printed");
+            assert_eq!(again.code, 0, "{command} -o {format}: {}", again.stderr);
+            let offsets = node.done("consumer lag g --no-headers --columns current");
+            assert!(offsets.starts_with("2\n1\n"), "{command} -o {format}: {offsets}");
+        }
+    }
+}
+
+#[test]
+fn what_is_consumed_or_scanned_with_integers_as_strings_is_stored_again() {
+    let node = with_days();
+    node.write("dump.jsonl", node.done("consume t --exit-at-end -o ndjson --json-int-strings"));
+    node.done("collection create copy --partitions 3 --no-index");
+    node.done("produce copy dump.jsonl");
+    let read = |name: &str| {
+        node.done(&format!("consume {name} --exit-at-end --columns partition,offset,timestamp"))
+    };
+    assert_eq!(read("copy"), read("t"));
+    node.done("put k v --ttl 1h");
+    node.write("scan.jsonl", node.done("scan -o ndjson --json-int-strings"));
+    node.done("delete k");
+    node.done("batch-put scan.jsonl");
+    assert_eq!(node.done("get k"), "v\n");
+}
+
+#[test]
+fn a_reset_prints_its_plan_and_the_way_back_before_it_acts() {
+    let node = with_days();
+    node.write("at.csv", "t,0,2\nt,1,1\n");
+    node.done("reset-offset g --from-file at.csv --allow-new");
+    let said =
+        node.run("reset-offset g --topic t --to-latest --no-headers --columns partition,new");
+    assert_eq!((said.code, said.text().as_str()), (0, "0\t5\n1\t3\n2\t0\n"), "{}", said.stderr);
+    let undo = said.stderr.lines().next().unwrap().strip_prefix("undo: ").unwrap();
+    assert_eq!(undo, "printf 't,0,2\\nt,1,1\\nt,2,-\\n' | prkdb reset-offset g --from-file -");
+    let line = undo.replace("prkdb", env!("CARGO_BIN_EXE_prkdb"));
+    let undone = std::process::Command::new("bash")
+        .args(["-c", &line])
+        .env("PRKDB_SERVER", &node.address)
+        .env("PRKDB_CONFIG", "none")
+        .output()
+        .unwrap();
+    assert!(undone.status.success(), "{}", String::from_utf8_lossy(&undone.stderr));
+    assert_eq!(node.done("consumer lag g --no-headers --columns current"), "2\n1\n-\n");
+    let said = node.run("reset-offset g --topic t:0 --to-earliest");
+    assert!(said.stderr.contains("reset 1 partition of group g (lag 3 -> 5)"), "{}", said.stderr);
+    // One document has the plan and whether it was carried out.
+    let printed = node.done("reset-offset g --topic t --to-latest -o json");
+    let document: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!(document["changed"], true);
+}

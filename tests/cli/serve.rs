@@ -50,7 +50,7 @@ impl Node {
         Self::command_at(dir, "127.0.0.1:0", more)
     }
 
-    fn command_at(dir: &Path, address: &str, more: &[&str]) -> Command {
+    pub(crate) fn command_at(dir: &Path, address: &str, more: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
         command
             .args(["serve", "--listen", address, "--http", "none", "--data-dir", "d"])

@@ -161,7 +161,10 @@ fn listening_for_others_must_be_allowed() {
         &home,
         "--listen 192.0.2.1:0 --data-dir d",
         2,
-        &["refusing to listen off loopback", "hint: --allow-insecure"],
+        &[
+            "refusing to listen off loopback",
+            "hint: prkdb auth init, then --cluster-key FILE; or --allow-insecure",
+        ],
     );
     refused(
         &home,
@@ -209,7 +212,8 @@ fn a_directory_that_a_program_has_inside_is_refused_and_can_be_looked_at() {
     let db = prkdb::PrkDb::builder().with_data_dir(&path).build().unwrap();
     db.kv().put("a", "1").wait().unwrap();
     db.close().unwrap();
-    let parts = ["is of kind embedded, not node", "hint: a program has it inside (PrkDb)"];
+    let parts =
+        ["is of kind embedded, not node", "hint: it belongs to an embedded database (PrkDb)"];
     refused(&home, "--data-dir d --listen 127.0.0.1:0", 13, &parts);
     let said = home.run("wal verify --data-dir d");
     assert_eq!(said.code, 0, "{}", said.stderr);

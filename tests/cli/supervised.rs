@@ -106,8 +106,13 @@ fn a_changed_log_level_holds_after_a_hangup_and_a_wrong_file_changes_nothing() {
     assert_eq!(node.told(), SERVING);
     assert!(!node.log().contains("INFO"), "{}", node.log());
     node.reload("log_level = \"warn\"\nlog_levle = 1\n");
-    assert!(node.log().contains("what held before holds on"), "{}", node.log());
+    assert!(node.log().contains("the previous settings stay"), "{}", node.log());
     assert!(!node.log().contains("INFO"), "{}", node.log());
     node.reload("log_level = \"info\"\n");
-    assert!(node.log().contains("its log level holds now"), "{}", node.log());
+    assert!(node.log().contains("the log level is set"), "{}", node.log());
+    assert!(!node.log().contains("wait for a restart"), "{}", node.log());
+    node.reload("log_level = \"info\"\nmax-value = \"2MiB\"\nmax_connections = 100\n");
+    let log = node.log();
+    let waiting = log.lines().find(|line| line.contains("changed keys wait for a restart"));
+    assert!(waiting.is_some_and(|line| line.contains("max_connections, max_value")), "{log}");
 }

@@ -9,7 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use prkdb_client::{ClientConfig, Outcome, PrkDbClient};
+use prkdb_client::{Client, ClientConfig, ClientError, Delete, Outcome, PrkDbClient, Put, Written};
+use prkdb_types::ErrorCode;
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::history::{Did, History};
@@ -102,17 +103,18 @@ async fn call(client: PrkDbClient, shared: Arc<Shared>) {
         let began = Instant::now();
         let begun = shared.history.begin();
         let failed = if call.is_multiple_of(2) {
-            match client.put(&key, call.to_string()).await {
-                Ok(_) => {
-                    shared.history.answered(&key, begun, Did::Put(call));
+            let (wanted, answer) = write(client.client(), &key, call).await;
+            match answer {
+                Ok(did) => {
+                    shared.history.answered(&key, begun, did);
                     shared.acked.send_modify(|count| *count += 1);
                     None
                 }
                 Err(error) => {
                     if error.outcome() != Some(Outcome::NotApplied) {
-                        shared.history.unknown(&key, begun, call);
+                        shared.history.unknown(&key, begun, wanted);
                     }
-                    Some(format!("put: {error}"))
+                    Some(format!("{wanted:?}: {error}"))
                 }
             }
         } else {
@@ -131,5 +133,25 @@ async fn call(client: PrkDbClient, shared: Arc<Shared>) {
             shared.failed.lock().unwrap().push(format!("{error} after {took:?}"));
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Puts, creates or deletes a key. Returns what was wanted, and what the answer says.
+async fn write(client: &Client, key: &str, call: u64) -> (Did, Result<Did, ClientError>) {
+    let put = || Put::new("default", key.to_owned(), call.to_string());
+    match call % 10 {
+        2 => {
+            let deleted = client.delete(Delete::new("default", key.to_owned())).await;
+            let existed = |done: Written| (!done.duplicate).then_some(done.existed);
+            (Did::Deleted(None), deleted.map(|done| Did::Deleted(existed(done))))
+        }
+        4 => {
+            let created = match client.put(put().if_absent()).await {
+                Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(Did::FoundTaken),
+                created => created.map(|_| Did::Created(call)),
+            };
+            (Did::Created(call), created)
+        }
+        _ => (Did::Put(call), client.put(put()).await.map(|_| Did::Put(call))),
     }
 }

@@ -1,4 +1,4 @@
-//! Changes of the catalogue whose leader dies half way.
+//! Changes of the catalogue while nodes die or are down.
 
 use std::{fs, process::Stdio};
 
@@ -14,7 +14,7 @@ use crate::{
 const PARTITIONS: usize = 30_000;
 
 /// So often a leader is killed while a collection is created: the creation may be faster.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_collection_whose_creation_was_interrupted_is_finished() {
@@ -56,4 +56,19 @@ async fn a_collection_whose_creation_was_interrupted_is_finished() {
         &["consume", &name, "--from", "earliest", "--exit-at-end", "--columns", "value"],
     );
     assert_eq!(consumed.stdout, "x\n".repeat(partitions.count()).into_bytes(), "{consumed:?}");
+}
+
+#[test]
+fn a_new_kind_of_row_waits_for_a_node_whose_release_is_not_known() {
+    let mut cluster = Cluster::start(3);
+    cluster.kill(&[0, 1, 2]);
+    cluster.start_again(&[0, 1]);
+    let alter = ["collection", "alter", "default", "--partitioner", "client"];
+    let refused = cluster.prkdb(0, &alter);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(7), "{said}");
+    assert!(said.contains("needs this release on every node: node 3"), "{said}");
+    cluster.start_again(&[2]);
+    let altered = cluster.prkdb(0, &alter);
+    assert!(altered.status.success(), "{altered:?}");
 }

@@ -26,3 +26,21 @@ async fn a_drained_node_leads_nothing_until_that_is_undone() {
     assert_eq!(replicas.lines().count(), 3, "{replicas}");
     assert_eq!(run(&["drain", "9"]).0, Some(3));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drained_node_leads_where_nobody_else_has_the_last_writes() {
+    let mut cluster = Cluster::with_wires(3).await;
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let (drained, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+    assert!(cluster.prkdb(leader, &["drain", &(drained + 1).to_string()]).status.success());
+    cluster.wires().cut([(leader, behind), (behind, leader)]);
+    let put = tokio::task::block_in_place(|| cluster.prkdb(leader, &["put", "k", "last"]));
+    assert!(put.status.success(), "{put:?}");
+    cluster.kill(&[leader]);
+    let read = || cluster.prkdb(behind, &["get", "k", "--timeout", "30s"]);
+    let read = tokio::task::block_in_place(read);
+    assert_eq!(String::from_utf8_lossy(&read.stdout).trim(), "last", "{read:?}");
+    let put = || cluster.prkdb(behind, &["put", "k", "next", "--timeout", "30s"]);
+    let put = tokio::task::block_in_place(put);
+    assert!(put.status.success(), "{put:?}");
+}

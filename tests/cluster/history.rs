@@ -18,6 +18,27 @@ pub(crate) enum Did {
     Put(u64),
     /// It found a value, or none.
     Got(Option<u64>),
+    /// It wrote a value where there was none.
+    Created(u64),
+    /// It wanted to write where there is no value, and there was one.
+    FoundTaken,
+    /// It removed the value, and was told whether there was one; `None`: it was not told.
+    Deleted(Option<bool>),
+}
+
+impl Did {
+    /// Returns the value that is left, if a single copy that has `value` can give this answer.
+    fn on(self, value: Option<u64>) -> Option<Option<u64>> {
+        match self {
+            Self::Put(new) => Some(Some(new)),
+            Self::Got(found) => (found == value).then_some(value),
+            Self::Created(new) => value.is_none().then_some(Some(new)),
+            Self::FoundTaken => value.is_some().then_some(value),
+            Self::Deleted(existed) => {
+                existed.is_none_or(|existed| existed == value.is_some()).then_some(None)
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,8 +81,8 @@ impl History {
     }
 
     /// Notes a write of which nobody knows whether it was done, or will be.
-    pub(crate) fn unknown(&self, key: &str, begun: u64, value: u64) {
-        let call = Call { begun, ended: None, did: Did::Put(value) };
+    pub(crate) fn unknown(&self, key: &str, begun: u64, did: Did) {
+        let call = Call { begun, ended: None, did };
         self.state().calls.entry(key.to_owned()).or_default().push(call);
     }
 
@@ -74,7 +95,11 @@ impl History {
             if !is_linearizable(calls) {
                 let mut calls = calls.clone();
                 calls.sort_by_key(|call| call.begun);
-                return Err(format!("no single copy of {key} answers so: {calls:#?}"));
+                let calls: Vec<String> = calls
+                    .iter()
+                    .map(|Call { begun, ended, did }| format!("{begun}..{ended:?} {did:?}"))
+                    .collect();
+                return Err(format!("no single copy of {key} answers so:\n{}", calls.join("\n")));
             }
         }
         Ok(())
@@ -83,13 +108,16 @@ impl History {
 
 /// Looks for an order of the calls that explains every answer.
 fn is_linearizable(calls: &[Call]) -> bool {
-    let is_found = |value| calls.iter().any(|call| call.did == Did::Got(Some(value)));
+    let shows = |did, value| {
+        [Did::Got(Some(value)), Did::FoundTaken, Did::Deleted(Some(true))].contains(&did)
+    };
+    let is_found = |value| calls.iter().any(|call| shows(call.did, value));
     // A write without an answer that nobody has seen explains nothing.
     let mut calls: Vec<Call> = calls
         .iter()
         .filter(|call| match call.did {
-            Did::Put(value) => call.ended.is_some() || is_found(value),
-            Did::Got(_) => true,
+            Did::Put(value) | Did::Created(value) => call.ended.is_some() || is_found(value),
+            Did::Got(_) | Did::FoundTaken | Did::Deleted(_) => true,
         })
         .copied()
         .collect();
@@ -111,10 +139,8 @@ fn is_linearizable(calls: &[Call]) -> bool {
         // A call that began behind the end of another one comes after it.
         let first_end = left().filter_map(|(_, call)| call.ended).min().unwrap_or(u64::MAX);
         for (place, call) in left().take_while(|(_, call)| call.begun < first_end) {
-            match call.did {
-                Did::Put(new) => open.push((done | 1 << place, Some(new))),
-                Did::Got(found) if found == value => open.push((done | 1 << place, value)),
-                Did::Got(_) => {}
+            if let Some(left) = call.did.on(value) {
+                open.push((done | 1 << place, left));
             }
         }
     }
@@ -163,4 +189,16 @@ fn a_read_from_the_past_is_caught() {
     assert!(!check(&[got(1, 2, Some(7))]), "never written");
     let unknown = (1, None, Did::Put(7));
     assert!(!check(&[unknown, got(2, 3, Some(7)), got(4, 5, None)]));
+}
+
+#[test]
+fn an_answer_about_a_value_that_was_there_is_checked() {
+    let call = |begun, did| (begun, Some(begun + 1), did);
+    let put = call(1, Did::Put(7));
+    assert!(check(&[put, call(3, Did::Deleted(Some(true))), call(5, Did::Created(8))]));
+    assert!(check(&[put, call(3, Did::FoundTaken), call(5, Did::Deleted(None))]));
+    assert!(!check(&[put, call(3, Did::Deleted(Some(false)))]), "there was a value");
+    assert!(!check(&[put, call(3, Did::Created(8))]), "there was a value");
+    assert!(!check(&[call(1, Did::FoundTaken)]), "there was none");
+    assert!(!check(&[call(1, Did::Deleted(Some(true)))]), "there was none");
 }

@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     calls::Calls,
-    nodes::{Cluster, PATIENCE},
+    nodes::{Cluster, PATIENCE, refused_start},
 };
 
 fn text(bytes: &[u8]) -> String {
@@ -41,7 +41,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 /// Starts a node that must not start; returns its exit code and what it says.
 fn not_started(cluster: &Cluster, node: usize, args: &[&str]) -> (Option<i32>, String) {
     let mut command = cluster.command_with(node, "");
-    let output = command.args(args).stderr(Stdio::piped()).output().unwrap();
+    let output = refused_start(command.args(args));
     (output.status.code(), text(&output.stderr))
 }
 
@@ -156,10 +156,8 @@ async fn a_standby_follows_without_a_vote_until_it_is_promoted() {
     assert_eq!(cluster.ended(3), Some(7));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_directory_never_votes() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.leader_among(&[0, 1, 2]).await;
+/// Gives a node back the directory that it had before an acknowledged write, and starts it: it must end.
+fn refuses_its_old_copy(cluster: &mut Cluster, leader: usize, is_leader_dead: bool) {
     let node = (leader + 1) % 3;
     cluster.kill(&[node]);
     let copy = cluster.home().join("copy");
@@ -168,20 +166,42 @@ async fn an_old_copy_of_a_directory_never_votes() {
         .status();
     assert!(copied.unwrap().success());
     cluster.start_again(&[node]);
-    done(&cluster, node, &["put", "k", "acknowledged by two of three"]);
+    done(cluster, node, &["put", "k", "acknowledged by two of three"]);
     // It need not be one of the two: it has to have the write, too.
     let lags = ["shard", "describe", "1", "--columns", "lag", "--no-headers"];
     until("every replica has the write", || {
-        done(&cluster, leader, &lags).lines().all(|lag| lag == "0")
+        done(cluster, leader, &lags).lines().all(|lag| lag == "0")
     });
     cluster.kill(&[node]);
+    if is_leader_dead {
+        // The third node asks the leader every two seconds how far the others are.
+        let told = || cluster.count_logged(3 - node - leader, "how far the replicas are");
+        let before = told();
+        until("the third node is told how far the others are", || told() > before);
+        cluster.kill(&[leader]);
+    }
     fs::remove_dir_all(cluster.data(node)).unwrap();
     fs::rename(&copy, cluster.data(node)).unwrap();
-    let output = cluster.command(node).stderr(Stdio::piped()).output().unwrap();
+    let output = refused_start(&mut cluster.command(node));
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(7), "{said}");
     assert!(said.contains("is an old copy"), "{said}");
     assert!(said.contains(&format!("prkdb member replace {}", node + 1)), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_of_a_directory_never_votes() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    refuses_its_old_copy(&mut cluster, leader, false);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_of_a_directory_elects_nobody_while_the_leader_is_dead() {
+    let mut cluster = Cluster::new(3).with(&["--log-level", "prkdb=debug"]);
+    cluster.start_again(&[0, 1, 2]);
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    refuses_its_old_copy(&mut cluster, leader, true);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -216,7 +236,7 @@ async fn what_cannot_join_is_told_why() {
     // Without an id the cluster gives one; the one that is taken is refused.
     let serve = |args: &[&str]| {
         let mut command = cluster.client(0, &["serve", "--http", "none", "--listen", &own]);
-        let output = command.args(["--join", &other]).args(args).output().unwrap();
+        let output = refused_start(command.args(["--join", &other]).args(args));
         (output.status.code(), text(&output.stderr))
     };
     let (code, said) = serve(&["--node-id", "2"]);

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
 
+mod balance;
 mod calls;
 mod catalogue;
 mod chaos;
@@ -24,13 +25,18 @@ mod kills;
 #[expect(dead_code, reason = "the tests of one node use all of it")]
 #[path = "../kill/ledger.rs"]
 mod ledger;
+mod moved;
 #[path = "../kill/moves.rs"]
 mod moves;
 mod nodes;
+#[path = "../../src/node/test_calls.rs"]
+mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;
+mod security;
 mod snapshots;
 mod start;
+mod watch;
 mod wires;
 #[path = "../kill/writers.rs"]
 mod writers;

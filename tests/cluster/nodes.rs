@@ -39,6 +39,31 @@ fn free_addresses(count: usize) -> Vec<SocketAddr> {
     listeners.iter().map(|listener| listener.local_addr().unwrap()).collect()
 }
 
+/// Returns the first line that a node prints: empty if the node ends before. Kills a node that does neither in time.
+fn first_line(node: &mut Child) -> String {
+    let mut stdout = BufReader::new(node.stdout.take().unwrap());
+    let (send, read) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let mut line = String::new();
+        stdout.read_line(&mut line).unwrap();
+        send.send(line)
+    });
+    read.recv_timeout(PATIENCE).unwrap_or_else(|_| {
+        node.kill().unwrap();
+        String::new()
+    })
+}
+
+/// Runs a node that should refuse to start, and returns its output. Kills a node that starts.
+pub(crate) fn refused_start(serve: &mut Command) -> Output {
+    let mut node = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let line = first_line(&mut node);
+    if !line.is_empty() {
+        node.kill().unwrap();
+    }
+    Output { stdout: line.into(), ..node.wait_with_output().unwrap() }
+}
+
 impl Cluster {
     /// Returns nodes that have not been started.
     pub(crate) fn new(count: usize) -> Self {
@@ -75,6 +100,11 @@ impl Cluster {
         cluster
     }
 
+    /// Gives a node that does not run another address. The others are still told the old one.
+    pub(crate) fn move_node(&mut self, node: usize) {
+        *self.addresses.get_mut(node).unwrap() = *free_addresses(1).first().unwrap();
+    }
+
     /// Returns what lies between the nodes.
     pub(crate) fn wires(&self) -> &Wires {
         self.wires.as_ref().unwrap()
@@ -100,7 +130,12 @@ impl Cluster {
 
     /// Returns whether a node has logged a line with these words.
     pub(crate) fn has_logged(&self, node: usize, words: &str) -> bool {
-        fs::read_to_string(self.log(node)).is_ok_and(|log| log.contains(words))
+        self.count_logged(node, words) > 0
+    }
+
+    /// Returns how many times a node has logged these words.
+    pub(crate) fn count_logged(&self, node: usize, words: &str) -> usize {
+        fs::read_to_string(self.log(node)).map_or(0, |log| log.matches(words).count())
     }
 
     fn log(&self, node: usize) -> PathBuf {
@@ -124,7 +159,8 @@ impl Cluster {
         let log = fs::File::options().create(true).append(true).open(self.log(node)).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
         command
-            .args(["serve", "--http", "none", "--log-format", "json"])
+            .args(["serve", "--log-format", "json"])
+            .args(if self.options.contains(&"--config") { &[][..] } else { &["--http", "none"] })
             .args(if self.options.is_empty() {
                 &["--segment-bytes", "1MiB"]
             } else {
@@ -159,11 +195,25 @@ impl Cluster {
         self.await_ready(vec![(node, child)]);
     }
 
-    fn await_ready(&mut self, spawned: Vec<(usize, Child)>) {
-        for (node, mut child) in spawned {
-            let mut line = String::new();
-            BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    /// Starts a node with more arguments, and does not wait for it.
+    pub(crate) fn spawn(&mut self, node: usize, args: &[&str]) {
+        *self.nodes.get_mut(node).unwrap() = Some(self.command(node).args(args).spawn().unwrap());
+    }
+
+    /// Returns the id of a node's process.
+    pub(crate) fn pid(&self, node: usize) -> u32 {
+        self.nodes.get(node).unwrap().as_ref().unwrap().id()
+    }
+
+    /// Waits until nodes that were started are ready.
+    pub(crate) fn await_ready(&mut self, spawned: Vec<(usize, Child)>) {
+        let nodes: Vec<usize> = spawned.iter().map(|(node, _)| *node).collect();
+        // First, so that a failure stops all of them.
+        for (node, child) in spawned {
             *self.nodes.get_mut(node).unwrap() = Some(child);
+        }
+        for node in nodes {
+            let line = first_line(self.nodes.get_mut(node).unwrap().as_mut().unwrap());
             assert!(line.starts_with("prkdb ready"), "node {} is not ready: {line:?}", node + 1);
         }
     }
@@ -182,14 +232,19 @@ impl Cluster {
 
     /// Sends a signal to a node, such as `STOP`.
     pub(crate) fn signal(&self, node: usize, signal: &str) {
-        let id = self.nodes.get(node).unwrap().as_ref().unwrap().id();
+        let id = self.pid(node);
         let status = Command::new("kill").args([format!("-{signal}"), id.to_string()]).status();
         assert!(status.unwrap().success());
     }
 
     /// Waits for the end of a node that was asked to stop; returns its exit code.
     pub(crate) fn ended(&mut self, node: usize) -> Option<i32> {
-        self.nodes.get_mut(node).unwrap().take().unwrap().wait().unwrap().code()
+        let (process, began) = (self.nodes.get_mut(node).unwrap(), Instant::now());
+        while process.as_mut().unwrap().try_wait().unwrap().is_none() {
+            assert!(began.elapsed() < PATIENCE, "node {} does not end", node + 1);
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        process.take().unwrap().wait().unwrap().code()
     }
 
     /// Waits until one of these nodes leads every shard; returns it.

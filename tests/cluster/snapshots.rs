@@ -89,3 +89,83 @@ async fn a_node_with_a_cleaned_log_becomes_the_first_of_three() {
     check(&cluster, 1, &value);
     check(&cluster, 2, &value);
 }
+
+/// Changes one byte of the first record with this text in a node's logs.
+fn damage(data: &Path, text: &[u8]) {
+    let shards = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
+    let files = shards.filter(|path| path.is_dir()).flat_map(|dir| fs::read_dir(dir).unwrap());
+    for path in files.map(|file| file.unwrap().path()) {
+        let mut content = fs::read(&path).unwrap();
+        let is_log = path.extension().is_some_and(|extension| extension == "log");
+        let at = content.windows(text.len()).position(|found| found == text);
+        if let Some(at) = at.filter(|_| is_log) {
+            *content.get_mut(at).unwrap() ^= 1;
+            fs::write(&path, content).unwrap();
+            return;
+        }
+    }
+    panic!("no log has the record");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_old_record_keeps_another_node_away_and_ends_nobody() {
+    let small = ["--segment-bytes", "1MiB", "--checkpoint-bytes", "64KiB"];
+    let mut cluster = Cluster::new(2).with(&small);
+    cluster.start_alone(0, &[]);
+    let file = cluster.home().join("events");
+    let lines: Vec<String> =
+        (0..5000).map(|n| format!("event {n} {}\n", "x".repeat(200))).collect();
+    fs::write(&file, lines.concat()).unwrap();
+    let create = ["collection", "create", "c", "--partitions", "1", "--no-index"];
+    assert!(cluster.prkdb(0, &create).status.success());
+    for _ in 0..4 {
+        let produce = ["produce", "c", file.to_str().unwrap(), "--compression", "none"];
+        assert!(cluster.prkdb(0, &produce).status.success());
+    }
+    cluster.signal(0, "TERM");
+    assert_eq!(cluster.ended(0), Some(0));
+    damage(&cluster.data(0), b"event 77 ");
+    cluster.start_alone(0, &[]);
+    let first = cluster.addresses[0].to_string();
+    let mut second = cluster.command_with(1, "").args(["--join", &first]).spawn().unwrap();
+    let began = Instant::now();
+    while !(0..2).all(|node| cluster.has_logged(node, "cannot be sent")) {
+        assert!(began.elapsed() < PATIENCE, "nobody is told of the damage");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    let put = cluster.prkdb(0, &["put", "k", "v"]);
+    second.kill().unwrap();
+    second.wait().unwrap();
+    assert!(put.status.success(), "{put:?}");
+}
+
+/// Two of three nodes are gone for good, and the third was restarted: it never serves again.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_node_is_backed_up_and_becomes_another_cluster() {
+    let mut cluster = Cluster::start(3);
+    assert!(cluster.prkdb(0, &["put", "k", "precious"]).status.success());
+    let began = Instant::now();
+    while cluster.prkdb(2, &["get", "k", "--consistency", "stale"]).stdout != b"precious\n" {
+        assert!(began.elapsed() < PATIENCE, "the last node does not have the write");
+    }
+    cluster.signal(2, "TERM");
+    assert_eq!(cluster.ended(2), Some(0));
+    cluster.kill(&[0, 1]);
+    let mut last = cluster.command(2).spawn().unwrap();
+    let file = cluster.home().join("last.backup");
+    let file = file.to_str().unwrap();
+    let create = ["backup", "create", file, "--consistency", "stale"];
+    while !cluster.prkdb(2, &create).status.success() {
+        assert!(began.elapsed() < PATIENCE, "{:?}", cluster.prkdb(2, &create));
+    }
+    last.kill().unwrap();
+    last.wait().unwrap();
+
+    let mut next = Cluster::new(1);
+    let data = next.data(0);
+    let restored =
+        cluster.prkdb(2, &["backup", "restore", file, "--data-dir", data.to_str().unwrap()]);
+    assert!(restored.status.success(), "{restored:?}");
+    next.start_alone(0, &[]);
+    assert_eq!(next.prkdb(0, &["get", "k"]).stdout, b"precious\n");
+}

@@ -4,9 +4,10 @@ use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _},
     process::Stdio,
+    time::{Duration, Instant},
 };
 
-use crate::nodes::Cluster;
+use crate::nodes::{Cluster, PATIENCE, refused_start};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -63,7 +64,7 @@ async fn a_node_that_was_alone_becomes_the_first_of_three() {
 async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     let mut cluster = Cluster::start(3);
     let refused = |cluster: &Cluster, node: usize, peers: &str| {
-        let output = cluster.command_with(node, peers).stderr(Stdio::piped()).output().unwrap();
+        let output = refused_start(&mut cluster.command_with(node, peers));
         (output.status.code(), text(&output.stderr))
     };
     let [one, two, _] = *cluster.addresses.as_slice() else { panic!("three nodes") };
@@ -72,7 +73,7 @@ async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     cluster.kill(&[2]);
     let (code, said) = refused(&cluster, 2, &format!("1={one}"));
     assert_eq!(code, Some(7), "{said}");
-    assert!(said.contains("this node was told of nodes 1, 3, node 1"), "{said}");
+    assert!(said.contains("this node was given a list of nodes 1, 3, node 1"), "{said}");
     let (code, said) = refused(&cluster, 2, &format!("1={two},2={one}"));
     assert_eq!(code, Some(7), "{said}");
     assert!(
@@ -99,7 +100,7 @@ async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
     // It has voted, and acknowledged what it no longer has.
     cluster.kill(&[lost]);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
-    let refused = cluster.command(lost).stderr(Stdio::piped()).output().unwrap();
+    let refused = refused_start(&mut cluster.command(lost));
     let said = text(&refused.stderr);
     assert_eq!(refused.status.code(), Some(7), "{said}");
     assert!(said.contains(&format!("prkdb member replace {id}")), "{said}");
@@ -108,7 +109,7 @@ async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
     let waiting = [&replace[..], &["--wait", "1m"]].concat();
     let mut waiting = cluster.client(witness, &waiting).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(waiting.stdout.take().unwrap()).lines();
-    assert!(lines.next().unwrap().unwrap().contains("is out"));
+    assert!(lines.next().unwrap().unwrap().contains("is removed"));
     cluster.start_again(&[lost]);
     assert!(lines.next().unwrap().unwrap().contains("has everything after"));
     assert!(waiting.wait().unwrap().success());
@@ -117,4 +118,65 @@ async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
     let written = cluster.prkdb(lost, &["put", "k2", "v2"]);
     assert!(written.status.success(), "{written:?}");
     assert_eq!(text(&cluster.prkdb(lost, &["get", "k"]).stdout), "v\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_start_that_breaks_off_is_finished_by_whoever_leads() {
+    let mut cluster = Cluster::new(3);
+    let nodes: Vec<_> = (0..3).map(|node| cluster.command(node).spawn().unwrap()).collect();
+    let began = Instant::now();
+    while !cluster.has_logged(0, "replicas get a vote") {
+        assert!(began.elapsed() < PATIENCE, "nobody gets a vote");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    for mut node in nodes {
+        node.kill().unwrap();
+        node.wait().unwrap();
+    }
+    cluster.start_again(&[0, 1, 2]);
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    cluster.kill(&[leader]);
+    let put = cluster.prkdb((leader + 1) % 3, &["put", "k", "v"]);
+    assert!(put.status.success(), "{put:?}");
+}
+
+/// Users of other systems are told to restore a backup for each node, and to start them as they were.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_three_nodes_with_the_same_backup_one_serves() {
+    let mut cluster = Cluster::start(1);
+    assert!(cluster.prkdb(0, &["put", "k", "v"]).status.success());
+    let backup = cluster.home().join("backup");
+    let backup = backup.to_str().unwrap();
+    let created = cluster.prkdb(0, &["backup", "create", backup]);
+    assert!(created.status.success(), "{created:?}");
+
+    let mut restored = Cluster::new(3);
+    for node in 0..3 {
+        let (data, id) = (restored.data(node), (node + 1).to_string());
+        let data = data.to_str().unwrap();
+        let args = ["backup", "restore", backup, "--data-dir", data, "--node-id", &id];
+        let done = cluster.prkdb(0, &args);
+        assert!(done.status.success(), "{done:?}");
+    }
+    cluster.kill(&[0]);
+    for node in 0..3 {
+        restored.spawn(node, &[]);
+    }
+    // Any node may be the one that stays: it depends on which of them opens its directory first.
+    let (mut refused, began) = (Vec::new(), Instant::now());
+    while refused.len() < 2 {
+        assert!(began.elapsed() < PATIENCE, "only these were refused: {refused:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        let hint = "keep the directory of one node";
+        refused = (0..3).filter(|node| restored.has_logged(*node, hint)).collect();
+    }
+    // As the hint says.
+    for node in &refused {
+        assert_eq!(restored.ended(*node), Some(7));
+        fs::remove_dir_all(restored.data(*node)).unwrap();
+    }
+    restored.start_again(&refused);
+    for node in 0..3 {
+        assert_eq!(restored.prkdb(node, &["get", "k"]).stdout, b"v\n");
+    }
 }

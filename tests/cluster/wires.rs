@@ -24,6 +24,8 @@ pub(crate) struct Wires {
     /// Where a node finds another one, by both.
     addresses: Vec<Vec<SocketAddr>>,
     cuts: Arc<watch::Sender<Cuts>>,
+    /// Counts how often connections were forgotten.
+    epoch: Arc<watch::Sender<u32>>,
     _forwarding: JoinSet<()>,
 }
 
@@ -31,6 +33,7 @@ impl Wires {
     /// Puts wires between nodes.
     pub(crate) async fn between(nodes: &[SocketAddr]) -> Self {
         let cuts = Arc::new(watch::Sender::new(Cuts::new()));
+        let epoch = Arc::new(watch::Sender::new(0));
         let mut forwarding = JoinSet::new();
         let mut addresses = Vec::new();
         for from in 0..nodes.len() {
@@ -38,16 +41,22 @@ impl Wires {
             for (to, node) in nodes.iter().enumerate() {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
                 row.push(listener.local_addr().unwrap());
-                forwarding.spawn(accept(listener, *node, (from, to), Arc::clone(&cuts)));
+                let changes = (Arc::clone(&cuts), Arc::clone(&epoch));
+                forwarding.spawn(accept(listener, *node, (from, to), changes));
             }
             addresses.push(row);
         }
-        Self { addresses, cuts, _forwarding: forwarding }
+        Self { addresses, cuts, epoch, _forwarding: forwarding }
     }
 
     /// Returns where a node finds another one.
     pub(crate) fn address(&self, from: usize, to: usize) -> SocketAddr {
         *self.addresses.get(from).and_then(|row| row.get(to)).unwrap()
+    }
+
+    /// Forgets all connections, as a firewall does that starts anew: new ones come through.
+    pub(crate) fn forget(&self) {
+        self.epoch.send_modify(|epoch| *epoch += 1);
     }
 
     /// Lets nothing through from the first node of each pair to the second; what is not named is whole.
@@ -56,11 +65,21 @@ impl Wires {
     }
 }
 
+/// Carries nothing from when connections are forgotten, and tells neither side.
+async fn until_forgotten(carrying: impl Future<Output = ()>, mut epoch: watch::Receiver<u32>) {
+    // Kept until the end: dropped, it would close the connections.
+    tokio::pin!(carrying);
+    tokio::select! {
+        () = &mut carrying => {}
+        _ = epoch.changed() => std::future::pending().await,
+    }
+}
+
 async fn accept(
     listener: TcpListener,
     node: SocketAddr,
     (from, to): (usize, usize),
-    cuts: Arc<watch::Sender<Cuts>>,
+    (cuts, epoch): (Arc<watch::Sender<Cuts>>, Arc<watch::Sender<u32>>),
 ) {
     let mut connections = JoinSet::new();
     loop {
@@ -72,12 +91,13 @@ async fn accept(
         let ((near_reads, near_writes), (far_reads, far_writes)) =
             (near.into_split(), far.into_split());
         let (there, back) = (cuts.subscribe(), cuts.subscribe());
-        connections.spawn(async move {
+        let carrying = async move {
             tokio::select! {
                 () = carry(near_reads, far_writes, (from, to), there) => {}
                 () = carry(far_reads, near_writes, (to, from), back) => {}
             }
-        });
+        };
+        connections.spawn(until_forgotten(carrying, epoch.subscribe()));
     }
 }
 

@@ -13,10 +13,11 @@ use bytes::Bytes;
 use prkdb::storage::{
     Shard,
     log::entry::{Entry, LogId, Payload},
-    sequencer::{CheckedBatch, Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
+    sequencer::{Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 use prkdb_types::{
     BatchBuilder, Compression, ProducerStamp, ShardCommand,
+    batch::CheckedBatch,
     command::{PartitionPut, ShardChange},
 };
 

@@ -16,13 +16,11 @@ use prkdb::storage::{
         PrepareMode,
         entry::{Entry, LogId, Payload},
     },
-    sequencer::{
-        Answer, CheckedBatch, Condition, KeyRules, Keyless, Sequencer, SequencerLimits, Verdict,
-        WriteRequest,
-    },
+    sequencer::{Answer, Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 use prkdb_types::{
     BatchBuilder, Compression, ProducerStamp,
+    batch::{CheckedBatch, KeyRules, Keyless},
     headers::{Operation, Ttl},
 };
 

@@ -30,7 +30,7 @@ fn with_clock(dir: &TempDir, clock: &Arc<ManualClock>) -> PrkDb {
 }
 
 /// A database whose log is in small files, so that there is something to clean soon.
-fn with_small_files(dir: &TempDir) -> PrkDb {
+pub(crate) fn with_small_files(dir: &TempDir) -> PrkDb {
     PrkDb::builder()
         .with_data_dir(dir.path().join("data"))
         .with_durability(Durability::Relaxed)
@@ -41,7 +41,7 @@ fn with_small_files(dir: &TempDir) -> PrkDb {
 }
 
 /// Puts a hundred keys of 16 KiB, again and again, and returns once they are written.
-fn put_again(db: &PrkDb, collection: &Collection, rounds: u8) {
+pub(crate) fn put_again(db: &PrkDb, collection: &Collection, rounds: u8) {
     let kv = db.kv_in(collection);
     for round in 0..rounds {
         let puts: Vec<_> =
@@ -87,6 +87,31 @@ fn a_value_with_a_time_to_live_is_gone_after_it_and_frees_its_key() {
 
     let db = with_clock(&dir, &clock);
     assert_eq!((db.kv().count(), db.kv().get("goes").wait().unwrap()), (1, None));
+}
+
+#[test]
+fn what_expired_while_the_database_was_closed_is_gone_when_it_opens() {
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::new(1_000_000));
+    let db = with_clock(&dir, &clock);
+    // More than one batch of tombstones.
+    let puts: Vec<_> = (0..2_500_u32)
+        .map(|key| db.kv().put_with_ttl(key.to_be_bytes().to_vec(), "v", SECOND))
+        .collect();
+    for put in puts {
+        put.wait().unwrap();
+    }
+    db.kv().put_with_ttl("long", "v", 60 * SECOND).wait().unwrap();
+    db.close().unwrap();
+
+    clock.advance(4 * SECOND);
+    let db = with_clock(&dir, &clock);
+    let found = db.kv().scan_prefix("").unwrap().map(|row| row.unwrap().0);
+    assert_eq!(found.collect::<Vec<_>>(), ["long"]);
+    for key in [0, 1_200, 2_499_u32] {
+        assert_eq!(db.kv().get(key.to_be_bytes()).wait().unwrap(), None);
+        assert_eq!(db.begin().get(key.to_be_bytes()).unwrap(), None);
+    }
 }
 
 #[test]
@@ -282,10 +307,16 @@ fn retention_goes_on_where_a_full_disk_refuses_tombstones() {
 fn a_start_on_a_full_disk_gives_up_the_reserve_and_has_it_again_when_there_is_room() {
     let disk = SimDisk::new();
     let open = |disk: &SimDisk| {
-        PrkDb::builder().with_data_dir("/data").on_disk(Arc::new(disk.clone())).build().unwrap()
+        let builder = PrkDb::builder().with_data_dir("/data").with_segment_bytes(4 * MIB);
+        builder.on_disk(Arc::new(disk.clone())).build().unwrap()
     };
     let db = open(&disk);
     db.kv().put("key", "value").wait().unwrap();
+    assert!(!disk.exists(std::path::Path::new("/data/BALLAST")).unwrap(), "it is small");
+    for key in 0..36_u8 {
+        db.kv().put(vec![key], vec![key; 2 << 20]).wait().unwrap();
+    }
+    until("there is a reserve", || disk.exists(std::path::Path::new("/data/BALLAST")).unwrap());
     // As after a kill, before the log said that all of it is synced.
     let killed = disk.clone_image();
     drop(db);
@@ -293,7 +324,8 @@ fn a_start_on_a_full_disk_gives_up_the_reserve_and_has_it_again_when_there_is_ro
     let has_ballast = || killed.exists(ballast).unwrap();
     assert!(has_ballast());
     let space = killed.space(ballast.parent().unwrap()).unwrap();
-    killed.set_capacity(Some(space.total - space.free + (64 << 10)));
+    // What the opening gives back is no room for it either.
+    killed.set_capacity(Some(space.total - space.free - 8 * MIB));
     let db = open(&killed);
     assert_eq!(&db.kv().get("key").wait().unwrap().unwrap().value[..], b"value");
     assert!(!has_ballast(), "there is no room for it");
@@ -321,4 +353,24 @@ fn a_log_that_was_cleaned_says_from_where_on_it_is_whole() {
     let Err(AdapterError::Compacted { oldest }) = adapter.log(1, limit) else { unreachable!() };
     assert!(adapter.log(oldest, limit).is_ok());
     assert_eq!(db.kv().get("first").wait().unwrap().unwrap().value, "1");
+}
+
+#[test]
+fn a_clock_that_is_set_right_ends_no_value_early() {
+    const HOUR: Duration = Duration::from_hours(1);
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::new(1_000_000));
+    let db = with_clock(&dir, &clock);
+    db.kv().put_with_ttl("k", "v", HOUR).wait().unwrap();
+    // The machine began 20 days behind.
+    clock.set_wall_ms(1_000_000 + 20 * 24 * 3_600_000);
+    let saved = dir.path().join("data/CLOCK");
+    until("the difference is saved", || saved.exists());
+    assert!(db.kv().get("k").wait().unwrap().is_some());
+    db.close().unwrap();
+
+    let db = with_clock(&dir, &clock);
+    assert!(db.kv().get("k").wait().unwrap().is_some(), "an hour has not passed");
+    clock.advance(HOUR + SECOND);
+    until("the hour is over", || db.kv().get("k").wait().unwrap().is_none());
 }

@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
 
+mod away;
 mod clients;
 mod files;
 mod groups;

@@ -59,7 +59,7 @@ impl Reader {
             .current_dir(output.parent().unwrap())
             .stdin(Stdio::null())
             .stdout(fs::File::create(output).unwrap())
-            .stderr(Stdio::null())
+            .stderr(fs::File::create(output.with_extension("err")).unwrap())
             .spawn()
             .unwrap();
         Self { child, frozen: None }
@@ -159,6 +159,15 @@ impl Churn {
         self.commits.values().sum()
     }
 
+    /// Says how far the group is, which readers ended by themselves, and what they complained about.
+    fn describe(&mut self) -> String {
+        let ended = self.readers.iter_mut().filter_map(|reader| reader.child.try_wait().unwrap());
+        let ended: Vec<_> = ended.collect();
+        let complaints = self.outputs.iter().map(|output| output.with_extension("err"));
+        let complaints: Vec<_> = complaints.map(|file| fs::read_to_string(file).unwrap()).collect();
+        format!("{:?}, ended: {ended:?} of {}\n{complaints:#?}", self.commits, self.readers.len())
+    }
+
     /// Ends all readers and counts what they printed: every record at least once.
     async fn judge(mut self) -> Met {
         for reader in self.readers.drain(..) {
@@ -245,7 +254,7 @@ pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: im
     }
     let (began, mut disturbed) = (Instant::now(), 0);
     let mut steps = interval(Duration::from_millis(500));
-    while !producing.is_finished() {
+    while !producing.is_finished() || disturbed < 2 {
         steps.tick().await;
         churn.act(&mut chance);
         if began.elapsed() > during / 3 * (disturbed + 1) && disturbed < 2 {
@@ -255,7 +264,6 @@ pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: im
         churn.look().await;
     }
     producing.await.unwrap();
-    assert_eq!(disturbed, 2);
     let all_read = async {
         loop {
             steps.tick().await;
@@ -268,7 +276,8 @@ pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: im
             }
         }
     };
-    timeout(PATIENCE, all_read).await.expect("the group does not come to the end");
+    let in_time = timeout(PATIENCE, all_read).await;
+    assert!(in_time.is_ok(), "the group does not come to the end: {}", churn.describe());
     let met = churn.judge().await;
     say(&format!("{records} records in {seconds} s, 0 left out, 0 commits went back: {met:?}"));
 }

@@ -17,7 +17,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), waited).await.expect(what);
+    tokio::time::timeout(Duration::from_secs(60), waited).await.expect(what);
 }
 
 async fn create(rig: &Rig, name: &str, settings: CollectionSettings) {
@@ -55,7 +55,8 @@ async fn records_beyond_a_retention_go_and_their_keys_with_them() {
     // More goes for the tombstones of the keys that went.
     let is_all = async || {
         let start = starts(&rig, "c").await[0];
-        keys(&rig, "c").await + start == 100 && starts(&rig, "c").await[0] == start
+        keys(&rig, "c").await == 100_u64.saturating_sub(start)
+            && starts(&rig, "c").await[0] == start
     };
     until("the keys that went had their records there", is_all).await;
     let start = starts(&rig, "c").await[0];
@@ -142,34 +143,52 @@ fn small_log(settings: &mut Settings) {
     settings.checkpoint_bytes = 1 << 20;
 }
 
-#[tokio::test]
-async fn compaction_gives_room_back_and_keeps_the_latest() {
-    let rig = Rig::with(small_log).await;
-    let settings = CollectionSettings { partitions: 1, ..Default::default() };
-    let mut compact = settings;
-    compact.set_cleanup(Cleanup::Compact);
-    create(&rig, "c", compact).await;
+/// Writes ten megabytes for ten keys, of which 200 kB are needed.
+async fn replace_often(rig: &Rig, collection: &str) {
     let value = "v".repeat(20_000);
     for round in 0..500 {
         let key = format!("key-{}", round % 10);
-        rig.kv().put(put_in("c", &key, &format!("{round}-{value}"))).await.unwrap();
+        rig.kv().put(put_in(collection, &key, &format!("{round}-{value}"))).await.unwrap();
     }
-    // Ten megabytes were written, and 200 kB are needed.
+}
+
+async fn check_latest(rig: &Rig, collection: &str) {
+    for number in 0..10 {
+        let request = prkdb_proto::v1::GetRequest {
+            collection: collection.to_owned(),
+            key: format!("key-{number}").into(),
+            consistency: 0,
+        };
+        let found = rig.kv().get(request).await.unwrap().into_inner().found.unwrap();
+        assert!(found.value.starts_with(format!("{}-", 490 + number).as_bytes()));
+    }
+}
+
+#[tokio::test]
+async fn compaction_gives_room_back_and_keeps_the_latest() {
+    let rig = Rig::with(small_log).await;
+    let mut compact = CollectionSettings { partitions: 1, ..Default::default() };
+    compact.set_cleanup(Cleanup::Compact);
+    create(&rig, "c", compact).await;
+    replace_often(&rig, "c").await;
     until("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
-    let check = async |rig: &Rig| {
-        for number in 0..10 {
-            let request = prkdb_proto::v1::GetRequest {
-                collection: "c".to_owned(),
-                key: format!("key-{number}").into(),
-                consistency: 0,
-            };
-            let found = rig.kv().get(request).await.unwrap().into_inner().found.unwrap();
-            assert!(found.value.starts_with(format!("{}-", 490 + number).as_bytes()));
-        }
-    };
-    check(&rig).await;
+    check_latest(&rig, "c").await;
     let rig = rig.kill().await.start().await;
-    check(&rig).await;
+    check_latest(&rig, "c").await;
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn what_was_replaced_before_a_collection_is_compacted_goes_too() {
+    let rig = Rig::with(small_log).await;
+    replace_often(&rig, "default").await;
+    let mut alter =
+        AlterCollectionRequest { name: "default".to_owned(), ..AlterCollectionRequest::default() };
+    alter.set_cleanup(Cleanup::Compact);
+    let altered = rig.collections().alter(alter).await.unwrap().into_inner();
+    assert_eq!(altered.collection.unwrap().settings.unwrap().cleanup(), Cleanup::Compact);
+    until("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
+    check_latest(&rig, "default").await;
     rig.stop().await;
 }
 

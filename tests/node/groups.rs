@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use prkdb_proto::v1::{
-    CommitOffsetsRequest, CommitTxnRequest, CommittedOffset, DropCollectionRequest, ExpireRequest,
-    FetchOffsetsRequest, JoinRequest, MetricsRequest, PartitionSet, TruncateCollectionRequest,
+    CommitOffsetsRequest, CommitTxnRequest, CommittedOffset, DescribeGroupsRequest,
+    DropCollectionRequest, ExpireRequest, FetchOffsetsRequest, JoinReply, JoinRequest,
+    MetricsRequest, PartitionSet, TruncateCollectionRequest,
     commit_txn_request::{Change, Part},
     join_request::Begin,
 };
@@ -52,6 +53,15 @@ async fn with_records(index_memory: u64) -> Rig {
 }
 
 #[tokio::test]
+async fn a_group_that_is_named_often_is_described_once() {
+    let rig = with_records(16 << 20).await;
+    commit(&rig, "g", 3).await.unwrap();
+    let request = DescribeGroupsRequest { groups: vec!["g".to_owned(); 1000] };
+    assert_eq!(rig.groups().describe_groups(request).await.unwrap().into_inner().groups.len(), 1);
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn clients_write_nothing_into_what_the_node_keeps() {
     let rig = with_records(16 << 20).await;
     commit(&rig, "g", 3).await.unwrap();
@@ -62,7 +72,8 @@ async fn clients_write_nothing_into_what_the_node_keeps() {
     put.collection = collection();
     let mut delete = delete("gg");
     delete.collection = collection();
-    let expire = ExpireRequest { collection: collection(), key: key(), ttl_ms: Some(0) };
+    let expire =
+        ExpireRequest { collection: collection(), key: key(), ttl_ms: Some(0), if_version: None };
     let changes = vec![Change { key: key(), value: None }];
     let part = Part { collection: collection(), changes, ..Part::default() };
     let transaction = CommitTxnRequest { parts: vec![part], ..CommitTxnRequest::default() };
@@ -110,6 +121,39 @@ async fn a_commit_counts_from_the_owner_alone() {
     let asked = FetchOffsetsRequest { group: "g".to_owned(), collection: EVENTS.to_owned() };
     let kept = rig.groups().fetch_offsets(asked).await.unwrap().into_inner();
     assert_eq!(kept.offsets, [CommittedOffset { partition: 0, offset: 5 }]);
+    rig.stop().await;
+}
+
+/// The stream of a member, and the end by which it is kept open.
+type Member = (mpsc::Sender<JoinRequest>, tonic::Streaming<JoinReply>);
+
+async fn join(rig: &Rig, begin: Begin) -> Result<(Member, JoinReply), Status> {
+    let (requests, queue) = mpsc::channel(1);
+    requests.send(JoinRequest { begin: Some(begin), ..Default::default() }).await.unwrap();
+    let mut replies = rig.groups().join(ReceiverStream::new(queue)).await?.into_inner();
+    let joined = replies.message().await?.unwrap();
+    Ok(((requests, replies), joined))
+}
+
+#[tokio::test]
+async fn an_instance_that_was_cut_off_does_not_put_its_replacement_out() {
+    let rig = with_records(16 << 20).await;
+    let begin = |member: &str| Begin {
+        instance_id: "pod-0".to_owned(),
+        member: member.to_owned(),
+        ..reading("g")
+    };
+    let ((_cut, mut replies), first) = join(&rig, begin("")).await.unwrap();
+    let (_stay, second) = join(&rig, begin("")).await.unwrap();
+    assert_eq!(second.owned, first.owned);
+    let ended = replies.message().await.unwrap_err();
+    refused(&ended, Code::Aborted, "instance_taken");
+    // The first one was cut off, and has not heard of it.
+    let back = join(&rig, begin(&first.member)).await.map(drop).unwrap_err();
+    refused(&back, Code::Aborted, "instance_taken");
+    // The second one comes back under its name.
+    let (_stay, again) = join(&rig, begin(&second.member)).await.unwrap();
+    assert_eq!((again.member, again.owned), (second.member, second.owned));
     rig.stop().await;
 }
 

@@ -3,7 +3,10 @@
 use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
+    time::Duration,
 };
+
+use tokio::time::timeout;
 
 use crate::rig::{Rig, put};
 
@@ -74,5 +77,20 @@ async fn noise_on_the_ports_harms_nobody() {
         }
     }
     rig.kv().put(put("k", "v")).await.unwrap();
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn silent_connections_do_not_hide_that_the_node_lives() {
+    let rig = Rig::start().await;
+    let http = rig.http.unwrap();
+    let silent: Vec<_> = (0..400).map(|_| TcpStream::connect(http).unwrap()).collect();
+    let asked = timeout(Duration::from_secs(2), fetch(http, "GET /livez"));
+    assert_eq!(asked.await.expect("an answer within 2 s").0, 200);
+    // Those that were closed for it are counted.
+    let (_, metrics) = fetch(http, "GET /metrics").await;
+    let counted = metrics.lines().find(|line| line.contains("limit=\"http-connections\""));
+    assert!(!counted.unwrap().ends_with(" 0"), "{counted:?}");
+    drop(silent);
     rig.stop().await;
 }

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use prkdb_proto::v1::{GetRequest, PutRequest};
-use tonic::{Code, Request};
+use prkdb_proto::v1::{
+    GetReply, MultiGetReply, MultiGetRequest, Producer, PutRequest, kv_client::KvClient,
+};
+use tokio::time::timeout;
+use tonic::{Code, Request, client::Grpc, codegen::http::uri::PathAndQuery};
+use tonic_prost::ProstCodec;
 
 use crate::rig::{Rig, detail, get, put, refused};
 
@@ -58,7 +62,7 @@ async fn a_huge_message_is_refused_by_its_length_and_the_connection_lives() {
     kv.put(put("k", "v")).await.unwrap();
     let value = vec![b'x'; 100 << 20];
     let error = kv.put(PutRequest { value: value.into(), ..put("k", "") }).await.unwrap_err();
-    assert_eq!(error.code(), Code::OutOfRange, "{error:?}");
+    refused(&error, Code::ResourceExhausted, "message_too_large");
     let found = kv.get(get("k")).await.unwrap().into_inner().found.unwrap();
     assert_eq!(&found.value[..], b"v");
     rig.stop().await;
@@ -104,17 +108,12 @@ async fn connections_beyond_the_limit_are_turned_away_until_one_goes() {
     kv.put(put("k", "v")).await.unwrap();
     // The first is the rig's own.
     let second = rig.channel().await;
-    let mut other = prkdb_proto::v1::kv_client::KvClient::new(second);
+    let mut other = KvClient::new(second);
     other.get(get("k")).await.unwrap();
-    let third = tonic::transport::Endpoint::from_shared(format!("http://{}", rig.grpc))
-        .unwrap()
-        .connect()
-        .await;
-    if let Ok(channel) = third {
-        let mut turned_away = prkdb_proto::v1::kv_client::KvClient::new(channel);
-        let request = GetRequest { ..get("k") };
-        assert!(turned_away.get(request).await.is_err());
-    }
+    let mut third = KvClient::new(rig.channel().await);
+    let error = third.get(get("k")).await.unwrap_err();
+    refused(&error, Code::ResourceExhausted, "overloaded");
+    assert!(error.message().contains("max-connections"), "{error:?}");
     kv.get(get("k")).await.unwrap();
     other.get(get("k")).await.unwrap();
     rig.stop().await;
@@ -125,7 +124,7 @@ async fn a_request_with_huge_headers_is_refused_and_others_are_served() {
     let rig = Rig::start().await;
     let mut kv = rig.kv();
     kv.put(put("k", "v")).await.unwrap();
-    let mut greedy = prkdb_proto::v1::kv_client::KvClient::new(rig.channel().await);
+    let mut greedy = KvClient::new(rig.channel().await);
     let mut request = Request::new(get("k"));
     for number in 0..64 {
         let name = format!("x-{number}");
@@ -135,5 +134,58 @@ async fn a_request_with_huge_headers_is_refused_and_others_are_served() {
     assert!(greedy.get(request).await.is_err());
     let found = kv.get(get("k")).await.unwrap().into_inner().found.unwrap();
     assert_eq!(&found.value[..], b"v");
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn answers_that_nobody_reads_have_a_limit() {
+    let rig = Rig::start().await;
+    let value = "v".repeat(1 << 20);
+    rig.kv().put(put("k", &value)).await.unwrap();
+    let mut greedy = Grpc::new(rig.channel().await).max_decoding_message_size(usize::MAX);
+    let path = PathAndQuery::from_static("/prkdb.v1.Kv/MultiGet");
+    let collection = "default".to_owned();
+    let asks = MultiGetRequest { collection, keys: vec!["k".into(); 7], consistency: 0 };
+    let mut unread = Vec::new();
+    let refusal = loop {
+        greedy.ready().await.unwrap();
+        let codec = ProstCodec::<MultiGetRequest, MultiGetReply>::default();
+        // As a stream the answer is there before it is read.
+        match greedy.server_streaming(Request::new(asks.clone()), path.clone(), codec).await {
+            Ok(answer) => unread.push(answer),
+            Err(status) => break status,
+        }
+        assert!(unread.len() < 20, "7 MiB each, and nobody reads them");
+    };
+    refused(&refusal, Code::ResourceExhausted, "overloaded");
+    assert!(refusal.message().contains("connection-answer-bytes"), "{refusal:?}");
+    // Whoever reads goes on, once the node has heard that the others are not wanted any more.
+    drop(unread);
+    let reading = async {
+        loop {
+            greedy.ready().await.unwrap();
+            let codec = ProstCodec::<MultiGetRequest, MultiGetReply>::default();
+            let asked = Request::new(asks.clone());
+            if let Ok(answer) = greedy.server_streaming(asked, path.clone(), codec).await {
+                break answer.into_inner();
+            }
+        }
+    };
+    let mut answer = timeout(Duration::from_secs(10), reading).await.unwrap();
+    assert_eq!(answer.message().await.unwrap().unwrap().replies.len(), 7);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn bytes_that_are_no_message_are_an_invalid_argument() {
+    let rig = Rig::start().await;
+    let mut client = Grpc::new(rig.channel().await);
+    client.ready().await.unwrap();
+    let path = PathAndQuery::from_static("/prkdb.v1.Kv/Get");
+    // A number where the name of the collection should be.
+    let wrong = Producer { id: 5, ..Producer::default() };
+    let codec = ProstCodec::<Producer, GetReply>::default();
+    let error = client.unary(Request::new(wrong), path, codec).await.unwrap_err();
+    refused(&error, Code::InvalidArgument, "invalid_argument");
     rig.stop().await;
 }

@@ -19,6 +19,7 @@ mod http;
 mod kv;
 mod limits;
 mod operators;
+mod partition_errors;
 mod producers;
 mod replaced;
 mod restart;

@@ -77,7 +77,10 @@ impl Settings {
             node_id: self.node_id,
             listen: self.listen,
             http: self.http.map_or(HttpListen::Off, HttpListen::At),
-            allow_insecure: self.allow_insecure,
+            security: node::security::SecurityConfig {
+                allow_insecure: self.allow_insecure,
+                ..Default::default()
+            },
             shards: self.shards,
             segment_bytes: self.segment_bytes,
             checkpoint_bytes: self.checkpoint_bytes,

@@ -136,19 +136,18 @@ fn at(place: Place) -> Option<Position> {
     Some(Position { place: Some(place) })
 }
 
-fn start(partition: u32, place: Place) -> Start {
+pub(crate) fn start(partition: u32, place: Place) -> Start {
     Start { partition, from: at(place) }
 }
 
-fn fetch(starts: Vec<Start>) -> FetchRequest {
+pub(crate) fn fetch(starts: Vec<Start>) -> FetchRequest {
     FetchRequest {
         collection: EVENTS.to_owned(),
         starts,
         max_wait_ms: Some(0),
         max_bytes: u64::MAX,
         min_bytes: 1,
-        follow: false,
-        collection_id: 0,
+        ..FetchRequest::default()
     }
 }
 

@@ -21,7 +21,8 @@ async fn find(rig: &Rig, collection: &str, key: &str) -> Option<Value> {
 
 async fn expire(rig: &Rig, key: &str, ttl_ms: Option<u64>) -> ExpireReply {
     let collection = "default".to_owned();
-    let request = ExpireRequest { collection, key: key.to_owned().into(), ttl_ms };
+    let request =
+        ExpireRequest { collection, key: key.to_owned().into(), ttl_ms, if_version: None };
     rig.kv().expire(request).await.unwrap().into_inner()
 }
 
@@ -75,7 +76,7 @@ async fn what_expires_is_the_same_after_a_restart() {
     rig.kv().put(put_for("long", 3_600_000)).await.unwrap();
     let before = find(&rig, "default", "long").await.unwrap().expires_at_ms;
     let rig = rig.kill().await.start().await;
-    gone(&rig, "short").await;
+    assert_eq!(find(&rig, "default", "short").await, None, "the first read goes by the clock");
     assert_eq!(find(&rig, "default", "long").await.unwrap().expires_at_ms, before);
     rig.stop().await;
 }
@@ -128,7 +129,12 @@ async fn a_collection_gives_its_values_a_time_to_live() {
     assert!(ttl(&rig, "own").await.unwrap() <= 50_000);
     assert!(ttl(&rig, "default").await.unwrap() > 3_500_000);
     // What lasts for ever is said so, whatever the collection says.
-    let persist = ExpireRequest { collection: name.clone(), key: "default".into(), ttl_ms: None };
+    let persist = ExpireRequest {
+        collection: name.clone(),
+        key: "default".into(),
+        ttl_ms: None,
+        if_version: None,
+    };
     rig.kv().expire(persist).await.unwrap();
     assert_eq!(ttl(&rig, "default").await, None);
     let alter = |ttl_ms| AlterCollectionRequest {

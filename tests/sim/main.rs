@@ -80,3 +80,13 @@ fn planted_entries_that_are_applied_before_they_are_written_are_caught() {
 fn planted_void_entries_that_are_applied_are_caught() {
     planted::is_caught(Defect::Planted(Bug::VoidApplied));
 }
+
+#[test]
+fn planted_answers_that_leave_their_sequence_unused_are_caught() {
+    planted::is_caught(Defect::Planted(Bug::SequenceNotUsedUp));
+}
+
+#[test]
+fn planted_answers_of_a_leader_that_was_replaced_are_caught() {
+    planted::is_caught(Defect::Planted(Bug::TermNotConfirmed));
+}

@@ -1,5 +1,7 @@
 //! One simulation: clients call, replicas die and come back, and what was promised is checked.
 
+mod blows;
+
 use std::{
     path::Path,
     sync::{
@@ -12,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use prkdb::{
     node::{
-        outcome::Outcome,
+        outcome::{Outcome, WrittenKind},
         simulation::{self, CLUSTER_ID, Replica, Wires},
     },
     storage::{
@@ -27,7 +29,7 @@ use prkdb::{
     },
 };
 use prkdb_types::{
-    ShardCommand,
+    ErrorCode, ProducerStamp, ShardCommand,
     command::{PartitionPut, ShardChange},
     headers::Ttl,
 };
@@ -98,6 +100,30 @@ pub(crate) fn run(seed: u64, defect: Option<Defect>) -> Result<Told, String> {
     })
 }
 
+fn written(
+    key: &str,
+    value: u64,
+    producer: Option<ProducerStamp>,
+    condition: Condition,
+) -> WriteRequest {
+    let mut request = Cluster::put(key, value.to_string(), None);
+    if let WriteRequest::Put { producer: to, condition: on, .. } = &mut request {
+        (*to, *on) = (producer, condition);
+    }
+    request
+}
+
+fn delete(key: &str, producer: Option<ProducerStamp>) -> WriteRequest {
+    WriteRequest::Delete {
+        partition: PARTITION,
+        collection: COLLECTION,
+        key: Bytes::copy_from_slice(key.as_bytes()),
+        timestamp_ms: 1,
+        producer,
+        condition: Condition::None,
+    }
+}
+
 /// The replicas, their disks, and their clients.
 struct Cluster {
     world: Arc<World>,
@@ -110,6 +136,8 @@ struct Cluster {
     /// Who led in each term.
     leaders: Mutex<std::collections::BTreeMap<u64, u64>>,
     history: History,
+    /// Writes that were answered, and that the network delivers once more.
+    late: Mutex<Vec<WriteRequest>>,
     calls: Mutex<usize>,
     is_over: AtomicBool,
 }
@@ -133,6 +161,7 @@ impl Cluster {
             lives: Mutex::default(),
             leaders: Mutex::default(),
             history: History::default(),
+            late: Mutex::default(),
             calls: Mutex::default(),
             is_over: AtomicBool::new(false),
         }
@@ -248,6 +277,31 @@ impl Cluster {
         timeout(PATIENCE, reading).await.unwrap_or_else(|_| Err("no read goes on".to_owned()))
     }
 
+    /// Puts, creates or deletes a key, and notes the answer. Some of these writes arrive once more later.
+    async fn write_and_note(&self, leader: &Replica, key: &str, value: u64, begun: u64) {
+        let producer = Some(ProducerStamp { id: value.cast_signed(), epoch: 0, base_sequence: 0 });
+        let (request, did) = match self.world.below(4) {
+            0 => (delete(key, producer), Did::Deleted(None)),
+            1 => (written(key, value, producer, Condition::IfAbsent), Did::Created(value)),
+            _ => (written(key, value, producer, Condition::None), Did::Put(value)),
+        };
+        let did = match leader.write(request.clone()).await {
+            Ok(answer) => match did {
+                Did::Deleted(_) => Did::Deleted(match answer.kind {
+                    WrittenKind::Absent => Some(false),
+                    WrittenKind::Appended => Some(true),
+                    WrittenKind::Duplicate => None,
+                }),
+                did => did,
+            },
+            Err(failure) if failure.code == ErrorCode::VersionMismatch => Did::FoundTaken,
+            Err(failure) if failure.outcome == Outcome::NotApplied => return,
+            Err(_) => return self.history.unknown(key, begun, did),
+        };
+        self.history.answered(key, begun, did);
+        self.late.lock().unwrap().push(request);
+    }
+
     /// One client: it writes and reads, and notes what it was told.
     async fn call(self: Arc<Self>) -> Result<(), String> {
         let unconfirmed = matches!(self.defect, Some(Defect::ReadsUnconfirmed));
@@ -264,48 +318,22 @@ impl Cluster {
                 let value = format!("{VOID}{call}");
                 leader.propose_void(&Self::put(&key, value, None)).await;
             }
+            let late = || self.late.lock().unwrap().pop();
+            if self.world.below(4) == 0
+                && let Some(late) = late()
+            {
+                // The first attempt of a write whose repeat was answered: it must change nothing.
+                let _answer = leader.write(late).await;
+            }
             let begun = self.history.begin();
             if self.world.below(2) == 0 {
-                let value = u64::try_from(call).unwrap();
-                match leader.write(Self::put(&key, value.to_string(), None)).await {
-                    Ok(_) => self.history.answered(&key, begun, Did::Put(value)),
-                    Err(failure) if failure.outcome == Outcome::NotApplied => {}
-                    Err(_) => self.history.unknown(&key, begun, value),
-                }
+                self.write_and_note(&leader, &key, u64::try_from(call).unwrap(), begun).await;
             } else if let Ok(found) = leader.read((COLLECTION, key.as_bytes()), unconfirmed).await {
                 let value = |found: Bytes| std::str::from_utf8(&found).unwrap().parse().unwrap();
                 self.history.answered(&key, begun, Did::Got(found.map(value)));
             }
             self.world.note(&format!("call {call}"));
         }
-        Ok(())
-    }
-
-    /// Does something bad to the replicas, and mends it.
-    async fn strike(&self) -> Result<(), String> {
-        let pause = self.world.within(Duration::from_millis(1500));
-        let place = usize::try_from(self.world.below(3)).unwrap();
-        let others = REPLICAS.into_iter().filter(|id| *id != REPLICAS[place]);
-        let own = REPLICAS[place];
-        match self.world.below(6) {
-            0 | 1 => {
-                self.end(place);
-                sleep(pause).await;
-                self.start(place).await?;
-            }
-            2 => {
-                (0..3).for_each(|place| self.end(place));
-                for place in 0..3 {
-                    self.start(place).await?;
-                }
-            }
-            3 => self.world.cut(others.flat_map(|other| [(own, other), (other, own)])),
-            4 => self.world.cut(others.map(|other| (own, other))),
-            _ => self.world.cut(others.map(|other| (other, own))),
-        }
-        sleep(self.world.within(Duration::from_millis(2500))).await;
-        self.world.cut([]);
-        sleep(pause).await;
         Ok(())
     }
 
@@ -330,6 +358,7 @@ impl Cluster {
         for _ in 0..CLIENTS {
             clients.spawn(Arc::clone(&self).call());
         }
+        self.ask_one_that_was_replaced().await?;
         for _ in 0..BLOWS {
             self.strike().await?;
         }

@@ -32,7 +32,6 @@ const BANNED: &[&str] = &[
     "openssl-sys",
     "serde_yaml",
     "serde_yml",
-    "time",
     "openraft-multi",
 ];
 

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 
+mod imports;
 mod layers;
 mod licences;
 
@@ -41,7 +42,7 @@ fn shown(path: &Path) -> String {
 }
 
 fn all_files() -> Vec<PathBuf> {
-    ["src", "crates", "tests"].into_iter().flat_map(rust_files).collect()
+    ["src", "crates", "edge", "tests"].into_iter().flat_map(rust_files).collect()
 }
 
 const LINES_MAX: usize = 500;
@@ -60,7 +61,7 @@ fn no_file_is_longer_than_it_can_be_read() {
 
 #[test]
 fn every_file_of_the_sources_says_what_it_owns() {
-    let silent: Vec<String> = ["src", "crates"]
+    let silent: Vec<String> = ["src", "crates", "edge"]
         .into_iter()
         .flat_map(rust_files)
         .filter(|path| !fs::read_to_string(path).unwrap().starts_with("//!"))
@@ -110,6 +111,7 @@ fn programs_of_the_guide_need_few_crates() {
     let files = [
         "README.md",
         "docs/guide/embedded.md",
+        "docs/guide/rust-service.md",
         "docs/guide/typed.md",
         "examples/index_example.rs",
         "examples/transaction_example.rs",

@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prkdb::storage::{
     clock::{Rng as _, SeededRng},
-    sequencer::{CheckedBatch, Condition, KeyRules, Keyless, WriteRequest},
+    sequencer::{Condition, WriteRequest},
 };
-use prkdb_types::{BatchBuilder, Compression, ErrorCode, Isolation, ProducerStamp};
+use prkdb_types::{
+    BatchBuilder, Compression, ErrorCode, Isolation, ProducerStamp,
+    batch::{CheckedBatch, KeyRules, Keyless},
+};
 
 use super::rig::{COLLECTION, Engine, Outcome, Pace, Tx, partition_of};
 

@@ -188,9 +188,9 @@ fn records_and_indexes_fit_after_each_kill() {
         child.kill().unwrap();
         child.wait().unwrap();
         let db = super::open(&dir);
+        assert_eq!(db.verify().wait().unwrap().records, 0, "no type is in use yet");
         let count = db.count::<Book>().wait().unwrap();
         assert!(count > 0, "nothing is there after {written} turns");
-        assert_eq!(db.verify().wait().unwrap().records, 0, "no type is in use yet");
         db.query_by::<Book>("isbn", "").wait().unwrap();
         db.delete::<Book>(&u64::MAX).wait().unwrap();
         assert_eq!(db.verify().wait().unwrap().records, count);

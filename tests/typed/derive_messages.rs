@@ -140,6 +140,35 @@ fn a_field_is_indexed_that_has_an_order() {
 }
 
 #[test]
+fn a_field_that_serde_leaves_out_is_neither_key_nor_index() {
+    for attribute in ["skip", "skip_serializing", "skip_deserializing"] {
+        assert_refused(
+            &format!(
+                "#[derive(Collection, Serialize, Deserialize)]
+                struct Session {{
+                    id: u64,
+                    #[index]
+                    #[serde(default, {attribute})]
+                    user: String,
+                }}"
+            ),
+            &format!("a field with #[serde({attribute})] is not stored, and cannot be indexed"),
+            attribute,
+        );
+    }
+    assert_refused(
+        "#[derive(Collection, Serialize, Deserialize)]
+        struct Session {
+            #[serde(skip)]
+            id: u64,
+            user: String,
+        }",
+        "a field with #[serde(skip)] is not stored, and cannot be a key",
+        "serde(skip)",
+    );
+}
+
+#[test]
 fn a_text_is_not_moved_out_of_a_record() {
     let program = |order: &str| {
         format!(

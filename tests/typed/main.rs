@@ -3,15 +3,19 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 
+mod access;
 mod crashes;
 mod derive_messages;
+mod first_use;
 mod formats;
 mod keys;
 mod lifecycle;
+mod limits;
 mod model;
 mod opening;
 mod pages;
 mod races;
+mod unreadable;
 
 use prkdb::{PrkDb, db::Durability};
 use tempfile::TempDir;

@@ -3,9 +3,17 @@
 //! Owns the parsing of `host`, `host:port`, `[v6]:port` and `http://…`, and says which part is wrong.
 //! Resolves no names and opens no connections.
 
-use std::{fmt, net::Ipv6Addr, str::FromStr};
+use std::{
+    cmp::Ordering,
+    fmt,
+    hash::{Hash, Hasher},
+    net::{IpAddr, Ipv6Addr},
+    str::FromStr,
+};
 
-use crate::error::ClientError;
+use prkdb_tls::Connector;
+
+use crate::{credentials::Credentials, error::ClientError};
 
 /// The port of a server whose address names none.
 pub const DEFAULT_PORT: u16 = 9090;
@@ -13,7 +21,7 @@ pub const DEFAULT_PORT: u16 = 9090;
 /// The longest host name, as in RFC 1035.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Where a server listens.
+/// Where a server listens. Endpoints with the same host and port are equal.
 ///
 /// ```
 /// use prkdb_client::Endpoint;
@@ -21,27 +29,37 @@ const HOST_BYTES_MAX: usize = 253;
 /// assert_eq!(Endpoint::parse("http://[::1]:7000/")?.to_string(), "[::1]:7000");
 /// # Ok::<(), prkdb_client::ClientError>(())
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug)]
 pub struct Endpoint {
     host: String,
     port: u16,
+    scheme: Option<Scheme>,
+    credentials: Option<Credentials>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Scheme {
+    Http,
+    Https,
 }
 
 impl Endpoint {
-    /// Parses `host`, `host:port`, `[v6]:port`, a bare IPv6 address, or any of them after `http://`.
+    /// Parses `host`, `host:port`, `[v6]:port`, a bare IPv6 address, or any of them after `http://` or `https://`.
     ///
     /// # Errors
     /// `Invalid`, quoting the part that is wrong.
     pub fn parse(text: &str) -> Result<Self, ClientError> {
         let refuse = |reason: String| ClientError::Address { address: text.to_owned(), reason };
-        let rest = match text.split_once("://") {
-            None => text,
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
-            Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => {
-                return Err(refuse("this version has no TLS; use 'http://'".to_owned()));
+        let (scheme, rest) = match text.split_once("://") {
+            None => (None, text),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => {
+                (Some(Scheme::Http), rest)
+            }
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => {
+                (Some(Scheme::Https), rest)
             }
             Some((scheme, _)) => {
-                return Err(refuse(format!("scheme '{scheme}' is not 'http'")));
+                return Err(refuse(format!("scheme '{scheme}' is not 'http' or 'https'")));
             }
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
@@ -50,7 +68,7 @@ impl Endpoint {
             None => DEFAULT_PORT,
             Some(digits) => parse_port(digits).map_err(refuse)?,
         };
-        Ok(Self { host: host.to_owned(), port })
+        Ok(Self { host: host.to_owned(), port, scheme, credentials: None })
     }
 
     /// Returns the host without brackets.
@@ -67,12 +85,73 @@ impl Endpoint {
     pub(crate) fn uri(&self) -> String {
         format!("http://{self}")
     }
+
+    pub(crate) fn credentials(&self) -> Option<&Credentials> {
+        self.credentials.as_ref()
+    }
+
+    pub(crate) fn with_credentials(self, credentials: Option<Credentials>) -> Self {
+        Self { credentials, ..self }
+    }
+
+    /// Returns what encrypts connections to the server; `None` if they are plain.
+    pub(crate) fn connector(&self) -> Option<&Connector> {
+        let is_plain = self.scheme == Some(Scheme::Http) && self.is_loopback();
+        self.credentials().filter(|_| !is_plain).map(Credentials::connector)
+    }
+
+    fn is_loopback(&self) -> bool {
+        self.host == "localhost" || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
+    /// Refuses a scheme that contradicts the credentials.
+    pub(crate) fn check_scheme(&self) -> Result<(), ClientError> {
+        let (scheme, reason) = match (self.scheme, &self.credentials) {
+            (Some(Scheme::Https), None) => {
+                ("https", "TLS needs a token or a certificate, which names the cluster to trust")
+            }
+            (Some(Scheme::Http), Some(own)) if !(own.is_token() && self.is_loopback()) => {
+                ("http", "credentials are not sent unencrypted; leave 'http://' out")
+            }
+            _ => return Ok(()),
+        };
+        Err(ClientError::Address {
+            address: format!("{scheme}://{self}"),
+            reason: reason.to_owned(),
+        })
+    }
+}
+
+impl PartialEq for Endpoint {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Endpoint {}
+
+impl PartialOrd for Endpoint {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Endpoint {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (&self.host, self.port).cmp(&(&other.host, other.port))
+    }
+}
+
+impl Hash for Endpoint {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.host, self.port).hash(state);
+    }
 }
 
 impl Default for Endpoint {
     /// The server of this machine, `127.0.0.1:9090`.
     fn default() -> Self {
-        Self { host: "127.0.0.1".to_owned(), port: DEFAULT_PORT }
+        Self { host: "127.0.0.1".to_owned(), port: DEFAULT_PORT, scheme: None, credentials: None }
     }
 }
 
@@ -107,7 +186,7 @@ fn split_port(authority: &str) -> Result<(&str, Option<&str>), String> {
         };
     }
     if authority.matches(':').count() > 1 {
-        // Several colons without brackets are an address or nothing: where a port began cannot be told.
+        // Several colons without brackets must be an IPv6 address: a port would be ambiguous.
         parse_v6(authority)?;
         return Ok((authority, None));
     }
@@ -186,7 +265,6 @@ mod tests {
             ("[::1]9090", "'9090' after ']'"),
             ("a:b:c", "'a:b:c' is not an IPv6 address"),
             ("ftp://db1", "scheme 'ftp'"),
-            ("https://db1", "no TLS"),
         ] {
             let message = Endpoint::parse(text).unwrap_err().to_string();
             assert!(message.contains(part), "{text}: {message}");

@@ -126,8 +126,10 @@ pub(crate) struct Attempts {
     timeout: Duration,
     deadline: Option<Instant>,
     retries_left: u32,
-    /// Until when a leader is waited for, however many attempts that takes.
-    election_end: Option<Instant>,
+    /// How long it waits for a server that takes the operation, however many attempts that needs; `None` = it does not.
+    patience: Option<Duration>,
+    /// Since when there is none.
+    away_since: Option<Instant>,
     /// Other servers may do what one of them cannot.
     has_others: bool,
     follows: u32,
@@ -153,8 +155,9 @@ impl Attempts {
             timeout,
             deadline,
             retries_left: retries,
-            election_end: (retries > 0)
-                .then(|| deadline.unwrap_or_else(|| Instant::now() + ELECTION_TIME_MAX)),
+            patience: (retries > 0)
+                .then(|| if deadline.is_some() { timeout } else { ELECTION_TIME_MAX }),
+            away_since: None,
             has_others: false,
             follows: 0,
             pause: PAUSE_MIN,
@@ -209,19 +212,28 @@ impl Attempts {
         }
     }
 
+    /// Returns whether a server may be back, or another one take over, in a moment.
+    fn is_away(&self, fault: &Fault) -> bool {
+        // A caller without a deadline decides by itself how long it waits for a single node.
+        let is_restart = self.has_others || self.deadline.is_some();
+        match fault {
+            Fault::LeaderGone(_) => true,
+            // A node that names a former leader does not know the new one yet.
+            Fault::Refused(refusal) => {
+                let restarts = matches!(refusal.code, ErrorCode::Replaying | ErrorCode::Stopping);
+                matches!(refusal.code, ErrorCode::NoLeader | ErrorCode::NotLeader)
+                    || (restarts && is_restart)
+            }
+            Fault::Unreachable(_) => is_restart,
+            // A single node that breaks every connection may do so because of this very request.
+            Fault::Broken { .. } | Fault::Unsent { .. } => self.has_others,
+            Fault::Expired { .. } | Fault::Final(_) => false,
+        }
+    }
+
     /// Decides what follows on a fault, and waits before another attempt.
     pub(crate) async fn next(&mut self, fault: Fault) -> Result<Next, ClientError> {
-        let elects = match &fault {
-            Fault::LeaderGone(_) => true,
-            // Who names a leader that does not lead has not heard of the next one.
-            Fault::Refused(refusal) => {
-                let is_away = matches!(refusal.code, ErrorCode::Replaying | ErrorCode::Stopping);
-                matches!(refusal.code, ErrorCode::NoLeader | ErrorCode::NotLeader)
-                    || (is_away && self.has_others)
-            }
-            Fault::Broken { .. } | Fault::Unsent { .. } | Fault::Unreachable(_) => self.has_others,
-            Fault::Expired { .. } | Fault::Final(_) => false,
-        };
+        let (is_away, is_unreachable) = (self.is_away(&fault), is_unreachable(&fault));
         let last = match fault {
             Fault::Final(error) => return Err(error),
             Fault::Expired { sent } => {
@@ -237,7 +249,7 @@ impl Attempts {
                     self.follows += 1;
                     return Ok(Next::Follow(refusal.leader_address));
                 }
-                let again = elects || refusal.code.retry() == Retry::Automatic;
+                let again = is_away || refusal.code.retry() == Retry::Automatic;
                 let error = self.refused(*refusal);
                 if !again {
                     return Err(error);
@@ -257,11 +269,15 @@ impl Attempts {
         if !settled {
             return Err(last);
         }
-        if elects && self.election_end.is_some_and(|end| Instant::now() < end) {
-            tracing::debug!(operation = self.operation, reason = %last, "waits for a leader");
+        if is_away && self.is_patient() {
+            tracing::debug!(operation = self.operation, reason = %last, "waits for a server");
             self.pause = self.pause.min(ELECTION_PAUSE_MAX);
-            self.rest().await?;
-            return Ok(Next::Again);
+            return match self.rest().await {
+                Ok(()) => Ok(Next::Again),
+                // That nobody could be reached, or serves yet, says more than that the time is over.
+                Err(_) if is_unreachable => Err(last),
+                Err(expired) => Err(expired),
+            };
         }
         if self.retries_left == 0 {
             return Err(last);
@@ -271,6 +287,12 @@ impl Attempts {
         tracing::debug!(operation, retries_left, reason = %last, "operation is tried again");
         self.rest().await?;
         Ok(Next::Again)
+    }
+
+    /// Returns whether a server that is away is still waited for.
+    fn is_patient(&mut self) -> bool {
+        let Some(patience) = self.patience else { return false };
+        self.away_since.get_or_insert_with(Instant::now).elapsed() < patience
     }
 
     /// Waits a little longer each time, and never past the deadline.
@@ -368,4 +390,14 @@ fn jittered(pause: Duration) -> Duration {
     let part = u64::from(random >> 16);
     let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
     half + Duration::from_nanos(nanos / 65_535 * part)
+}
+/// Returns whether nobody was reached who serves.
+fn is_unreachable(fault: &Fault) -> bool {
+    match fault {
+        Fault::Unreachable(_) | Fault::LeaderGone(_) => true,
+        Fault::Refused(refusal) => {
+            matches!(refusal.code, ErrorCode::Replaying | ErrorCode::Stopping)
+        }
+        _ => false,
+    }
 }

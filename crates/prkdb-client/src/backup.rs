@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use prkdb_proto::v1::{self, backup_reply::Message};
+use prkdb_proto::v1;
 use tonic::{Status, Streaming};
 
 use crate::{
@@ -10,6 +10,7 @@ use crate::{
     detail,
     error::ClientError,
     shared::Shared,
+    wire::backup_reply::Message,
 };
 
 /// The messages of a backup, in order: what it is of, then each file's name and its bytes, then the end. The
@@ -24,12 +25,16 @@ pub struct BackupStream {
 
 impl BackupStream {
     /// Opens the stream, with retries: nothing was handed out yet.
-    pub(crate) async fn open(shared: &Shared, mut attempts: Attempts) -> Result<Self, ClientError> {
+    pub(crate) async fn open(
+        shared: &Shared,
+        mut attempts: Attempts,
+        is_stale: bool,
+    ) -> Result<Self, ClientError> {
         let mut address = String::new();
         loop {
             let attempt = async {
                 let link = shared.pool.apart(&address).await?;
-                let opened = link.admin().backup(v1::BackupRequest {}).await;
+                let opened = link.admin().backup(v1::BackupRequest { is_stale }).await;
                 let replies = opened.map_err(|status| link.fault(status))?.into_inner();
                 Ok(Self { replies, address: link.address().to_owned(), is_over: false })
             };

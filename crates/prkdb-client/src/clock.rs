@@ -22,7 +22,7 @@ impl Clock for SystemClock {
     fn now_ms(&self) -> i64 {
         #[expect(clippy::disallowed_methods, reason = "the client's clock")]
         let now = SystemTime::now();
-        // A clock before 1970 or past the year 292 million counts as the nearest time that can be told.
+        // A clock before 1970 or past the year 292 million is clamped to that range.
         now.duration_since(UNIX_EPOCH)
             .map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
     }

@@ -20,8 +20,8 @@ const COLLECTION: &str = "default";
 /// Settings of a [`PrkDbClient`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// How often an operation is repeated after its first attempt; while a leader is elected it is repeated until the
-    /// timeout. Default 3.
+    /// How often an operation is repeated after its first attempt; while no node can be reached, or none leads, it is
+    /// repeated until the timeout. Default 3.
     pub max_retries: u32,
     /// Connections to each node, used in turn. Default 4, at least 1.
     pub max_connections_per_node: usize,
@@ -94,6 +94,7 @@ impl PrkDbClient {
             timeout: Some(config.timeout),
             ..ClientOptions::default()
         };
+        let options = options.with_credentials(crate::Credentials::from_env()?);
         let failing = FailingServers::new(config.unhealthy_threshold, config.unhealthy_cooldown);
         Ok(Self { client: Client::open(options, failing).await? })
     }
@@ -119,7 +120,7 @@ impl PrkDbClient {
         self.get_with(key, ReadMode::Stale).await
     }
 
-    /// As [`PrkDbClient::get`], answered by the node that this client is connected to, whoever leads.
+    /// As [`PrkDbClient::get`], answered by the node that this client is connected to, even a follower.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -7,7 +7,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use prkdb_proto::v1::ErrorDetail;
-use prkdb_types::{BatchError, ErrorCode, ErrorKind, Retry};
+use prkdb_types::{BatchError, ErrorCode, ErrorKind, Retry, batch::InputError};
 
 use crate::detail;
 
@@ -276,6 +276,13 @@ impl ClientError {
     /// Makes the error of a call: of its detail, or of its gRPC code where there is none.
     pub fn from_status(status: &tonic::Status) -> Self {
         Self::Refused(Box::new(detail::of_status(status)))
+    }
+}
+
+impl From<InputError> for ClientError {
+    /// What a server would refuse is not sent.
+    fn from(error: InputError) -> Self {
+        Self::Request { code: error.code, message: error.message }
     }
 }
 

@@ -17,8 +17,9 @@ use prkdb_proto::v1::{
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming};
 
+use crate::channel::Channel;
 use crate::{address::Endpoint, detail, failing::FailingServers};
 
 /// How many requests wait for the transport before callers wait for them.
@@ -62,7 +63,7 @@ impl Waiting {
             std::mem::take(&mut table.answers)
         };
         for answer in answers.into_values() {
-            // Whoever stopped waiting needs no answer.
+            // A caller that stopped waiting needs no answer.
             let _gone = answer.send(Err(Arc::clone(&status)));
         }
     }
@@ -144,7 +145,7 @@ impl Drop for Ticket {
     }
 }
 
-/// Gives every reply to whoever waits for it, until the stream ends.
+/// Passes each reply to its caller, until the stream ends.
 async fn read(
     mut replies: Streaming<ExchangeReply>,
     waiting: Arc<Waiting>,

@@ -1,4 +1,4 @@
-//! Which servers are passed over for a while: they failed several times in a row, or said nothing.
+//! Servers that the client avoids for a while, because they failed several times in a row or did not answer.
 
 use std::{
     collections::HashMap,
@@ -11,17 +11,17 @@ use tokio::time::Instant;
 
 use crate::{address::Endpoint, link::Link};
 
-/// A server that owes answers and sends none for so long is asked whether it is there.
+/// If a server owes an answer and sends nothing for so long, the client checks whether it still accepts connections.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
-/// It has so long to say that.
+/// Time limit for that check.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
-/// A server that knows no leader is asked again after this time where there is another one.
+/// Time for which a server without a leader is avoided, if others are known.
 const LEADERLESS: Duration = Duration::from_millis(500);
 
-/// A server that is passed over, and said to lead, is tried so often.
+/// Interval of attempts to reach an avoided server that is said to lead.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
-/// The servers that failed lately.
+/// Servers that failed recently.
 #[derive(Debug)]
 pub(crate) struct FailingServers {
     threshold: u32,
@@ -37,7 +37,7 @@ struct Failing {
 }
 
 impl FailingServers {
-    /// A server is passed over for `cooldown` once it has failed `threshold` times in a row.
+    /// After `threshold` failures in a row, a server is avoided for `cooldown`.
     pub(crate) fn new(threshold: u32, cooldown: Duration) -> Self {
         Self { threshold: threshold.max(1), cooldown, failing: Mutex::default() }
     }
@@ -46,14 +46,14 @@ impl FailingServers {
         self.failing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether a server is to be passed over where there is another one.
+    /// Returns whether to prefer other servers to this one.
     pub(crate) fn contains(&self, server: &Endpoint) -> bool {
         let until = self.known().get(server).and_then(|failing| failing.until);
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// As [`FailingServers::contains`] for a server that is said to lead: one caller in a while finds out whether it is
-    /// back.
+    /// As [`FailingServers::contains`], for a server that is said to lead: now and then one caller may try whether it
+    /// works again.
     pub(crate) fn holds_back(&self, leader: &Endpoint) -> bool {
         let now = Instant::now();
         let mut known = self.known();
@@ -68,33 +68,31 @@ impl FailingServers {
         true
     }
 
-    /// Hears that a server could not be reached.
+    /// Records that a server could not be reached.
     pub(crate) fn failed(&self, server: &Endpoint) {
         self.count(server, 1);
     }
 
-    /// Hears that a server said nothing: to find that out once more would take as long again.
+    /// Records that a server did not answer. One such failure is enough, since the next one would take as long again.
     pub(crate) fn silent(&self, server: &Endpoint) {
         self.count(server, self.threshold);
     }
 
-    /// Hears that a server knows no leader: it may be cut off from the others, or just starting.
+    /// Records that a server knows no leader: it may be disconnected from the other nodes, or starting.
     pub(crate) fn leaderless(&self, server: &Endpoint) {
         let until = Instant::now() + LEADERLESS;
-        // The map has an owner of its own.
         let mut known = self.known();
         let failing = known.entry(server.clone()).or_default();
         failing.until = Some(failing.until.map_or(until, |already| already.max(until)));
     }
 
-    /// Hears that a server answered.
+    /// Records that a server has answered.
     pub(crate) fn answered(&self, server: &Endpoint) {
         self.known().remove(server);
     }
 
     fn count(&self, server: &Endpoint, times: u32) {
         let mut known = self.known();
-        // The map has an owner of its own.
         let failing = known.entry(server.clone()).or_default();
         failing.times = failing.times.saturating_add(times);
         if failing.times >= self.threshold {
@@ -104,8 +102,8 @@ impl FailingServers {
         }
     }
 
-    /// Waits for an answer of a server, which owes one now or later. Returns `None` once it says nothing and takes no new connection: a process
-    /// that is frozen, or a network that is cut, breaks no connection.
+    /// Waits for an answer of a server. Returns `None` if the server sends nothing and accepts no new connection: a
+    /// frozen process or a broken network does not close connections.
     ///
     /// Cancel safety: that of `answer`.
     pub(crate) async fn watch<T>(
@@ -121,7 +119,7 @@ impl FailingServers {
             if !is_owed() {
                 continue;
             }
-            // Boxed, or every call would be as large as what it does once.
+            // Boxed, because it would make the future of every call larger.
             let probe = Box::pin(Link::answers(server, PROBE_TIME_MAX));
             tokio::select! {
                 answer = &mut answer => return Some(answer),

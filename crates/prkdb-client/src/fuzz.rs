@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prkdb_proto::v1::ErrorDetail;
-use prkdb_types::{Batch, BatchError};
+use prkdb_types::{Batch, BatchError, batch::Batches};
 use tonic::{Code, Status};
 
-use crate::{consumer::Parts, detail, error::Refusal};
+use crate::{detail, error::Refusal};
 
 /// Reads a status with these details, as an answer to a call has it.
 pub fn refusal(code: i32, message: &str, details: Bytes) -> Refusal {
@@ -26,5 +26,5 @@ pub fn refusal_in_stream(detail: ErrorDetail) -> Refusal {
 /// # Errors
 /// The first batch that is none.
 pub fn batches(parts: Vec<Bytes>) -> Result<Vec<Batch>, Arc<BatchError>> {
-    Parts::new(parts).collect::<Result<_, _>>().map_err(Arc::new)
+    Batches::new(parts).collect::<Result<_, _>>().map_err(Arc::new)
 }

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_proto::v1::{self, put_request};
+use prkdb_proto::{
+    pinned as wire,
+    v1::{self, put_request},
+};
 use prkdb_types::headers::Ttl;
 
 /// What must hold of a key for a write to be applied.
@@ -129,7 +132,9 @@ impl Expire {
 
     fn new(collection: impl Into<String>, key: impl Into<Bytes>, ttl: Ttl) -> Self {
         let (collection, key) = (collection.into(), key.into());
-        Self { request: v1::ExpireRequest { collection, key, ttl_ms: ttl_ms(ttl) } }
+        Self {
+            request: v1::ExpireRequest { collection, key, ttl_ms: ttl_ms(ttl), if_version: None },
+        }
     }
 }
 
@@ -148,8 +153,8 @@ pub struct Renewed {
     pub revision: u64,
 }
 
-impl From<v1::ExpireReply> for Renewed {
-    fn from(reply: v1::ExpireReply) -> Self {
+impl From<wire::ExpireReply> for Renewed {
+    fn from(reply: wire::ExpireReply) -> Self {
         let v1::ExpireReply { existed, expired_before, version, partition, revision } = reply;
         Self { existed, expired_before, version, partition, revision }
     }
@@ -228,8 +233,8 @@ pub struct Written {
     pub duplicate: bool,
 }
 
-impl From<v1::WriteReply> for Written {
-    fn from(reply: v1::WriteReply) -> Self {
+impl From<wire::WriteReply> for Written {
+    fn from(reply: wire::WriteReply) -> Self {
         Self {
             partition: reply.partition,
             offset: reply.offset,
@@ -254,7 +259,7 @@ pub enum Consistency {
     Follower,
 }
 
-impl From<Consistency> for v1::Consistency {
+impl From<Consistency> for wire::Consistency {
     fn from(consistency: Consistency) -> Self {
         match consistency {
             Consistency::Linearizable => Self::Linearizable,
@@ -331,8 +336,8 @@ pub struct Expiry {
     pub remaining: Duration,
 }
 
-impl From<v1::Value> for Value {
-    fn from(value: v1::Value) -> Self {
+impl From<wire::Value> for Value {
+    fn from(value: wire::Value) -> Self {
         Self {
             value: value.value,
             version: value.version,
@@ -355,8 +360,8 @@ pub struct Read {
     pub revision: u64,
 }
 
-impl From<v1::GetReply> for Read {
-    fn from(reply: v1::GetReply) -> Self {
+impl From<wire::GetReply> for Read {
+    fn from(reply: wire::GetReply) -> Self {
         Self { value: reply.found.map(Value::from), revision: reply.revision }
     }
 }

@@ -91,7 +91,7 @@ pub(crate) struct LaneGuard {
     /// Always there until the guard is dropped.
     lane: Option<Lane>,
     in_flight: bool,
-    /// Comes back after the lane: whoever gets it finds the lane free.
+    /// Released after the lane, so that its next holder finds the lane free.
     _permit: OwnedSemaphorePermit,
 }
 
@@ -103,6 +103,7 @@ impl LaneGuard {
             id: lane.map_or(0, |lane| lane.producer_id),
             epoch: 0,
             sequence: lane.and_then(|lane| lane.sequences.get(&key)).copied().unwrap_or(0),
+            is_first_attempt: false,
         }
     }
 

@@ -1,10 +1,11 @@
-//! What a client is told when it is made.
+//! The options of a client.
 
 use std::{env, ffi::OsString, sync::Arc, time::Duration};
 
 use crate::{
     address::Endpoint,
     clock::{Clock, SystemClock},
+    credentials::Credentials,
     error::ClientError,
 };
 
@@ -30,7 +31,8 @@ pub struct ClientOptions {
     pub timeout: Option<Duration>,
     /// How long one address may take to be reached. Default 2 s.
     pub connect_timeout: Duration,
-    /// How often an operation is repeated after its first attempt. Default 3.
+    /// How often an operation is repeated after its first attempt. While no server can be reached, or none leads, it is
+    /// repeated until the timeout; with 0 never. Default 3.
     pub retries: u32,
     /// Connections to each server, used in turn. Default 1, at least 1.
     pub connections: usize,
@@ -53,17 +55,43 @@ impl ClientOptions {
     /// # Errors
     /// [`ClientError::Address`], as [`Endpoint::parse`] says.
     pub fn at(servers: &str) -> Result<Self, ClientError> {
-        let servers = servers.split(',').map(Endpoint::parse).collect::<Result<_, _>>()?;
+        let named = servers.split(',').map(str::trim).filter(|address| !address.is_empty());
+        let servers: Vec<Endpoint> = named.map(Endpoint::parse).collect::<Result<_, _>>()?;
+        if servers.is_empty() {
+            // Says what is wrong with an empty address.
+            Endpoint::parse("")?;
+        }
         Ok(Self { servers, ..Self::default() })
     }
 
     /// Returns the default settings for the servers that the environment variable `PRKDB_SERVER` names, as the command
-    /// line does. Without it that is `127.0.0.1:9090`.
+    /// line does. Without it that is `127.0.0.1:9090`. The token comes from `PRKDB_TOKEN` or `PRKDB_TOKEN_FILE`.
     ///
     /// # Errors
-    /// Those of [`ClientOptions::at`].
+    /// Those of [`ClientOptions::at`] and [`Credentials::from_env`].
     pub fn from_env() -> Result<Self, ClientError> {
-        Self::at_variable(env::var_os(SERVERS_VARIABLE))
+        Ok(Self::at_variable(env::var_os(SERVERS_VARIABLE))?
+            .with_credentials(Credentials::from_env()?))
+    }
+
+    /// Sets the credentials. The items of `servers` carry them, so set `servers` first.
+    #[must_use]
+    pub fn with_credentials(self, credentials: impl Into<Option<Credentials>>) -> Self {
+        let credentials = credentials.into();
+        let carry = |server: Endpoint| server.with_credentials(credentials.clone());
+        Self { servers: self.servers.into_iter().map(carry).collect(), ..self }
+    }
+
+    /// Returns the same settings and credentials for one node of the cluster.
+    #[must_use]
+    pub fn for_server(&self, server: &Endpoint) -> Self {
+        Self { servers: vec![self.complete(server)], ..self.clone() }
+    }
+
+    /// Adds the credentials to an address that a server has named.
+    pub(crate) fn complete(&self, server: &Endpoint) -> Endpoint {
+        let named = self.servers.iter().find(|named| *named == server).unwrap_or(server);
+        named.clone().with_credentials(self.servers.iter().find_map(Endpoint::credentials).cloned())
     }
 
     fn at_variable(servers: Option<OsString>) -> Result<Self, ClientError> {
@@ -106,8 +134,8 @@ mod tests {
     fn servers_are_read_as_on_the_command_line() {
         assert_eq!(servers(ClientOptions::at("db1")).unwrap(), ["db1:9090"]);
         assert_eq!(servers(ClientOptions::at("db1:1,[::1]")).unwrap(), ["db1:1", "[::1]:9090"]);
-        for (wrong, part) in
-            [("", "the host is empty"), ("db1,", "the host is empty"), ("a b", "' '")]
+        assert_eq!(servers(ClientOptions::at("db1, ,")).unwrap(), ["db1:9090"]);
+        for (wrong, part) in [("", "the host is empty"), (",", "the host is empty"), ("a b", "' '")]
         {
             let message = servers(ClientOptions::at(wrong)).unwrap_err();
             assert!(message.contains(part), "{wrong}: {message}");

@@ -88,7 +88,7 @@ impl Shared {
         operation: Operation,
         attempts: &Attempts,
     ) -> Result<exchange_reply::Result, Fault> {
-        let link = attempts.within(false, self.pool.at(address)).await?;
+        let link = attempts.within(false, self.pool.for_operations(address)).await?;
         check_message(&link, &operation)?;
         match self.options.transport {
             Transport::Stream => {

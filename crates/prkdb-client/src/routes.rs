@@ -12,7 +12,7 @@ use std::{
 use prkdb_proto::v1;
 use prkdb_types::{PartitionTable, Partitioner, limits};
 
-use crate::lanes::PartitionKey;
+use crate::{lanes::PartitionKey, latest::pinned, wire};
 
 /// How many collections are remembered.
 const COLLECTIONS_MAX: usize = 4096;
@@ -20,13 +20,15 @@ const COLLECTIONS_MAX: usize = 4096;
 /// The partitions of one collection, as a server described them.
 #[derive(Debug)]
 pub struct Partitions {
-    collection: v1::Collection,
+    collection: wire::Collection,
+    /// Whether producers choose the partition of a key.
+    pub(crate) has_client_partitioner: bool,
     table: Arc<PartitionTable>,
 }
 
 impl Partitions {
     /// Checks what a server said of a collection.
-    pub(crate) fn new(collection: v1::Collection) -> Result<Self, String> {
+    pub(crate) fn new(collection: &v1::Collection) -> Result<Self, String> {
         let Some(settings) = collection.settings else {
             return Err(format!("collection '{}' has no settings", collection.name));
         };
@@ -42,11 +44,15 @@ impl Partitions {
             }
         };
         let table = PartitionTable::shared(partitioner, partitions);
-        Ok(Self { collection, table })
+        Ok(Self {
+            collection: pinned(collection),
+            has_client_partitioner: collection.client_partitioner,
+            table,
+        })
     }
 
     /// Returns the collection as the server described it.
-    pub fn collection(&self) -> &v1::Collection {
+    pub fn collection(&self) -> &wire::Collection {
         &self.collection
     }
 

@@ -16,7 +16,7 @@ use crate::{
     shared::Shared,
 };
 
-pub use prkdb_proto::v1::scan_reply::{Row, ShardRevision};
+pub use crate::wire::scan_reply::{Row, ShardRevision};
 
 /// Which keys to read, and what of them.
 #[derive(Clone, Debug)]

@@ -110,6 +110,15 @@ impl Shared {
 
     /// Returns the partitions of a collection, from memory or from the home server, in one attempt.
     pub(crate) async fn partitions(&self, collection: &str) -> Result<Arc<Partitions>, Fault> {
+        self.partitions_for(collection, Effect::None).await
+    }
+
+    /// As [`Shared::partitions`]. If the caller has no right to the collection, the error names the one for `effect`.
+    pub(crate) async fn partitions_for(
+        &self,
+        collection: &str,
+        effect: Effect,
+    ) -> Result<Arc<Partitions>, Fault> {
         if let Some(known) = self.routes.known(collection) {
             return Ok(known);
         }
@@ -119,6 +128,10 @@ impl Shared {
         }
         let link = self.pool.home().await?;
         let request = v1::MetadataRequest { collections: vec![collection.to_owned()] };
+        let mut request = Request::new(request);
+        if effect != Effect::None {
+            request.metadata_mut().insert(prkdb_proto::FOR_WRITE_HEADER, 1.into());
+        }
         let mut admin = link.admin();
         let asked = admin.metadata(request);
         let asked = pin!(async { asked.await.map_err(|status| link.fault(status)) });
@@ -133,7 +146,7 @@ impl Shared {
         let is_it = |found: &v1::Collection| found.name.eq_ignore_ascii_case(collection);
         let found = reply.collections.into_iter().find(is_it);
         let found = found.ok_or_else(|| link.wrong_answer("about the collection asked for"))?;
-        let partitions = Partitions::new(found).map_err(|reason| {
+        let partitions = Partitions::new(&found).map_err(|reason| {
             Fault::Final(ClientError::Protocol { address: link.address().to_owned(), reason })
         })?;
         Ok(self.routes.learn(partitions))

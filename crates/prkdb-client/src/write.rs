@@ -6,13 +6,17 @@
 use std::{pin::pin, sync::Arc};
 
 use prkdb_proto::v1::{self, exchange_reply, exchange_request::Operation};
-use prkdb_types::{ErrorCode, ErrorKind, Retry};
+use prkdb_types::{
+    ErrorCode, ErrorKind, Retry,
+    batch::{check_key, check_value},
+};
 use prost::Message as _;
+use tokio::time::Instant;
 
 use crate::{
-    attempts::{Attempts, Fault, Next},
+    attempts::{Attempts, Effect, Fault, Next},
     error::{ClientError, Outcome},
-    kv::{Delete, Put},
+    kv::{Delete, Get, Put},
     lanes::LaneGuard,
     link::Link,
     options::Transport,
@@ -105,6 +109,9 @@ struct Course {
     asked_again: bool,
     /// The cluster had forgotten the lane's producer.
     renewed: bool,
+    /// An earlier attempt may still arrive. Its sequence is used for no other write: where the answer wrote no record, the
+    /// server remembers the sequence as used up.
+    may_arrive_late: bool,
 }
 
 impl Shared {
@@ -123,6 +130,7 @@ impl Shared {
             leader: None,
             asked_again: false,
             renewed: false,
+            may_arrive_late: false,
         };
         loop {
             let fault = match self.try_write(&mut course, &attempts).await {
@@ -151,9 +159,12 @@ impl Shared {
             Some(leader) => leader.as_str(),
             None => partitions.leader(partition),
         };
-        let link = attempts.within(false, self.pool.at(address)).await?;
+        let link = attempts.within(false, self.pool.for_operations(address)).await?;
         let Some(lane) = &mut course.lane else { return Err(Fault::Final(ClientError::Closed)) };
-        course.write.address_to(partition, lane.producer(partitions.key(partition)));
+        course.may_arrive_late |= attempts.is_in_doubt();
+        let is_first_attempt = !course.may_arrive_late;
+        let producer = lane.producer(partitions.key(partition));
+        course.write.address_to(partition, v1::Producer { is_first_attempt, ..producer });
         let operation = course.write.operation();
         check_size(&link, &course.write, &operation)?;
         match self.options.transport {
@@ -178,7 +189,9 @@ impl Shared {
         course: &mut Course,
         attempts: &Attempts,
     ) -> Result<(Arc<Partitions>, u32), Fault> {
-        let asked = attempts.within(false, self.partitions(course.write.collection())).await;
+        let asked = attempts
+            .within(false, self.partitions_for(course.write.collection(), Effect::Repeatable))
+            .await;
         let in_doubt = attempts.is_in_doubt();
         let partitions = match asked {
             Ok(partitions) => partitions,
@@ -198,10 +211,29 @@ impl Shared {
                 }
                 *partition
             }
+            _ if partitions.has_client_partitioner && !in_doubt => {
+                let current = Box::pin(self.current_partition(course, attempts))
+                    .await
+                    .map_err(Fault::Final)?;
+                current.unwrap_or_else(|| partitions.of(course.write.key()))
+            }
             _ => partitions.of(course.write.key()),
         };
         course.place = Some((Arc::clone(&partitions), partition));
         Ok((partitions, partition))
+    }
+
+    /// Asks which partition has the key, in a collection where producers choose that.
+    async fn current_partition(
+        &self,
+        course: &Course,
+        attempts: &Attempts,
+    ) -> Result<Option<u32>, ClientError> {
+        let get = Get::new(course.write.collection(), course.write.key().to_vec());
+        let deadline = attempts.remaining().map(|left| Instant::now() + left);
+        let attempts = self.attempts("find the key's partition", Effect::None, deadline);
+        let call = |link: Arc<Link>, request| async move { link.kv().get(request).await };
+        Ok(self.call(attempts, get.request, call).await?.found.map(|found| found.partition))
     }
 
     /// Mends what made a server refuse a write that was not applied: the client's memory of the collection,
@@ -280,7 +312,8 @@ impl Course {
         let (Some(lane), Some((partitions, partition))) = (&mut self.lane, &self.place) else {
             return;
         };
-        lane.set_in_flight(false);
+        // In flight when it is dropped, the lane is never used again.
+        lane.set_in_flight(!wrote && self.may_arrive_late);
         if wrote {
             lane.advance(partitions.key(*partition));
         }
@@ -314,19 +347,13 @@ async fn unary(
 
 /// Refuses here what the server would refuse, since a message above its limit ends the stream for all.
 fn check_size(link: &Link, write: &Write, operation: &Operation) -> Result<(), Fault> {
-    let refuse = |code, what: &str, bytes: usize, limit: u64| {
-        let message = format!("{what} of {bytes} bytes is above the server's limit of {limit}");
-        Err(Fault::Final(ClientError::Request { code, message }))
-    };
-    let above = |bytes: usize, limit: u64| u64::try_from(bytes).is_ok_and(|bytes| bytes > limit);
     if let Some(limits) = link.greeting().and_then(|greeting| greeting.limits) {
-        let (key, value) = (write.key().len(), write.value_bytes());
-        if limits.max_key_bytes > 0 && above(key, limits.max_key_bytes) {
-            return refuse(ErrorCode::KeyTooLarge, "a key", key, limits.max_key_bytes);
-        }
-        if limits.max_value_bytes > 0 && above(value, limits.max_value_bytes) {
-            return refuse(ErrorCode::ValueTooLarge, "a value", value, limits.max_value_bytes);
-        }
+        // 0: an older server does not say.
+        let limit = |bytes| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
+        let (key_max, value_max) = (limit(limits.max_key_bytes), limit(limits.max_value_bytes));
+        check_key(write.key(), key_max.unwrap_or(usize::MAX))
+            .and_then(|()| check_value(write.value_bytes(), value_max.unwrap_or(usize::MAX)))
+            .map_err(|error| Fault::Final(error.into()))?;
     }
     check_message(link, operation)
 }

@@ -1,7 +1,7 @@
 //! The wire protocol of PrkDB: messages, services and clients of the package `prkdb.v1`.
 //!
 //! The code under `gen/` is generated from `proto/` and committed, so that nobody needs `protoc`;
-//! `tests/generated.rs` keeps it fresh (`UPDATE=1 cargo test -p prkdb-proto` writes it).
+//! `tests/generated` keeps it fresh (`UPDATE=1 cargo test -p prkdb-proto` writes it).
 
 /// The package `prkdb.v1`.
 #[allow(
@@ -17,8 +17,33 @@ pub mod v1 {
     include!("gen/prkdb.v1.rs");
 }
 
+/// The package `prkdb.v1`, with each message, enum and service in the shape that it was first released in.
+///
+/// A new field, value or call is compatible on the wire, but breaks struct literals, matches and trait implementations
+/// in Rust. So a type that has grown is generated here a second time, without the additions; the type of the same name
+/// in [`v1`] documents its members. All other types are those of [`v1`].
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    unused_qualifications,
+    clippy::pedantic,
+    clippy::allow_attributes,
+    clippy::allow_attributes_without_reason,
+    reason = "generated code"
+)]
+pub mod pinned {
+    pub use crate::v1::*;
+    include!("gen/pinned.rs");
+}
+
 /// The descriptor set of every file in `proto/`, for reflection and for tests that walk the services.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptor_set.bin");
+
+/// The service of the gRPC health protocol by which a secured node reports that it takes reads and writes.
+pub const READINESS_SERVICE: &str = "prkdb.ready";
+
+/// Metadata of a call of `Admin/Metadata` whose caller is about to write. It changes only the words of a refusal.
+pub const FOR_WRITE_HEADER: &str = "prkdb-for-write";
 
 /// The `google.rpc.Status` that carries an [`v1::ErrorDetail`] in `grpc-status-details-bin`.
 ///
@@ -34,4 +59,18 @@ pub struct RpcStatus {
     /// Details, each behind its type's name.
     #[prost(message, repeated, tag = "3")]
     pub details: Vec<prost_types::Any>,
+}
+
+impl std::fmt::Debug for v1::AlterUserRequest {
+    /// Leaves the password out.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AlterUserRequest").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for v1::CreateTokenReply {
+    /// Leaves the token out.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CreateTokenReply").field("info", &self.info).finish_non_exhaustive()
+    }
 }

@@ -47,6 +47,9 @@ impl AlterError {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Keyed => "create another collection with the partitions wanted, and copy",
+            Self::Settings(SettingsError::RetentionWithoutExpire(Cleanup::Compact)) => {
+                "compaction keeps the latest record of each key, whatever its age: remove the retention"
+            }
             Self::Fewer { .. } | Self::Settings(_) => "",
         }
     }
@@ -58,6 +61,18 @@ impl CollectionChanges {
     /// # Errors
     /// [`AlterError`].
     pub fn of(self, known: &CollectionSettings) -> Result<CollectionSettings, AlterError> {
+        self.with_cleanup(None, known)
+    }
+
+    /// Returns what the settings become, with another cleanup policy. `None`: a retention decides it.
+    ///
+    /// # Errors
+    /// [`AlterError`].
+    pub fn with_cleanup(
+        self,
+        cleanup: Option<Cleanup>,
+        known: &CollectionSettings,
+    ) -> Result<CollectionSettings, AlterError> {
         let changed = |to: Option<u64>, from: Option<u64>| match to {
             Some(to) => (to > 0).then_some(to),
             None => from,
@@ -73,10 +88,11 @@ impl CollectionChanges {
                 Some(Ttl::Never) => None,
                 None => known.ttl_ms,
             },
-            cleanup: match known.cleanup {
-                Cleanup::Keep if !retention.is_none() => Cleanup::Expire,
-                Cleanup::Expire if retention.is_none() => Cleanup::Keep,
-                cleanup => cleanup,
+            cleanup: match (cleanup, known.cleanup) {
+                (Some(cleanup), _) => cleanup,
+                (None, Cleanup::Keep) if !retention.is_none() => Cleanup::Expire,
+                (None, Cleanup::Expire) if retention.is_none() => Cleanup::Keep,
+                (None, cleanup) => cleanup,
             },
             retention,
             ..*known
@@ -111,6 +127,18 @@ mod tests {
         let altered = all.of(&altered).unwrap();
         assert_eq!((altered.cleanup, altered.retention.is_none()), (Cleanup::Keep, true));
         assert_eq!(altered.ttl_ms, None);
+    }
+
+    #[test]
+    fn a_cleanup_is_changed_by_its_name() {
+        let known = CollectionSettings::default();
+        let compacted = CollectionChanges::default().with_cleanup(Some(Cleanup::Compact), &known);
+        let compacted = compacted.unwrap();
+        assert_eq!(compacted, CollectionSettings { cleanup: Cleanup::Compact, ..known });
+        let week = CollectionChanges { retention_ms: Some(604_800_000), ..Default::default() };
+        assert!(week.of(&compacted).is_err(), "a retention alone does not end a compaction");
+        let expiring = week.with_cleanup(Some(Cleanup::Expire), &compacted).unwrap();
+        assert_eq!((expiring.cleanup, expiring.retention.is_none()), (Cleanup::Expire, false));
     }
 
     #[test]

@@ -7,6 +7,10 @@
 //! The messages are protobuf, written by hand so that building needs no generator. Field numbers are
 //! format: they are never changed nor used again.
 
+mod answered;
+mod leader;
+mod properties;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -14,6 +18,10 @@ use crate::{
     Cleanup, CollectionName, CollectionSettings, Durability, ErrorCode, KeyIndex, NameError,
     Partitioner, Placement, Retention, SettingsError,
 };
+
+pub use answered::AnsweredWrite;
+pub use leader::PreferredLeader;
+pub use properties::CollectionProperties;
 
 /// One metadata record.
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -21,6 +21,15 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// Returns why PrkDB appended a tombstone; `None` for any other record.
+    pub fn of(record: &RecordView<'_>) -> Option<Self> {
+        if record.value.is_some() {
+            return None;
+        }
+        let (_, value) = record.headers().find(|(name, _)| *name == OPERATION)?;
+        [Self::Expired, Self::Trimmed].into_iter().find(|one| value == Some(one.name().as_bytes()))
+    }
+
     /// Returns the header's value.
     pub fn name(self) -> &'static str {
         match self {

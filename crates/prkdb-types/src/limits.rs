@@ -25,8 +25,11 @@ pub const MAX_VALUE_CEILING: usize = 16 * MIB;
 /// values + 1 MiB, so that whatever a value limit allows fits into an entry.
 pub const MAX_MESSAGE_DEFAULT: usize = 8 * MIB;
 
-/// How many records a batch of keyed records may hold: a key's place in its batch is a short number,
-/// and reading one value walks the records before it.
+/// How large a batch may be when decompressed: the largest message there can be. Every reader takes that much.
+pub const MAX_DECOMPRESSED_BATCH: usize = 64 * MIB;
+
+/// How many records a batch of keyed records may hold, unless a Kafka client sends it: reading one value of a
+/// compressed batch decompresses all of it.
 pub const MAX_KEYED_BATCH_RECORDS: u32 = 4096;
 
 /// How many batches per producer and partition are remembered, and so may be in flight: a repeat of
@@ -70,4 +73,3 @@ const _: () = assert!(MAX_VALUE_DEFAULT <= MAX_VALUE_CEILING);
 const _: () = assert!(MAX_MESSAGE_DEFAULT >= MAX_VALUE_DEFAULT + MIB);
 const _: () =
     assert!(MAX_TRANSACTION_WRITES <= PRODUCER_WINDOW_BATCHES * MAX_KEYED_BATCH_RECORDS as usize);
-const _: () = assert!(MAX_KEYED_BATCH_RECORDS <= 65_536, "an ordinal is a u16");

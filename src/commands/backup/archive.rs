@@ -1,7 +1,7 @@
-//! The file of a backup: a tar of the shards' files, with what it is of in front and checksums at the end.
+//! The file format of a backup: a tar archive with the files of all shards.
 //!
-//! `backup.json`, then `shard-<number>/<file>` for each file of each shard, then `sha256.json`, which names
-//! all before it. Plain, or as a whole compressed with zstd.
+//! It begins with `backup.json`, which describes the backup. Then follows `shard-<number>/<file>` for each file of
+//! each shard, and `sha256.json` with the checksums of everything before it. The archive can be compressed with zstd.
 
 use std::{
     collections::BTreeSet,
@@ -11,25 +11,25 @@ use std::{
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// The name of what a backup is of.
+/// File that describes the backup.
 const ABOUT: &str = "backup.json";
-/// The name of the checksums.
+/// File with the checksums.
 const SUMS: &str = "sha256.json";
-/// The format this version writes.
+/// Format version that this program writes.
 const FORMAT: u32 = 1;
-/// Longest of the two JSON files: a line for each of more segments than there can be.
+/// Largest size of the two JSON files, which have a line for each segment.
 const JSON_BYTES_MAX: u64 = 64 << 20;
-/// Files of a backup, at most: each is a segment or beside one.
+/// Largest number of files in a backup.
 const FILES_MAX: usize = 1 << 20;
-/// Files are padded to blocks of this size.
+/// Files in a tar archive are padded to blocks of this size.
 const BLOCK: usize = 512;
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
-/// What a backup is of.
+/// Description of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct About {
     pub(super) format: u32,
-    /// The version that made it.
+    /// Version of PrkDB that created it.
     pub(super) version: String,
     pub(super) cluster_id: String,
     pub(super) node_id: u64,
@@ -37,7 +37,7 @@ pub(super) struct About {
     pub(super) shards: Vec<AboutShard>,
 }
 
-/// A shard, as it was at one entry.
+/// State of a shard in the backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AboutShard {
     pub(super) shard: u32,
@@ -58,28 +58,28 @@ struct Sums {
     files: Vec<Sum>,
 }
 
-/// A backup that was read whole and found sound.
+/// Content of a backup that was read completely and is valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Archive {
     pub(super) about: About,
     pub(super) sums: Vec<Sum>,
 }
 
-/// Why a file is no backup that can be used.
+/// Why a file cannot be used as a backup.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// It cannot be read, or what is made of it cannot be written.
+    /// The backup cannot be read, or its content cannot be written.
     Io(io::Error),
-    /// It is damaged, cut short, or no backup.
+    /// It is damaged, incomplete, or no backup.
     Damaged(String),
-    /// A later version made it.
+    /// A newer version created it; the number is its format version.
     Format(u32),
 }
 
 impl From<io::Error> for Fault {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // The tar and zstd readers say so of bytes that are not theirs.
+            // The readers of tar and zstd return these errors for invalid data.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::Other
                 if error.raw_os_error().is_none() =>
             {
@@ -102,7 +102,7 @@ pub(super) struct Writer<W: Write> {
     created_ms: i64,
 }
 
-/// The file that is being written.
+/// The current file.
 struct Open {
     name: String,
     bytes: u64,
@@ -111,7 +111,7 @@ struct Open {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a backup.
+    /// Starts a backup.
     pub(super) fn begin(out: W, about: &About) -> io::Result<Self> {
         let created_ms = about.created_ms;
         let mut writer = Self { out, sums: Vec::new(), open: None, created_ms };
@@ -119,7 +119,7 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Begins the next file of a shard.
+    /// Starts the next file of a shard.
     pub(super) fn file(&mut self, shard: u32, name: &str, bytes: u64) -> io::Result<()> {
         self.end_file()?;
         self.start(format!("shard-{shard:010}/{name}"), bytes)
@@ -136,7 +136,7 @@ impl<W: Write> Writer<W> {
         self.out.write_all(data)
     }
 
-    /// Ends the backup; returns the writer below, and how many files there are of how many bytes.
+    /// Completes the backup; returns the underlying writer, and the number and total size of the files.
     pub(super) fn finish(mut self) -> io::Result<(W, usize, u64)> {
         self.end_file()?;
         let (files, bytes) = (self.sums.len(), self.sums.iter().map(|sum| sum.bytes).sum());
@@ -179,8 +179,8 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Reads a backup to its end and checks it. `each` is handed every file of a shard: its number, its name
-/// and its content, which it reads as far as it likes.
+/// Reads a backup to its end, and checks it. `each` is called with each file of a shard: its number, name and
+/// content, which it need not read completely.
 pub(super) fn read(
     input: impl Read,
     mut each: impl FnMut(u32, &str, &mut dyn Read) -> Result<(), Fault>,
@@ -201,7 +201,7 @@ fn read_tar(
     let mut tar = tar::Archive::new(input);
     let (mut about, mut found): (Option<About>, Vec<Sum>) = (None, Vec::new());
     let mut names = BTreeSet::new();
-    // Raw: what extends the next header is no file of a backup, and would be read whole.
+    // Read raw entries: a backup has no extended headers, and the library would read those into memory as a whole.
     for entry in tar.entries()?.raw(true) {
         let entry = entry?;
         if found.len() >= FILES_MAX {
@@ -262,21 +262,21 @@ fn json(content: &mut impl Read, bytes: u64) -> Result<Vec<u8>, Fault> {
     Ok(read)
 }
 
-/// The first thing in which what was found differs from what should be there.
+/// Returns the first difference between expected and actual checksums.
 fn difference(expected: &[Sum], found: &[Sum]) -> Option<String> {
     let differs = expected.iter().zip(found).find(|(expected, found)| expected != found);
     if let Some((expected, found)) = differs {
         if expected.name != found.name {
-            return Some(format!("'{}' stands where '{}' should", found.name, expected.name));
+            return Some(format!("'{}' was found in place of '{}'", found.name, expected.name));
         }
-        return Some(format!("'{}' is not what was written: its checksum differs", found.name));
+        return Some(format!("'{}' is damaged: its checksum differs", found.name));
     }
     let missing = expected.get(found.len()).map(|sum| format!("'{}' is missing", sum.name));
     missing
         .or_else(|| found.get(expected.len()).map(|sum| format!("'{}' is no part of it", sum.name)))
 }
 
-/// Refuses whatever is not a plain file below a shard's folder.
+/// Refuses entries that are no plain files in the folder of a shard.
 fn checked_name(entry: &tar::Entry<'_, impl Read>) -> Result<String, Fault> {
     let path = entry.path_bytes();
     let name = std::str::from_utf8(&path).map_err(|_| damaged("a name that is not UTF-8"))?;
@@ -291,7 +291,7 @@ fn checked_name(entry: &tar::Entry<'_, impl Read>) -> Result<String, Fault> {
     }
 }
 
-/// `shard-0000000001/MANIFEST`.
+/// Parses a name such as `shard-0000000001/MANIFEST`.
 fn shard_file(name: &str) -> Option<(u32, &str)> {
     let (folder, file) = name.strip_prefix("shard-")?.split_once('/')?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.');

@@ -1,4 +1,4 @@
-//! What a backup's file is read as, whole and damaged.
+//! Tests of reading complete and damaged backups.
 
 use std::io::{Cursor, Write as _};
 
@@ -65,19 +65,19 @@ fn a_backup_reads_back_plain_and_compressed() {
 fn no_flip_and_no_cut_goes_unseen() {
     let whole = written(&about());
     let read = read_all(&whole).unwrap();
-    // Behind the checksums nothing is read.
+    // Everything after the checksums is ignored.
     let end = whole.len() - 1024;
     for position in 0..end {
         let mut flipped = whole.clone();
         flipped[position] ^= 1 << (position % 8);
         match read_all(&flipped) {
             Err(Fault::Damaged(_) | Fault::Format(_)) => {}
-            // Padding, and fields of the tar that say nothing about a file's content.
+            // Padding, and fields of the tar archive that do not affect the content.
             Ok(same) => assert_eq!(same, read, "byte {position}"),
             Err(Fault::Io(error)) => panic!("byte {position}: {error}"),
         }
     }
-    // The last file's padding says nothing.
+    // The padding of the last file does not matter.
     for len in (0..end - 512).step_by(7) {
         damage(&whole[..len]);
     }
@@ -144,7 +144,7 @@ fn what_extends_a_header_is_no_file_and_is_not_read() {
         let mut header = tar::Header::new_gnu();
         header.set_path("shard-0000000000/MANIFEST").unwrap();
         header.set_entry_type(kind);
-        // A terabyte, if it were believed.
+        // A terabyte, which must not be allocated.
         header.set_size(1 << 40);
         header.set_cksum();
         let mut bytes = header.as_bytes().to_vec();

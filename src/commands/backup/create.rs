@@ -1,4 +1,4 @@
-//! `backup create`: asks a node for its shards and writes them to a file.
+//! `backup create`: writes the shards of a node to a file.
 
 use std::{
     fs::File,
@@ -25,13 +25,22 @@ use crate::commands::{
     session::{self, Session},
 };
 
-/// How the file is compressed.
+/// Compression of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Compress {
-    /// Not at all.
+    /// No compression.
     None,
     /// Zstandard.
     Zstd,
+}
+
+/// Writes that a backup must contain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Freshness {
+    /// Every write that was acknowledged before the backup.
+    Linearizable,
+    /// The writes that the connected node has, even if no other node answers.
+    Stale,
 }
 
 /// Arguments of `backup create`.
@@ -41,10 +50,13 @@ pub(super) enum Compress {
 pub(super) struct CreateArgs {
     /// File to write; it must not exist. '-' is standard output
     file: PathBuf,
-    /// How the file is compressed
+    /// Compression of the file
     #[arg(long, value_name = "CODEC", value_enum, default_value = "none")]
     compress: Compress,
-    /// Keep the backup although records in it are damaged, and say which
+    /// Writes that the backup must contain
+    #[arg(long, value_name = "LEVEL", value_enum, default_value = "linearizable")]
+    consistency: Freshness,
+    /// Keep a backup that contains damaged records, and list them
     #[arg(long)]
     skip_damaged: bool,
 }
@@ -55,12 +67,12 @@ impl CreateArgs {
     }
 }
 
-/// What was written.
+/// Size and problems of a new backup.
 struct Written {
     begin: Begin,
     files: usize,
     bytes: u64,
-    /// Each damaged place.
+    /// Damaged places.
     damaged: Vec<String>,
 }
 
@@ -76,7 +88,7 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
         let out = BufWriter::with_capacity(1 << 20, io::stdout());
         let (mut out, written) = receive(&client, out, args).await?;
         out.flush().map_err(|error| Failure::io("write standard output", &error))?;
-        tell_damaged(session, &written);
+        tell_missing(session, &written, args.consistency);
         return Ok(());
     }
     let path = &args.file;
@@ -110,38 +122,49 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
         _ => failed(error.error),
     })?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
-    tell_damaged(session, &written);
+    tell_missing(session, &written, args.consistency);
     report(session, path, &written, size, started)
 }
 
-fn tell_damaged(session: &Session, written: &Written) {
+fn tell_missing(session: &Session, written: &Written, consistency: Freshness) {
+    if consistency == Freshness::Stale {
+        let node = written.begin.node_id;
+        session.stderr.warning(&format!(
+            "the backup has what node {node} has: acknowledged writes that had not reached it are missing"
+        ));
+    }
     for place in &written.damaged {
         session.stderr.warning(&format!("damaged on the node, and missing in the backup: {place}"));
     }
 }
 
-/// Writes what the node sends.
+/// Writes the data that the node sends.
 async fn receive<W: Write>(client: &Client, out: W, args: &CreateArgs) -> Result<(W, Written)> {
     match args.compress {
-        Compress::None => receive_into(client, out, args.skip_damaged).await,
+        Compress::None => receive_into(client, out, args).await,
         Compress::Zstd => {
             let failed = |error: io::Error| Failure::io("compress the backup", &error);
             let encoder = zstd::stream::write::Encoder::new(out, 0).map_err(failed)?;
-            let (encoder, written) = receive_into(client, encoder, args.skip_damaged).await?;
+            let (encoder, written) = receive_into(client, encoder, args).await?;
             Ok((encoder.finish().map_err(failed)?, written))
         }
     }
 }
 
-/// Reads the records as they come: a damaged log must not replace good backups.
+/// Checks the records while they arrive: a damaged backup must not replace good ones.
 async fn receive_into<W: Write>(
     client: &Client,
     out: W,
-    skips_damaged: bool,
+    args: &CreateArgs,
 ) -> Result<(W, Written)> {
+    let skips_damaged = args.skip_damaged;
     let failed = |error: io::Error| Failure::io("write the backup", &error);
-    let odd = || Failure::of(ErrorCode::Internal, "the node sent what is no backup");
-    let mut stream = client.backup().await.map_err(|error| session::failure(&error))?;
+    let odd = || Failure::of(ErrorCode::Internal, "the node sent an invalid backup");
+    let opened = match args.consistency {
+        Freshness::Linearizable => client.backup().await,
+        Freshness::Stale => client.backup_stale().await,
+    };
+    let mut stream = opened.map_err(|error| session::failure(&error))?;
     let mut out = Some(out);
     let mut writer: Option<(Writer<W>, Begin)> = None;
     let mut records = Records::default();

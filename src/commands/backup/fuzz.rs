@@ -1,16 +1,16 @@
-//! What mutated bytes are given to: the file of a backup.
+//! Entry points for fuzzing the reader of backups.
 
 use std::io;
 
 use super::archive::{About, AboutShard, Fault, Writer, read};
 
-/// A file of a backup: its shard, its name, its content.
+/// A file in a backup: its shard, name and content.
 pub type File = (u32, String, Vec<u8>);
 
-/// Reads a backup whole, and writes what was read again. `None`: it is none.
+/// Reads a backup, and writes its content again. `None` if it is invalid.
 ///
 /// # Errors
-/// That what was read cannot be written.
+/// If the content cannot be written.
 pub fn archive(bytes: &[u8]) -> io::Result<Option<(Vec<File>, Vec<u8>)>> {
     let mut files = Vec::new();
     let read = read(bytes, |shard, name, content| {
@@ -24,15 +24,15 @@ pub fn archive(bytes: &[u8]) -> io::Result<Option<(Vec<File>, Vec<u8>)>> {
     Ok(Some((files, written)))
 }
 
-/// Writes a backup of these files.
+/// Writes a backup with these files.
 ///
 /// # Errors
-/// A name that is none.
+/// An invalid file name.
 pub fn write_archive(files: &[File]) -> io::Result<Vec<u8>> {
     write(&about(), files)
 }
 
-/// Returns what a backup says of itself, for examples of one.
+/// Returns a description of a backup, for examples.
 pub(super) fn about() -> About {
     About {
         format: 1,

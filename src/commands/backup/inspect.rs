@@ -1,4 +1,4 @@
-//! `backup verify` and `backup inspect`.
+//! `backup verify` and `backup inspect`: check a backup and list its content.
 
 use std::{
     fs::File,
@@ -17,7 +17,7 @@ use crate::commands::{
 };
 use prkdb_types::ErrorCode;
 
-/// Files are read in pieces of this size.
+/// Size of the pieces in which files are read.
 const PIECE_BYTES: usize = 1 << 20;
 
 const PARTS: Listing = Listing {
@@ -48,7 +48,7 @@ pub(super) struct InspectArgs {
     file: PathBuf,
 }
 
-/// Reads a backup whole and checks every file in it.
+/// Reads a backup completely, and checks every file in it.
 fn checked(path: &Path, records: &mut Records) -> Result<Archive> {
     if path.as_os_str() == "-" {
         checked_in(path, io::stdin().lock(), records)
@@ -63,7 +63,7 @@ pub(super) fn open(path: &Path) -> Result<File> {
     opened.map_err(|error| Failure::io(format_args!("open {}", path.display()), &error).into())
 }
 
-/// As [`checked`], of a backup that is open.
+/// Like [`checked`], for an open file.
 pub(super) fn checked_in(path: &Path, input: impl Read, records: &mut Records) -> Result<Archive> {
     let mut piece = vec![0; PIECE_BYTES];
     let found = archive::read(input, |shard, name, content| {
@@ -79,7 +79,7 @@ pub(super) fn checked_in(path: &Path, input: impl Read, records: &mut Records) -
     found.map_err(|fault| failure(path, fault).into())
 }
 
-/// Turns what is wrong with a backup into what is told.
+/// Turns a problem of a backup into an error of a command.
 pub(super) fn failure(path: &Path, fault: Fault) -> Failure {
     let file = path.display();
     match fault {

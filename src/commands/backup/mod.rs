@@ -1,8 +1,9 @@
-//! `prkdb backup`: a whole node in one file, and back.
+//! `prkdb backup`: backs up a node to a file, and restores it.
 
 mod archive;
 #[cfg(test)]
 mod archive_tests;
+mod collection;
 mod create;
 #[doc(hidden)]
 pub mod fuzz;
@@ -37,20 +38,19 @@ enum Command {
     Create(create::CreateArgs),
     /// Check every file of a backup, and the records in it
     Verify(inspect::VerifyArgs),
-    /// List what is in a backup, after checking it
+    /// Check a backup, and list its files
     Inspect(inspect::InspectArgs),
-    /// Make a data directory from a backup, as a cluster of its own
+    /// Restore a backup to a data directory, or one collection of it into a cluster
     Restore(restore::RestoreArgs),
 }
 
 /// Runs `backup`.
 ///
 /// # Errors
-/// 7 where the file exists, 9 where the directory is not empty, 12 for a damaged backup, 14 for one of a
-/// later version.
+/// 7 if the file exists, 9 if the directory is not empty, 12 for a damaged backup, 14 for one of a newer version.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     match &args.command {
-        // A reader that pauses must not hold up the connection; a signal ends it wherever it is.
+        // A slow reader of stdout must not block the connection, and a signal must end the command at any time.
         Command::Create(args) if args.is_stdout() => {
             threaded_runtime()?.block_on(create::run(session, args))
         }

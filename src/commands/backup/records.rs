@@ -1,11 +1,11 @@
-//! Whether the records in a backup are what was once written: its logs are read while their bytes go by.
+//! Checks the records in a backup while its files are read or written.
 
 use crate::storage::log::DamageScan;
 
-/// Reads the logs among the files of a backup.
+/// Checks the logs among the files of a backup.
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    /// The log that goes by, and its name.
+    /// The current log and its name.
     open: Option<(String, DamageScan)>,
     damaged: Vec<String>,
 }
@@ -18,7 +18,7 @@ impl Records {
         self.open = scan.map(|scan| (format!("shard-{shard:010}/{name}"), scan));
     }
 
-    /// Takes bytes of the file.
+    /// Checks the next bytes of the current file.
     pub(super) fn data(&mut self, bytes: &[u8]) {
         if let Some((name, scan)) = &mut self.open {
             scan.push(bytes);

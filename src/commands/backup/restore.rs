@@ -1,8 +1,8 @@
-//! `backup restore`: a backup becomes a data directory of a cluster of its own.
+//! `backup restore`: creates a data directory from a backup, as a new cluster.
 //!
-//! The file is read twice: once to check all of it, before anything is written; once to write. The directory
-//! is made beside its place and gets its name when it is whole. Where there is an empty directory already, which
-//! may be a mount or belong to somebody, it is made in there, and what says that it is one comes last.
+//! The file is read twice: it is checked completely before anything is written. The directory is created beside its
+//! final place, and renamed when it is complete. If there is an empty directory already, which may be a mount point
+//! or belong to another user, the files are written into it, and the identity file last.
 
 use std::{
     fs::{self, File},
@@ -16,6 +16,7 @@ use std::{
 
 use super::{
     archive::{self, Archive, Fault},
+    collection,
     inspect::{checked_in, failure, open},
     records::Records,
 };
@@ -32,25 +33,38 @@ use crate::storage::{
 };
 use prkdb_types::ErrorCode;
 
-/// So much is copied at once.
+/// Size of the pieces in which files are copied.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Arguments of `backup restore`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  prkdb backup restore nightly.backup --data-dir ./restored\n  \
-    prkdb backup restore nightly.backup --data-dir ./restored --node-id 2 --dry-run"
+    prkdb backup restore nightly.backup --data-dir ./restored --node-id 2 --dry-run\n  \
+    prkdb backup restore nightly.backup --collection flights --as flights-restored"
 )]
 pub(super) struct RestoreArgs {
     /// File to read
-    file: PathBuf,
-    /// Directory to make; it must not exist, or be empty
-    #[arg(long, value_name = "DIR", env = "PRKDB_DATA_DIR")]
-    data_dir: PathBuf,
-    /// Id of the node that will use it
+    pub(super) file: PathBuf,
+    /// Directory to create; it must not exist, or must be empty
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "PRKDB_DATA_DIR",
+        hide_env_values = true,
+        required_unless_present = "collection"
+    )]
+    data_dir: Option<PathBuf>,
+    /// Copy only this collection, to the cluster of --server, which must not have a collection of this name
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "new_cluster_id", "dry_run"])]
+    pub(super) collection: Option<String>,
+    /// New name of the collection [default: the same]
+    #[arg(long = "as", value_name = "NAME", requires = "collection")]
+    pub(super) new_name: Option<String>,
+    /// Id of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
-    /// Say in a script what happens anyway: the result is a cluster of its own
+    /// No effect: a restored directory is always a new cluster
     #[arg(long)]
     new_cluster_id: bool,
     /// Check everything and write nothing
@@ -58,7 +72,7 @@ pub(super) struct RestoreArgs {
     dry_run: bool,
 }
 
-/// Dropped, it says that nobody waits for the work any more.
+/// Dropping this tells the worker thread that the command has ended.
 #[derive(Default)]
 struct Guard(Arc<AtomicBool>);
 
@@ -68,7 +82,7 @@ impl Drop for Guard {
     }
 }
 
-/// A file that cannot be read further once the work was stopped.
+/// A file that returns an error once the work was stopped.
 struct Stoppable(File, Arc<AtomicBool>);
 
 impl Read for Stoppable {
@@ -80,18 +94,34 @@ impl Read for Stoppable {
     }
 }
 
-/// Runs it on a thread that blocks. Dropped, it ends soon and leaves nothing behind.
+/// Runs the work on another thread. Dropping the future stops the work, which then removes its files.
 pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     session.output.refuse_special_formats()?;
     if args.file.as_os_str() == "-" {
         let failure = Failure::usage("backup restore: standard input cannot be read twice");
         return Err(failure.hint("save it to a FILE first").into());
     }
+    if let Some(name) = &args.collection {
+        return collection::restore(session, args, name).await;
+    }
+    let (archive, new) =
+        restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
+    let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
+    report(session, args, &archive, new, bytes)
+}
+
+/// Creates a data directory from a backup, after checking the whole backup.
+pub(super) async fn restored(
+    session: &Session,
+    args: &RestoreArgs,
+    dir: &Path,
+) -> Result<(Archive, Option<ClusterId>)> {
     let guard = Guard::default();
     let (arguments, is_stopped) = (args.clone(), Arc::clone(&guard.0));
+    let dir = dir.to_path_buf();
     let work = tokio::task::spawn_blocking(
         move || -> Result<(Archive, Vec<String>, Option<ClusterId>)> {
-            let dir = &arguments.data_dir;
+            let dir = &dir;
             refuse_used(dir)?;
             let input = Stoppable(open(&arguments.file)?, Arc::clone(&is_stopped));
             let mut records = Records::default();
@@ -112,11 +142,10 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     for place in &damaged {
         session.stderr.warning(&format!("damaged in the backup, and refused to readers: {place}"));
     }
-    let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
-    report(session, args, &archive, new, bytes)
+    Ok((archive, new))
 }
 
-/// Returns whether a directory is one of ours: a backup in it would be lost with it.
+/// Returns whether a directory is a data directory: a backup inside it would be lost together with it.
 pub(super) fn is_data_directory(dir: &Path) -> bool {
     dir.join(IDENTITY).exists()
 }
@@ -125,7 +154,7 @@ fn cluster_id(archive: &Archive) -> Option<[u8; 16]> {
     hex::decode(&archive.about.cluster_id).ok()?.try_into().ok()
 }
 
-/// Refuses a directory that holds anything.
+/// Refuses a directory that is not empty.
 fn refuse_used(dir: &Path) -> Result {
     let found = DataDir::first_name(&RealDisk, dir)
         .map_err(|error| Failure::of(error.code(), error.to_string()))?;
@@ -140,7 +169,7 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::io(format_args!("{what} {}", path.display()), error)
 }
 
-/// Makes the directory; returns the id of its cluster.
+/// Creates the directory; returns the id of the new cluster.
 fn restore(
     args: &RestoreArgs,
     dir: &Path,
@@ -151,7 +180,7 @@ fn restore(
     let reserved = is_there.then(|| DataDir::reserve(&RealDisk, dir)).transpose();
     let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     if is_there {
-        // It was looked at before the whole file was checked.
+        // The directory may have changed while the file was being checked.
         refuse_used(dir)?;
     }
     let parent = match dir.parent() {
@@ -183,8 +212,8 @@ fn restore(
     Ok(new)
 }
 
-/// Moves everything up, the identity last: without it no node takes what is there for its own. What was moved
-/// before something failed is moved back.
+/// Moves all files to their place, and the identity file last: without it, no node uses the directory. If a step
+/// fails, moves the files back.
 fn move_into(place: &Path, dir: &Path) -> Result {
     let mut names = RealDisk.list(place).map_err(|error| failed("read", place, &error))?;
     names.retain(|name| name != IDENTITY && name != LOCK);
@@ -218,7 +247,7 @@ fn extract(
     let input = Stoppable(open(file)?, Arc::clone(is_stopped));
     let mut shards = Vec::new();
     let mut wrong: Option<storage::StorageError> = None;
-    // What cannot be written is no fault of the backup.
+    // A failed write is no problem of the backup.
     let mut unwritten: Option<Failure> = None;
     let read = archive::read(input, |shard, name, content| {
         let folder = place.join(format!("shard-{shard:010}"));
@@ -270,7 +299,7 @@ fn report(
     new: Option<ClusterId>,
     bytes: u64,
 ) -> Result {
-    let dir = args.data_dir.display();
+    let dir = args.data_dir.as_deref().unwrap_or(Path::new("")).display();
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.backup-restore/1");
         document

@@ -1,4 +1,4 @@
-//! The flags of `bench`.
+//! Options of `bench`.
 
 use std::{num::NonZeroU64, path::PathBuf, time::Duration};
 
@@ -26,17 +26,17 @@ pub struct Args {
 pub(super) enum Command {
     /// Measure what this machine can do without a node
     Limits(LimitsArgs),
-    /// Measure puts
+    /// Measure puts of keys
     Put(LoadArgs),
-    /// Measure gets
+    /// Measure gets of keys
     Get(LoadArgs),
-    /// Measure puts and gets, mixed
+    /// Measure a mix of puts and gets
     Mixed(MixedArgs),
-    /// Measure producing batches of events
+    /// Measure appending batches of events
     Produce(EventArgs),
-    /// Measure reading them, or, with --rate, from the time meant until they are read
+    /// Measure reading events; with --rate, the delay from producer to consumer
     Consume(EventArgs),
-    /// The other side of the limits' calls
+    /// Server that the calls of `limits` are sent to
     #[command(hide = true)]
     Echo(EchoArgs),
 }
@@ -49,9 +49,12 @@ pub(super) struct LimitsArgs {
     /// Directory on the disk to measure
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub data_dir: PathBuf,
-    /// Time for each figure
+    /// Duration of each measurement
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub duration: Duration,
+    /// Measure even if other programs, such as local nodes, use the processors
+    #[arg(long)]
+    pub allow_busy: bool,
     /// Write the result as JSON to a file
     #[arg(long, value_name = "FILE")]
     pub result: Option<PathBuf>,
@@ -62,14 +65,14 @@ pub(super) struct LimitsArgs {
     after_help = "Examples:\n  prkdb bench put --clients 64 --duration 10s\n  prkdb bench get --clients 64 --with-limits -o json"
 )]
 pub(super) struct LoadArgs {
-    /// Operations under way at a time
+    /// Number of concurrent operations
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub clients: u32,
-    /// So many operations
+    /// Number of operations, instead of --duration
     #[arg(long, value_name = "N", conflicts_with = "duration")]
     pub count: Option<NonZeroU64>,
-    /// So long
+    /// Duration of the measurement
     #[arg(long, value_name = "DUR", default_value = "10s", value_parser = values::duration)]
     pub duration: Duration,
     /// Size of a key
@@ -81,12 +84,15 @@ pub(super) struct LoadArgs {
     /// Number of different keys
     #[arg(long, value_name = "N", default_value = "10000")]
     pub keyspace: NonZeroU64,
-    /// Operations begun in a second, at fixed times; latency counts from the time meant
+    /// Start this many operations per second, at fixed times; latency counts from the planned start
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
-    /// Time before anything counts
+    /// Duration of the warm-up, which is not measured
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub warmup: Duration,
+    /// Measure even if other programs, such as local nodes, use the processors
+    #[arg(long)]
+    pub allow_busy: bool,
     /// Send each operation as a call of its own instead of over the stream
     #[arg(long)]
     pub unary: bool,
@@ -96,10 +102,10 @@ pub(super) struct LoadArgs {
     /// Directory on the disk to measure with --with-limits
     #[arg(long, value_name = "DIR", default_value = ".", requires = "with_limits")]
     pub data_dir: PathBuf,
-    /// Fail with exit code 1 if the 99th percentile is above
+    /// Fail with exit code 1 if the 99th percentile is above this time
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub expect_p99: Option<Duration>,
-    /// Fail with exit code 1 if the rate is below
+    /// Fail with exit code 1 if the rate is below this one
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub expect_rate: Option<NonZeroU64>,
     /// Write the result as JSON to a file
@@ -109,10 +115,10 @@ pub(super) struct LoadArgs {
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb bench mixed --clients 64 --reads 95\n  prkdb bench mixed --clients 64 --with-limits -o json"
+    after_help = "Examples:\n  prkdb bench mixed --clients 64 --reads 95 --allow-busy\n  prkdb bench mixed --clients 64 --with-limits -o json"
 )]
 pub(super) struct MixedArgs {
-    /// So many operations of a hundred are gets
+    /// Share of gets among the operations, in percent
     #[arg(long, value_name = "PERCENT", default_value_t = 50,
         value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: u8,
@@ -125,7 +131,7 @@ pub(super) struct MixedArgs {
     after_help = "Examples:\n  prkdb bench produce --bytes 256MiB --partitions 3\n  prkdb bench produce --rate 100000 --duration 5s -o json\n  prkdb bench consume --bytes 256MiB --with-limits\n  prkdb bench consume --bytes 256MiB --group\n  prkdb bench consume --rate 100000 --duration 5s"
 )]
 pub(super) struct EventArgs {
-    /// Producers, or readers, at a time
+    /// Number of concurrent producers or consumers
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub clients: u32,
@@ -133,11 +139,10 @@ pub(super) struct EventArgs {
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub partitions: u32,
-    /// So many bytes of keys and values, all counted; consume reads what it has produced before [consume:
-    /// 2GiB]
+    /// Bytes of keys and values to transfer, instead of --duration; consume first produces them [default of consume: 2GiB]
     #[arg(long, value_name = "SIZE", conflicts_with = "rate", value_parser = values::size)]
     pub bytes: Option<u64>,
-    /// So long
+    /// Duration of the measurement
     #[arg(long, value_name = "DUR", default_value = "10s", value_parser = values::duration)]
     pub duration: Duration,
     /// Size of a key; 0 = none
@@ -146,14 +151,14 @@ pub(super) struct EventArgs {
     /// Size of a value
     #[arg(long, value_name = "SIZE", default_value = "100", value_parser = values::size)]
     pub value_size: u64,
-    /// Most records in a batch
+    /// Maximum number of records in a batch
     #[arg(long, value_name = "N", default_value_t = 10_000,
         value_parser = clap::value_parser!(u32).range(1..))]
     pub batch_size: u32,
-    /// Most bytes in a batch
+    /// Largest batch in bytes
     #[arg(long, value_name = "SIZE", default_value = "2MiB", value_parser = values::size)]
     pub batch_bytes: u64,
-    /// Batches under way for each producer
+    /// Unacknowledged batches of each producer
     #[arg(long, value_name = "N", default_value_t = 8,
         value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub in_flight: u16,
@@ -163,22 +168,25 @@ pub(super) struct EventArgs {
     /// Codec of the batches
     #[arg(long, value_name = "CODEC", value_enum, default_value = "none")]
     pub compression: CompressionArg,
-    /// Records begun in a second, in whole batches at fixed times; latency counts from the time meant
+    /// Send this many records per second, in whole batches at fixed times; latency counts from the planned time
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub rate: Option<NonZeroU64>,
-    /// Time before anything counts
+    /// Duration of the warm-up, which is not measured
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = values::duration)]
     pub warmup: Duration,
+    /// Measure even if other programs, such as local nodes, use the processors
+    #[arg(long)]
+    pub allow_busy: bool,
     /// Measure the limits of the machine in the same run, and print ratios
     #[arg(long)]
     pub with_limits: bool,
     /// Directory on the disk to measure with --with-limits
     #[arg(long, value_name = "DIR", default_value = ".", requires = "with_limits")]
     pub data_dir: PathBuf,
-    /// Fail with exit code 1 if the 99th percentile is above
+    /// Fail with exit code 1 if the 99th percentile is above this time
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub expect_p99: Option<Duration>,
-    /// Fail with exit code 1 if fewer records in a second
+    /// Fail with exit code 1 if the rate is below this one
     #[arg(long, value_name = "N/s", value_parser = values::rate)]
     pub expect_rate: Option<NonZeroU64>,
     /// Write the result as JSON to a file
@@ -192,7 +200,7 @@ pub(super) struct EchoArgs {}
 /// `--compression`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum CompressionArg {
-    /// As it is.
+    /// No compression.
     None,
     /// LZ4 frames.
     Lz4,

@@ -1,9 +1,9 @@
-//! The smallest call there is: bytes in, the same bytes out, over the transport that a node uses. It can
-//! also be asked for another number of bytes: none, or all of them for a call without any.
+//! An echo server, the smallest possible call: it returns the bytes that it gets, over the transport that a node
+//! uses. A request can also ask for another number of bytes.
 //!
-//! The server is a child process of the same program with a hidden command. Its one method is written
-//! by hand (`/prkdb.bench.Echo/Call`, a message with one field of bytes): it is no part of the
-//! protocol, so no node answers it.
+//! The server is a child process of the same program, started with a hidden command. Its only method
+//! (`/prkdb.bench.Echo/Call`, a message with one field of bytes) is written by hand, since it is not part of the
+//! protocol of nodes.
 
 use std::{
     convert::Infallible,
@@ -34,17 +34,17 @@ const WINDOW_BYTES: u32 = 16 << 20;
 const FRAME_BYTES: u32 = 1 << 20;
 const MESSAGE_BYTES: usize = 8 << 20;
 
-/// What goes both ways.
+/// Request and reply.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Message {
     #[prost(bytes = "bytes", tag = "1")]
     payload: Bytes,
-    /// So many bytes are wanted back; absent: the same ones.
+    /// Number of bytes to return; absent: return the same bytes.
     #[prost(uint32, optional, tag = "2")]
     wanted: Option<u32>,
 }
 
-/// What a call without bytes is answered with.
+/// Bytes for replies to requests without any.
 static ANSWER: [u8; MESSAGE_BYTES / 2] = [7; MESSAGE_BYTES / 2];
 
 #[derive(Clone)]
@@ -88,10 +88,10 @@ impl Service<http::Request<Body>> for EchoService {
     }
 }
 
-/// Serves until standard input ends, which it does with the parent process.
+/// Serves until standard input ends, which happens when the parent process ends.
 ///
 /// # Errors
-/// 13 where no port can be had.
+/// 13 if no port is available.
 pub(super) async fn serve(session: &mut Session) -> Result {
     let failed = |error: std::io::Error| Failure::io("listen on 127.0.0.1:0", &error);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.map_err(failed)?;
@@ -99,7 +99,7 @@ pub(super) async fn serve(session: &mut Session) -> Result {
     session.output.line(&format!("echo {address}"))?;
     session.output.flush()?;
     let parent_is_gone = tokio::task::spawn_blocking(|| {
-        // Whatever ends it, there is nobody to serve any more.
+        // Whatever ends the input: the parent process has ended.
         let _ended = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
     });
     let served = Server::builder()
@@ -118,7 +118,7 @@ pub(super) async fn serve(session: &mut Session) -> Result {
         .map_err(|error| Failure::of(ErrorCode::Io, format!("serve the echo: {error}")).into())
 }
 
-/// The child process, ended when dropped.
+/// The child process. Dropping this kills it.
 pub(super) struct Echo {
     child: Child,
     client: GrpcClient<Channel>,
@@ -128,7 +128,7 @@ impl Echo {
     /// Starts the child process and connects to it.
     ///
     /// # Errors
-    /// 13 where it does not start.
+    /// 13 if it does not start.
     pub(super) async fn start() -> Result<Self> {
         let failed = |error: std::io::Error| Failure::io("start the echo", &error);
         let program = std::env::current_exe().map_err(failed)?;
@@ -156,12 +156,12 @@ impl Echo {
         Ok(Self { child, client })
     }
 
-    /// Sends bytes and waits for them.
+    /// Sends bytes and waits for their return.
     pub(super) async fn call(&self, payload: Bytes) -> std::result::Result<(), Failure> {
         self.ask(payload, None).await
     }
 
-    /// Sends bytes and waits for so many others.
+    /// Sends bytes and waits for `answer_bytes` others.
     pub(super) async fn ask(
         &self,
         payload: Bytes,

@@ -1,7 +1,7 @@
-//! Batches produced to a collection of its own and read from it again.
+//! Measures producing events to a temporary collection, and reading them.
 //!
-//! Payloads are random; every batch is encoded when it is sent, every batch that is read is checked and
-//! its records are walked. Open loops begin batches at fixed times, and latencies count from these.
+//! The payloads are random. Every batch is encoded when it is sent, and every batch that is read is verified, and its
+//! records are visited. With `--rate`, batches are sent at fixed times, and latencies count from those times.
 
 mod producers;
 
@@ -21,26 +21,26 @@ use crate::commands::{
     session::{self, Session},
 };
 
-/// Random bytes that values are cut from.
+/// Size of the random bytes that values are taken from.
 const POOL_BYTES: usize = 1 << 20;
-/// What a record has beside key and value, at most: for room in a batch.
+/// Largest size of a record besides its key and value, to estimate the size of a batch.
 const RECORD_OVERHEAD: usize = 32;
-/// Each batch that is read says when it was due to be sent, in its first value.
+/// The first value of each batch begins with the planned time of sending.
 const DUE_BYTES: usize = 8;
-/// How long a reader waits for what must come.
+/// Time limit for expected batches.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What was seen of a stream.
+/// Result of a measurement.
 pub(super) struct Seen {
-    /// Of each batch.
+    /// Latency of each batch.
     pub latencies: Latencies,
-    /// Records that count.
+    /// Number of measured records.
     pub records: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
-    /// For how long.
+    /// Duration of the measurement.
     pub elapsed: Duration,
-    /// Batches that failed.
+    /// Number of failed batches.
     pub errors: u64,
 }
 
@@ -54,15 +54,15 @@ pub(super) struct Events<'a> {
     pool: Vec<u8>,
 }
 
-/// How much is produced, and how.
+/// Amount and rate to produce.
 #[derive(Clone, Copy)]
 struct Plan {
     started: Instant,
     counts_from: Instant,
     ends: Option<Instant>,
-    /// So many batches in all.
+    /// Total number of batches.
     batches: Option<u64>,
-    /// Batches begun in a second.
+    /// Batches to send per second.
     rate: Option<NonZeroU64>,
 }
 
@@ -70,7 +70,7 @@ impl<'a> Events<'a> {
     /// Connects and creates the collection.
     ///
     /// # Errors
-    /// 4 where no node answers, 2 where the sizes make no batch.
+    /// 4 if no node answers, 2 if the sizes do not allow a batch.
     pub(super) async fn new(
         session: &Session,
         args: &'a EventArgs,
@@ -96,11 +96,11 @@ impl<'a> Events<'a> {
     /// Measures producing.
     ///
     /// # Errors
-    /// Where nothing could be measured.
+    /// If nothing could be measured.
     pub(super) async fn produce(&self) -> Result<Seen> {
         let started = Instant::now();
         let batches = self.args.bytes.map(|bytes| self.batches(bytes));
-        // So many bytes are so many that count.
+        // With --bytes, all of them count; there is no warm-up.
         let counts_from = if batches.is_some() { started } else { started + self.args.warmup };
         let plan = Plan {
             started,
@@ -112,10 +112,10 @@ impl<'a> Events<'a> {
         self.run(plan, self.args.clients).await
     }
 
-    /// Produces first, then measures reading all of it, as fast as it goes.
+    /// Produces events, then measures reading all of them.
     ///
     /// # Errors
-    /// Where nothing could be measured, and where what is read is not what was produced.
+    /// If nothing could be measured, or if other records are read than were produced.
     pub(super) async fn consume(&self) -> Result<Seen> {
         let started = Instant::now();
         let plan = Plan {
@@ -157,7 +157,7 @@ impl<'a> Events<'a> {
         Ok(Seen { latencies: Latencies::new()?, records, bytes, elapsed, errors: 0 })
     }
 
-    /// Measures from when a batch was due to be sent until it was read, at a fixed rate.
+    /// Measures the time from the planned sending of a batch until it is read, at a fixed rate.
     ///
     /// # Errors
     /// As [`Events::consume`].
@@ -180,7 +180,7 @@ impl<'a> Events<'a> {
         let is_over = Notify::new();
         let producing = async {
             let seen = self.run_counted(plan, self.args.clients).await;
-            // What was not acknowledged may never come.
+            // Batches that were not acknowledged may never arrive.
             sent.set(Some(seen.as_ref().map_or(0, |seen| seen.acknowledged.get())));
             is_over.notify_one();
             seen
@@ -197,11 +197,11 @@ impl<'a> Events<'a> {
             while sent.get().is_none_or(|sent| batches < sent) {
                 let next = tokio::select! {
                     next = tokio::time::timeout(PATIENCE, consumer.next_batch()) => next,
-                    // All may have been read before the last was acknowledged.
+                    // All batches may have been read before the last one was acknowledged.
                     () = is_over.notified() => continue,
                 };
                 let Ok(next) = next else {
-                    let message = "a batch that was acknowledged does not come";
+                    let message = "an acknowledged batch was not received";
                     return Err(Failure::of(ErrorCode::Internal, message).into());
                 };
                 let Some(batch) = next.map_err(|error| session::failure(&error))? else { break };
@@ -239,20 +239,20 @@ impl<'a> Events<'a> {
         Ok(items.into_iter().map(|item| (item.partition, item.log_end)).collect())
     }
 
-    /// Returns how many batches have about so many bytes of keys and values.
+    /// Returns the number of batches with about `bytes` bytes of keys and values.
     fn batches(&self, bytes: u64) -> u64 {
         let batch = u64::try_from(self.batch_records() * (self.value_size + self.key_size));
         bytes.div_ceil(batch.unwrap_or(u64::MAX).max(1)).max(1)
     }
 
-    /// Returns how many records a batch has.
+    /// Returns the number of records in a batch.
     fn batch_records(&self) -> usize {
         let record = self.value_size + self.key_size + RECORD_OVERHEAD;
         let fit = usize::try_from(self.args.batch_bytes).unwrap_or(usize::MAX) / record;
         usize::try_from(self.args.batch_size).unwrap_or(usize::MAX).min(fit).max(1)
     }
 
-    /// Turns records in a second into batches.
+    /// Converts records per second to batches per second.
     fn per_batch(&self, rate: NonZeroU64) -> NonZeroU64 {
         let records = u64::try_from(self.batch_records()).unwrap_or(u64::MAX);
         NonZeroU64::new(rate.get() / records).unwrap_or(NonZeroU64::MIN)

@@ -1,4 +1,4 @@
-//! How long operations took, and when the slowest of them ended.
+//! Latencies of operations, and the times of the slowest ones.
 
 use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
@@ -8,34 +8,34 @@ use prkdb_types::ErrorCode;
 
 use crate::commands::failure::{Failure, Result};
 
-/// The longest latency that is told apart, in nanoseconds.
+/// Longest latency that is recorded, in nanoseconds.
 const LONGEST_NS: u64 = 600_000_000_000;
-/// So many of the slowest are told one by one.
+/// Number of slow operations that are listed.
 const SLOWEST: usize = 100;
 
-/// What operations took.
+/// Latencies of operations.
 #[derive(Clone, Debug)]
 pub(super) struct Latencies {
-    /// In nanoseconds; three digits are exact.
+    /// In nanoseconds, with three exact digits.
     histogram: Histogram<u64>,
-    /// The fastest of them first.
+    /// A heap with the fastest of them on top.
     slowest: BinaryHeap<Reverse<Slow>>,
 }
 
-/// An operation that was slow.
+/// A slow operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Slow {
-    /// How long it took.
+    /// Its latency.
     pub took: Duration,
-    /// When it ended, in milliseconds since 1970: what the logs of the node are looked up by.
+    /// Time when it ended, in milliseconds since 1970, to find it in the logs of the node.
     pub ended_ms: i64,
 }
 
 impl Latencies {
-    /// Returns none.
+    /// Creates an empty collection.
     ///
     /// # Errors
-    /// Exit 1 where they cannot be counted.
+    /// Exit 1 if the histogram cannot be created.
     pub(super) fn new() -> Result<Self> {
         let histogram = Histogram::new_with_bounds(1, LONGEST_NS, 3).map_err(|error| {
             Failure::of(ErrorCode::Internal, format!("count latencies: {error}"))
@@ -43,7 +43,7 @@ impl Latencies {
         Ok(Self { histogram, slowest: BinaryHeap::new() })
     }
 
-    /// Counts an operation that ended now.
+    /// Records an operation that ended now.
     pub(super) fn record(&mut self, took: Duration) {
         self.histogram.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(LONGEST_NS));
         if self.is_slow(took) {
@@ -63,10 +63,10 @@ impl Latencies {
         }
     }
 
-    /// Counts those of another.
+    /// Adds the latencies of another measurement.
     ///
     /// # Errors
-    /// Exit 1 where they cannot be counted.
+    /// Exit 1 if they do not fit the histogram.
     pub(super) fn add(&mut self, other: Self) -> Result {
         self.histogram
             .add(other.histogram)
@@ -77,7 +77,7 @@ impl Latencies {
         Ok(())
     }
 
-    /// Returns how many there are.
+    /// Returns the number of operations.
     pub(super) fn count(&self) -> u64 {
         self.histogram.len()
     }
@@ -87,7 +87,7 @@ impl Latencies {
         Duration::from_nanos(self.histogram.value_at_percentile(percent))
     }
 
-    /// Returns the slowest, the slowest first.
+    /// Returns the slowest operations, beginning with the slowest.
     pub(super) fn slowest(&self) -> Vec<Slow> {
         let mut slowest: Vec<Slow> = self.slowest.iter().map(|Reverse(slow)| *slow).collect();
         slowest.sort_unstable_by(|one, other| other.cmp(one));

@@ -1,4 +1,4 @@
-//! What the machine does without a database, measured as a node would use it.
+//! Measures what the machine can do without a database, in the way in which a node uses it.
 
 use std::{
     collections::HashMap,
@@ -25,17 +25,17 @@ use super::{
 use crate::commands::failure::{Failure, Result};
 
 const MIB: usize = 1 << 20;
-/// The prepared file; writes go round in it.
+/// Size of the prepared file, which is overwritten in a loop.
 const FILE_MIB: u64 = 256;
-/// Batches of 1 MiB between two syncs.
+/// Writes of 1 MiB between two syncs.
 const GROUP: u64 = 4;
 const MAP_KEYS: u32 = 1_000_000;
 const MAP_SHARDS: usize = 64;
 
-/// Measures everything.
+/// Runs all measurements.
 ///
 /// # Errors
-/// 13 where the disk or a port fails.
+/// 13 if the disk or a port fails.
 pub(super) async fn all(dir: &Path, duration: Duration) -> Result<Vec<Figure>> {
     let mut figures = disk(dir, duration)?;
     figures.push(checksum(duration)?);
@@ -51,10 +51,10 @@ pub(super) async fn all(dir: &Path, duration: Duration) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Measures calls with so many under way.
+/// Measures calls with a number of concurrent clients.
 ///
 /// # Errors
-/// 4 where the echo fails.
+/// 4 if the echo server fails.
 pub(super) async fn calls(
     echo: &Echo,
     clients: u32,
@@ -72,7 +72,7 @@ pub(super) async fn calls(
     Ok(Figure::rate(&name, seen.rate()).with_latencies(&seen))
 }
 
-/// Which way the bytes of a call go.
+/// Direction of the bytes of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
     /// To the server.
@@ -83,10 +83,10 @@ pub(super) enum Way {
     Both,
 }
 
-/// Measures how fast calls carry bytes; those that go both ways count once.
+/// Measures the throughput of calls; bytes that go both ways count once.
 ///
 /// # Errors
-/// 4 where the echo fails.
+/// 4 if the echo server fails.
 pub(super) async fn exchange(
     echo: &Echo,
     way: Way,
@@ -111,7 +111,7 @@ pub(super) async fn exchange(
     Ok(Figure::bytes(name, total, seen.elapsed))
 }
 
-/// Measures writes of 1 MiB with a sync for each group.
+/// Measures writes of 1 MiB with a sync after each group.
 ///
 /// # Errors
 /// 13.
@@ -131,7 +131,7 @@ fn write_grouped(file: &File, payload: &[u8], index: u64) -> io::Result<()> {
     if (index + 1).is_multiple_of(GROUP) { file.sync_data() } else { Ok(()) }
 }
 
-/// A file as a node prepares it: written and synced once before.
+/// Creates a file like those of a node: written and synced once before.
 fn prepared(dir: &Path) -> io::Result<File> {
     let file = tempfile::tempfile_in(dir)?;
     let zeroes = vec![0; MIB];
@@ -158,7 +158,7 @@ fn disk(dir: &Path, duration: Duration) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Measures one write and one sync after the other, of so many bytes.
+/// Measures single writes of `bytes` bytes, each followed by a sync.
 ///
 /// # Errors
 /// 13.
@@ -237,7 +237,7 @@ fn loopback(duration: Duration) -> io::Result<Figure> {
     Ok(Figure::bytes("tcp over loopback", count << 20, elapsed))
 }
 
-/// Lookups in maps behind locks, one of 64 for each key.
+/// Measures lookups in 64 maps, each behind a lock.
 fn map(duration: Duration) -> Result<Figure> {
     let shard = |key: &[u8; 16]| usize::try_from(murmur2(key)).unwrap_or(0) % MAP_SHARDS;
     let key = |number: u32| {
@@ -256,7 +256,7 @@ fn map(duration: Duration) -> Result<Figure> {
     let mut found = 0_u64;
     let counted = repeat(duration, |_| {
         for _ in 0..1000 {
-            // Xorshift, Marsaglia 2003.
+            // Xorshift random numbers (Marsaglia 2003).
             state ^= state << 13;
             state ^= state >> 17;
             state ^= state << 5;

@@ -1,4 +1,4 @@
-//! A closed or open loop of operations, and what they took.
+//! Runs operations repeatedly, as fast as possible or at a fixed rate, and measures their latencies.
 
 use std::{cell::Cell, num::NonZeroU64, rc::Rc, time::Duration};
 
@@ -8,35 +8,35 @@ use tokio::time::Instant;
 use super::latencies::Latencies;
 use crate::commands::failure::{Failure, Result};
 
-/// How much, and how fast.
+/// Amount and rate of operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
-    /// Operations under way at a time.
+    /// Number of concurrent operations.
     pub clients: u32,
-    /// Before anything counts.
+    /// Duration of the warm-up.
     pub warmup: Duration,
-    /// How long it counts.
+    /// Duration of the measurement.
     pub duration: Duration,
-    /// So many operations instead.
+    /// Number of operations, instead of a duration.
     pub count: Option<NonZeroU64>,
-    /// Operations begun in a second; `None` = each client begins when its last has ended.
+    /// Operations to start per second; `None` = each client starts the next one when its last has ended.
     pub rate: Option<NonZeroU64>,
 }
 
-/// What was seen.
+/// Result of a measurement.
 pub(super) struct Seen {
-    /// Without errors.
+    /// Latencies of successful operations.
     pub latencies: Latencies,
-    /// Operations that failed.
+    /// Number of failed operations.
     pub errors: u64,
     /// The first error.
     pub first_error: Option<Failure>,
-    /// How long it was counted.
+    /// Duration of the measurement.
     pub elapsed: Duration,
 }
 
 impl Seen {
-    /// Returns operations in a second.
+    /// Returns the number of operations per second.
     pub(super) fn rate(&self) -> f64 {
         let count = f64::from(u32::try_from(self.latencies.count()).unwrap_or(u32::MAX));
         count / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
@@ -52,7 +52,7 @@ struct Counted {
 /// Runs operations: `operation(n)` is the `n`-th one.
 ///
 /// # Errors
-/// Exit 1 where latencies cannot be counted.
+/// Exit 1 if the latencies cannot be recorded.
 pub(super) async fn run(
     plan: Plan,
     operation: impl AsyncFn(u64) -> std::result::Result<(), Failure>,
@@ -61,7 +61,7 @@ pub(super) async fn run(
     let counts_from = started + plan.warmup;
     let ends = counts_from + plan.duration;
     let next = Rc::new(Cell::new(0_u64));
-    // Of those that count, how many have begun.
+    // Number of started operations, without the warm-up.
     let begun_count = Rc::new(Cell::new(0_u64));
     let client = || async {
         let mut seen = Counted { latencies: Latencies::new()?, errors: 0, first_error: None };
@@ -72,7 +72,7 @@ pub(super) async fn run(
             if let Some(due) = due {
                 tokio::time::sleep_until(due).await;
             }
-            // Latency counts from the time meant: a late start is part of it.
+            // Latency counts from the planned start, so a delay of the client is part of it.
             let begun = due.unwrap_or_else(Instant::now);
             let is_done = match plan.count {
                 Some(count) => begun_count.get() >= count.get(),
@@ -109,7 +109,7 @@ pub(super) async fn run(
     Ok(seen)
 }
 
-/// Returns when the operation of a number is due, from the start on.
+/// Returns the planned start of an operation, relative to that of the measurement.
 pub(super) fn offset(number: u64, rate: NonZeroU64) -> Duration {
     let nanos = u128::from(number) * 1_000_000_000 / u128::from(rate.get());
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

@@ -1,4 +1,4 @@
-//! Is the machine quiet enough to be measured?
+//! Checks that no other program uses the machine during a measurement.
 
 use std::{fs, time::Duration};
 
@@ -6,25 +6,28 @@ use prkdb_types::ErrorCode;
 
 use crate::commands::failure::{Failure, Result};
 
-/// How long is looked at, and how often before the machine is called busy.
+/// Duration of a sample, and number of samples before the machine counts as busy.
 const SAMPLE: Duration = Duration::from_millis(500);
 const SAMPLES: u32 = 10;
-/// More than this share of all processors, in percent, is no quiet machine.
+/// Largest load of a quiet machine, in percent of all processors.
 const BUSY_PERCENT: u64 = 5;
 
-/// Processor time since the start of the machine, in ticks.
+/// Processor time since the machine was started, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ticks {
     busy: u64,
     all: u64,
 }
 
-/// Refuses to measure while others use the processors. What was measured before may still be put in
-/// order, by the node and by the kernel: only a machine that stays busy is refused.
+/// Refuses to measure while other programs use the processors. The node and the kernel may still be working after an
+/// earlier measurement, so only a machine that stays busy is refused.
 ///
 /// # Errors
-/// Exit 1 where they do.
-pub(super) async fn check_quiet() -> Result {
+/// Exit 1 if the machine is busy, unless `allow_busy` is set.
+pub(super) async fn check_quiet(allow_busy: bool) -> Result {
+    if allow_busy {
+        return Ok(());
+    }
     let Some(mut before) = ticks() else { return Ok(()) };
     let mut least = 100;
     for _ in 0..SAMPLES {
@@ -38,15 +41,15 @@ pub(super) async fn check_quiet() -> Result {
     }
     let message =
         format!("the machine is busy: {least} % of its processors, limit {BUSY_PERCENT} %");
-    Err(Failure::measurement(message).hint("stop what else runs, and measure again").into())
+    Err(Failure::measurement(message).hint("stop other programs, or add --allow-busy").into())
 }
 
-/// `None` where the system does not say.
+/// Returns the processor time; `None` if the system does not provide it.
 fn ticks() -> Option<Ticks> {
     parse(&fs::read_to_string("/proc/stat").ok()?)
 }
 
-/// user nice system idle iowait irq softirq steal: what waits and what is idle is not busy.
+/// Parses the fields user, nice, system, idle, iowait, irq, softirq and steal; idle and iowait are not busy.
 fn parse(text: &str) -> Option<Ticks> {
     let line = text.lines().next()?.strip_prefix("cpu ")?;
     let mut all = 0;
@@ -66,10 +69,10 @@ fn percent(before: Ticks, after: Ticks) -> u64 {
     after.busy.saturating_sub(before.busy) * 100 / all
 }
 
-/// Returns random bytes for payloads that do not compress.
+/// Returns random bytes for payloads, which cannot be compressed.
 ///
 /// # Errors
-/// Exit 1 where the system gives none.
+/// Exit 1 if the system has none.
 pub(super) fn random(length: usize) -> Result<Vec<u8>> {
     let mut bytes = vec![0; length];
     getrandom::fill(&mut bytes)

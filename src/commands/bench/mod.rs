@@ -1,8 +1,8 @@
-//! `prkdb bench`: what this machine can do, and what a node does on it.
+//! `prkdb bench`: measures this machine, and a node on it.
 //!
-//! Every figure can be printed with its ratio to a limit of the machine that was measured in the same
-//! run ([`limits`]): the disk without a database, a call without work. The other side of a call is a
-//! child process, as a node is. A busy machine is no result ([`machine`]).
+//! Each figure can be compared with a limit of the machine that is measured in the same run ([`limits`]): the disk
+//! without a database, or a call that does nothing. As with a node, the server of such a call is another process. On
+//! a busy machine it refuses to measure ([`machine`]).
 
 mod args;
 mod echo;

@@ -1,4 +1,4 @@
-//! Puts and gets against a node, in a collection of their own.
+//! Measures puts and gets on a node, in a temporary collection.
 
 use std::{rc::Rc, time::Duration};
 
@@ -15,21 +15,21 @@ use crate::commands::{
     session::{self, Session},
 };
 
-/// Puts under way while keys are prepared.
+/// Number of concurrent puts while keys are prepared.
 const PREPARING_CLIENTS: u32 = 64;
 
-/// What is measured.
+/// Operation to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Operation {
     /// Single puts.
     Put,
     /// Single linearizable gets of existing keys.
     Get,
-    /// So many gets of a hundred operations, the rest puts.
+    /// Gets and puts; the number is the percentage of gets.
     Mixed(u8),
 }
 
-/// A node and a collection on it.
+/// A node with a temporary collection.
 pub(super) struct Bench {
     client: Client,
     collection: String,
@@ -42,7 +42,7 @@ impl Bench {
     /// Connects and creates the collection.
     ///
     /// # Errors
-    /// 4 where no node answers, 2 where the keyspace does not fit into the keys.
+    /// 4 if no node answers, 2 if the keys are too short for the keyspace.
     pub(super) async fn new(
         session: &Session,
         args: &LoadArgs,
@@ -64,15 +64,15 @@ impl Bench {
         let client = Client::connect(options).await.map_err(|error| session::failure(&error))?;
         let settings = wire::CollectionSettings { partitions: 3, ..Default::default() };
         let collection = made.create(&client, settings).await?;
-        // Twice the value: each one is another window of it.
+        // Twice as long as a value: each value is a different part of it.
         let payload = Rc::from(random(value_size * 2 + 1)?);
         Ok(Self { client, collection, keys: args.keyspace.get(), key_size, payload })
     }
 
-    /// Measures.
+    /// Runs the measurement.
     ///
     /// # Errors
-    /// Where nothing could be measured.
+    /// If nothing could be measured.
     pub(super) async fn measure(&self, operation: Operation, args: &LoadArgs) -> Result<Seen> {
         if operation != Operation::Put {
             self.prepare().await?;
@@ -143,7 +143,7 @@ impl Bench {
     }
 }
 
-/// Spreads numbers over all 64 bits (the finalizer of `SplitMix64`, Steele 2014).
+/// Spreads numbers over all 64 bits (finalizer of `SplitMix64`, Steele 2014).
 fn scattered(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

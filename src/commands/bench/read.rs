@@ -1,4 +1,4 @@
-//! Reading all that was produced, with a consumer group and without one, to compare them.
+//! Reads all produced events, with and without a consumer group, to compare both.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,10 +8,10 @@ use prkdb_client::{
 
 use crate::commands::{failure::Result, session};
 
-/// Reads to the end; returns records and bytes.
+/// Reads to the end; returns the number of records and bytes.
 ///
 /// # Errors
-/// Those of the client.
+/// Errors of the client.
 pub(super) async fn alone(
     client: &Client,
     collection: &str,
@@ -26,10 +26,10 @@ pub(super) async fn alone(
     Ok(read)
 }
 
-/// As [`alone`], as a member of a group that has the name of the collection.
+/// Like [`alone`], but as a member of a group with the name of the collection.
 ///
 /// # Errors
-/// As there.
+/// As [`alone`].
 pub(super) async fn for_group(
     client: &Client,
     collection: &str,
@@ -38,7 +38,6 @@ pub(super) async fn for_group(
     let failed = |error: ClientError| session::failure(&error);
     let name: Arc<str> = Arc::from(collection);
     let end = |(partition, end): (&u32, &u64)| {
-        // The clone counts a reference.
         (CollectionPartition { collection: Arc::clone(&name), partition: *partition }, *end)
     };
     let builder = Consumer::builder().group(collection).topics([collection]);
@@ -49,12 +48,12 @@ pub(super) async fn for_group(
         count(&batch, &mut read)?;
     }
     consumer.leave().await.map_err(failed)?;
-    // The last one to leave takes it away; for the others it has members.
+    // Only the last member can delete the group; for the others it still has members.
     let _still_used = client.delete_group(collection).await;
     Ok(read)
 }
 
-/// Counts the records of a batch, and the bytes of their keys and values.
+/// Adds the records of a batch, and the bytes of their keys and values.
 fn count(batch: &FetchedBatch, (records, bytes): &mut (u64, u64)) -> Result {
     let mut size = 0;
     for record in batch.records() {

@@ -1,4 +1,4 @@
-//! Figures, and how they are printed.
+//! Figures of a measurement, and their output.
 
 use std::{path::Path, time::Duration};
 
@@ -29,12 +29,12 @@ const LISTING: Listing = Listing {
     empty: "(no figures)",
 };
 
-/// One measured figure.
+/// A figure.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Figure {
-    /// What was measured.
+    /// Name of what was measured.
     pub name: String,
-    /// How much, in `unit`.
+    /// Value in `unit`.
     pub value: f64,
     /// `1/s` or `B/s`.
     pub unit: &'static str,
@@ -42,12 +42,12 @@ pub(super) struct Figure {
     pub latencies_us: Option<[u64; 5]>,
     /// The slowest operations.
     pub slowest: Vec<Slow>,
-    /// The share of a limit, and which.
+    /// Ratio to a limit of the machine, and the name of the limit.
     pub ratio: Option<(f64, String)>,
 }
 
 impl Figure {
-    /// Operations in a second.
+    /// Creates a figure in operations per second.
     pub(super) fn rate(name: &str, value: f64) -> Self {
         Self {
             name: name.to_owned(),
@@ -59,17 +59,17 @@ impl Figure {
         }
     }
 
-    /// Bytes in a second.
+    /// Creates a figure in bytes per second.
     pub(super) fn bytes(name: &str, bytes: u64, elapsed: Duration) -> Self {
         Self { unit: "B/s", ..Self::rate(name, per_second(bytes, elapsed)) }
     }
 
-    /// Adds percentiles, and the slowest.
+    /// Adds percentiles and the slowest operations.
     pub(super) fn with_latencies(self, seen: &Seen) -> Self {
         self.with_percentiles(&seen.latencies)
     }
 
-    /// Adds percentiles, and the slowest.
+    /// Adds percentiles and the slowest operations.
     pub(super) fn with_percentiles(mut self, latencies: &Latencies) -> Self {
         let us = |percent| micros(latencies.percentile(percent));
         self.latencies_us = Some([us(50.0), us(90.0), us(99.0), us(99.9), us(100.0)]);
@@ -77,7 +77,7 @@ impl Figure {
         self
     }
 
-    /// Compares it with a limit.
+    /// Adds the ratio to a limit.
     pub(super) fn against(mut self, limit: &Self) -> Self {
         self.ratio = Some((self.value / limit.value.max(f64::MIN_POSITIVE), limit.name.clone()));
         self
@@ -137,30 +137,30 @@ fn micros(took: Duration) -> u64 {
     u64::try_from(took.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Tenths are enough for a measurement.
+/// Rounds to one decimal digit.
 fn rounded(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-/// Returns so many in a second.
+/// Returns a number per second.
 pub(super) fn per_second(count: u64, elapsed: Duration) -> f64 {
-    // Exact up to 2^53, which is more than a run counts.
+    // Exact up to 2^53.
     let high = f64::from(u32::try_from(count >> 32).unwrap_or(u32::MAX)) * 4_294_967_296.0;
     let low = f64::from(u32::try_from(count & 0xffff_ffff).unwrap_or(u32::MAX));
     (high + low) / elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
 }
 
-/// What a run has to tell.
+/// Result of a run.
 pub(super) struct Report {
     /// `limits`, `put`, `get`, `mixed`, `produce` or `consume`.
     pub bench: &'static str,
-    /// The settings of the run, for the document.
+    /// Settings of the run, for the JSON document.
     pub settings: Object,
-    /// What was measured.
+    /// Measured figures.
     pub figures: Vec<Figure>,
-    /// Operations that failed.
+    /// Number of failed operations.
     pub errors: u64,
-    /// What was expected, and whether it holds.
+    /// Expectations of `--expect-*` options, and whether they are met.
     pub expectations: Vec<(String, bool)>,
 }
 
@@ -184,7 +184,7 @@ impl Report {
     /// Prints the result, and writes it to a file if one is named.
     ///
     /// # Errors
-    /// 1 where an expectation is not met or operations failed, 13 where the file cannot be written.
+    /// 1 if an expectation is not met or operations failed, 13 if the file cannot be written.
     pub(super) fn finish(&self, session: &mut Session, file: Option<&Path>) -> Result {
         let document = self.document();
         if let Some(path) = file {

@@ -1,4 +1,4 @@
-//! `bench` from its arguments to its result.
+//! Runs `bench`.
 
 use super::{
     args::{Args, Command, EventArgs, LimitsArgs, LoadArgs},
@@ -21,7 +21,7 @@ use crate::commands::{
 /// Runs `bench`.
 ///
 /// # Errors
-/// 1 where the machine is busy or an expectation is missed; else as the table of exit codes says.
+/// 1 if the machine is busy or an expectation is not met; else as the table of exit codes says.
 pub fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     match args.command {
@@ -45,7 +45,7 @@ pub fn run(session: &mut Session, args: Args) -> Result {
     }
 }
 
-/// Runs a measurement until it ends or a signal does; after that its collection goes too.
+/// Runs a measurement until it ends or a signal stops it, and drops its collection.
 fn measured(
     session: &mut Session,
     measurement: impl AsyncFnOnce(&mut Session, &TemporaryCollection) -> Result,
@@ -62,9 +62,9 @@ fn measured(
 }
 
 async fn limits(session: &mut Session, args: &LimitsArgs) -> Result {
-    machine::check_quiet().await?;
+    machine::check_quiet(args.allow_busy).await?;
     let figures = limits::all(&args.data_dir, args.duration).await?;
-    machine::check_quiet().await?;
+    machine::check_quiet(args.allow_busy).await?;
     let report = Report {
         bench: "limits",
         settings: Object::default(),
@@ -81,13 +81,13 @@ async fn load(
     operation: Operation,
     args: &LoadArgs,
 ) -> Result {
-    machine::check_quiet().await?;
+    machine::check_quiet(args.allow_busy).await?;
     let bench = Bench::new(session, args, made).await?;
     let measured = measure(&bench, operation, args).await;
     let dropped = made.drop().await;
     let (seen, limit) = measured?;
     dropped?;
-    machine::check_quiet().await?;
+    machine::check_quiet(args.allow_busy).await?;
     if let Some(failure) = seen.first_error.clone().filter(|_| seen.latencies.count() == 0) {
         return Err(failure.into());
     }
@@ -131,11 +131,11 @@ async fn measure(
     Ok((seen, Some(limit(operation, args).await?)))
 }
 
-/// The limit of the machine for what was measured.
+/// Measures the machine's limit for an operation.
 ///
-/// A get, alone or among puts: an empty call with as many under way. A put by one client: an empty call and a sync of the
-/// same bytes, one after the other. Several: the smaller of empty calls with as many under way and a
-/// sync for each group of as many records.
+/// For gets, and for a mix: empty calls with the same number of clients. For puts of one client: an empty call,
+/// followed by a sync of the same bytes. For puts of several clients: the smaller of two rates, that of empty calls,
+/// and that of records if one sync covers a record of each client.
 async fn limit(operation: Operation, args: &LoadArgs) -> Result<Figure> {
     let duration = args.duration.min(std::time::Duration::from_secs(2));
     let echo = Echo::start().await?;
@@ -172,7 +172,7 @@ fn settings(args: &LoadArgs) -> Object {
     settings
 }
 
-/// What of a stream is measured.
+/// Kind of a measurement of events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stream {
     Produce,
@@ -185,7 +185,7 @@ async fn events(
     stream: Stream,
     args: &EventArgs,
 ) -> Result {
-    machine::check_quiet().await?;
+    machine::check_quiet(args.allow_busy).await?;
     let events = Events::new(session, args, made).await?;
     let seen = match (stream, args.rate) {
         (Stream::Produce, _) => events.produce().await,
@@ -197,7 +197,7 @@ async fn events(
     dropped?;
     let limits =
         if args.with_limits { event_limits(stream, args).await? } else { EventLimits::default() };
-    machine::check_quiet().await?;
+    machine::check_quiet(args.allow_busy).await?;
     let name = match (stream, args.rate) {
         (Stream::Produce, _) => "produce, sync",
         (Stream::Consume, None) => "consume",
@@ -224,12 +224,12 @@ async fn events(
     report.finish(session, args.result.as_deref())
 }
 
-/// What limits a stream.
+/// Limits of the machine for events.
 #[derive(Debug, Default)]
 struct EventLimits {
-    /// What it is compared with.
+    /// Limits that the result is compared with.
     named: Vec<Figure>,
-    /// The same bytes going one way only, which is stricter than an echo of them.
+    /// Sending the same bytes in one direction only, which is a stricter limit than an echo.
     beside: Option<Figure>,
 }
 
@@ -239,7 +239,7 @@ impl EventLimits {
     }
 }
 
-/// An echo of the same bytes; what is produced goes to the disk too.
+/// Measures an echo of the same bytes, and for producing also the disk.
 async fn event_limits(stream: Stream, args: &EventArgs) -> Result<EventLimits> {
     let duration = args.duration.min(std::time::Duration::from_secs(2));
     let echo = Echo::start().await?;

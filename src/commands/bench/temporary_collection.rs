@@ -1,4 +1,4 @@
-//! The collection of a measurement: it goes with it, however that ends.
+//! The collection of a measurement, which is dropped however the measurement ends.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -10,10 +10,10 @@ use crate::commands::{
     session,
 };
 
-/// How long it may take to drop it after a signal.
+/// Time limit for dropping it after a signal.
 const CLEARING_UP: Duration = Duration::from_secs(5);
 
-/// A collection that was made and is not dropped yet, if there is one.
+/// The collection, until it is dropped.
 #[derive(Default)]
 pub(super) struct TemporaryCollection(RefCell<Option<(Client, String)>>);
 
@@ -28,17 +28,17 @@ impl TemporaryCollection {
         settings: wire::CollectionSettings,
     ) -> Result<String> {
         let name = format!("__bench_{}", hex::encode(random(8)?));
-        // Before it is there: a signal may come while it is created. The clone shares the connections.
+        // Store it before it exists: a signal may arrive while it is being created.
         self.0.replace(Some((client.clone(), name.clone())));
         let created = client.create_collection(&name, settings).await;
         created.map_err(|error| session::failure(&error))?;
         Ok(name)
     }
 
-    /// Drops it.
+    /// Drops the collection.
     ///
     /// # Errors
-    /// As the table of exit codes says, with the command that does it later.
+    /// As the table of exit codes says, with a command that can drop it later.
     pub(super) async fn drop(&self) -> Result {
         let made = self.0.borrow().clone();
         let Some((client, name)) = made else { return Ok(()) };
@@ -51,7 +51,7 @@ impl TemporaryCollection {
         }
     }
 
-    /// Drops it after a signal, within a few seconds, and says how the command ends.
+    /// Drops the collection after a signal, within a few seconds; returns how the command ends.
     pub(super) async fn drop_after(&self, code: u8) -> Stop {
         let message = match tokio::time::timeout(CLEARING_UP, self.drop()).await {
             Ok(Ok(()) | Err(Stop::Quiet(_))) => return Stop::Quiet(code),
@@ -89,11 +89,11 @@ mod tests {
     use super::*;
     use crate::commands::exit;
 
-    /// A server that knows the names of collections and nothing else.
+    /// A server that only knows the names of collections.
     #[derive(Clone, Default)]
     struct Names {
         names: Arc<Mutex<BTreeSet<String>>>,
-        /// Whether it drops none.
+        /// It refuses to drop collections.
         is_full: bool,
     }
 
@@ -139,6 +139,13 @@ mod tests {
             Err(Status::unimplemented("not here"))
         }
 
+        async fn rename(
+            &self,
+            _: Request<v1::RenameCollectionRequest>,
+        ) -> std::result::Result<Response<v1::RenameCollectionReply>, Status> {
+            Err(Status::unimplemented("not here"))
+        }
+
         async fn truncate(
             &self,
             _: Request<v1::TruncateCollectionRequest>,
@@ -147,7 +154,7 @@ mod tests {
         }
     }
 
-    /// Returns how a measurement ends that a signal stopped, and the collections that are left.
+    /// Returns how a measurement ends after a signal, and the remaining collections.
     async fn stopped(server: Names) -> (Stop, Vec<String>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,4 @@
-//! `prkdb collection truncate`: the beginnings of partitions go.
+//! `prkdb collection truncate`: deletes the oldest records of a collection.
 
 use prkdb_client::wire::{TruncateCollectionRequest, truncate_collection_request::Before};
 
@@ -23,16 +23,16 @@ const LISTING: Listing = Listing {
 /// Arguments of `collection truncate`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n\nThe records before are gone, and keys whose latest record is among them."
+    after_help = "Examples:\n  prkdb collection truncate events --before 100 --partition 0 --yes\n  prkdb collection truncate events --before @2013-06-01T00:00:00Z --yes\n\nThis also deletes the keys whose latest record is removed."
 )]
 pub(super) struct Args {
     /// Name
     #[arg(add = complete::collections())]
     name: String,
-    /// What is before this offset, or before the first record with this time or a later one
+    /// First offset to keep, or @TIME: keep from the first record with that time or a later one
     #[arg(long, value_name = "latest|OFFSET|@TIME", value_parser = PositionArg::end)]
     before: PositionArg,
-    /// One partition alone
+    /// Only this partition
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
 }
@@ -40,21 +40,21 @@ pub(super) struct Args {
 /// Runs `collection truncate`.
 ///
 /// # Errors
-/// 3 where the collection or the partition does not exist, 9 where it is not confirmed.
+/// 3 if the collection or the partition does not exist, 9 if it is not confirmed.
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.begin(LISTING)?;
     let before = match args.before.at(session, "--before")? {
         At::Time(time_ms) => Before::TimestampMs(time_ms),
         At::Offset(offset) => Before::Offset(offset),
         At::Earliest => Before::Offset(0),
-        // What lies behind the end is the end.
+        // The server reads an offset after the end as the end.
         At::Latest => Before::Offset(u64::MAX),
     };
     let of = match args.partition {
         Some(partition) => format!("partition {partition} of "),
         None => String::new(),
     };
-    let what = format!("let {of}collection '{}' begin later: what is before is gone", args.name);
+    let what = format!("delete the oldest records of {of}collection '{}'", args.name);
     session.confirmation.destructive(&what)?;
     let client = session.client().await?;
     let request = TruncateCollectionRequest {

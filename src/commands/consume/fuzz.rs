@@ -1,19 +1,19 @@
-//! What mutated bytes are given to: places and formats of records.
+//! Entry points for fuzzing the parsers of positions and record formats.
 
 use prkdb_types::RecordView;
 
 use super::{start_at::PositionArg, template::Template};
 
-/// Reads where a partition begins and where it ends; returns both as they are shown.
+/// Parses a start and an end position; returns both as text.
 pub fn place(text: &str) -> (Result<String, String>, Result<String, String>) {
     let shown = |place: PositionArg| format!("{place:?}");
     (text.parse().map(shown), PositionArg::end(text).map(shown))
 }
 
-/// Reads a format, and prints a record with it: for a file, and for a terminal.
+/// Parses a record format, and formats a record with it: for a file, and for a terminal.
 ///
 /// # Errors
-/// What is wrong with the format.
+/// The format is invalid.
 pub fn template(text: &str, record: &RecordView<'_>) -> Result<(Vec<u8>, Vec<u8>), String> {
     let template = Template::parse(text)?;
     let (mut plain, mut escaped) = (Vec::new(), Vec::new());

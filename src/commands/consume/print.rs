@@ -1,65 +1,25 @@
-//! How records are printed.
+//! Prints records.
 
 use std::fmt::Write as _;
 
-use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use prkdb_types::RecordView;
-use serde::{
-    Serialize, Serializer,
-    ser::{SerializeMap as _, SerializeSeq as _, SerializeTuple as _},
-};
 
 use super::template::Template;
 use crate::commands::{
     failure::{Failure, Result},
-    output::{Cell, Column, Format, Kind, Listing, Output, Rows, TimeStyle, escape_into},
+    output::{Cell, Format, Output, Rows, escape_into},
     stderr::Stderr,
 };
+use crate::documents::records::{AsObject, FIELDS, Field, RECORDS, Shown};
 
-const RECORDS: Listing = Listing {
-    schema: "prkdb.consume/1",
-    columns: &[
-        Column::new("PARTITION", "partition", Kind::Number),
-        Column::new("OFFSET", "offset", Kind::Number),
-        Column::new("TIMESTAMP", "timestamp", Kind::Time),
-        Column::new("KEY", "key", Kind::Bytes),
-        Column::new("VALUE", "value", Kind::Bytes),
-        Column::new("COLLECTION", "collection", Kind::Text),
-        Column::new("HEADERS", "headers", Kind::Text),
-    ],
-    empty: "(no records)",
-};
-
-/// The columns that are shown where none are asked for; JSON has all.
+/// Number of columns that are shown by default; JSON contains all.
 const SHOWN: usize = 5;
-
-/// What a column shows, in the order of the columns.
-const FIELDS: [Field; RECORDS.columns.len()] = [
-    Field::Partition,
-    Field::Offset,
-    Field::Timestamp,
-    Field::Key,
-    Field::Value,
-    Field::Collection,
-    Field::Headers,
-];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Field {
-    Partition,
-    Offset,
-    Timestamp,
-    Key,
-    Value,
-    Collection,
-    Headers,
-}
 
 /// Prints records.
 pub(crate) struct Printer {
     collection: String,
     form: Form,
-    /// Holds one record.
+    /// Buffer for one record.
     line: String,
 }
 
@@ -69,10 +29,10 @@ enum Form {
 }
 
 impl Printer {
-    /// Begins to print.
+    /// Starts the output.
     ///
     /// # Errors
-    /// An unknown column, or a form that does not go with a template, is exit 2.
+    /// Exit 2 for an unknown column, or for an output format that cannot be combined with `--format`.
     pub(crate) fn begin(
         output: &mut Output,
         collection: &str,
@@ -122,7 +82,7 @@ impl Printer {
         match output.options.format {
             format @ (Format::Json | Format::Ndjson) => {
                 let schema = (format == Format::Ndjson).then_some(RECORDS.schema);
-                rows.item(output, &AsObject { schema, fields, shown })
+                rows.item(output, &AsObject { schema, fields, shown, preview: usize::MAX })
             }
             Format::Plain => {
                 self.line.clear();
@@ -136,7 +96,7 @@ impl Printer {
         }
     }
 
-    /// Hands over what was printed: the next record may take its time.
+    /// Flushes the output, since the next record may take a while.
     ///
     /// # Errors
     /// As [`Output::bytes`].
@@ -147,7 +107,7 @@ impl Printer {
         }
     }
 
-    /// Ends what is printed.
+    /// Completes the output.
     ///
     /// # Errors
     /// As [`Output::bytes`].
@@ -157,15 +117,6 @@ impl Printer {
             Form::Template { .. } => output.flush(),
         }
     }
-}
-
-/// A record with what is known beside it.
-#[derive(Clone, Copy)]
-struct Shown<'a> {
-    collection: &'a str,
-    partition: u32,
-    record: &'a RecordView<'a>,
-    time: TimeStyle,
 }
 
 impl Shown<'_> {
@@ -200,7 +151,7 @@ impl Shown<'_> {
         line.push('\n');
     }
 
-    /// `name=value` with commas between; a hyphen where there is none.
+    /// Appends headers as `name=value`, separated by commas; a hyphen if there are none.
     fn add_headers(&self, line: &mut String) {
         let before = line.len();
         for (name, value) in self.record.headers() {
@@ -235,110 +186,11 @@ impl Shown<'_> {
     }
 }
 
-/// As a cell of `plain` shows bytes: a hyphen stands for none.
+/// Appends bytes like a cell of the format `plain`; a hyphen for `None`.
 fn add_bytes(line: &mut String, bytes: Option<&[u8]>) {
     match bytes {
         None | Some(b"") => line.push('-'),
         Some(b"-") => line.push_str("\\x2d"),
         Some(bytes) => escape_into(line, bytes),
-    }
-}
-
-/// A record as a JSON object.
-struct AsObject<'a> {
-    schema: Option<&'static str>,
-    fields: &'a [Field],
-    shown: Shown<'a>,
-}
-
-impl Serialize for AsObject<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let Shown { collection, partition, record, time } = self.shown;
-        let mut map = serializer.serialize_map(None)?;
-        if let Some(schema) = self.schema {
-            map.serialize_entry("schema", schema)?;
-        }
-        for field in self.fields {
-            match field {
-                Field::Partition => map.serialize_entry("partition", &partition)?,
-                Field::Offset => map.serialize_entry("offset", &record.offset)?,
-                Field::Timestamp if time == TimeStyle::EpochMs => {
-                    map.serialize_entry("timestamp", &record.timestamp_ms)?;
-                }
-                Field::Timestamp => {
-                    let mut buffer = [0; 24];
-                    let text = time.text_in(record.timestamp_ms, &mut buffer);
-                    map.serialize_entry("timestamp", &*text)?;
-                }
-                Field::Key => bytes_entry(&mut map, ("key", "key_b64"), record.key)?,
-                Field::Value => bytes_entry(&mut map, ("value", "value_b64"), record.value)?,
-                Field::Collection => map.serialize_entry("collection", collection)?,
-                Field::Headers => {
-                    let is_text = |(_, value): (&str, Option<&[u8]>)| {
-                        std::str::from_utf8(value.unwrap_or_default()).is_ok()
-                    };
-                    let is_text = record.headers().all(is_text);
-                    let name = if is_text { "headers" } else { "headers_b64" };
-                    map.serialize_entry(name, &Headers { record, is_text })?;
-                }
-            }
-        }
-        map.end()
-    }
-}
-
-/// Text where the bytes are UTF-8, else base64 under the other name; null where there are none.
-fn bytes_entry<M: serde::ser::SerializeMap>(
-    map: &mut M,
-    (name, name_b64): (&'static str, &'static str),
-    bytes: Option<&[u8]>,
-) -> std::result::Result<(), M::Error> {
-    match bytes.map(std::str::from_utf8) {
-        None => map.serialize_entry(name, &()),
-        Some(Ok(text)) => map.serialize_entry(name, text),
-        Some(Err(_)) => map.serialize_entry(name_b64, &AsBase64(bytes.unwrap_or_default())),
-    }
-}
-
-struct AsBase64<'a>(&'a [u8]);
-
-impl Serialize for AsBase64<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
-    }
-}
-
-/// `[["name", "value"]]`.
-struct Headers<'a> {
-    record: &'a RecordView<'a>,
-    is_text: bool,
-}
-
-impl Serialize for Headers<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let mut list = serializer.serialize_seq(None)?;
-        for (name, value) in self.record.headers() {
-            list.serialize_element(&Header { name, value, is_text: self.is_text })?;
-        }
-        list.end()
-    }
-}
-
-struct Header<'a> {
-    name: &'a str,
-    value: Option<&'a [u8]>,
-    is_text: bool,
-}
-
-impl Serialize for Header<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
-        let mut pair = serializer.serialize_tuple(2)?;
-        pair.serialize_element(self.name)?;
-        let value = self.value.unwrap_or_default();
-        match std::str::from_utf8(value) {
-            Ok(text) if self.is_text => pair.serialize_element(text)?,
-            _ => pair.serialize_element(&AsBase64(value))?,
-        }
-        pair.end()
     }
 }

@@ -1,4 +1,4 @@
-//! Positions in partitions as a command line names them.
+//! Positions in partitions, as options name them.
 
 use std::str::FromStr;
 
@@ -13,9 +13,9 @@ use crate::commands::{
 /// A position in each partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum At {
-    /// The first record there is.
+    /// The first record that exists.
     Earliest,
-    /// Behind the last one.
+    /// The end: after the last record.
     Latest,
     /// An offset.
     Offset(u64),
@@ -26,7 +26,7 @@ pub(crate) enum At {
 /// A position as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PositionArg {
-    /// One that depends on nothing.
+    /// A position that does not depend on the clock or a time zone.
     At(At),
     /// The first record with this time or a later one.
     Since(Moment),
@@ -43,7 +43,7 @@ impl FromStr for PositionArg {
         }
         if let Some(time) = text.strip_prefix('@') {
             let read = Moment::parse(time).map(Self::Since);
-            return read.ok_or_else(|| format!("no time; behind the @ {FORMS}"));
+            return read.ok_or_else(|| format!("not a time; after the @ {FORMS}"));
         }
         let offset = text.parse().map(|offset| Self::At(At::Offset(offset)));
         offset.map_err(|_| "not earliest, latest, OFFSET or @TIME".into())
@@ -51,7 +51,7 @@ impl FromStr for PositionArg {
 }
 
 impl PositionArg {
-    /// Reads a position where a partition ends: one that is not there from the beginning.
+    /// Parses an end position, which cannot be `earliest`.
     pub(crate) fn end(text: &str) -> std::result::Result<Self, String> {
         match text.parse() {
             Ok(Self::At(At::Earliest)) | Err(_) if !text.starts_with('@') => {
@@ -61,10 +61,10 @@ impl PositionArg {
         }
     }
 
-    /// Returns what it stands for, and says so of a time.
+    /// Resolves the position, and prints how a time was understood.
     ///
     /// # Errors
-    /// 2 where there is no such time.
+    /// 2 if there is no such time.
     pub(crate) fn at(self, session: &Session, flag: &str) -> Result<At> {
         match self {
             Self::At(at) => Ok(at),
@@ -76,7 +76,7 @@ impl PositionArg {
 }
 
 impl At {
-    /// Returns it for the client's consumer.
+    /// Returns the position for a consumer of the client.
     pub(crate) fn start(self) -> StartAt {
         match self {
             Self::Earliest => StartAt::Earliest,
@@ -86,7 +86,7 @@ impl At {
         }
     }
 
-    /// Returns it for the wire.
+    /// Returns the position for a request.
     pub(crate) fn position(self) -> wire::Position {
         use wire::position::Place as Wire;
         let place = match self {
@@ -129,6 +129,6 @@ mod tests {
         assert_eq!(PositionArg::end("latest"), Ok(PositionArg::At(At::Latest)));
         assert_eq!(PositionArg::end("7"), Ok(PositionArg::At(At::Offset(7))));
         assert!(PositionArg::end("earliest").is_err());
-        assert!(PositionArg::end("@soon").unwrap_err().contains("no time"));
+        assert!(PositionArg::end("@soon").unwrap_err().contains("not a time"));
     }
 }

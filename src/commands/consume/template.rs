@@ -1,4 +1,4 @@
-//! A line of a person's own: `%k\t%v\n`.
+//! User-defined formats of records, such as `%k\t%v\n`.
 
 use prkdb_types::RecordView;
 
@@ -21,10 +21,10 @@ enum Part {
 }
 
 impl Template {
-    /// Reads a format: C escapes, and codes that begin with `%`.
+    /// Parses a format: C escapes, and codes that begin with `%`.
     ///
     /// # Errors
-    /// What is wrong.
+    /// The problem.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -52,7 +52,7 @@ impl Template {
         Ok(Self(parts))
     }
 
-    /// Adds a record to `to`, its bytes as they are.
+    /// Appends a formatted record to `to`, with its bytes unchanged.
     pub(crate) fn add(
         &self,
         to: &mut Vec<u8>,
@@ -74,7 +74,7 @@ impl Template {
         }
     }
 
-    /// As [`Self::add`] for a terminal, which gets no control characters of stored data.
+    /// Like [`Self::add`] for a terminal: control characters of stored data are escaped.
     pub(crate) fn add_escaped(
         &self,
         to: &mut Vec<u8>,
@@ -89,7 +89,7 @@ impl Template {
                 continue;
             }
             raw.clear();
-            // A part is few bytes; a terminal is slow.
+            // Copying a small part is cheap compared to the terminal.
             Self(vec![part.clone()]).add(&mut raw, collection, partition, record);
             let mut text = String::new();
             escape_into(&mut text, &raw);
@@ -111,7 +111,7 @@ fn add_number(to: &mut Vec<u8>, number: impl std::fmt::Display) {
     let _written = write!(to, "{number}");
 }
 
-/// `name=value`, with commas between.
+/// Appends headers as `name=value`, separated by commas.
 fn add_headers(to: &mut Vec<u8>, record: &RecordView<'_>) {
     for (index, (name, value)) in record.headers().enumerate() {
         if index > 0 {

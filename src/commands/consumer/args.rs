@@ -1,4 +1,4 @@
-//! The flags of `consumer`.
+//! Options of `consumer`.
 
 use prkdb_client::wire::plan_offset_reset_request::Scope;
 
@@ -23,21 +23,23 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List the consumer groups
+    /// List consumer groups
     List(ListArgs),
-    /// Print how far groups are, partition by partition
+    /// Show the committed offset and the lag of each partition
     Describe(DescribeArgs),
-    /// Print how many records groups are behind
+    /// Show the lag of each group: its unread records
     Lag(LagArgs),
-    /// Print who reads for groups, and which partitions
+    /// List the members of groups, and their partitions
     Members(MembersArgs),
     /// Wait until a group has members, or has none
     Wait(WaitArgs),
-    /// Remove groups without members, and their offsets
+    /// Remove one member from a group, and give its partitions to the others
+    RemoveMember(RemoveMemberArgs),
+    /// Delete groups without members, with their offsets
     Delete(DeleteArgs),
-    /// Take the commits of a group without members away
+    /// Delete committed offsets of a group without members
     DeleteOffsets(DeleteOffsetsArgs),
-    /// Print the last resets of a group's offsets
+    /// List the last offset resets of a group
     History(HistoryArgs),
     /// The same as `prkdb reset-offset`
     #[command(hide = true)]
@@ -57,7 +59,7 @@ pub(super) struct ListArgs {
     pub(super) topic: Option<String>,
 }
 
-/// What a group is, as `consumer list` has it.
+/// States of a group, as `consumer list` shows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum GroupState {
     /// Without members.
@@ -69,7 +71,7 @@ pub(super) enum GroupState {
 }
 
 impl GroupState {
-    /// Returns what the wire calls it.
+    /// Returns the name of the state in requests.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Empty => "empty",
@@ -95,7 +97,7 @@ pub(super) struct LagArgs {
     /// Groups [default: all]
     #[arg(value_name = "GROUP", add = complete::groups())]
     pub(super) groups: Vec<String>,
-    /// Exit with 10 where a partition has more records waiting
+    /// Exit with 10 if a partition has a larger lag
     #[arg(long, value_name = "N")]
     pub(super) fail_above: Option<u64>,
 }
@@ -114,12 +116,27 @@ pub(super) struct WaitArgs {
     /// Group
     #[arg(add = complete::groups())]
     pub(super) group: String,
-    /// What it is to be
+    /// State to wait for
     #[arg(long, value_name = "empty|stable", value_parser = settled)]
     pub(super) state: GroupState,
+    /// Also wait for a group that does not exist yet
+    #[arg(long)]
+    pub(super) allow_new: bool,
 }
 
-/// Parses a state that lasts.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb consumer remove-member my-group pod-3\n\nUse it for a member that is gone for good or hangs, instead of waiting for its session timeout. A member that still runs joins again."
+)]
+pub(super) struct RemoveMemberArgs {
+    /// Group
+    #[arg(add = complete::groups())]
+    pub(super) group: String,
+    /// Id or instance id of the member, as `prkdb consumer members` prints them
+    pub(super) member: String,
+}
+
+/// Parses a state that `wait` can wait for.
 fn settled(text: &str) -> Result<GroupState, String> {
     match text {
         "empty" => Ok(GroupState::Empty),
@@ -134,7 +151,7 @@ pub(super) struct DeleteArgs {
     /// Groups
     #[arg(value_name = "GROUP", required = true, add = complete::groups())]
     pub(super) groups: Vec<String>,
-    /// Succeed where a group does not exist
+    /// Succeed if a group does not exist
     #[arg(long)]
     pub(super) if_exists: bool,
 }

@@ -1,4 +1,4 @@
-//! The flights as a stream of events: produced, and consumed from a date.
+//! Produces the flights as events, and consumes them from a date on.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const COLLECTION: &str = "departures";
 /// 2013-06-01T00:00:00Z.
 const JUNE_MS: i64 = 1_370_044_800_000;
 
-/// Produces every flight, with the aircraft as the key and the hour of departure as the time.
+/// Produces every flight, with the aircraft as the key and the hour of departure as the timestamp.
 pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut Object) -> Result {
     let settings = wire::CollectionSettings {
         partitions: 3,
@@ -60,7 +60,7 @@ pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut
     Ok(())
 }
 
-/// Reads from the first flight of June on.
+/// Reads the events from June on.
 pub(super) async fn consume_from_june(
     session: &mut Session,
     client: &Client,
@@ -79,7 +79,7 @@ pub(super) async fn consume_from_june(
     Ok(())
 }
 
-/// Reads everything there is.
+/// Reads all events.
 pub(super) async fn consume_all(
     session: &mut Session,
     client: &Client,
@@ -91,7 +91,7 @@ pub(super) async fn consume_all(
     Ok(())
 }
 
-/// Reads up to the ends that the partitions have now; returns how many records, and how long it took.
+/// Reads up to the current ends of the partitions; returns the number of records and the duration.
 async fn consume(client: &Client, start: StartAt) -> Result<(u64, Duration)> {
     let failed = |error: prkdb_client::ClientError| session::failure(&error);
     let begun = Instant::now();

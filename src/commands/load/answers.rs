@@ -1,4 +1,4 @@
-//! What the pipeline does with the answers of the node.
+//! Processes the acknowledgements of batches.
 
 use prkdb_client::{BatchAnswer, BatchFailed, ErrorCode, Outcome};
 use prkdb_types::sequence_after;
@@ -13,10 +13,10 @@ use crate::commands::{
 };
 
 impl Pipeline<'_> {
-    /// Takes one answer; none means that the stream of batches ended.
+    /// Processes an acknowledgement; `None` means that the stream of batches has ended.
     ///
     /// # Errors
-    /// An error that no later record can mend.
+    /// An error after which no further record can be sent.
     pub(super) fn take(&mut self, answer: Option<BatchAnswer>) -> Result {
         match answer {
             None => Err(self.ended().into()),
@@ -34,7 +34,7 @@ impl Pipeline<'_> {
                 let printed = self.offsets.as_mut().map(|offsets| offsets.batch(&acked, &batch));
                 match printed.unwrap_or(Ok(())) {
                     Ok(()) => {}
-                    // Whoever read the offsets went away; the records are sent all the same.
+                    // The reader of the offsets has ended: keep sending records.
                     Err(Stop::Quiet(_)) => self.offsets = None,
                     Err(stop) => return Err(stop),
                 }
@@ -53,7 +53,7 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Why the stream of batches ended before its answers.
+    /// Returns why the stream of batches ended too early.
     fn ended(&self) -> Failure {
         match &self.link {
             Link::Batches { writer, .. } => match writer.resume(0) {
@@ -64,7 +64,7 @@ impl Pipeline<'_> {
         }
     }
 
-    /// A batch that no server will ever take is rejected; every other failure ends the run.
+    /// A batch that no server would accept is rejected; any other failure ends the run.
     fn failed(&mut self, failed: &BatchFailed) -> Result {
         let partition = usize::try_from(failed.partition).unwrap_or(usize::MAX);
         let is_rejected = matches!(
@@ -90,7 +90,7 @@ impl Pipeline<'_> {
             self.count_rejected(entry.start, &entry.raw, &reason)?;
         }
         if self.options.stops_at_error {
-            // It stays the first of its lane that is not stored: a later run begins with it.
+            // It stays the first batch of its lane that is not stored, and a later run starts with it.
             if let Some((place, _)) = batch.start() {
                 self.stop(place.offset);
             }
@@ -99,8 +99,8 @@ impl Pipeline<'_> {
         self.go_on(partition)
     }
 
-    /// Once every answer of a halted partition is there, what came back is sent again, unless sending stops: it
-    /// stands behind what that is for.
+    /// Once all answers for a halted partition have arrived, sends the returned batches again, unless the run is
+    /// stopping before them.
     fn go_on(&mut self, partition: usize) -> Result {
         if self.stop_at.is_some() || !self.lane(partition).in_flight.is_empty() {
             return Ok(());

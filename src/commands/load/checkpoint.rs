@@ -1,8 +1,8 @@
-//! How far a run has come, on disk, so that another can go on.
+//! Checkpoints: the progress of a run in a file, so that a later run can continue.
 //!
-//! The file names, for each lane, the first byte that is not acknowledged and the sequence it is sent
-//! under. It is written whole (temporary file, sync, rename, sync of the directory), and before any
-//! lane is further ahead of it than a server remembers of a producer.
+//! For each lane, the file contains the position of the first unacknowledged record and its sequence number. It is
+//! replaced in one step (temporary file, sync, rename, sync of the directory). It is never further behind a lane than
+//! the number of batches that a server remembers of a producer.
 
 use std::{
     fs::{self, File},
@@ -19,106 +19,106 @@ use super::{read::InputPosition, sticky::Sticky};
 use crate::commands::failure::{Failure, Result};
 
 const SCHEMA: &str = "prkdb.batch-checkpoint/1";
-/// How much of the start and of the end of the prefix is compared.
+/// Size of the samples at the start and the end of the processed input that are compared.
 const SAMPLE_BYTES: u64 = 64 << 10;
-/// The most a checkpoint may hold; thousands of lanes take less.
+/// Largest checkpoint; thousands of lanes need less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// The content of the file.
+/// Content of the file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct State {
-    /// Its schema.
+    /// Name of the schema.
     pub schema: String,
-    /// The input, as an absolute path.
+    /// Absolute path of the input.
     pub input: String,
-    /// Its size then.
+    /// Size of the input at that time.
     pub size: u64,
-    /// When it was changed last, then.
+    /// Modification time of the input at that time.
     pub mtime: String,
-    /// Checksums of the start and the end of what was read.
+    /// Checksums of the start and the end of the processed input.
     pub fingerprint: String,
-    /// Everything before it is acknowledged or rejected.
+    /// All input before this position was acknowledged or rejected.
     pub byte_offset: u64,
-    /// Records before it.
+    /// Number of records before this position.
     pub record: u64,
-    /// Lines before it.
+    /// Number of lines before this position.
     pub line: u64,
-    /// Records written so far.
+    /// Number of stored records.
     pub put: u64,
-    /// Records rejected so far.
+    /// Number of rejected records.
     pub rejected: u64,
-    /// Bytes of keys, values and headers written so far.
+    /// Stored bytes of keys, values and headers.
     pub bytes: u64,
-    /// Under which name records are sent.
+    /// The producer that sends the records.
     pub producer: Producer,
-    /// How far rejected records are written.
+    /// State of the files with rejected records.
     pub rejects: Rejected,
-    /// Where records go.
+    /// Target of the records.
     pub target: Target,
-    /// How records are read and cut.
+    /// Options that determine how records are read and grouped into batches.
     pub args: Value,
 }
 
-/// The producer of a run.
+/// Producer of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Producer {
     /// Its id.
     pub id: u64,
-    /// The time of all records without their own: a repeat must be the same bytes.
+    /// Timestamp of all records without their own: repeated batches must contain the same bytes.
     pub timestamp_ms: i64,
-    /// Where records without a key went before the one at the byte offset.
+    /// Partition for records without a key, before the one at `byte_offset`.
     #[serde(default)]
     pub sticky: Sticky,
-    /// Where each partition stands.
+    /// State of each partition.
     pub lanes: Vec<LaneState>,
 }
 
-/// Where a partition stands.
+/// State of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LaneState {
-    /// Its number.
+    /// Number of the partition.
     pub partition: u32,
-    /// Its records before it are acknowledged.
+    /// All its records before this position were acknowledged.
     pub byte_offset: u64,
-    /// The sequence of its next record.
+    /// Sequence number of its next record.
     pub sequence: u32,
-    /// The first and the last offset of its records.
+    /// First and last offset of its records.
     #[serde(default)]
     pub offsets: Option<(u64, u64)>,
 }
 
-/// How far rejected records are written.
+/// State of the files with rejected records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rejected {
-    /// Rejected records before it are counted.
+    /// Rejected records before this position were written.
     pub byte_offset: u64,
-    /// The length of the file of records.
+    /// Length of the file with records.
     pub bytes: u64,
-    /// The length of the file of reasons.
+    /// Length of the file with reasons.
     pub reasons_bytes: u64,
 }
 
-/// Where records go.
+/// Target of the records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Target {
-    /// The cluster.
+    /// Id of the cluster.
     pub cluster_id: String,
-    /// The collection's name.
+    /// Name of the collection.
     pub collection: String,
-    /// The collection's id: another one of the same name is another.
+    /// Id of the collection, which a new collection of the same name does not share.
     pub collection_id: u32,
-    /// Its partitions.
+    /// Number of partitions.
     pub partitions: u32,
-    /// How keys find their partition.
+    /// Partitioner.
     pub partitioner: i32,
-    /// The most records in a batch.
+    /// Largest number of records in a batch.
     pub batch_records: u32,
-    /// The most bytes in a batch.
+    /// Largest size of a batch in bytes.
     pub batch_bytes: u64,
 }
 
 impl State {
-    /// Returns the state of a run that begins.
+    /// Returns the state at the start of a run.
     pub(crate) fn new(input: &Input, target: Target, args: Value, timestamp_ms: i64) -> Self {
         Self {
             schema: SCHEMA.to_owned(),
@@ -144,7 +144,7 @@ impl State {
         }
     }
 
-    /// Reads the content of a checkpoint.
+    /// Parses the content of a checkpoint.
     pub(super) fn parse(path: &Path, content: &[u8]) -> Result<Self> {
         let state: Self = serde_json::from_slice(content).map_err(|error| {
             Failure::checkpoint_mismatch(format!("checkpoint {}: {error}", path.display()))
@@ -156,15 +156,15 @@ impl State {
         Ok(state)
     }
 
-    /// Returns where to go on.
+    /// Returns the position at which to continue.
     pub(crate) fn place(&self) -> InputPosition {
         InputPosition { offset: self.byte_offset, record: self.record, line: self.line }
     }
 
-    /// Refuses to go on with something else.
+    /// Checks that the input, the target and the options are the same.
     ///
     /// # Errors
-    /// 7, naming what differs; 13 where the input cannot be read.
+    /// 7 with the difference; 13 if the input cannot be read.
     pub(crate) fn check(&self, input: &Input, target: &Target, args: &Value) -> Result {
         let differs = |what: &str, then: &dyn std::fmt::Display, now: &dyn std::fmt::Display| {
             let message = format!("checkpoint: {what} was {then}, is {now}");
@@ -214,7 +214,7 @@ impl State {
     }
 }
 
-/// The file that is read.
+/// The input file.
 #[derive(Clone, Debug)]
 pub(crate) struct Input {
     path: PathBuf,
@@ -226,7 +226,7 @@ impl Input {
     /// Describes a file.
     ///
     /// # Errors
-    /// 13 where it cannot be read.
+    /// 13 if it cannot be read.
     pub(crate) fn of(path: &Path) -> Result<Self> {
         let failed =
             |error: io::Error| Failure::io(format_args!("open {}", path.display()), &error);
@@ -237,7 +237,7 @@ impl Input {
         Ok(Self { size: metadata.len(), mtime, path })
     }
 
-    /// Returns checksums of the first and the last part before `end`.
+    /// Returns checksums of the first and the last part of the input before `end`.
     ///
     /// # Errors
     /// 13.
@@ -264,12 +264,12 @@ fn checksum(file: &mut File, start: u64, length: u64) -> io::Result<u32> {
 /// Reads a checkpoint.
 ///
 /// # Errors
-/// 13 where it cannot be read, 7 where it is none.
+/// 13 if it cannot be read, 7 if it is no checkpoint.
 pub(crate) fn read(path: &Path) -> Result<State> {
     State::parse(path, &crate::commands::input::file(path, FILE_BYTES_MAX)?)
 }
 
-/// Writes a checkpoint: a crash leaves the old one or the new one.
+/// Writes a checkpoint. After a crash, either the old or the new one exists.
 ///
 /// # Errors
 /// 13.

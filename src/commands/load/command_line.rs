@@ -1,11 +1,11 @@
-//! The command that goes on with a run, as a shell reads it.
+//! Prints the command that continues a run.
 
 use std::ffi::OsString;
 
 use super::job::Job;
 use crate::commands::shell::quoted;
 
-/// Returns the command of this process with `--resume`.
+/// Returns the command line of this process with `--resume`, quoted for a shell.
 pub(crate) fn resume_command(job: &Job<'_>) -> String {
     debug_assert!(job.run.checkpoint.is_some(), "only a checkpoint can be resumed");
     let words: Vec<OsString> = std::env::args_os().skip(1).collect();

@@ -1,4 +1,5 @@
-//! Records under a condition: each is a request of its own, many at a time, in order per key.
+//! Sends conditional puts: each is a request of its own. Many run at a time, but puts with the same key stay in
+//! order.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use prkdb_types::{headers::TTL_MS, murmur2};
 
 use super::{lane::Batch, read::Record};
 
-/// Lanes for each unit of `--concurrency`: keys of one lane go one after the other.
+/// Number of lanes for each unit of `--concurrency`. Puts in a lane are sent one after the other.
 const LANES: u32 = 16;
 
-/// Puts under way.
+/// Puts in progress.
 pub(crate) struct Puts {
     client: Client,
     collection: String,
@@ -20,14 +21,14 @@ pub(crate) struct Puts {
     running: FuturesUnordered<BoxFuture<'static, BatchAnswer>>,
 }
 
-/// A put states a time to live in a field of its own.
+/// Returns the time to live, which a put has in a separate field.
 fn ttl(record: &Record) -> Option<Duration> {
     let (_, text) = record.headers.iter().rfind(|(name, _)| name == TTL_MS)?;
     str::from_utf8(text).ok()?.parse().ok().map(Duration::from_millis)
 }
 
 impl Puts {
-    /// Prepares puts into a collection.
+    /// Prepares puts to a collection.
     pub(crate) fn new(
         client: Client,
         collection: String,
@@ -38,7 +39,7 @@ impl Puts {
         Self { client, collection, timestamp_ms, lanes, running: FuturesUnordered::new() }
     }
 
-    /// Returns how many lanes there are.
+    /// Returns the number of lanes.
     pub(crate) fn lanes(&self) -> u32 {
         self.lanes
     }
@@ -48,7 +49,7 @@ impl Puts {
         murmur2(key) % self.lanes
     }
 
-    /// Sends a batch of one.
+    /// Sends a batch, which contains one record.
     pub(crate) fn start(&mut self, lane: u32, batch: &Batch) {
         let Some(entry) = batch.entries.first() else { return };
         let key = entry.record.key.clone().unwrap_or_default();
@@ -83,7 +84,7 @@ impl Puts {
         }));
     }
 
-    /// Waits for one of the puts under way; for ever where there is none.
+    /// Waits for the next answer; forever if no put is in progress.
     ///
     /// Cancel safety: dropping the future loses no answer.
     pub(crate) async fn next(&mut self) -> BatchAnswer {

@@ -1,4 +1,4 @@
-//! Deletes what a scan finds: keys come from a server and go back to it in batches.
+//! Deletes all keys that a scan finds, in batches.
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -26,21 +26,21 @@ use crate::commands::{
     session::{self, Session},
 };
 
-/// Keys that are handed over at once.
+/// Number of keys that the scan passes on at once.
 const CHUNK_KEYS: usize = 1000;
-/// Chunks that wait.
+/// Length of the queue between scan and deletion.
 const CHUNKS: usize = 4;
-/// Most bytes in a batch.
+/// Largest size of a batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// Batches under way for each partition.
+/// Unacknowledged batches for each partition.
 const WINDOW: usize = 8;
-/// How long an interrupted run waits for what is under way.
+/// Time for unacknowledged batches after an interrupt.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Deletes the keys that a scan finds; returns how many.
+/// Deletes the keys that a scan finds; returns their number.
 ///
 /// # Errors
-/// 8 where some are deleted and then something fails; 130 or 143 after a signal, with how many are gone.
+/// 8 if an error follows after some keys were deleted; 130 or 143 after a signal, with the number of deleted keys.
 pub(crate) fn delete_found(session: &Session, collection: &str, scan: Scan) -> Result<u64> {
     runtime()?.block_on(async {
         let mut signals = Signals::new()?;
@@ -92,7 +92,7 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     let reading = tokio::spawn(read(rows, sender));
     let skipped = Arc::new(AtomicU64::new(0));
     let mut source =
-        Source { chunks, skipped, header_row: None, has_names: false, size: None, is_live: false };
+        Source { chunks, skipped, header_row: None, warning: None, size: None, is_live: false };
     let ended = tokio::select! {
         ended = pipeline.run(&mut source) => ended,
         code = signals.next() => {
@@ -121,18 +121,18 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     }
 }
 
-/// Waits for what is under way: then it is known how many keys are gone.
+/// Waits for unacknowledged batches, to know how many keys were deleted.
 async fn drain(pipeline: &mut Pipeline<'_>) {
-    // What fails meanwhile changes nothing.
+    // Further failures change nothing.
     let _drained = pipeline.drain(DRAIN).await;
 }
 
-/// Says so where more keys may be gone than were counted.
+/// Adds to an error that more keys may be deleted than were counted.
 fn doubted(failure: Failure, pipeline: &Pipeline<'_>) -> Failure {
     if pipeline.unanswered() > 0 { failure.outcome(Outcome::Unknown) } else { failure }
 }
 
-/// Hands over the keys of a scan until nobody takes them any more.
+/// Reads the keys of a scan, until the receiver ends.
 async fn read(
     mut rows: ScanStream,
     sender: mpsc::Sender<Chunk>,
@@ -155,7 +155,7 @@ async fn read(
             }
         }
     }
-    // Nobody takes it where the run has ended.
+    // This fails if the run has ended.
     let _sent = sender.send(Ok(chunk)).await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! How a run ends: what it notes for a later one, what it says, and its exit code.
+//! Ends a run: writes the checkpoint, prints the result, and determines the exit code.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -15,23 +15,23 @@ use crate::commands::{
     session::Session,
 };
 
-/// How long an interrupted run waits for what is under way.
+/// Time for unacknowledged batches after an interrupt.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// How a run ended that noted how far it came.
+/// How a run ended, after its checkpoint was written.
 pub(crate) enum End {
-    /// With its input, or at a record that was rejected.
+    /// At the end of the input, or at a rejected record.
     Finished,
     /// By a signal.
     Interrupted {
-        /// What is said of it.
+        /// Its error.
         failure: Failure,
-        /// Whether another run can go on.
+        /// Whether a later run can continue.
         is_resumable: bool,
     },
 }
 
-/// Notes how far it came, or that nothing is left to do.
+/// Writes the last checkpoint, or removes it if the run is complete.
 ///
 /// # Errors
 /// 13.
@@ -44,8 +44,8 @@ pub(crate) fn finished(job: &Job<'_>, pipeline: &mut Pipeline<'_>) -> Result<End
     Ok(End::Finished)
 }
 
-/// Waits for what is under way and notes how far it came. What fails meanwhile is said beside: the run ends as one
-/// that was interrupted.
+/// Waits for unacknowledged batches, and writes the checkpoint. Further errors are only printed: the exit code is
+/// that of the interrupt.
 pub(crate) async fn interrupted(job: &Job<'_>, pipeline: &mut Pipeline<'_>, code: u8) -> End {
     let drained = pipeline.drain(DRAIN).await;
     let saved = pipeline.checkpoint();
@@ -72,7 +72,7 @@ pub(crate) async fn interrupted(job: &Job<'_>, pipeline: &mut Pipeline<'_>, code
     End::Interrupted { failure, is_resumable }
 }
 
-/// Notes how far it came, and says how to go on.
+/// Writes the checkpoint after an error, and adds how to continue.
 pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> Stop {
     let Stop::Failed(failure) = stop else { return stop };
     if let Err(stop) = pipeline.checkpoint() {
@@ -83,7 +83,7 @@ pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> 
     if done > 0 {
         let verb = if matches!(job.kind, Kind::Puts { .. }) { "put" } else { "produced" };
         let done = format!("{done} {verb} before it");
-        // Where it may go on as it stands, the exit code says why it ended.
+        // If the run can continue without a change, the exit code is that of the error.
         let is_refused = failure.exit() == exit::FAILURE;
         failure = if is_refused { failure.into_partial(done) } else { failure.after(done) };
     }
@@ -93,10 +93,10 @@ pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> 
     }
 }
 
-/// Says what was done, and how it ended. `printed` is what became of the records that were printed.
+/// Prints the counts and the result. `printed` is the result of printing the offsets.
 ///
 /// # Errors
-/// 8 where some records are written and some rejected, 1 where none is written, 130 or 143 after a signal.
+/// 8 if some records were stored and some rejected, 1 if none was stored, 130 or 143 after a signal.
 pub(crate) fn conclude(
     session: &mut Session,
     job: &Job<'_>,
@@ -119,7 +119,7 @@ pub(crate) fn conclude(
     if let End::Interrupted { failure, .. } = end {
         return Err(failure.into());
     }
-    // Where nobody reads it, the exit code still says what became of the records.
+    // If nobody reads the output, the exit code still shows the result.
     if let Err(Stop::Failed(failure)) = told {
         return Err(Stop::Failed(failure));
     }

@@ -1,10 +1,10 @@
-//! What mutated bytes are given to: the checkpoint of a run.
+//! Entry point for fuzzing the parser of checkpoints.
 
 use std::path::Path;
 
 use super::checkpoint::State;
 
-/// Reads the content of a checkpoint, and returns what would be written for it.
+/// Parses a checkpoint, and returns it as it would be written.
 pub fn checkpoint(bytes: &[u8]) -> Option<Vec<u8>> {
     let state = State::parse(Path::new("run.checkpoint"), bytes).ok()?;
     let _place = state.place();

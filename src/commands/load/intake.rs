@@ -1,4 +1,4 @@
-//! What becomes of a record that was read: passed over, rejected, or put into the lane of its partition.
+//! Skips or rejects a record that was read, or adds it to the lane of its partition.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::{
 use crate::commands::{failure::Result, output::readable_size};
 
 impl Pipeline<'_> {
-    /// Takes a record of the input, or what is wrong with it.
+    /// Processes a record, or its error.
     ///
     /// # Errors
     /// As [`Pipeline::run`].
@@ -26,7 +26,7 @@ impl Pipeline<'_> {
         }
         self.pace().await?;
         if self.is_stopping {
-            // An answer came meanwhile that ends the run before this record.
+            // Meanwhile an answer has ended the run before this record.
             return Ok(());
         }
         match content.and_then(|record| self.checked(record)) {
@@ -46,7 +46,7 @@ impl Pipeline<'_> {
         let (partition, left) = self.place(&record);
         self.read_to = end;
         if let Some(left) = left {
-            // Nothing without a key comes here soon; a batch that is full leaves nothing to cut.
+            // The next records without a key go to another partition: do not wait for more.
             self.lane(left).close();
         }
         let is_done = start.offset < self.lane(partition).done_to;
@@ -70,7 +70,7 @@ impl Pipeline<'_> {
         if is_ready { self.send_waiting(partition).await } else { Ok(()) }
     }
 
-    /// Returns the lane of a record, and the one that records without a key leave for it.
+    /// Returns the lane of a record, and the lane that records without a key leave at this point.
     fn place(&mut self, record: &Record) -> (usize, Option<usize>) {
         let index = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
         if let Some(partition) = record.partition.filter(|_| self.link.has_partitions()) {
@@ -99,10 +99,10 @@ impl Pipeline<'_> {
         wrong.map_or(Ok(record), Err)
     }
 
-    /// Keeps to the rate while answers are taken.
+    /// Waits as `--rate` requires, and processes answers meanwhile.
     async fn pace(&mut self) -> Result {
         let Some(rate) = self.options.rate else { return Ok(()) };
-        // Nanoseconds since the start at which the next record may go.
+        // Earliest start of the next record, in nanoseconds since the start of the run.
         let due = u128::from(self.admitted) * 1_000_000_000 / u128::from(rate.get());
         let due = self.started + Duration::from_nanos(u64::try_from(due).unwrap_or(u64::MAX));
         self.admitted += 1;
@@ -127,7 +127,7 @@ impl Pipeline<'_> {
             return Ok(());
         }
         self.count_rejected(start, raw, reason)?;
-        // Where it ends the run, a later one begins with it: it may have been mended.
+        // If it ends the run, a later run starts with this record, which may have been corrected.
         self.read_to = if self.options.stops_at_error { start } else { end };
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! What a command asks of the engine.
+//! Description of a run, made from the options of a command.
 
 use std::time::Duration;
 
@@ -11,56 +11,58 @@ use super::{
 };
 use crate::commands::output::Object;
 
-/// A run, as its command line describes it.
+/// A run.
 pub(crate) struct Job<'a> {
-    /// What is read.
+    /// Options of the input.
     pub input: &'a InputArgs,
-    /// How it goes.
+    /// Options of the run.
     pub run: &'a RunArgs,
     /// How the input is read.
     pub parsing: Parsing,
-    /// What is said of every record.
+    /// Neither an option nor the file's extension gives the format.
+    pub is_guessed: bool,
+    /// Properties that the options add to every record.
     pub shape: Shape,
-    /// Where records go.
+    /// Target collection.
     pub collection: String,
-    /// How they are sent.
+    /// How records are sent.
     pub sending: Sending,
-    /// What they are.
+    /// The kind of the records.
     pub kind: Kind,
 }
 
 /// How records are sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sending {
-    /// Most records in a batch.
+    /// Largest number of records in a batch.
     pub batch_records: u32,
-    /// Batches under way for each partition.
+    /// Unacknowledged batches for each partition.
     pub window: u16,
-    /// How batches are compressed.
+    /// Compression of batches.
     pub compression: Compression,
-    /// How long a record that came by a pipe waits for others; `None` = until its batch is full.
+    /// Time to wait for more records of a pipe before a batch is sent; `None` = until it is full.
     pub linger: Option<Duration>,
 }
 
-/// What records are.
+/// Kind of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// The next values of keys.
+    /// Puts of keys.
     Puts {
-        /// Only of keys without one.
+        /// Only of keys without a value.
         if_absent: bool,
     },
     /// Events.
     Events {
-        /// The partitions of the collection, if it is to be created.
+        /// Number of partitions, if the collection may be created.
         create: Option<u32>,
-        /// Whether each record is printed with its offset.
+        /// Print each record with its offset.
         prints_offsets: bool,
     },
 }
 
 impl Kind {
-    /// Returns the command's name.
+    /// Returns the name of the command.
     pub(crate) fn command(self) -> &'static str {
         match self {
             Self::Puts { .. } => "batch-put",
@@ -75,7 +77,8 @@ impl Job<'_> {
         self.run.on_error == OnError::Stop
     }
 
-    /// Returns what decides how records are read, cut and encoded, for a checkpoint to compare.
+    /// Returns the options that determine how records are read, grouped and encoded, to compare them with those of a
+    /// checkpoint.
     pub(crate) fn fingerprint(&self) -> Object {
         let mut object = Object::default();
         object

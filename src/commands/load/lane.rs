@@ -1,4 +1,4 @@
-//! One partition's records on their way: collected, cut, sent, answered, in order.
+//! The records of one partition, from reading to acknowledgement, in order.
 
 use std::collections::VecDeque;
 
@@ -10,55 +10,55 @@ use super::{
     sticky::Sticky,
 };
 
-/// What a record takes in a batch beside its key, value and headers, at most.
+/// Largest size of a record in a batch besides its key, value and headers.
 const RECORD_OVERHEAD: usize = 32;
-/// What a header takes beside its name and value, at most.
+/// Largest size of a header besides its name and value.
 const HEADER_OVERHEAD: usize = 10;
 
-/// Returns how many bytes a record takes in a batch, at most.
+/// Returns the largest possible size of a record in a batch.
 pub(crate) fn length(record: &Record) -> usize {
     record.payload() + RECORD_OVERHEAD + record.headers.len() * HEADER_OVERHEAD
 }
 
-/// A record that waits for its answer.
+/// A record without an acknowledgement.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     /// Key, value and headers.
     pub record: Record,
-    /// Its time, in milliseconds since 1970.
+    /// Timestamp in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// Where it stood.
+    /// Position in the input.
     pub start: InputPosition,
-    /// Its bytes as they stood, where they may be needed.
+    /// Its original bytes, if they may be needed for a file of rejected records.
     pub raw: Vec<u8>,
 }
 
-/// Records that are applied together.
+/// Records that are stored together.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batch {
     /// The records.
     pub entries: Vec<Entry>,
     bytes: usize,
-    /// Where records without a key went before its first record was placed.
+    /// Partition for records without a key, before its first record.
     sticky: Sticky,
 }
 
 impl Batch {
-    /// Returns where its first record stood, and where records without a key went then.
+    /// Returns the position of its first record, and the partition for records without a key at that point.
     pub(crate) fn start(&self) -> Option<(InputPosition, Sticky)> {
         self.entries.first().map(|entry| (entry.start, self.sticky))
     }
 
-    /// Returns the bytes of its keys, values and headers.
+    /// Returns the size of its keys, values and headers.
     pub(crate) fn payload(&self) -> u64 {
         u64::try_from(self.entries.iter().map(|entry| entry.record.payload()).sum::<usize>())
             .unwrap_or(u64::MAX)
     }
 
-    /// Encodes it: the same records and stamp give the same bytes.
+    /// Encodes the batch: the same records and producer always give the same bytes.
     ///
     /// # Errors
-    /// Those of the encoder.
+    /// Errors of the encoder.
     pub(crate) fn encode(
         &self,
         stamp: ProducerStamp,
@@ -78,39 +78,40 @@ impl Batch {
     }
 }
 
-/// A partition's records on their way.
+/// State of a partition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lane {
-    /// What is being collected.
+    /// The batch that is being filled.
     open: Batch,
-    /// Cut, not yet sent.
+    /// Complete batches that were not sent yet.
     pub waiting: VecDeque<Batch>,
-    /// Sent, not yet answered.
+    /// Batches without an acknowledgement.
     pub in_flight: VecDeque<Batch>,
-    /// Not applied because one before it failed; where that ends the run, it is the first of them.
+    /// Batches that were not stored because an earlier one failed; if that ends the run, this begins with the failed
+    /// one.
     pub returned: VecDeque<Batch>,
-    /// The sequence of the first record that is not answered.
+    /// Sequence number of the first unacknowledged record.
     pub sequence: u32,
-    /// Batches answered since the last checkpoint.
+    /// Number of batches that were acknowledged since the last checkpoint.
     pub unsaved: usize,
-    /// Records before it were sent by an earlier run.
+    /// An earlier run has sent the records before this position.
     pub done_to: u64,
-    /// The first and the last offset of its records.
+    /// First and last offset of its records.
     pub offsets: Option<(u64, u64)>,
 }
 
-/// Where batches are cut: by count and bytes, and by nothing else.
+/// Limits of a batch. Nothing else determines where a batch ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cut {
-    /// The most records.
+    /// Largest number of records.
     pub records: usize,
-    /// The most bytes; a record that is longer is a batch of its own.
+    /// Largest size in bytes; a longer record gets a batch of its own.
     pub bytes: usize,
 }
 
 impl Lane {
-    /// Adds a record; returns whether a batch became ready to be sent. `sticky` is where records without
-    /// a key went before this one was placed.
+    /// Adds a record; returns whether a batch is complete. `sticky` is the partition for records without a key before
+    /// this record.
     pub(crate) fn push(&mut self, entry: Entry, cut: Cut, sticky: Sticky) -> bool {
         let length = length(&entry.record);
         let ready = self.waiting.len();
@@ -128,49 +129,48 @@ impl Lane {
         self.waiting.len() > ready
     }
 
-    /// Cuts what is being collected.
+    /// Completes the batch that is being filled.
     pub(crate) fn close(&mut self) {
         if !self.open.entries.is_empty() {
             self.waiting.push_back(std::mem::take(&mut self.open));
         }
     }
 
-    /// Puts what came back in front of what waits.
+    /// Puts returned batches back at the front of the queue.
     pub(crate) fn requeue(&mut self) {
         while let Some(batch) = self.returned.pop_back() {
             self.waiting.push_front(batch);
         }
     }
 
-    /// Counts a batch that was applied.
+    /// Records that a batch was stored.
     pub(crate) fn applied(&mut self, base_offset: u64, records: u32) {
         let last = base_offset.saturating_add(u64::from(records)).saturating_sub(1);
         let (first, before) = self.offsets.unwrap_or((base_offset, last));
         self.offsets = Some((first.min(base_offset), before.max(last)));
     }
 
-    /// Returns where the first record stands that is not answered, and where records without a key went
-    /// then.
+    /// Returns the position of the first unacknowledged record, and the partition for records without a key at that
+    /// point.
     pub(crate) fn first_unanswered(&self) -> Option<(InputPosition, Sticky)> {
-        // What came back was sent before what is under way.
+        // Returned batches were sent before those in flight.
         let sent = self.returned.front().or(self.in_flight.front());
         sent.or(self.waiting.front()).unwrap_or(&self.open).start()
     }
 
-    /// Returns whether there is a batch to send next: one that stands whole before the byte where sending
-    /// stops, if it does.
+    /// Returns whether a batch can be sent. If sending stops at a position, the batch must end before that.
     pub(crate) fn has_next(&self, stop_at: Option<u64>) -> bool {
         let Some(stop_at) = stop_at else { return !self.waiting.is_empty() };
         let last = self.waiting.front().and_then(|batch| batch.entries.last());
         self.returned.is_empty() && last.is_some_and(|last| last.start.offset < stop_at)
     }
 
-    /// Returns whether records are being collected.
+    /// Returns whether a batch is being filled.
     pub(crate) fn is_open(&self) -> bool {
         !self.open.entries.is_empty()
     }
 
-    /// Returns whether nothing is left to send and everything that was sent is answered.
+    /// Returns whether all batches that can be sent are acknowledged.
     pub(crate) fn is_settled(&self, stop_at: Option<u64>) -> bool {
         self.in_flight.is_empty() && !self.has_next(stop_at)
     }
@@ -219,7 +219,7 @@ mod tests {
         }
     }
 
-    /// A lane with batches of two records of ten bytes each, cut and not sent.
+    /// A lane with complete batches of two records of ten bytes each.
     fn lane(batches: u64) -> Lane {
         let mut lane = Lane::default();
         for offset in 0..batches * 2 {
@@ -250,7 +250,7 @@ mod tests {
         }
         let sent = lane.waiting.pop_front();
         assert!(!lane.has_next(Some(20)));
-        // A lane that came back is not gone on with.
+        // A lane with returned batches does not continue.
         lane.returned.extend(sent);
         assert!(!lane.has_next(Some(100)) && lane.is_settled(Some(100)));
     }

@@ -1,4 +1,4 @@
-//! Where records go: a stream of batches, single puts, or nowhere.
+//! Target of records: a stream of batches, single puts, or nothing.
 
 use std::sync::Arc;
 
@@ -6,25 +6,25 @@ use prkdb_client::{BatchAnswer, BatchAnswers, BatchWriter, Partitions, wire};
 
 use super::{conditional::Puts, read::Record};
 
-/// Where records go.
+/// Target of records.
 pub(crate) enum Link {
-    /// As batches over a stream.
+    /// Batches over a stream.
     Batches {
-        /// Sends.
+        /// Sends batches.
         writer: BatchWriter,
-        /// Answers.
+        /// Receives acknowledgements.
         answers: BatchAnswers,
-        /// Finds a key's partition.
+        /// Maps keys to partitions.
         partitions: Arc<Partitions>,
     },
-    /// One by one, under a condition.
+    /// Single conditional puts.
     Puts(Puts),
-    /// Nowhere.
+    /// Nothing, with `--dry-run`.
     Dry,
 }
 
 impl Link {
-    /// Returns how many lanes there are.
+    /// Returns the number of lanes.
     pub(crate) fn lanes(&self) -> u32 {
         match self {
             Self::Batches { partitions, .. } => partitions.count(),
@@ -33,7 +33,7 @@ impl Link {
         }
     }
 
-    /// Returns whether a lane is a partition.
+    /// Returns whether each lane is a partition.
     pub(crate) fn has_partitions(&self) -> bool {
         matches!(self, Self::Batches { .. })
     }
@@ -47,7 +47,7 @@ impl Link {
         }
     }
 
-    /// Returns the producer's id; 0 where there is none.
+    /// Returns the id of the producer; 0 without one.
     pub(crate) fn producer_id(&self) -> u64 {
         match self {
             Self::Batches { writer, .. } => writer.producer_id(),
@@ -55,7 +55,7 @@ impl Link {
         }
     }
 
-    /// Returns why a record cannot go into the partition it names, which the server would say too.
+    /// Returns why a record cannot be stored in the partition that it names.
     pub(crate) fn refusal(&self, record: &Record) -> Option<String> {
         let Self::Batches { partitions, .. } = self else { return None };
         let named = record.partition?;
@@ -70,7 +70,7 @@ impl Link {
     }
 }
 
-/// The next answer; never in a dry run.
+/// Waits for the next acknowledgement; forever with `--dry-run`.
 pub(crate) async fn next_answer(link: &mut Link) -> Option<BatchAnswer> {
     match link {
         Link::Batches { answers, .. } => answers.next_ack().await,

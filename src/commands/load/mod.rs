@@ -1,13 +1,15 @@
-//! Many records from a file or standard input: what `batch-put` and `produce` have in common.
+//! Sends many records from a file or standard input: the common part of `batch-put` and `produce`.
 //!
-//! A command makes a [`Job`] of its arguments; [`run()`] does it. A thread reads and parses ([`read`],
-//! [`source`]); the pipeline sorts records into one lane per partition, cuts batches by count and bytes
-//! alone, sends them in order and takes their answers ([`pipeline`]). Because the cut depends on nothing
-//! else, and records without a key find their partition by the cut alone ([`sticky`]), and a run with a
-//! checkpoint stamps all its records with one time, a resumed run makes the same batches under the same
-//! sequences: nothing is written twice ([`checkpoint`]).
+//! A command turns its options into a [`Job`], and [`run()`] executes it. A thread reads and parses the input
+//! ([`read`], [`source`]). The pipeline adds each record to the lane of its partition, groups records into batches,
+//! sends these in order and processes the acknowledgements ([`pipeline`]).
 //!
-//! Each batch is applied whole or not at all; a run as a whole is not.
+//! A resumed run sends exactly the same batches with the same sequence numbers, so no record is stored twice
+//! ([`checkpoint`]). For that, the limits of a batch depend only on the number and size of its records, the partition
+//! of records without a key depends only on the batches ([`sticky`]), and records without a timestamp get that of the
+//! start of the run.
+//!
+//! Each batch is stored as a whole or not at all, but the run as a whole is not atomic.
 
 pub mod args;
 pub(crate) mod job;
@@ -17,6 +19,7 @@ pub mod read;
 mod command_line;
 mod delete;
 mod end;
+mod inspect;
 mod prepare;
 mod resume;
 mod run;
@@ -39,6 +42,7 @@ mod progress;
 mod rejects;
 mod report;
 
+pub(crate) use args::JsonLines;
 pub use args::{Format, InputArgs, RunArgs};
 pub use report::Tally;
 

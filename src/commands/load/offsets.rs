@@ -1,38 +1,28 @@
-//! What was written, record by record, with the offsets it got.
+//! Prints each stored record with its offset.
 
 use prkdb_client::Acked;
 
 use super::lane::Batch;
 use crate::commands::{
     failure::Result,
-    output::{Cell, Column, Kind, Listing, Output, Rows},
+    output::{Output, Rows},
     stderr::Stderr,
 };
+use crate::documents::records::{OFFSETS, offset_row};
 
-const RECORDS: Listing = Listing {
-    schema: "prkdb.produce-offsets/1",
-    columns: &[
-        Column::new("PARTITION", "partition", Kind::Number),
-        Column::new("OFFSET", "offset", Kind::Number),
-        Column::new("TIMESTAMP", "timestamp", Kind::Time),
-        Column::new("KEY", "key", Kind::Bytes),
-    ],
-    empty: "(no records)",
-};
-
-/// Prints records as their batches are acknowledged.
+/// Prints records when their batch is acknowledged.
 pub(crate) struct Offsets<'a> {
     output: &'a mut Output,
     rows: Rows,
 }
 
 impl<'a> Offsets<'a> {
-    /// Begins to print.
+    /// Starts the output.
     ///
     /// # Errors
-    /// An unknown column is exit 2.
+    /// Exit 2 for an unknown column.
     pub(crate) fn begin(output: &'a mut Output) -> Result<Self> {
-        let rows = output.begin(RECORDS)?;
+        let rows = output.begin(OFFSETS)?;
         Ok(Self { output, rows })
     }
 
@@ -43,20 +33,13 @@ impl<'a> Offsets<'a> {
     pub(crate) fn batch(&mut self, acked: &Acked, batch: &Batch) -> Result {
         for (offset, entry) in (acked.base_offset..).zip(&batch.entries) {
             let key = entry.record.key.clone();
-            self.rows.row(
-                self.output,
-                &[
-                    Cell::Number(u64::from(acked.partition)),
-                    Cell::Number(offset),
-                    Cell::Time(entry.timestamp_ms),
-                    key.map_or(Cell::Absent, Cell::Bytes),
-                ],
-            )?;
+            self.rows
+                .row(self.output, &offset_row(acked.partition, offset, entry.timestamp_ms, key))?;
         }
         self.output.flush()
     }
 
-    /// Ends what is printed.
+    /// Completes the output.
     ///
     /// # Errors
     /// As [`Output::bytes`].

@@ -1,12 +1,12 @@
-//! How an input is read: what the flags mean together, and the reader they make.
+//! Turns the options of the input into a reader.
 
 use std::{io, os::unix::ffi::OsStrExt as _};
 
 use super::{
     args::{Escape, Format, InputArgs, OnError, RunArgs},
     read::{
-        ColumnName, Delimited, Envelopes, Frames, Input, InputPosition, JsonLines, ObjectFields,
-        Objects, Reader, Scanner, Table, TableOptions, TimestampFormat,
+        ColumnName, Delimited, Envelopes, Frames, JsonLines, ObjectFields, Objects, Reader,
+        Scanner, Table, TableOptions, TimestampFormat,
     },
 };
 use crate::commands::{
@@ -14,39 +14,39 @@ use crate::commands::{
     input,
 };
 
-/// How the input is read.
+/// Format of the input, with its options.
 #[derive(Clone, Debug)]
 pub(crate) enum Parsing {
-    /// Values alone, or key, separator, value.
+    /// Lines with a value, or with key, separator and value.
     Delimited {
-        /// Between key and value; empty where the whole line is the value.
+        /// Between key and value; empty if the whole line is the value.
         separator: Vec<u8>,
-        /// At the end of a record.
+        /// End of a record.
         terminator: u8,
-        /// With C escapes.
+        /// Replace C escapes.
         is_escaped: bool,
-        /// What a line begins with to be passed over.
+        /// Prefix of lines to skip.
         comment: Vec<u8>,
     },
     /// CSV or TSV.
     Table(TableOptions),
     /// JSON lines of keys and values.
     Jsonl {
-        /// What a line begins with to be passed over.
+        /// Prefix of lines to skip.
         comment: Vec<u8>,
     },
     /// JSON lines of events.
     Envelopes {
-        /// What a line begins with to be passed over.
+        /// Prefix of lines to skip.
         comment: Vec<u8>,
-        /// How times are read.
+        /// Format of timestamps.
         format: TimestampFormat,
     },
-    /// JSON lines that are values.
+    /// JSON lines that are values as a whole.
     Objects {
-        /// What a line begins with to be passed over.
+        /// Prefix of lines to skip.
         comment: Vec<u8>,
-        /// The fields that are read.
+        /// Fields that contain the key and the timestamp.
         fields: ObjectFields,
     },
     /// Frames.
@@ -54,7 +54,7 @@ pub(crate) enum Parsing {
 }
 
 impl Parsing {
-    /// Returns what ends a record in a file of rejected ones; nothing where a record ends itself.
+    /// Returns the terminator that a file of rejected records needs; `None` if records contain their own.
     pub(crate) fn terminator(&self) -> Option<u8> {
         match self {
             Self::Delimited { terminator, .. } => Some(*terminator),
@@ -63,12 +63,11 @@ impl Parsing {
         }
     }
 
-    /// Returns a reader from a place on; a table begins with its first row.
+    /// Returns a reader of the records that the scanner finds; a table begins with its header row.
     ///
     /// # Errors
-    /// Those of the input, and `InvalidInput` where its first row lacks a column.
-    pub(crate) fn reader(&self, input: Input, place: InputPosition) -> io::Result<Box<dyn Reader>> {
-        let scanner = Scanner::new(input, place)?;
+    /// Errors of the input, and `InvalidInput` if a column is missing in the header row.
+    pub(crate) fn reader(&self, scanner: Scanner) -> io::Result<Box<dyn Reader>> {
         Ok(match self {
             Self::Delimited { separator, terminator, is_escaped, comment } => Box::new(
                 Delimited::new(scanner, separator.clone(), *terminator)
@@ -89,14 +88,14 @@ impl Parsing {
 }
 
 impl InputArgs {
-    /// Checks what the parser cannot: inputs that cannot be read, flags that say nothing together.
+    /// Checks combinations of options that the parser of the command line cannot check.
     ///
     /// # Errors
     /// Exit 2.
     pub(crate) fn check(&self, run: &RunArgs, command: &str) -> Result {
         if self.is_stdin() && run.checkpoint.is_some() {
             let failure = Failure::usage("--checkpoint: standard input cannot be read again");
-            return Err(failure.hint("name a FILE, or pass over records with --skip").into());
+            return Err(failure.hint("name a FILE, or skip records with --skip").into());
         }
         if self.is_stdin() {
             input::refuse_terminal(command, "name a FILE, or give records by a pipe")?;
@@ -107,7 +106,8 @@ impl InputArgs {
         Ok(())
     }
 
-    /// A flag that a format does not know is refused, not ignored. `foreign` are a command's own.
+    /// Refuses options that do not apply to the format, instead of ignoring them. `foreign` contains such options of
+    /// the command.
     ///
     /// # Errors
     /// Exit 2.
@@ -135,7 +135,7 @@ impl InputArgs {
         }
     }
 
-    /// Returns what a line begins with to be passed over; empty for none.
+    /// Returns the prefix of lines to skip; empty for none.
     pub(crate) fn comment(&self) -> Vec<u8> {
         self.comment.as_ref().map(|prefix| prefix.as_bytes().to_vec()).unwrap_or_default()
     }
@@ -150,7 +150,7 @@ impl InputArgs {
         if self.null { 0 } else { b'\n' }
     }
 
-    /// Returns how values alone are read.
+    /// Returns the format of lines that are values.
     pub(crate) fn lines(&self) -> Parsing {
         Parsing::Delimited {
             separator: Vec::new(),
@@ -160,7 +160,7 @@ impl InputArgs {
         }
     }
 
-    /// Returns how keys and values are read.
+    /// Returns the format of lines with keys and values.
     ///
     /// # Errors
     /// Exit 2.
@@ -171,7 +171,7 @@ impl InputArgs {
         let problem = if separator.is_empty() || separator.len() > 8 {
             Some("must have 1 to 8 bytes")
         } else if separator.contains(&terminator) {
-            Some("holds what ends a record")
+            Some("contains the record terminator")
         } else if is_escaped && separator.contains(&b'\\') {
             Some("holds a backslash, which --escape c reads")
         } else {
@@ -184,7 +184,7 @@ impl InputArgs {
         Ok(Parsing::Delimited { separator, terminator, is_escaped, comment })
     }
 
-    /// Returns how a table is read whose other columns are not decided yet.
+    /// Returns the options of a table; the caller adds the columns besides the key.
     ///
     /// # Errors
     /// Exit 2.
@@ -210,7 +210,7 @@ impl InputArgs {
     }
 }
 
-/// Reads a column's number or name.
+/// Parses the number or the name of a column.
 ///
 /// # Errors
 /// Exit 2.

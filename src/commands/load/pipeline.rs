@@ -1,8 +1,8 @@
-//! From parsed records to acknowledged batches.
+//! Turns parsed records into acknowledged batches.
 //!
-//! One task owns all lanes; it sends where there is room and takes answers while it waits. Nothing is
-//! lost when its future is dropped at an await: a record is in its lane before anything is awaited,
-//! and a batch leaves its lane only when it is sent.
+//! One task owns all lanes. It sends batches while there is room, and processes acknowledgements while it waits.
+//! Dropping its future at an `await` loses nothing: a record is added to its lane before anything is awaited, and a
+//! batch leaves its lane only when it is sent.
 
 use std::{num::NonZeroU64, sync::Arc, time::Duration};
 
@@ -24,48 +24,48 @@ use super::{
 };
 use crate::commands::failure::{Failure, Result};
 
-/// Puts that wait for one before them with a key of the same lane.
+/// Number of conditional puts that may wait for an earlier put in the same lane.
 pub(super) const PUTS_WAITING: usize = 1024;
-/// Batches answered before a checkpoint is written: half of what a server remembers.
+/// Number of acknowledged batches after which a checkpoint is written: half of what a server remembers.
 pub(super) const SAVE_BATCHES: usize = PRODUCER_WINDOW_BATCHES / 2;
 
-/// How a pipeline works.
+/// Options of a pipeline.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// The input's name in messages.
+    /// Name of the input in messages.
     pub input: String,
-    /// Where batches are cut.
+    /// Limits of a batch.
     pub cut: Cut,
-    /// Batches under way for each partition.
+    /// Unacknowledged batches for each partition.
     pub window: usize,
-    /// Most records in a second.
+    /// Largest number of records per second.
     pub rate: Option<NonZeroU64>,
-    /// Whether the first rejected record ends the run.
+    /// Stop at the first rejected record.
     pub stops_at_error: bool,
-    /// So many rejected records end it; 0 = none do.
+    /// Stop after this number of rejected records; 0 = never.
     pub max_errors: u64,
-    /// Records to pass over.
+    /// Number of records to skip.
     pub skip: u64,
-    /// The time of records without their own.
+    /// Timestamp of records that have none.
     pub stamps: Stamps,
-    /// How batches are compressed.
+    /// Compression of batches.
     pub compression: Compression,
-    /// How long a record that came by a pipe waits for others; `None` = until its batch is full.
+    /// Time to wait for more records of a pipe before a batch is sent; `None` = until it is full.
     pub linger: Option<Duration>,
-    /// The longest key.
+    /// Largest key.
     pub max_key: u64,
-    /// The longest value.
+    /// Largest value.
     pub max_value: u64,
-    /// Whether the bytes of records are kept until they are answered.
+    /// Keep the original bytes of records until they are acknowledged.
     pub keeps_raw: bool,
 }
 
-/// The time of records without their own.
+/// Timestamp of records that have none.
 #[derive(Clone, Debug)]
 pub(crate) enum Stamps {
-    /// When the run began: a resumed one must make the same bytes.
+    /// Start of the run: a resumed run must send the same bytes.
     Fixed(i64),
-    /// When each is read.
+    /// The time when the record is read.
     Clock(Arc<dyn Clock>),
 }
 
@@ -78,46 +78,46 @@ impl Stamps {
     }
 }
 
-/// Called when enough was answered for a checkpoint.
+/// Writes a checkpoint; called after enough acknowledgements.
 pub(crate) type Save<'a> = Box<dyn FnMut(&Pipeline<'_>, &mut Option<Rejects>) -> Result + 'a>;
 
-/// The state of a run.
+/// State of a run.
 pub(crate) struct Pipeline<'a> {
     pub(super) link: Link,
-    /// How it works.
+    /// Options.
     pub options: Options,
     /// The lanes, by partition.
     pub lanes: Vec<Lane>,
-    /// What was done.
+    /// Counts.
     pub tally: Tally,
-    /// Everything before it is in a lane, answered or rejected.
+    /// All input before this position is in a lane, acknowledged or rejected.
     pub read_to: InputPosition,
-    /// Rejected records before it were counted by an earlier run.
+    /// An earlier run has counted the rejected records before this position.
     pub rejected_to: u64,
-    /// What an earlier run stored out of turn.
+    /// Positions up to which an earlier run has sent records of single partitions.
     pub marks: Marks,
-    /// Where records without a key go.
+    /// Partition for records without a key.
     pub sticky: Sticky,
-    /// Whether nothing more is read.
+    /// Read no more input.
     pub is_stopping: bool,
-    /// No record at or behind this byte of the input is sent any more.
+    /// Send no record at or after this position of the input.
     pub stop_at: Option<u64>,
-    /// Records of batches that failed and may be stored all the same.
+    /// Number of records in failed batches that may have been stored nevertheless.
     pub(super) in_doubt: usize,
-    /// Prints what was written.
+    /// Prints stored records.
     pub(super) offsets: Option<Offsets<'a>>,
-    /// Since when records are collected.
+    /// Since when a batch is being filled.
     pub(super) open_since: Option<Instant>,
     pub(super) rejects: Option<Rejects>,
     pub(super) save: Option<Save<'a>>,
     progress: Progress,
     pub(super) started: Instant,
-    /// Records that the rate let through.
+    /// Number of records that `--rate` has allowed so far.
     pub(super) admitted: u64,
 }
 
 impl<'a> Pipeline<'a> {
-    /// Prepares a run.
+    /// Creates a pipeline.
     pub(crate) fn new(link: Link, options: Options, progress: Progress) -> Self {
         let lanes = usize::try_from(link.lanes()).unwrap_or(usize::MAX);
         let sticky = Sticky::begin(link.producer_id(), link.lanes());
@@ -143,27 +143,27 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Writes rejected records.
+    /// Sets the files for rejected records.
     pub(crate) fn with_rejects(&mut self, rejects: Option<Rejects>) {
         self.rejects = rejects;
     }
 
-    /// Writes checkpoints.
+    /// Sets the function that writes checkpoints.
     pub(crate) fn with_save(&mut self, save: Save<'a>) {
         self.save = Some(save);
     }
 
-    /// Prints what is written.
+    /// Prints stored records from now on.
     pub(crate) fn with_offsets(&mut self, offsets: Offsets<'a>) {
         self.offsets = Some(offsets);
     }
 
-    /// Ends what is printed of each record; what was printed so far.
+    /// Stops printing stored records; returns the printer.
     pub(crate) fn take_offsets(&mut self) -> Option<Offsets<'a>> {
         self.offsets.take()
     }
 
-    /// Returns what was done, with the offsets that each partition gave.
+    /// Returns the counts, with the offsets of each partition.
     pub(crate) fn tally(&self) -> Tally {
         let offsets = (0..).zip(&self.lanes);
         let partitions = offsets
@@ -172,15 +172,15 @@ impl<'a> Pipeline<'a> {
         Tally { partitions, ..self.tally.clone() }
     }
 
-    /// Returns the producer's id.
+    /// Returns the id of the producer.
     pub(crate) fn producer_id(&self) -> u64 {
         self.link.producer_id()
     }
 
-    /// Takes everything from the source and waits for every answer.
+    /// Sends all records of the source, and waits for all acknowledgements.
     ///
     /// # Errors
-    /// An error that no later record can mend; what was answered is counted.
+    /// An error after which no further record can be sent; the acknowledged ones are counted.
     pub(crate) async fn run(&mut self, source: &mut Source) -> Result {
         while !self.is_stopping {
             let Some(chunk) = self.next_chunk(source).await? else {
@@ -207,8 +207,8 @@ impl<'a> Pipeline<'a> {
         self.flush_rejects()
     }
 
-    /// Waits for records while answers are taken. Where records come when they come, what is collected is
-    /// sent after its linger, unless a batch of its partition is under way.
+    /// Waits for records, and processes acknowledgements meanwhile. With input from a pipe, an incomplete batch is
+    /// sent after the linger time, unless its partition has unacknowledged batches.
     async fn next_chunk(&mut self, source: &mut Source) -> Result<Option<Chunk>> {
         let linger = self.options.linger.filter(|_| source.is_live);
         loop {
@@ -239,7 +239,7 @@ impl<'a> Pipeline<'a> {
         }
     }
 
-    /// Cuts what is being collected, and sends it.
+    /// Completes incomplete batches, and sends them.
     async fn send_open(&mut self, is_wanted: impl Fn(&Lane) -> bool) -> Result {
         for partition in 0..self.lanes.len() {
             if is_wanted(self.lane(partition)) {
@@ -253,22 +253,38 @@ impl<'a> Pipeline<'a> {
         Ok(())
     }
 
-    /// Sends what waits until everything is answered that is still to be sent.
+    /// Sends all complete batches, and waits for their acknowledgements.
     async fn settle(&mut self) -> Result {
-        let is_unsettled = |stop_at| move |lane: &Lane| !lane.is_settled(stop_at);
-        while let Some(partition) = self.lanes.iter().position(is_unsettled(self.stop_at)) {
+        // Send them all before waiting: the node writes batches together that arrive together.
+        for partition in 0..self.lanes.len() {
             self.send_waiting(partition).await?;
-            if !self.lane(partition).in_flight.is_empty() {
-                self.answer().await?;
+        }
+        let mut is_settled = false;
+        while !is_settled {
+            is_settled = true;
+            for partition in 0..self.lanes.len() {
+                while !self.is_settled(partition) {
+                    // A later answer can return batches of an earlier lane.
+                    is_settled = false;
+                    self.send_waiting(partition).await?;
+                    if !self.lane(partition).in_flight.is_empty() {
+                        self.answer().await?;
+                    }
+                }
             }
         }
         Ok(())
     }
 
-    /// Waits for the answers to what is sent, and sends nothing more.
+    fn is_settled(&mut self, partition: usize) -> bool {
+        let stop_at = self.stop_at;
+        self.lane(partition).is_settled(stop_at)
+    }
+
+    /// Waits for the acknowledgements of sent batches, and sends no more.
     ///
     /// # Errors
-    /// The first of [`Pipeline::run`]; those behind it are waited for all the same.
+    /// The first error; later answers are still awaited.
     pub(crate) async fn drain(&mut self, limit: Duration) -> Result {
         self.stop(0);
         let deadline = Instant::now() + limit;
@@ -286,30 +302,30 @@ impl<'a> Pipeline<'a> {
         drained
     }
 
-    /// Returns how many records were sent about which nothing is known.
+    /// Returns the number of records whose outcome is unknown.
     pub(crate) fn unanswered(&self) -> usize {
         let under_way = self.lanes.iter().flat_map(|lane| &lane.in_flight);
         under_way.map(|batch| batch.entries.len()).sum::<usize>() + self.in_doubt
     }
 
-    /// Reads nothing more, and sends nothing that does not stand whole before this byte of the input.
+    /// Reads no more input, and only sends batches that end before this position.
     pub(super) fn stop(&mut self, at: u64) {
         self.is_stopping = true;
         self.stop_at = Some(self.stop_at.map_or(at, |before| before.min(at)));
     }
 
-    /// The lane of a partition. The table of partitions gives only numbers that have a lane.
+    /// Returns the lane of a partition. Every partition in the table has one.
     pub(super) fn lane(&mut self, partition: usize) -> &mut Lane {
         self.lanes.get_mut(partition).expect("a partition's number is below their count")
     }
 
-    /// Waits for one answer.
+    /// Waits for one acknowledgement.
     pub(super) async fn answer(&mut self) -> Result {
         let answer = next_answer(&mut self.link).await;
         self.take(answer)
     }
 
-    /// Writes a checkpoint, where one is asked for.
+    /// Writes a checkpoint, if the run has one.
     ///
     /// # Errors
     /// 13.

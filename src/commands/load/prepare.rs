@@ -1,4 +1,4 @@
-//! What a run needs of the server: the collection, its limits, an open stream.
+//! Asks the server for what a run needs: the collection, the limits, and a stream for batches.
 
 use std::{path::Path, sync::Arc};
 
@@ -21,25 +21,25 @@ use crate::commands::{
     session::{self, Session},
 };
 
-/// What all lanes together may collect: with many partitions, batches are smaller.
+/// Memory for incomplete batches of all lanes: with many partitions, batches are smaller.
 const OPEN_BYTES_MAX: u64 = 64 << 20;
-/// Header of a batch and of its message, which count against the server's limit.
+/// Size of the headers of a batch and its message, which count against the server's limit.
 const MESSAGE_OVERHEAD: u64 = 1024;
 
-/// What a run needs beside its input.
+/// The target, options and state of a run.
 pub(crate) struct Prepared {
-    /// Where records go.
+    /// Target of the records.
     pub link: Link,
-    /// How they go there.
+    /// Options of the pipeline.
     pub options: Options,
-    /// Where an earlier run stopped, or where this one begins to note how far it is.
+    /// Checkpoint of an earlier run, or the first one of this run.
     pub state: Option<State>,
 }
 
-/// Asks the server for what a run needs.
+/// Prepares a run.
 ///
 /// # Errors
-/// 3 where the collection does not exist, 7 where a checkpoint does not fit.
+/// 3 if the collection does not exist, 7 if a checkpoint does not match.
 pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared> {
     let mut options = options(session, job);
     if job.run.dry_run {
@@ -77,7 +77,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     Ok(Prepared { link: Link::Batches { writer, answers, partitions }, options, state })
 }
 
-/// Returns how a run goes before a server said anything.
+/// Returns the options of the pipeline, before the limits of the server are known.
 pub(crate) fn options(session: &Session, job: &Job<'_>) -> Options {
     Options {
         input: job.input.name(),
@@ -92,12 +92,11 @@ pub(crate) fn options(session: &Session, job: &Job<'_>) -> Options {
         skip: job.run.skip,
         stamps: match job.kind {
             Kind::Puts { .. } => Stamps::Fixed(session.options.clock.now_ms()),
-            // The clock is shared.
             Kind::Events { .. } => Stamps::Clock(Arc::clone(&session.options.clock)),
         },
         compression: job.sending.compression,
         linger: job.sending.linger.filter(|_| job.run.checkpoint.is_none()),
-        // What no node can be told to take.
+        // The largest limits that a node can have.
         max_key: 64 << 10,
         max_value: 16 << 20,
         keeps_raw: job.run.rejects.is_some(),
@@ -111,7 +110,7 @@ pub(super) fn purpose(kind: Kind) -> Purpose {
     }
 }
 
-/// Asks for the collection, and creates it where that is asked for.
+/// Returns the collection, and creates it if the options say so.
 async fn metadata(
     session: &Session,
     client: &Client,
@@ -132,6 +131,10 @@ async fn metadata(
         (Err(error), None) if is_missing(&error) && matches!(job.kind, Kind::Events { .. }) => {
             Err(session::failure(&error).hint("pass --create to create the collection").into())
         }
+        (Err(error), _) if error.code() == ErrorCode::PermissionDenied => {
+            let for_write = client.partitions_to_write(&job.collection).await.err();
+            Err(session::failure(&for_write.unwrap_or(error)).into())
+        }
         (Err(error), _) => Err(session::failure(&error).into()),
     }
 }
@@ -140,7 +143,7 @@ fn is_missing(error: &ClientError) -> bool {
     error.code().kind() == prkdb_client::ErrorKind::NotFound
 }
 
-/// Creates a collection with the settings of `collection create`; another may have been faster.
+/// Creates a collection with the default settings of `collection create`; another client may have created it first.
 async fn create_collection(
     session: &Session,
     client: &Client,
@@ -155,10 +158,10 @@ async fn create_collection(
     }
 }
 
-/// Opens the stream of batches. The deadline counts until then; batches have none.
+/// Opens the stream for batches. The deadline only applies to this, not to the batches.
 ///
 /// # Errors
-/// 5 where it is not open in time; else what the server answers.
+/// 5 if it takes too long; else the answer of the server.
 pub(crate) async fn open_writer(
     session: &Session,
     client: &Client,
@@ -176,7 +179,7 @@ pub(crate) async fn open_writer(
     opened.map_err(|error| session::failure(&error).into())
 }
 
-/// Takes the limits of a server over.
+/// Applies the limits of the server.
 pub(crate) fn limit(options: &mut Options, limits: &wire::Limits) {
     if limits.max_key_bytes > 0 {
         options.max_key = limits.max_key_bytes;
@@ -186,7 +189,7 @@ pub(crate) fn limit(options: &mut Options, limits: &wire::Limits) {
     }
 }
 
-/// A partition that the command line names must be there.
+/// Refuses a partition that does not exist.
 fn check_partition(job: &Job<'_>, partitions: u32) -> Result {
     match job.shape.partition {
         Some(named) if named >= partitions => {
@@ -210,7 +213,7 @@ fn batch_bytes(job: &Job<'_>, limits: &wire::Limits, partitions: u32) -> Result<
     Ok(job.run.batch_bytes.min(OPEN_BYTES_MAX / u64::from(partitions.max(1))))
 }
 
-/// A key index keeps the place of a record in its batch in few bits.
+/// Returns the largest number of records in a batch, which is smaller with a key index.
 fn batch_records(job: &Job<'_>, limits: &wire::Limits, collection: &wire::Collection) -> usize {
     let settings = collection.settings.unwrap_or_default();
     let most = match (settings.key_index(), limits.max_keyed_batch_records) {
@@ -234,7 +237,7 @@ fn target(metadata: &wire::MetadataReply, collection: &wire::Collection, cut: &C
     }
 }
 
-/// The state of the checkpoint to resume, or of one that begins.
+/// Returns the state from the checkpoint, or a new one.
 fn state(session: &Session, job: &Job<'_>, target: Target) -> Result<Option<State>> {
     let Some(path) = &job.run.checkpoint else { return Ok(None) };
     let input = Input::of(&job.input.file)?;
@@ -247,7 +250,7 @@ fn state(session: &Session, job: &Job<'_>, target: Target) -> Result<Option<Stat
     if Path::new(path).exists() {
         let message = format!("checkpoint {}: exists already", path.display());
         return Err(Failure::checkpoint_mismatch(message)
-            .hint("go on with --resume, or remove it to begin anew")
+            .hint("continue with --resume, or remove the file to start again")
             .into());
     }
     let now_ms = session.options.clock.now_ms();

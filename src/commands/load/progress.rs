@@ -1,12 +1,12 @@
-//! Progress on a terminal: a bar for a file, a spinner where the end is not known.
+//! Progress on a terminal: a bar for a file, a spinner if the size is unknown.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// What is drawn; nothing where progress is off.
+/// The progress display; hidden if progress is off.
 pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
-    /// Begins to draw.
+    /// Starts the display.
     pub(crate) fn new(is_on: bool, size: Option<u64>) -> Self {
         if !is_on {
             return Self(ProgressBar::hidden());
@@ -21,7 +21,7 @@ impl Progress {
         }
     }
 
-    /// Shows how far it is.
+    /// Updates the display.
     pub(crate) fn set(&self, bytes: u64, records: u64) {
         if !self.0.is_hidden() {
             self.0.set_position(bytes);

@@ -1,4 +1,4 @@
-//! Rejected records as they stood, and the reasons beside them.
+//! Writes rejected records unchanged to a file, and the reasons to another one.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -26,7 +26,7 @@ struct Out {
     length: u64,
 }
 
-/// Refuses files that are the input or the checkpoint: opening them would empty those.
+/// Refuses files that are also the input or the checkpoint, since opening them would delete their content.
 ///
 /// # Errors
 /// 2.
@@ -54,20 +54,20 @@ pub(crate) fn check(job: &Job<'_>) -> Result {
     Ok(())
 }
 
-/// Device and number of a file on it.
+/// Device and inode number of a file.
 type Identity = (u64, u64);
 
 fn file(path: &Path) -> Option<Identity> {
     identity(&fs::metadata(path).ok()?)
 }
 
-/// Standard input, where it is a file.
+/// Returns the file that standard input reads, if there is one.
 fn stdin() -> Option<Identity> {
     let file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
     identity(&file.metadata().ok()?)
 }
 
-/// `None` for what cannot be emptied.
+/// Returns the identity of a file; `None` for others, such as pipes.
 fn identity(metadata: &fs::Metadata) -> Option<Identity> {
     metadata.is_file().then(|| (metadata.dev(), metadata.ino()))
 }
@@ -79,8 +79,8 @@ fn reasons(records: &Path) -> PathBuf {
 }
 
 impl Rejects {
-    /// Opens the files, empty or cut to what a checkpoint knows of them. `terminator` ends a record
-    /// that has no end of its own.
+    /// Opens the files, and truncates them to the length in a checkpoint, or to nothing. `terminator` is written
+    /// after records that do not contain their own.
     ///
     /// # Errors
     /// 13.
@@ -92,7 +92,7 @@ impl Rejects {
         })
     }
 
-    /// Writes the first row, so that the file can be read as the input was.
+    /// Writes the header row, so that the file can be read like the input.
     ///
     /// # Errors
     /// 13.
@@ -100,7 +100,7 @@ impl Rejects {
         if self.records.length == 0 { self.records.write(row) } else { Ok(()) }
     }
 
-    /// Adds a record.
+    /// Writes a record.
     ///
     /// # Errors
     /// 13.
@@ -114,7 +114,7 @@ impl Rejects {
         self.reasons.write(format!("{}\t{}\n", place.line + 1, one_line(reason)).as_bytes())
     }
 
-    /// Writes everything to the files and returns their lengths.
+    /// Syncs the files; returns their lengths.
     ///
     /// # Errors
     /// 13.

@@ -1,4 +1,4 @@
-//! What a run has done.
+//! Counts of a run, and their output.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use crate::commands::{
 /// Counts of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Records written, or that would be.
+    /// Number of stored records; with `--dry-run`, of valid ones.
     pub written: u64,
-    /// Records rejected.
+    /// Number of rejected records.
     pub rejected: u64,
-    /// Empty lines and comments.
+    /// Number of empty lines and comments.
     pub skipped: u64,
-    /// Bytes of keys, values and headers written.
+    /// Stored bytes of keys, values and headers.
     pub bytes: u64,
-    /// The partitions that got records, with their first and last offset.
+    /// Partitions with new records, and the first and last offset there.
     pub partitions: Vec<(u32, u64, u64)>,
-    /// The first rejected record: its line from 1, and why.
+    /// Line (from 1) and reason of the first rejected record.
     pub first_error: Option<(u64, String)>,
 }
 
@@ -74,7 +74,7 @@ impl Tally {
         )
     }
 
-    /// Returns the line for people about events.
+    /// Returns the summary of `produce`.
     pub(crate) fn produced_line(&self, elapsed: Duration, is_dry: bool) -> String {
         let counted = |count: u64, what: &str| {
             let plural = if count == 1 { "" } else { "s" };

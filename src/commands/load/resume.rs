@@ -1,4 +1,4 @@
-//! Between a pipeline and its checkpoint: what a later run needs, and how it goes on with that.
+//! Converts between the state of a pipeline and a checkpoint.
 
 use super::{
     checkpoint::{Input, LaneState, Rejected, State},
@@ -8,12 +8,12 @@ use super::{
 };
 use crate::commands::failure::{Failure, Result, Stop};
 
-/// Where lanes go on that are further than the first record that is read again. Each is where a record began or
-/// ended, unless what stands before it is of another length by now: then what is behind it would be taken for
-/// stored, or be stored twice.
+/// Positions up to which an earlier run has sent records of single partitions, beyond the first record that is read
+/// again. If the input was changed before such a position so that no record begins or ends there, records could be
+/// lost or stored twice.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
-    /// From the last to the next.
+    /// The positions, in descending order.
     offsets: Vec<u64>,
 }
 
@@ -26,7 +26,7 @@ impl Marks {
         Self { offsets }
     }
 
-    /// Looks at a record from the input.
+    /// Checks the position of a record.
     ///
     /// # Errors
     /// 7.
@@ -40,7 +40,7 @@ impl Marks {
         Ok(())
     }
 
-    /// Looks at the end of the input.
+    /// Checks the end of the input.
     ///
     /// # Errors
     /// 7.
@@ -52,12 +52,12 @@ impl Marks {
 fn moved(mark: u64) -> Stop {
     let message = format!(
         "checkpoint: records before byte {mark} of the input are stored already, and have moved; \
-         one that is mended must keep its length"
+         a corrected record must keep its length"
     );
     Failure::checkpoint_mismatch(message).into()
 }
 
-/// Puts a pipeline where an earlier run stopped.
+/// Sets a pipeline to the state of an earlier run.
 pub(crate) fn restore(pipeline: &mut Pipeline<'_>, state: &State) {
     for lane in &state.producer.lanes {
         let index = usize::try_from(lane.partition).unwrap_or(usize::MAX);
@@ -76,7 +76,7 @@ pub(crate) fn restore(pipeline: &mut Pipeline<'_>, state: &State) {
     pipeline.tally.bytes = state.bytes;
 }
 
-/// Returns what a later run needs to go on from here.
+/// Returns the state for a checkpoint.
 ///
 /// # Errors
 /// 13.
@@ -97,7 +97,7 @@ pub(crate) fn snapshot(
         let place = unanswered.map(|(place, _)| place);
         lanes.push(LaneState {
             partition: u32::try_from(partition).unwrap_or(u32::MAX),
-            // A resumed lane that has seen nothing yet stands where the earlier run left it.
+            // A resumed lane without new records keeps the position of the earlier run.
             byte_offset: place.map_or(read_to.offset.max(lane.done_to), |place| place.offset),
             sequence: lane.sequence,
             offsets: lane.offsets,
@@ -116,7 +116,7 @@ pub(crate) fn snapshot(
         bytes: pipeline.tally.bytes,
         ..state
     };
-    // What ends a run is read again, and counted then: its checkpoint counts what was rejected before it.
+    // A record that ends the run is read again and counted then, so only earlier rejected records are counted here.
     if !pipeline.options.stops_at_error {
         next.rejected = pipeline.tally.rejected;
         next.rejects = Rejected {
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn records_that_are_stored_must_be_where_they_were() {
-        // A comment stands between the last two.
+        // There is a comment between the last two.
         let records = [(10, 20), (20, 30), (35, 40)];
         for good in [&[][..], &[20], &[35], &[40, 30, 20]] {
             assert!(passed(good, &records).is_ok(), "{good:?}");

@@ -1,4 +1,4 @@
-//! A run from its job to its end.
+//! Executes a run.
 
 use prkdb_client::{Client, WriterOptions};
 use tokio::time::Instant;
@@ -25,11 +25,10 @@ use crate::commands::{
     session::{self, Session},
 };
 
-/// Runs a job.
+/// Executes a run.
 ///
 /// # Errors
-/// 8 where some records are written and some rejected, 1 where none is written, 7 where a checkpoint does
-/// not fit.
+/// 8 if some records were stored and some rejected, 1 if none was stored, 7 if a checkpoint does not match.
 pub(crate) fn run(session: &mut Session, job: &Job<'_>) -> Result {
     runtime()?.block_on(async {
         let signals = Signals::new()?;
@@ -49,10 +48,9 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let place = state.map_or_else(InputPosition::default, State::place);
     let from = if job.input.is_stdin() { From::Stdin } else { From::File(&job.input.file) };
     let mut source = Source::start(&from, job, place)?;
-    if source.has_names {
-        let what = "the first row looks like the names of the columns, and is taken for a record";
-        session.stderr.warning(what);
-        session.stderr.hint("pass --header-row, or name the column of the key: --key-column");
+    if let Some(warning) = source.warning.take() {
+        session.stderr.warning(warning.message);
+        session.stderr.hint(warning.hint);
     }
     if let (Parsing::Table(options), Some(row)) = (&job.parsing, &source.header_row)
         && let Some(name) = spaced_name(row, options.separator)
@@ -76,7 +74,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
             checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
         }));
         if !job.run.resume {
-            // Whatever ends the run from here on, another one can go on.
+            // From here on, a later run can continue after any failure.
             pipeline.checkpoint()?;
         }
     }
@@ -110,7 +108,7 @@ fn open_rejects(
     Ok(Some(rejects))
 }
 
-/// Writes the records of an input in memory, as the command does with a file.
+/// Stores records from memory, as the command does from a file.
 ///
 /// # Errors
 /// As [`run`].

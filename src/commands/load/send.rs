@@ -1,4 +1,4 @@
-//! How the pipeline sends what its lanes have cut.
+//! Sends the complete batches of a pipeline.
 
 use prkdb_client::{ClientError, Slot};
 use prkdb_types::limits::PRODUCER_WINDOW_BATCHES;
@@ -14,7 +14,7 @@ use crate::commands::{
 };
 
 impl Pipeline<'_> {
-    /// Sends a lane's batches as far as its window goes, and up to where sending stops.
+    /// Sends the batches of a lane, as far as the window and the end position allow.
     pub(super) async fn send_waiting(&mut self, partition: usize) -> Result {
         if let Link::Puts(_) = self.link {
             self.start_put(partition);
@@ -27,7 +27,7 @@ impl Pipeline<'_> {
         }
         while self.has_next(partition) {
             if !self.lane(partition).returned.is_empty() {
-                // Halted: the rest of its answers comes first.
+                // The partition has halted: process its remaining answers first.
                 self.answer().await?;
                 continue;
             }
@@ -54,7 +54,7 @@ impl Pipeline<'_> {
         self.lane(partition).has_next(stop_at)
     }
 
-    /// Sends the next put of a lane, if none is under way.
+    /// Sends the next conditional put of a lane, unless one is in progress.
     pub(super) fn start_put(&mut self, lane: usize) {
         let Link::Puts(puts) = &mut self.link else { return };
         let number = u32::try_from(lane).unwrap_or(u32::MAX);
@@ -67,8 +67,8 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Waits for a slot while answers are taken; none where the partition halted meanwhile, or sending stopped
-    /// before its next batch.
+    /// Waits for room in the window, and processes answers meanwhile; `None` if the partition has halted, or if
+    /// sending has stopped before its next batch.
     async fn slot(&mut self, partition: usize) -> Result<Option<Slot>> {
         let Link::Batches { writer, .. } = &self.link else { return Ok(None) };
         let writer = writer.clone();
@@ -105,7 +105,7 @@ impl Pipeline<'_> {
             .map_err(|error| Failure::of(error.code(), format!("encode a batch: {error}")))?;
         match slot.send(encoded, records, 0) {
             Ok(()) => self.lane(partition).in_flight.push_back(batch),
-            // It halted since; the batch waits for the answers like those before it.
+            // The partition has halted meanwhile: keep the batch until all answers have arrived.
             Err(ClientError::Halted { .. }) => self.lane(partition).waiting.push_front(batch),
             Err(error) => return Err(session::failure(&error).into()),
         }

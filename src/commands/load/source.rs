@@ -1,8 +1,8 @@
-//! The input as a stream of parsed records: a thread reads and parses ahead, in bounded memory.
+//! Reads and parses the input ahead in a thread, with limited memory.
 
 use std::{
     fs::{self, File},
-    io::{self, BufRead as _, BufReader, Cursor, Read, Seek as _, SeekFrom},
+    io::{self, BufReader, Cursor, Read, Seek as _, SeekFrom},
     os::fd::AsFd as _,
     path::Path,
     sync::{
@@ -14,26 +14,20 @@ use std::{
 use tokio::sync::mpsc;
 
 use super::{
-    args::Format,
-    job::{Job, Kind},
+    inspect::{Warning, inspect},
+    job::Job,
     parsing::Parsing,
-    read::{
-        Foreign, Input, InputPosition, Item, Reader, Scanner, Shape, Table, TableOptions, foreign,
-        looks_like_names,
-    },
+    read::{Input, InputPosition, Item, Reader, Scanner, Shape, Table, TableOptions},
 };
-use crate::commands::{
-    failure::{Failure, Result, Stop},
-    shell::quoted,
-};
+use crate::commands::failure::{Failure, Result, Stop};
 
-/// Bytes of records that are handed over at once.
+/// Size of the records that are passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Chunks that wait.
+/// Length of the queue, in chunks.
 const CHUNKS: usize = 4;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Where records come from.
+/// Source of records.
 pub(crate) enum From<'a> {
     /// Standard input.
     Stdin,
@@ -43,30 +37,30 @@ pub(crate) enum From<'a> {
     Bytes(Vec<u8>),
 }
 
-/// What the reading thread hands over.
+/// Records that the thread passes on together.
 pub(crate) type Chunk = io::Result<Vec<Item>>;
 
-/// Records that are read ahead.
+/// Records that were read ahead.
 pub(crate) struct Source {
     /// Chunks of records.
     pub chunks: mpsc::Receiver<Chunk>,
-    /// Empty lines and comments passed over so far.
+    /// Number of skipped lines: empty ones and comments.
     pub skipped: Arc<AtomicU64>,
-    /// The first row, where it names the columns.
+    /// The header row, if there is one.
     pub header_row: Option<Vec<u8>>,
-    /// The first row is a record, and looks like the names of the columns.
-    pub has_names: bool,
-    /// The size of the input, where it is known.
+    /// A warning about the input.
+    pub warning: Option<Warning>,
+    /// Size of the input, if it is known.
     pub size: Option<u64>,
-    /// Whether records come when they come, as by a pipe.
+    /// Records can arrive at any time, as from a pipe.
     pub is_live: bool,
 }
 
 impl Source {
-    /// Begins to read at a place.
+    /// Starts to read at a position.
     ///
     /// # Errors
-    /// 13 where the input cannot be opened or sought, 2 where its first row lacks a column.
+    /// 13 if the input cannot be opened or positioned, 2 if a column is missing in the header row.
     pub(crate) fn start(from: &From<'_>, job: &Job<'_>, place: InputPosition) -> Result<Self> {
         let name = match from {
             From::Stdin => "standard input".to_owned(),
@@ -80,22 +74,17 @@ impl Source {
             Failure::io(format_args!("{what} {name}"), error).into()
         };
         let (mut input, size) = open(from, place.offset).map_err(|error| failed("open", &error))?;
-        if place.offset == 0
-            && job.parsing.terminator() == Some(b'\n')
-            && let Some(kind) = foreign(&mut input).map_err(|error| failed("read", &error))?
-        {
-            return Err(refused(&name, from, job, kind).into());
-        }
-        let has_names = match &job.parsing {
-            Parsing::Table(options) if place.offset == 0 && !options.has_header => {
-                let begin = input.fill_buf().map_err(|error| failed("read", &error))?;
-                looks_like_names(begin, options.separator)
-            }
-            _ => false,
+        let warning = match place.offset {
+            0 => inspect((&name, from), &mut input, job)?,
+            _ => None,
         };
+        let scan =
+            |input, place| Ok(Scanner::new(input, place)?.stops_at_limit(job.stops_at_error()));
         let (reader, header_row) = match &job.parsing {
-            Parsing::Table(options) => table(from, input, options, place),
-            other => other.reader(input, place).map(|reader| (reader, None)),
+            Parsing::Table(options) => table(from, input, options, place, scan),
+            other => scan(input, place)
+                .and_then(|scanner| other.reader(scanner))
+                .map(|reader| (reader, None)),
         }
         .map_err(|error| failed("read", &error))?;
         let (sender, chunks) = mpsc::channel(CHUNKS);
@@ -103,36 +92,19 @@ impl Source {
         let is_live = size.is_none();
         let ahead = Ahead {
             reader,
-            // The thread outlives what it is started from.
+            // The thread can outlive `job`.
             shape: job.shape.clone(),
             sender,
             skipped: Arc::clone(&skipped),
             is_live,
         };
-        // Not joined: a thread that waits for standard input ends with the process.
+        // It is never joined: a thread that waits for standard input ends with the process.
         std::thread::Builder::new()
             .name(format!("{} read", job.kind.command()))
             .spawn(move || ahead.run())
             .map_err(|error| Failure::io("start the reading thread", &error))?;
-        Ok(Self { chunks, skipped, header_row, has_names, size, is_live })
+        Ok(Self { chunks, skipped, header_row, warning, size, is_live })
     }
-}
-
-/// Refuses an input that is no text, with the command that makes text of it.
-fn refused(name: &str, from: &From<'_>, job: &Job<'_>, kind: Foreign) -> Failure {
-    let failure = Failure::usage(format!("{name}: {}", kind.what));
-    let Some(convert) = kind.convert else { return failure.hint("save it as CSV or JSON lines") };
-    let (file, format) = match from {
-        From::File(path) => (quoted(path.as_os_str()), Format::of_file(path)),
-        From::Stdin | From::Bytes(_) => ("FILE".to_owned(), None),
-    };
-    let to = match job.kind {
-        Kind::Puts { .. } => "batch-put -c",
-        Kind::Events { .. } => "produce",
-    };
-    let to = format!("{to} {}", quoted(job.collection.as_ref()));
-    let format = format.map(|format| format!(" --format {}", format.name())).unwrap_or_default();
-    failure.hint(format!("{convert} {file} | prkdb {to}{format}"))
 }
 
 fn open(from: &From<'_>, offset: u64) -> io::Result<(Input, Option<u64>)> {
@@ -163,34 +135,35 @@ fn buffered(input: impl Read + Send + 'static) -> Input {
     BufReader::with_capacity(BUFFER_BYTES, Box::new(input))
 }
 
-/// The size of standard input, where it is a file.
+/// Returns the size of standard input if it is a file.
 fn stdin_size() -> Option<u64> {
     let file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
     file.metadata().ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len())
 }
 
-/// A reader, and the first row where that names the columns.
+/// A reader, and the header row if there is one.
 type WithHeader = (Box<dyn Reader>, Option<Vec<u8>>);
 
-/// A table reads its first row at the start of the input, wherever it goes on then.
+/// Opens a table. Its header row is read at the start of the input, even if reading continues elsewhere.
 fn table(
     from: &From<'_>,
     input: Input,
     options: &TableOptions,
     place: InputPosition,
+    scan: impl Fn(Input, InputPosition) -> io::Result<Scanner>,
 ) -> io::Result<WithHeader> {
     let (first, later) =
         if place.offset > 0 { (open(from, 0)?.0, Some(input)) } else { (input, None) };
-    let table = Table::new(Scanner::new(first, InputPosition::default())?, options.clone())?;
+    let table = Table::new(scan(first, InputPosition::default())?, options.clone())?;
     let header_row = table.header_row().map(<[u8]>::to_vec);
     let table = match later {
-        Some(input) => table.at(Scanner::new(input, place)?),
+        Some(input) => table.at(scan(input, place)?),
         None => table,
     };
     Ok((Box::new(table), header_row))
 }
 
-/// What the reading thread works with.
+/// State of the reading thread.
 struct Ahead {
     reader: Box<dyn Reader>,
     shape: Shape,
@@ -199,18 +172,18 @@ struct Ahead {
     is_live: bool,
 }
 
-/// What ended a chunk.
+/// Why a chunk is complete.
 enum Ended {
-    /// It is long enough, or nothing more is there yet.
+    /// It is large enough, or no more records are available yet.
     Chunk,
-    /// The input.
+    /// The input has ended.
     Input,
-    /// An error of the input.
+    /// The input has failed.
     Error(io::Error),
 }
 
 impl Ahead {
-    /// Ends when the input does, fails, or when nobody takes the chunks any more.
+    /// Reads until the input ends or fails, or until the receiver is dropped.
     fn run(mut self) {
         loop {
             let (chunk, ended) = self.chunk();
@@ -219,7 +192,7 @@ impl Ahead {
             match ended {
                 Ended::Chunk if is_sent => {}
                 Ended::Error(error) if is_sent => {
-                    // Whoever took the chunks may have gone meanwhile.
+                    // This fails if the receiver was dropped.
                     let _sent = self.sender.blocking_send(Err(error));
                     return;
                 }

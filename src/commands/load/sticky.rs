@@ -1,31 +1,31 @@
-//! Where records without a key go: to one partition until a batch of them is full, then to the next.
+//! Chooses the partition of records without a key: the same one until a batch is full, then the next one.
 //!
-//! It depends on these records and the cut alone, so that a run that goes on with the state of the place
-//! where it begins sends every record where the run before it did.
+//! This depends only on the records and the limits of a batch. A resumed run, which starts with the stored state,
+//! therefore chooses the same partitions as the first run.
 
 use serde::{Deserialize, Serialize};
 
 use super::lane::Cut;
 
-/// The partition of the moment, and what it was given since it became that.
+/// The current partition, and the amount of records since it was chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sticky {
-    /// Its number.
+    /// Number of the partition.
     pub partition: u32,
-    /// Records since then.
+    /// Number of records since then.
     pub records: usize,
-    /// Their bytes in a batch, at most.
+    /// Their largest possible size in a batch.
     pub bytes: usize,
 }
 
 impl Sticky {
-    /// Begins somewhere, so that many short runs fill all partitions alike.
+    /// Chooses the first partition by the producer's id, so that many short runs use all partitions evenly.
     pub(crate) fn begin(producer_id: u64, partitions: u32) -> Self {
         let partition = producer_id % u64::from(partitions.max(1));
         Self { partition: u32::try_from(partition).unwrap_or_default(), ..Self::default() }
     }
 
-    /// Places a record of `length` bytes; returns the partition that was left for it, if one was.
+    /// Adds a record of `length` bytes; if it needs a new partition, returns the previous one.
     pub(crate) fn place(&mut self, length: usize, cut: Cut, partitions: u32) -> Option<u32> {
         let is_full = self.records > 0
             && (self.records >= cut.records || self.bytes.saturating_add(length) > cut.bytes);

@@ -1,22 +1,21 @@
-//! The one writer of results.
+//! Prints the results of commands to stdout.
 //!
-//! Everything a command prints on stdout goes through [`Output`]: as a table for people, as `plain`
-//! tab-separated lines, as one JSON document, as JSON lines, as CSV, or as raw bytes. It owns the
-//! rules that scripts rely on: stored bytes are never changed without a sign, a terminal never gets
-//! a control character of stored data, a reader that goes away is no error, a full disk is one.
+//! All output of a command goes through [`Output`]: as a table, as tab-separated lines (`plain`), as a JSON document,
+//! as JSON lines, as CSV, or as raw bytes. It enforces the rules that scripts rely on: stored bytes are never changed
+//! without a sign, a terminal never gets control characters of stored data, a reader that ends is no error, and a
+//! full disk is one.
 //!
-//! It does not know any command: commands describe rows as [`Cell`]s under [`Column`]s.
+//! Commands describe their rows as [`Cell`]s of [`Column`]s.
 
-mod cell;
-mod escape;
-mod json;
 mod listing;
-mod object;
-mod table;
+pub(super) mod table;
 mod writer;
 
 pub use cell::{Cell, Column, Kind, TimeStyle, UnitStyle, readable_duration, readable_size};
 pub use escape::{escape_bytes, escape_into, one_line};
-pub use listing::{Listing, Rows};
+pub use listing::Rows;
 pub use object::Object;
 pub use writer::{Format, Output, OutputOptions};
+
+pub use crate::documents::Listing;
+use crate::documents::{cell, escape, json, object};

@@ -1,4 +1,4 @@
-//! Rows as a table without borders, as wide as the terminal.
+//! Formats rows as a table without borders that fits the terminal.
 
 use std::fmt::Write as _;
 
@@ -8,13 +8,13 @@ use comfy_table::{
 
 use super::cell::Column;
 
-/// A column is not cut below this.
+/// Least width of a column that is cut.
 const NARROWEST: usize = 8;
 
-/// How wide a table may be, and whether its header is set off.
+/// Layout of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableStyle {
-    /// The width of the terminal; `None` where stdout is not one, then nothing is cut.
+    /// Width of the terminal; `None` if stdout is no terminal: then nothing is cut.
     pub width: Option<u16>,
     /// Whether there is a header.
     pub has_header: bool,
@@ -22,7 +22,7 @@ pub(crate) struct TableStyle {
     pub is_coloured: bool,
 }
 
-/// Returns which column to leave out for a table to become narrower: one that is minor, and empty if one is.
+/// Returns the column to leave out so that the table fits: a minor one, if possible an empty one.
 pub(crate) fn too_much(
     columns: &[Column],
     rows: &[Vec<String>],
@@ -40,8 +40,8 @@ pub(crate) fn too_much(
     empty.or_else(|| minor().next()).map(|(at, _)| at)
 }
 
-/// Returns the lines of a table, each ending with a line break. `least` has the widths of the part before, and gets those
-/// of this one: the columns of a long list stand where they stood.
+/// Returns the lines of a table, each with a line break. `least` contains the column widths of the previous part, and
+/// gets those of this one, so that the columns of a long list stay aligned.
 pub(crate) fn render(
     columns: &[Column],
     rows: &[Vec<String>],
@@ -73,7 +73,7 @@ pub(crate) fn render(
     finish(&table.to_string(), style)
 }
 
-/// Cuts trailing padding and makes the header bold where colour is on.
+/// Removes trailing spaces, and makes the header bold if colours are on.
 fn finish(text: &str, style: TableStyle) -> String {
     let mut out = String::with_capacity(text.len());
     for (index, line) in text.lines().enumerate() {
@@ -90,7 +90,7 @@ fn finish(text: &str, style: TableStyle) -> String {
     out
 }
 
-/// Returns how wide columns are where there is room for all of them.
+/// Returns the widths that the columns need.
 fn natural_widths(columns: &[Column], rows: &[Vec<String>], least: &[usize]) -> Vec<usize> {
     let least = least.iter().copied().chain(std::iter::repeat(0));
     let names = columns.iter().map(|column| column.name.chars().count());
@@ -107,7 +107,7 @@ fn total(widths: &[usize]) -> usize {
     widths.iter().map(|width| width + 2).sum::<usize>().saturating_sub(2)
 }
 
-/// Shares the width of the terminal: the widest columns give up what does not fit.
+/// Reduces the widest columns until the table fits the terminal.
 fn widths(mut widths: Vec<usize>, style: TableStyle) -> Vec<usize> {
     let Some(limit) = style.width.map(usize::from).filter(|width| *width > 0) else {
         return widths;
@@ -122,7 +122,8 @@ fn widths(mut widths: Vec<usize>, style: TableStyle) -> Vec<usize> {
     widths
 }
 
-fn cut(cell: &str, width: usize) -> String {
+/// Shortens a text to a width, and marks the cut.
+pub(crate) fn cut(cell: &str, width: usize) -> String {
     if cell.chars().count() <= width {
         return cell.to_owned();
     }

@@ -1,10 +1,11 @@
-//! Where results go, in which form.
+//! Writes results in the selected output format.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use serde::Serialize;
 
 use super::{
+    Object,
     cell::{TimeStyle, UnitStyle},
     json,
 };
@@ -13,12 +14,12 @@ use crate::commands::{
     failure::{Failure, Result, Stop},
 };
 
-/// The form of a result.
+/// Output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// For people: aligned, with units.
+    /// Aligned columns with units, for people.
     Table,
-    /// Tab-separated lines, the default where stdout is not a terminal.
+    /// Tab-separated lines; the default if stdout is no terminal.
     Plain,
     /// One JSON document.
     Json,
@@ -39,35 +40,35 @@ impl Format {
     }
 }
 
-/// How results are written.
+/// Options of the output.
 #[derive(Clone, Debug)]
 pub struct OutputOptions {
-    /// The form.
+    /// Output format.
     pub format: Format,
-    /// A header over tables, plain lines and CSV.
+    /// Print a header row for tables, plain lines and CSV.
     pub has_headers: bool,
-    /// The columns asked for, in order; empty = the command's own.
+    /// Columns to print, in order; empty = the default of the command.
     pub columns: Vec<String>,
-    /// The column to sort by, and whether downwards.
+    /// Column to sort by, and whether in descending order.
     pub sort: Option<(String, bool)>,
-    /// At most so many rows.
+    /// Largest number of rows.
     pub limit: Option<u64>,
-    /// Units or integers.
+    /// Form of sizes and durations.
     pub units: UnitStyle,
-    /// How moments are printed.
+    /// Form of times.
     pub time: TimeStyle,
-    /// Escape sequences for colours.
+    /// Use colours.
     pub is_coloured: bool,
-    /// No confirmations such as `OK`.
+    /// Print no confirmations such as `OK`.
     pub is_quiet: bool,
-    /// Integers of JSON as strings.
+    /// Write integers in JSON as strings.
     pub has_int_strings: bool,
-    /// Columns of the terminal, where stdout is one.
+    /// Width of the terminal, if stdout is one.
     pub width: Option<u16>,
 }
 
 impl OutputOptions {
-    /// Plain lines with a header, all columns, in UTC.
+    /// Returns options for plain lines with a header, all columns, and times in UTC.
     pub fn plain() -> Self {
         Self {
             format: Format::Plain,
@@ -85,14 +86,14 @@ impl OutputOptions {
     }
 }
 
-/// The writer of results.
+/// Output of a command.
 pub struct Output {
-    /// How results are written.
+    /// Options.
     pub options: OutputOptions,
     /// Whether stdout is a terminal.
     pub is_terminal: bool,
     writer: Box<dyn Write>,
-    /// Holds a document until it is whole.
+    /// Buffer for a document, which is written as a whole.
     scratch: Vec<u8>,
 }
 
@@ -101,7 +102,7 @@ impl Output {
     pub fn stdout(options: OutputOptions) -> Self {
         let stdout = io::stdout();
         let is_terminal = stdout.is_terminal();
-        // The lock is held as long as the program runs: nothing else writes there.
+        // The lock is held until the program ends: nothing else writes to stdout.
         let writer = Box::new(BufWriter::with_capacity(64 << 10, stdout.lock()));
         Self { options, is_terminal, writer, scratch: Vec::new() }
     }
@@ -114,7 +115,7 @@ impl Output {
     /// Writes bytes as they are.
     ///
     /// # Errors
-    /// Stops quietly where the reader went away; else exit 13.
+    /// Stops quietly if the reader has closed the pipe; else exit 13.
     pub fn bytes(&mut self, bytes: &[u8]) -> Result {
         self.writer.write_all(bytes).map_err(|error| stopped(&error))
     }
@@ -127,7 +128,19 @@ impl Output {
         if self.options.is_quiet { Ok(()) } else { self.line(text) }
     }
 
-    /// Writes one line.
+    /// Prints the result of a change: a JSON document, or a line of text unless `--quiet` is set.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn done(&mut self, document: &Object, text: &str) -> Result {
+        if self.options.format.is_json() {
+            self.document(document)
+        } else {
+            self.confirmation(text)
+        }
+    }
+
+    /// Prints a line.
     ///
     /// # Errors
     /// As [`Output::bytes`].
@@ -136,7 +149,7 @@ impl Output {
         self.bytes(b"\n")
     }
 
-    /// Writes a document: over several lines as `json`, on one as `ndjson`.
+    /// Prints a document: on several lines with `json`, on one with `ndjson`.
     ///
     /// # Errors
     /// As [`Output::bytes`].
@@ -150,7 +163,7 @@ impl Output {
         self.writer.write_all(&self.scratch).map_err(|error| stopped(&error))
     }
 
-    /// Hands everything written so far to the system.
+    /// Flushes all output so far.
     ///
     /// # Errors
     /// As [`Output::bytes`].
@@ -159,7 +172,7 @@ impl Output {
     }
 }
 
-/// A reader that went away is no error; everything else is.
+/// If the reader of stdout has ended, that is no error.
 fn stopped(error: &io::Error) -> Stop {
     if error.kind() == io::ErrorKind::BrokenPipe {
         Stop::Quiet(exit::OK)

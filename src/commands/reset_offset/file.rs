@@ -1,4 +1,4 @@
-//! Offsets in files: lines for people and for other tools, or a plan with what it was made of.
+//! Reads and writes files with offsets: lines, or JSON that a command has printed.
 
 use std::{
     collections::BTreeMap,
@@ -8,28 +8,34 @@ use std::{
 };
 
 use prkdb_client::wire::{PlannedOffset, plan_offset_reset_request::Target};
+use serde::Deserialize;
 
-use super::show::{Document, SCHEMA};
-use crate::commands::failure::{Failure, Result};
+use super::show::SCHEMA;
+use crate::commands::{
+    failure::{Failure, Result},
+    lenient::Integer,
+};
 
-/// The most that is read of a file.
+/// Largest file that is read.
 const BYTES_MAX: u64 = 16 << 20;
-/// What stands for no commit.
+/// Schemas of other commands that print offsets of a group.
+const OFFSETS: [&str; 2] = ["prkdb.consumer-describe/1", "prkdb.consumer-lag/1"];
+/// Offset in a file that means: no committed offset.
 const NONE: &str = "-";
 
-/// What a file says.
+/// Content of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// Where to.
+    /// New offsets.
     pub(super) targets: Vec<Target>,
-    /// Where each partition must be, for a plan.
+    /// Committed offsets that a plan was made with.
     pub(super) currents: BTreeMap<(String, u32), Option<u64>>,
 }
 
 /// Reads a file, or standard input for `-`.
 ///
 /// # Errors
-/// 13 where it cannot be read, 2 where a line is wrong.
+/// 13 if it cannot be read, 2 if a line is invalid.
 pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
     let mut text = String::new();
     let read = if path.as_os_str() == "-" {
@@ -38,53 +44,142 @@ pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
         std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_string(&mut text))
     };
     read.map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
-    let parsed = if text.trim_start().starts_with('{') { plan(&text) } else { lines(&text, group) };
+    let parsed = if text.trim_start().starts_with('{') {
+        printed(&text, group)
+    } else {
+        lines(&text, group)
+    };
     parsed.map_err(|why| Failure::usage(format!("{}: {why}", path.display())).into())
 }
 
-/// Reads a plan.
-fn plan(text: &str) -> std::result::Result<Wanted, String> {
-    let document: Document = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    if document.schema != SCHEMA {
-        return Err(format!("this is '{}', not '{SCHEMA}'", document.schema));
-    }
+/// A partition in JSON output.
+#[derive(Deserialize)]
+struct Row {
+    group: Option<String>,
+    collection: String,
+    partition: Integer<u32>,
+    current: Option<Integer<u64>>,
+    new: Option<Integer<u64>>,
+}
+
+/// JSON output of a command: a document with rows, or a single row.
+#[derive(Deserialize)]
+struct Printed {
+    #[serde(default)]
+    schema: String,
+    items: Option<Vec<Row>>,
+    #[serde(flatten)]
+    rest: serde_json::Map<String, serde_json::Value>,
+}
+
+/// Parses a plan, or the output of `consumer describe` or `consumer lag`.
+fn printed(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     let mut wanted = Wanted { targets: Vec::new(), currents: BTreeMap::new() };
-    for item in document.items {
-        wanted.currents.insert((item.collection.clone(), item.partition), item.current);
-        let (collection, partition, offset) = (item.collection, item.partition, item.new);
-        wanted.targets.push(Target { collection, partition, offset });
+    for printed in serde_json::Deserializer::from_str(text).into_iter::<Printed>() {
+        let Printed { schema, items, rest } = printed.map_err(|error| error.to_string())?;
+        let is_plan = schema == SCHEMA;
+        if !is_plan && !OFFSETS.contains(&schema.as_str()) {
+            return Err(format!("this is '{schema}', neither a plan nor the offsets of a group"));
+        }
+        let rows = match items {
+            Some(rows) => rows,
+            None => {
+                let row = serde_json::from_value(rest.into());
+                vec![row.map_err(|error: serde_json::Error| error.to_string())?]
+            }
+        };
+        for Row { group: of, collection, partition, current, new } in rows {
+            check_group(of.as_deref(), group)?;
+            let (partition, current) = (partition.0, current.map(|offset| offset.0));
+            let offset = if is_plan { new.map(|offset| offset.0) } else { current };
+            if is_plan {
+                wanted.currents.insert((collection.clone(), partition), current);
+            }
+            wanted.targets.push(Target { collection, partition, offset });
+        }
     }
     Ok(wanted)
 }
 
-/// Reads CSV of collection, partition and offset; a group may stand before them, and a header above.
+fn check_group(of: Option<&str>, group: &str) -> std::result::Result<(), String> {
+    match of.filter(|of| *of != group) {
+        Some(of) => Err(format!("it is about group '{of}'")),
+        None => Ok(()),
+    }
+}
+
+/// Positions of the columns in a file of lines.
+struct Columns {
+    group: Option<usize>,
+    collection: usize,
+    partition: usize,
+    offset: usize,
+}
+
+impl Columns {
+    /// Finds the columns by a header row; `None` if the row is none.
+    fn named(row: &[&str]) -> Option<Self> {
+        let find = |name: &str| row.iter().position(|field| field.eq_ignore_ascii_case(name));
+        let offset = find("offset").or_else(|| find("new")).or_else(|| find("current"))?;
+        let (collection, partition) = (find("collection")?, find("partition")?);
+        Some(Self { group: find("group"), collection, partition, offset })
+    }
+
+    /// Returns the columns of a file without a header row.
+    fn unnamed(row: &[&str]) -> std::result::Result<Self, String> {
+        match row.len() {
+            3 => Ok(Self { group: None, collection: 0, partition: 1, offset: 2 }),
+            4 => Ok(Self { group: Some(0), collection: 1, partition: 2, offset: 3 }),
+            _ => Err("not collection,partition,offset".to_owned()),
+        }
+    }
+}
+
+/// Parses lines with collection, partition and offset, separated by commas or tabs, and an optional group before
+/// them. With a header row, there can be other columns, as in the output of commands.
 fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     let mut found: BTreeMap<(String, u32), (u64, Option<u64>)> = BTreeMap::new();
+    let has_tabs = text.lines().next().is_some_and(|line| line.contains('\t'));
     let mut rows = csv::ReaderBuilder::new();
-    let mut rows =
-        rows.has_headers(false).flexible(true).trim(csv::Trim::All).from_reader(text.as_bytes());
+    rows.has_headers(false).flexible(true).trim(csv::Trim::All);
+    let mut rows = rows.delimiter(if has_tabs { b'\t' } else { b',' }).from_reader(text.as_bytes());
+    let mut names = None;
     for (index, row) in rows.records().enumerate() {
         let row = row.map_err(|error| error.to_string())?;
         let number = row.position().map_or(0, csv::Position::line);
         let wrong = |why: &str| format!("line {number}: {why}");
-        let fields: Vec<&str> = row.iter().collect();
-        let (collection, partition, offset) = match fields.as_slice() {
-            [.., "offset"] if index == 0 => continue,
-            [collection, partition, offset] => (*collection, *partition, *offset),
-            [of, collection, partition, offset] if *of == group => {
-                (*collection, *partition, *offset)
+        let mut fields: Vec<&str> = row.iter().collect();
+        if index == 0 {
+            names = Columns::named(&fields);
+            if names.is_some() {
+                continue;
             }
-            [of, _, _, _] => return Err(wrong(&format!("it is about group '{of}'"))),
-            _ => return Err(wrong("not collection,partition,offset")),
+        }
+        let unnamed;
+        let columns = match &names {
+            Some(names) => names,
+            None => {
+                // Spreadsheets write separators after the last field.
+                while fields.len() > 3 && fields.last() == Some(&"") {
+                    fields.pop();
+                }
+                unnamed = Columns::unnamed(&fields).map_err(|why| wrong(&why))?;
+                &unnamed
+            }
         };
+        let field = |at: usize| fields.get(at).copied().unwrap_or_default();
+        check_group(columns.group.map(field), group).map_err(|why| wrong(&why))?;
+        let partition = field(columns.partition);
         let partition = partition.parse().map_err(|_| wrong("the partition is no number"))?;
-        let offset = match offset {
+        let offset = match field(columns.offset) {
             NONE => None,
+            "" if names.is_some() => None,
             offset => Some(offset.parse().map_err(|_| wrong("the offset is no number"))?),
         };
-        let place = (collection.to_owned(), partition);
+        let place = (field(columns.collection).to_owned(), partition);
         match found.insert(place, (number, offset)) {
             Some((before, other)) if other != offset => {
+                let collection = field(columns.collection);
                 return Err(format!(
                     "lines {before} and {number} have two offsets for {collection}/{partition}"
                 ));
@@ -99,7 +194,7 @@ fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     Ok(Wanted { targets: found.into_iter().map(target).collect(), currents: BTreeMap::new() })
 }
 
-/// Returns the lines of offsets.
+/// Returns offsets as lines of a file.
 pub(super) fn offsets_as_lines(
     offsets: &[PlannedOffset],
     of: impl Fn(&PlannedOffset) -> Option<u64>,
@@ -111,10 +206,10 @@ pub(super) fn offsets_as_lines(
     offsets.iter().map(line).collect()
 }
 
-/// Writes a file that must not be there yet, and returns once it is on the disk.
+/// Writes a new file, and syncs it to the disk.
 ///
 /// # Errors
-/// 7 where it is there, 13 where it cannot be written.
+/// 7 if it exists, 13 if it cannot be written.
 pub(super) fn write_new(path: &Path, text: &str) -> Result {
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
@@ -148,6 +243,9 @@ mod tests {
             "g, t, 4, 70\ng,t,9,-\n",
             "\"t\",4,70\n\"t\",\"9\",\"-\"\n",
             "t,9,-\n\nt,4,70\nt,4,70\n",
+            "t,9,-,\nt,4,70,,\n",
+            "GROUP\tCOLLECTION\tPARTITION\tCURRENT\tLAG\ng\tt\t4\t70\t0\ng\tt\t9\t-\t-\n",
+            "collection,partition,current,new,note\nt,4,50,70,\nt,9,3,,\n",
         ] {
             assert_eq!(targets(text), both, "{text}");
         }

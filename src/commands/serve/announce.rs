@@ -1,26 +1,29 @@
-//! Telling that a node is ready: one line on stdout, and the files that flags ask for.
+//! Announces that a node is ready: by a line on stdout, and by the files that options name.
 
 use std::{io, io::Write as _, net::SocketAddr};
 
 use super::{args::Args, files::Announced};
 use crate::commands::{output::Object, version};
 
-/// What a ready node has to tell.
+/// Facts about a ready node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
     /// Its id.
     pub(super) node_id: u64,
-    /// Where gRPC is answered.
+    /// Address of gRPC.
     pub(super) grpc: SocketAddr,
-    /// Where HTTP is answered, if anywhere.
+    /// Address of HTTP, if it is on.
     pub(super) http: Option<SocketAddr>,
+    /// Address of the Kafka listener, if it is on.
+    pub(super) kafka: Option<SocketAddr>,
 }
 
 impl Facts {
     /// The line on stdout.
     fn line(&self) -> String {
         let http = self.http.map_or("none".to_owned(), |address| address.to_string());
-        format!("prkdb ready node={} grpc={} http={http}\n", self.node_id, self.grpc)
+        let kafka = self.kafka.map(|address| format!(" kafka={address}")).unwrap_or_default();
+        format!("prkdb ready node={} grpc={} http={http}{kafka}\n", self.node_id, self.grpc)
     }
 
     /// The content of the ready file.
@@ -31,15 +34,16 @@ impl Facts {
             .add("node_id", self.node_id)
             .add("grpc", self.grpc.to_string())
             .add("http", self.http.map(|address| address.to_string()))
+            .add("kafka", self.kafka.map(|address| address.to_string()))
             .add("version", version::PACKAGE);
         document
     }
 }
 
-/// Writes the files and then the line: who reads the line finds the files.
+/// Writes the files, and then the line: a program that reads the line finds the files.
 ///
 /// # Errors
-/// Those of a file. A closed stdout is none: the node serves without a reader.
+/// Errors of a file. A closed stdout is no error: the node serves without a reader.
 pub(super) fn announce(facts: &Facts, args: &Args, announced: &mut Announced) -> io::Result<()> {
     if let Some(path) = &args.pid_file {
         announced.write(path, format!("{}\n", std::process::id()).as_bytes())?;
@@ -62,8 +66,12 @@ mod tests {
 
     #[test]
     fn line_and_document_say_the_same() {
-        let facts =
-            Facts { node_id: 1, grpc: SocketAddr::from(([127, 0, 0, 1], 43121)), http: None };
+        let facts = Facts {
+            node_id: 1,
+            grpc: SocketAddr::from(([127, 0, 0, 1], 43121)),
+            http: None,
+            kafka: None,
+        };
         assert_eq!(facts.line(), "prkdb ready node=1 grpc=127.0.0.1:43121 http=none\n");
         let document = serde_json::to_string(&facts.document()).unwrap();
         assert!(document.contains("\"node_id\":1,\"grpc\":\"127.0.0.1:43121\",\"http\":null,"));

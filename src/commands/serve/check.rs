@@ -1,4 +1,4 @@
-//! `serve --check`: a line for each log, and one for each place that is damaged.
+//! `serve --check`: prints a line for each log and for each damaged place.
 
 use std::{
     io::{self, Write as _},
@@ -16,17 +16,17 @@ use crate::{
     node::{Checked, CheckedLog, Config, check},
 };
 
-/// Checks a configuration and its data directory, and says what is there.
+/// Checks a configuration and its data directory, and prints the result.
 ///
 /// # Errors
-/// Those of a start; 12 where something is damaged.
+/// Errors of a start; 12 if a log is damaged.
 pub(super) fn run(node: &Config) -> Result {
     let dir = node.data_dir.display();
     let logs = match check(node).map_err(|error| config::failure(&error))? {
         Checked::New => return print(&format!("{dir}: no data yet\n")),
         Checked::InUse(holder) => {
             let pid = holder.pid.unwrap_or_default();
-            tracing::warn!(pid, "the data directory is in use: its logs were not read");
+            tracing::warn!(pid, "the data directory is in use: its logs were not checked");
             return Ok(());
         }
         Checked::Read(logs) => logs,
@@ -37,12 +37,12 @@ pub(super) fn run(node: &Config) -> Result {
     judge(&node.data_dir, &logs)
 }
 
-/// Reads the logs of a node that is stopped; returns what they are, or `None` where there is nothing to read.
+/// Checks the logs of a stopped node; returns a summary, or `None` if there are no logs.
 ///
 /// # Errors
-/// Those of a start; 12 where something is damaged.
+/// Errors of a start; 12 if a log is damaged.
 pub(in crate::commands) fn read_logs(dir: &Path, node_id: u64) -> Result<Option<String>> {
-    // How much memory there is makes no difference here.
+    // The amount of memory makes no difference here.
     let config = Config { node_id, ..Config::new(dir.to_owned(), 1 << 30) };
     let checked = check(&config).map_err(|error| config::failure(&error))?;
     let Checked::Read(logs) = checked else { return Ok(None) };
@@ -51,7 +51,7 @@ pub(in crate::commands) fn read_logs(dir: &Path, node_id: u64) -> Result<Option<
     Ok(Some(format!("{} are sound, {}", logs.len(), readable_size(bytes))))
 }
 
-/// Refuses logs that are damaged.
+/// Returns an error if a log is damaged.
 fn judge(dir: &Path, logs: &[CheckedLog]) -> Result {
     if let Some(error) = logs.iter().find_map(|log| log.refused.as_ref()) {
         return Err(config::failure(error).into());

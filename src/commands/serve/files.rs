@@ -1,4 +1,4 @@
-//! The files that say that a node is ready: written whole or not at all, removed at the end.
+//! Files that exist while a node is ready.
 
 use std::{
     fs, io,
@@ -6,15 +6,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Files of a running node; dropping it removes them.
+/// Files of a running node. Dropping it removes them.
 #[derive(Debug, Default)]
 pub(crate) struct Announced(Vec<PathBuf>);
 
 impl Announced {
-    /// Writes a file: a reader sees all of it or none.
+    /// Writes a file in one step: a reader never sees a part of it.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// Errors of the file system.
     pub(crate) fn write(&mut self, path: &Path, content: &[u8]) -> io::Result<()> {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut file = tempfile::Builder::new().prefix(".prkdb-").tempfile_in(dir)?;
@@ -29,7 +29,7 @@ impl Announced {
 impl Drop for Announced {
     fn drop(&mut self) {
         for path in &self.0 {
-            // Nobody is left to be told; the next start writes it again.
+            // The next start replaces the file.
             let _removed = fs::remove_file(path);
         }
     }

@@ -1,8 +1,8 @@
-//! What mutated bytes are given to: the file of a server.
+//! Entry point for fuzzing the parser of a node's configuration file.
 
 use super::Args;
 
-/// Reads a configuration file of a server.
+/// Parses a node's configuration file.
 pub fn config(text: &str) -> Option<Args> {
     Args::parse_file(text, "server.toml").ok()
 }

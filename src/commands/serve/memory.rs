@@ -1,5 +1,5 @@
-//! How much memory a node may use: that of the machine, or less where a control group limits it, as containers and
-//! `MemoryMax=` do.
+//! Finds out how much memory a node can use: that of the machine, or the limit of its control group, which containers
+//! and `MemoryMax=` set.
 
 use std::{fs, path::Path};
 
@@ -11,7 +11,7 @@ pub(super) fn bytes() -> u64 {
     limit(&groups, Path::new("/sys/fs/cgroup")).map_or(machine, |limit| limit.min(machine))
 }
 
-/// Returns the lowest limit of the groups that a process is in, and of those above them.
+/// Returns the lowest limit of the given control groups and their parents.
 fn limit(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -23,7 +23,7 @@ fn limit(groups: &str, root: &Path) -> Option<u64> {
             }
             _ => return None,
         };
-        // In a container the group may be named as the host sees it: then the root is its own.
+        // In a container, the name of the group may be that on the host: then the root directory is the group's own.
         let own = root.join(group.trim_start_matches('/'));
         let above = own.ancestors().take_while(|dir| dir.starts_with(&root));
         let read = |dir: &Path| fs::read_to_string(dir.join(name)).ok()?.trim().parse().ok();

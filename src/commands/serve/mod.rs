@@ -1,6 +1,6 @@
-//! `prkdb serve`: from flags to a running node.
+//! `prkdb serve`: runs a node.
 //!
-//! Translates and announces; the node itself, its ports, signals and data are the node's.
+//! This module turns options into a configuration and announces the node. Everything else is done by the node itself.
 
 mod announce;
 mod args;
@@ -10,6 +10,7 @@ mod files;
 #[doc(hidden)]
 pub mod fuzz;
 mod memory;
+mod security;
 mod start;
 mod supervisor;
 

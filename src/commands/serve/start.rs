@@ -1,6 +1,9 @@
-//! Starting: the file of `--config`, logs, panics, the node; reading the file again.
+//! Starts a node, and reloads its configuration file.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use clap::{ArgMatches, parser::ValueSource};
 
@@ -9,7 +12,7 @@ use super::{
     args::Args,
     check, config,
     files::Announced,
-    supervisor,
+    security, supervisor,
 };
 use crate::{
     admin,
@@ -18,15 +21,16 @@ use crate::{
         logging::{self, Refilter},
         panic,
     },
-    node::Process,
+    http,
+    node::{Process, security::SecurityConfig},
 };
 
-/// The variable that names the file.
+/// Environment variable with the path of a node's configuration file.
 const CONFIG_VARIABLE: &str = "PRKDB_SERVER_CONFIG";
 
-/// Returns the server's file: `--config` on the command line, else its own variable.
+/// Returns the path of the node's configuration file: `--config` on the command line, or the variable.
 ///
-/// `--config` is a global option; the variable and the places of the client's file do not count here.
+/// `--config` is a global option. Its variable and default paths are for the client's file, and are ignored here.
 pub fn config_file(matches: &ArgMatches) -> Option<PathBuf> {
     if matches.value_source("config") == Some(ValueSource::CommandLine) {
         return matches.get_one::<PathBuf>("config").cloned();
@@ -34,15 +38,15 @@ pub fn config_file(matches: &ArgMatches) -> Option<PathBuf> {
     named_config_file()
 }
 
-/// Returns the server's file that the environment names.
+/// Returns the path from the environment.
 pub(in crate::commands) fn named_config_file() -> Option<PathBuf> {
     std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Reads a server's file as a start would, and starts nothing.
+/// Checks a node's configuration file.
 ///
 /// # Errors
-/// 13 where it cannot be read, 2 where it is wrong.
+/// 13 if it cannot be read, 2 if it is invalid.
 pub(in crate::commands) fn check_file(path: &Path) -> Result {
     let args = Args::default().with_file(path)?;
     config::config(&args).map(drop)
@@ -64,16 +68,25 @@ pub fn run(flags: &Args, file: Option<&Path>) -> Result {
         .map_err(|error| Failure::io("start a thread for the supervisor", &error))?;
     let mut announced = Announced::default();
     let (flags, file) = (flags.clone(), file.map(Path::to_path_buf));
+    let started_with = file.as_deref().map(Args::file_keys).transpose()?.unwrap_or_default();
+    let names = args.http_name.iter().flatten().chain(&args.http).chain(&args.advertise);
+    let api = http::Settings { is_on: args.http_api, names: names.cloned().collect() };
     let process = Process::new(|ready| {
-        let facts = Facts { node_id: ready.node_id, grpc: ready.grpc, http: ready.http };
+        let facts = Facts {
+            node_id: ready.node_id,
+            grpc: ready.grpc,
+            http: ready.http,
+            kafka: ready.kafka,
+        };
         announce(&facts, &args, &mut announced)?;
         supervisor::ready();
         Ok(())
     })
+    .with_http_api(Box::new(|node, grpc, stop| http::start(api, node, grpc, stop)))
     .on_stopping(supervisor::stopping)
-    .on_reload(move || reload(&flags, file.as_deref(), &refilter));
+    .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter));
     let stopped = admin::run(config, process);
-    // The files say that the node is ready: they go before the process does.
+    // These files say that the node is ready, so remove them before the process ends.
     drop(announced);
     stopped.map(|_| ()).map_err(|error| config::failure(&error).into())
 }
@@ -85,21 +98,41 @@ fn with_file(flags: &Args, file: Option<&Path>) -> Result<Args> {
     }
 }
 
-/// Takes over from the file what a running node can change: the log level. A file that is wrong
-/// changes nothing.
-fn reload(flags: &Args, file: Option<&Path>, refilter: &Refilter) {
+/// Reloads the settings that a running node can change: the log level and security. An invalid file changes nothing.
+/// `started_with` is the content of the file when the node started.
+fn reload(
+    flags: &Args,
+    (file, started_with): (Option<&Path>, &toml::Table),
+    refilter: &Refilter,
+) -> Option<SecurityConfig> {
     supervisor::reloading();
     let read = with_file(flags, file).and_then(|args| {
-        config::config(&args)?;
-        refilter(args.log_level.as_deref())
+        let security = config::config(&args)?.security;
+        refilter(args.log_level.as_deref())?;
+        Ok((file.map(Args::file_keys).transpose()?.unwrap_or_default(), security))
     });
-    match read {
-        Ok(()) => tracing::info!("configuration read again: its log level holds now"),
+    match &read {
+        Ok((keys, _)) => {
+            tracing::info!("configuration reloaded: the log level is set");
+            let waiting = changed(started_with, keys);
+            if !waiting.is_empty() {
+                tracing::warn!(keys = waiting.join(", "), "changed keys wait for a restart");
+            }
+        }
         Err(Stop::Failed(failure)) => {
             let error = failure.message();
-            tracing::error!(error, "configuration not read again: what held before holds on");
+            tracing::error!(error, "configuration not reloaded: the previous settings stay");
         }
         Err(Stop::Quiet(_)) => {}
     }
     supervisor::reloaded();
+    read.ok().map(|(_, security)| security)
+}
+
+/// Returns the changed keys that need a restart.
+fn changed(before: &toml::Table, now: &toml::Table) -> Vec<String> {
+    let keys: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
+    let is_reloaded = |key: &str| key == "log_level" || security::KEYS.contains(&key);
+    let is_changed = |key: &&String| !is_reloaded(key) && before.get(*key) != now.get(*key);
+    keys.into_iter().filter(is_changed).cloned().collect()
 }

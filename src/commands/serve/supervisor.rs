@@ -1,4 +1,4 @@
-//! What systemd is told (`sd_notify(3)`). Without `NOTIFY_SOCKET` nobody is told.
+//! Notifies systemd of the state of a node (`sd_notify(3)`), if `NOTIFY_SOCKET` is set.
 
 use std::{
     io,
@@ -12,24 +12,24 @@ use std::{
 
 use sd_notify::{NotifyState, notify, watchdog_enabled};
 
-/// Between two signs of life while a node starts.
+/// Interval of notifications while a node starts.
 const SIGN_EVERY: Duration = Duration::from_secs(10);
-/// So long systemd waits after each: a long log is read for longer than a service may take to start.
+/// Start timeout that each notification asks for: reading a long log can take longer than the default.
 const PATIENCE_US: u32 = 30_000_000;
 
-/// The node has said that it serves.
+/// The node has notified systemd that it is ready.
 static IS_READY: AtomicBool = AtomicBool::new(false);
 
-/// Signs of life, until it is dropped: that the node is still starting, and then what a watchdog wants to hear.
+/// Notifies systemd regularly until it is dropped: that the node is starting, and later for the watchdog.
 pub(super) struct SignsOfLife {
     _stop: mpsc::Sender<()>,
 }
 
 impl SignsOfLife {
-    /// Begins to give them, if anybody listens.
+    /// Starts the notifications, if systemd expects them.
     ///
     /// # Errors
-    /// That the system gives no thread.
+    /// The system cannot create a thread.
     pub(super) fn begin() -> io::Result<Option<Self>> {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return Ok(None);
@@ -55,7 +55,7 @@ fn give(stopped: &mpsc::Receiver<()>) {
             }
             (true, None) => return,
         };
-        // A watchdog's time begins with the readiness, which may come in this pause.
+        // The watchdog's time starts when the node is ready, which may happen during this pause.
         let pause = watched.map_or(pause, |limit| pause.min(limit / 2));
         if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
@@ -63,18 +63,18 @@ fn give(stopped: &mpsc::Receiver<()>) {
     }
 }
 
-/// The node serves.
+/// Reports that the node serves.
 pub(super) fn ready() {
     IS_READY.store(true, Ordering::Release);
     tell(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
-/// The node drains and ends.
+/// Reports that the node is stopping.
 pub(super) fn stopping() {
     tell(&[NotifyState::Stopping]);
 }
 
-/// The configuration is read again; [`reloaded`] follows. A node that starts has its own to say first.
+/// Reports that the configuration is being reloaded; [`reloaded`] must follow. Ignored until the node is ready.
 pub(super) fn reloading() {
     if !IS_READY.load(Ordering::Acquire) {
         return;
@@ -85,7 +85,7 @@ pub(super) fn reloading() {
     }
 }
 
-/// The configuration was read again.
+/// Reports that the configuration was reloaded.
 pub(super) fn reloaded() {
     if IS_READY.load(Ordering::Acquire) {
         ready();
@@ -94,6 +94,6 @@ pub(super) fn reloaded() {
 
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
-        tracing::warn!(%error, "the supervisor cannot be told");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }

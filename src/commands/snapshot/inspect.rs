@@ -1,4 +1,4 @@
-//! `snapshot inspect`.
+//! `snapshot inspect`: verifies the files of a snapshot.
 
 use std::{
     fs::File,
@@ -34,7 +34,7 @@ const FILES: Listing = Listing {
     ],
     empty: "(no files)",
 };
-/// The manifest's name in a shard's directory.
+/// Name of the manifest in the directory of a shard.
 const MANIFEST: &str = "MANIFEST";
 
 /// Arguments of `snapshot inspect`.
@@ -42,11 +42,11 @@ const MANIFEST: &str = "MANIFEST";
 #[command(after_help = "Examples:\n  prkdb snapshot inspect ./data/shard-0000000001/MANIFEST\n  \
     prkdb snapshot inspect ./data/shard-0000000001 -o json")]
 pub(super) struct InspectArgs {
-    /// The manifest of a shard, or the directory it is in
+    /// Manifest of a shard, or its directory
     file: PathBuf,
 }
 
-/// Checks the manifest and the checkpoint, and adds up each file as far as it belongs to the snapshot.
+/// Checks the manifest and the checkpoint, and lists the parts of the files that belong to the snapshot.
 pub(super) fn run(session: &mut Session, args: &InspectArgs) -> Result {
     let path = if args.file.is_dir() { args.file.join(MANIFEST) } else { args.file.clone() };
     let disk = ReadOnlyDisk::new(std::sync::Arc::new(RealDisk));

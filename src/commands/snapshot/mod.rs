@@ -1,4 +1,4 @@
-//! `prkdb snapshot`: what a shard is as files.
+//! `prkdb snapshot`: creates, lists and verifies snapshots of shards.
 
 mod inspect;
 
@@ -43,11 +43,11 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Take a snapshot of every shard of a node as it is now
+    /// Create a snapshot of every shard of a node
     Create(CreateArgs),
-    /// List the snapshots of a node: the last of each shard, and older ones that are still read
+    /// List the snapshots of a node: the newest of each shard, and older ones that are in use
     List(ListArgs),
-    /// Check a snapshot by its manifest, without a server, and list its files
+    /// Verify the files of a snapshot, without a server
     Inspect(inspect::InspectArgs),
 }
 
@@ -56,7 +56,7 @@ enum Command {
     after_help = "Examples:\n  prkdb snapshot create\n  prkdb snapshot create --node 1 -o json"
 )]
 struct CreateArgs {
-    /// Id of the node that takes them [default: the node that is asked]
+    /// Id of the node [default: the connected node]
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
 }
@@ -68,8 +68,8 @@ struct ListArgs {}
 /// Runs `snapshot`.
 ///
 /// # Errors
-/// 3 where there is no such node, 12 for a snapshot that is damaged, 13 for a file that cannot be read, 14 for
-/// one of a later version.
+/// 3 if there is no such node, 12 for a damaged snapshot, 13 if a file cannot be read, 14 if a newer version created
+/// it.
 pub fn run(session: &mut Session, args: Args) -> Result {
     match args.command {
         Command::Create(args) => runtime()?.block_on(create(session, args.node)),
@@ -97,7 +97,7 @@ fn show(session: &mut Session, node: u64, snapshots: Vec<Snapshot>) -> Result {
     session.output.list(SNAPSHOTS, rows, &session.stderr)
 }
 
-/// Returns the name of a snapshot: the shard, and the number of its manifest.
+/// Returns the name of a snapshot: shard and generation.
 fn id(shard: u32, generation: u64) -> String {
     format!("{shard}-{generation}")
 }

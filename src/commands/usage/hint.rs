@@ -1,4 +1,4 @@
-//! What helps with a command line that cannot be understood, where the parser's own tip would not.
+//! Hints for an invalid command line that are better than those of the parser.
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt as _};
 
@@ -9,7 +9,7 @@ use clap::{
 
 use crate::commands::{shell::quoted, tree::cli};
 
-/// What other tools call a command, and its name here.
+/// Names of commands in other tools, and their names here.
 const OTHER_NAMES: [(&str, &str); 24] = [
     ("set", "put"),
     ("del", "delete"),
@@ -37,7 +37,7 @@ const OTHER_NAMES: [(&str, &str); 24] = [
     ("groups", "consumer list"),
 ];
 
-/// Returns a hint; `None` where the parser's tip is good.
+/// Returns a hint; `None` if the parser's own is good.
 pub(super) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
     match error.kind() {
         ErrorKind::InvalidSubcommand => {
@@ -48,6 +48,17 @@ pub(super) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
             let (_, own) = OTHER_NAMES.iter().find(|(other, _)| *other == name)?;
             Some(format!("it is called: prkdb {own}"))
         }
+        ErrorKind::UnknownArgument
+            if matches!(
+                context(error, ContextKind::InvalidArg),
+                Some("--token" | "--password")
+            ) =>
+        {
+            Some(
+                "others on this machine can read a command line: set PRKDB_TOKEN, or --token-file"
+                    .to_owned(),
+            )
+        }
         ErrorKind::UnknownArgument if error.get(ContextKind::SuggestedArg).is_none() => {
             unknown(context(error, ContextKind::InvalidArg)?, args)
         }
@@ -55,7 +66,7 @@ pub(super) fn hint(error: &Error, args: &[OsString]) -> Option<String> {
     }
 }
 
-/// Returns the flag that a wrong value is told to be of, and the variable that it came from.
+/// Returns the option that the message blames for a wrong value, and the variable that the value came from.
 pub(super) fn variable(error: &Error, args: &[OsString]) -> Option<(String, String)> {
     let value = context(error, ContextKind::InvalidValue)?;
     if args.iter().any(|arg| arg.to_string_lossy().contains(value)) {
@@ -80,7 +91,7 @@ fn variable_in(command: &Command, long: &str) -> Option<String> {
     own.or_else(|| command.get_subcommands().find_map(|inner| variable_in(inner, long)))
 }
 
-/// Returns the command that a line names.
+/// Returns the command that a line calls.
 pub(super) fn called(args: &[OsString]) -> Command {
     let mut command = cli();
     command.build();
@@ -92,14 +103,14 @@ pub(super) fn called(args: &[OsString]) -> Command {
     command
 }
 
-/// A word that begins with a hyphen and is no flag: somebody may mean it as a value.
+/// A word that begins with a hyphen and is no option: the user may mean it as a value.
 fn unknown(invalid: &str, args: &[OsString]) -> Option<String> {
     let command = called(args);
     if invalid.starts_with("--") {
         let name = command.get_bin_name().unwrap_or("prkdb");
         return Some(format!("{name} --help lists its options"));
     }
-    // The parser names the first letter of the word alone.
+    // The parser only reports the first letter of the word.
     let at = args.iter().position(|arg| arg.as_bytes().starts_with(invalid.as_bytes()))?;
     let word = quoted(args.get(at)?);
     let before = args.get(at.checked_sub(1)?)?.to_str().unwrap_or_default();

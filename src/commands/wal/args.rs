@@ -1,4 +1,4 @@
-//! What is typed after `prkdb wal`.
+//! Options of `wal`.
 
 use std::path::PathBuf;
 
@@ -26,13 +26,13 @@ pub struct Args {
 enum Command {
     /// List the segments of the logs
     Info(InfoArgs),
-    /// Print the records of a log in the order they were written
+    /// Print the records of a log in the order in which they were written
     Dump(DumpArgs),
-    /// Check every entry of the logs and change nothing
+    /// Check every entry of the logs, and change nothing
     Verify(VerifyArgs),
-    /// Cut damaged logs at the first entry that cannot be read
+    /// Cut off damaged logs before the first unreadable entry
     Repair(RepairArgs),
-    /// Cut a log behind an entry
+    /// Cut off a log after an entry
     Truncate(TruncateArgs),
 }
 
@@ -43,7 +43,7 @@ enum Command {
 pub(super) struct InfoArgs {
     #[command(flatten)]
     pub(super) read: ReadArgs,
-    /// One shard [default: all]
+    /// Number of the shard [default: all]
     #[arg(long, value_name = "N")]
     pub(super) shard: Option<u32>,
 }
@@ -55,13 +55,13 @@ pub(super) struct InfoArgs {
 pub(super) struct DumpArgs {
     #[command(flatten)]
     pub(super) read: ReadArgs,
-    /// Shard
+    /// Number of the shard
     #[arg(long, value_name = "N")]
     pub(super) shard: u32,
-    /// First index; entries that have none are left out
+    /// First index; skips entries without an index
     #[arg(long, value_name = "INDEX")]
     pub(super) from: Option<u64>,
-    /// Last index, inclusive; entries that have none are left out
+    /// Last index, inclusive; skips entries without an index
     #[arg(long, value_name = "INDEX")]
     pub(super) to: Option<u64>,
     /// Only entries of the segment with this number
@@ -70,10 +70,10 @@ pub(super) struct DumpArgs {
     /// Only entries of these kinds
     #[arg(long, value_name = "KIND,...", value_delimiter = ',', value_enum)]
     pub(super) kind: Vec<dump::EntryKind>,
-    /// Print no values and headers
+    /// Print keys without values and headers
     #[arg(long)]
     pub(super) keys_only: bool,
-    /// Write the record batches end to end, as they are stored, to a new file; '-' is standard output
+    /// Write the stored record batches, without anything between them, to a new file; '-' is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "keys_only")]
     pub(super) raw_batches: Option<PathBuf>,
 }
@@ -85,10 +85,10 @@ pub(super) struct DumpArgs {
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     pub(super) read: ReadArgs,
-    /// One shard [default: all]
+    /// Number of the shard [default: all]
     #[arg(long, value_name = "N")]
     pub(super) shard: Option<u32>,
-    /// Open every batch and read every record too
+    /// Also decompress every batch and read every record
     #[arg(long)]
     pub(super) deep: bool,
 }
@@ -102,10 +102,10 @@ pub(super) struct RepairArgs {
     /// Data directory of a stopped node
     #[arg(long, value_name = "DIR", env = "PRKDB_DATA_DIR", hide_env_values = true)]
     pub(super) data_dir: PathBuf,
-    /// Leave the directory as it is and write a repaired copy to this one, which must not exist
+    /// Write a repaired copy to this directory, which must not exist
     #[arg(long, value_name = "DIR")]
     pub(super) to: Option<PathBuf>,
-    /// Repair the directory itself; what is cut off is kept beside it as *.quarantine-<ms>
+    /// Repair the directory itself; the removed part is kept beside it as *.quarantine-<ms>
     #[arg(long)]
     pub(super) in_place: bool,
 }
@@ -118,13 +118,13 @@ pub(super) struct TruncateArgs {
     /// Data directory of a stopped node
     #[arg(long, value_name = "DIR", env = "PRKDB_DATA_DIR", hide_env_values = true)]
     pub(super) data_dir: PathBuf,
-    /// Shard
+    /// Number of the shard
     #[arg(long, value_name = "N")]
     pub(super) shard: u32,
-    /// Index of the last entry that is kept
+    /// Index of the last entry to keep
     #[arg(long, value_name = "INDEX")]
     pub(super) after: u64,
-    /// Change the directory itself; what is cut off is kept beside it as *.quarantine-<ms>
+    /// Change the directory itself; the removed part is kept beside it as *.quarantine-<ms>
     #[arg(long, required = true)]
     pub(super) in_place: bool,
 }
@@ -132,11 +132,11 @@ pub(super) struct TruncateArgs {
 /// Runs `wal`.
 ///
 /// # Errors
-/// 12 where a log is damaged, 13 where there is no data directory, 14 where it is of a newer version, 15
-/// where a node runs on it, 9 where a change is not confirmed.
+/// 12 if a log is damaged, 13 without a data directory, 14 if a newer version wrote it, 15 if a node uses it, 9 if a
+/// change is not confirmed.
 pub fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
-    // As a node does: a log may have more segments than a shell lets a program open.
+    // A log can have more segments than the shell's limit of open files.
     let _limit = raise_files();
     match args.command {
         Command::Info(args) => info::run(session, &args),

@@ -1,4 +1,4 @@
-//! `prkdb wal dump`: what a log holds, in the order it was written.
+//! `prkdb wal dump`: prints the content of a log, in the order in which it was written.
 
 use std::ops::ControlFlow;
 
@@ -51,18 +51,18 @@ const RECORDS: Listing = Listing {
     empty: "(no entries)",
 };
 
-/// The columns that are shown where none are asked for.
+/// Number of columns that are shown by default.
 const SHOWN: usize = 9;
-/// All but values and headers.
+/// Number of columns without values and headers.
 const WITHOUT_VALUES: usize = 15;
 const HEADERS: usize = 16;
 
-/// What an entry is.
+/// Kind of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum EntryKind {
     /// Record batches.
     Entry,
-    /// Record batches that were refused afterwards.
+    /// Record batches that were refused after they were written.
     Void,
     /// The first entry of a leader.
     Blank,
@@ -70,16 +70,16 @@ pub(super) enum EntryKind {
     Membership,
     /// A vote of this replica.
     Vote,
-    /// Entries behind an index are gone.
+    /// Entries after an index were removed.
     Truncate,
-    /// Entries up to an index are history.
+    /// Entries up to an index are no longer needed.
     Purge,
-    /// What was synced.
+    /// Entries that were synced to the disk.
     Sync,
 }
 
 impl EntryKind {
-    /// Returns the kind of what was read.
+    /// Returns the kind of an item.
     fn of(item: &Item) -> Self {
         match item {
             Item::Entry(Entry { is_void: true, .. }) => Self::Void,
@@ -109,7 +109,7 @@ impl EntryKind {
     }
 }
 
-/// Returns whether an entry is asked for.
+/// Returns whether the options select an entry.
 pub(super) fn is_wanted(args: &DumpArgs, visited: &Visited<'_>) -> bool {
     let index = match visited.item {
         Item::Entry(entry) => Some(entry.id.index),
@@ -129,7 +129,7 @@ pub(super) fn is_wanted(args: &DumpArgs, visited: &Visited<'_>) -> bool {
 /// Runs `wal dump`.
 ///
 /// # Errors
-/// 12 where the log is damaged, after all that stands before it.
+/// 12 if the log is damaged, after printing everything before the damage.
 pub(super) fn run(session: &mut Session, args: &DumpArgs) -> Result {
     if session.output.options.sort.is_some() {
         let failure = Failure::usage("wal dump --sort: entries come in the order of the log");
@@ -141,7 +141,7 @@ pub(super) fn run(session: &mut Session, args: &DumpArgs) -> Result {
         (true, true) => WITHOUT_VALUES,
         (true, false) => RECORDS.columns.len(),
     };
-    // Wrong columns are refused before anything is opened.
+    // Refuse unknown columns before opening the log.
     let rows = session.output.begin_first(RECORDS, count)?;
     let place = OpenDirectory::read(session, &args.read)?;
     place.shards(Some(args.shard))?;
@@ -170,7 +170,7 @@ pub(super) fn run(session: &mut Session, args: &DumpArgs) -> Result {
     end(session, args.shard, &report.map_err(|error| of_log(args.shard, &error))?)
 }
 
-/// Ends a command that has read a log: damage is an error although all before it was read.
+/// Returns an error if the log is damaged.
 pub(super) fn end(session: &Session, shard: u32, report: &LogReport) -> Result {
     messages::torn(session.stderr, shard, report);
     match &report.damage {
@@ -186,12 +186,12 @@ struct Dump<'a> {
     rows: Rows,
     names: Names,
     shard: u32,
-    /// Rows that may still be printed.
+    /// Number of rows that may still be printed.
     left: Option<u64>,
 }
 
 impl Dump<'_> {
-    /// Prints an entry: a line for each record, or one where it has none.
+    /// Prints an entry: a line for each record, or one line without records.
     fn entry(&mut self, visited: &Visited<'_>) -> Result {
         if let Item::Entry(Entry { payload: Payload::Normal(write), .. }) = visited.item {
             for frame in &write.frames {
@@ -221,7 +221,7 @@ impl Dump<'_> {
         for record in &records {
             let record = record.map_err(wrong)?;
             let mut row = row(visited);
-            // An entry that is void has no offsets: those in its batches were given to others.
+            // The offsets in the batches of a void entry were used again by others.
             row.offset = (!visited.header.is_void).then_some(record.offset);
             row.collection.clone_from(&collection);
             row.partition = number.map(u64::from);
@@ -268,7 +268,7 @@ impl Dump<'_> {
     }
 }
 
-/// One line.
+/// A line of the output.
 struct Row<'a> {
     offset: Option<u64>,
     index: Option<u64>,
@@ -286,7 +286,7 @@ struct Row<'a> {
     record: Option<&'a RecordView<'a>>,
 }
 
-/// A line with what all lines of an entry have.
+/// Returns the part that all lines of an entry have in common.
 fn row<'a>(visited: &Visited<'_>) -> Row<'a> {
     let is_control = visited.header.kind.is_control();
     Row {
@@ -334,7 +334,7 @@ impl Row<'_> {
         ]
     }
 
-    /// `name=value` with commas between.
+    /// Returns headers as `name=value`, separated by commas.
     fn headers(&self) -> Cell {
         let mut text = String::new();
         for (name, value) in self.record.iter().flat_map(|record| record.headers()) {
@@ -348,7 +348,7 @@ impl Row<'_> {
         if text.is_empty() { Cell::Absent } else { Cell::Text(text) }
     }
 
-    /// `[["name", "value"]]`, as `consume` prints them; base64 where one is not UTF-8.
+    /// Adds headers as `[["name", "value"]]`, like `consume`; in base64 if one is not UTF-8.
     fn add_headers(&self, object: &mut Object) {
         let Some(record) = self.record else {
             object.add("headers", Value::Null);
@@ -377,7 +377,7 @@ fn base64(bytes: &[u8]) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
 
-/// What a line says that has no record.
+/// Returns the details of an entry without records.
 fn detail(visited: &Visited<'_>) -> Option<String> {
     Some(match visited.item {
         Item::Control(Control::Vote(vote)) => {

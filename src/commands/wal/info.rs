@@ -1,4 +1,4 @@
-//! `prkdb wal info`: the segments of the logs.
+//! `prkdb wal info`: lists the segments of the logs.
 
 use super::{
     args::InfoArgs,
@@ -34,13 +34,13 @@ const SEGMENTS: Listing = Listing {
     empty: "(no segments)",
 };
 
-/// The columns that are shown where none are asked for; JSON has all.
+/// Number of columns that are shown by default; JSON contains all.
 const SHOWN: usize = 10;
 
 /// Runs `wal info`.
 ///
 /// # Errors
-/// What keeps a log from being read at all; damage is only told.
+/// If a log cannot be read at all; damage is only shown.
 pub(super) fn run(session: &mut Session, args: &InfoArgs) -> Result {
     session.output.begin(SEGMENTS)?;
     let place = OpenDirectory::read(session, &args.read)?;
@@ -81,7 +81,7 @@ fn row(shard: u32, report: &LogReport, segment: &SegmentReport) -> Vec<Cell> {
     ]
 }
 
-/// Whether what was read of a segment matches its checksums.
+/// Returns whether the content of a segment matches its checksums.
 fn crc(report: &LogReport, segment: &SegmentReport) -> Cell {
     let is_damaged = report.damage.as_ref().is_some_and(|damage| damage.path == segment.path);
     let is_torn = report.torn.iter().any(|torn| torn.path == segment.path);

@@ -1,4 +1,4 @@
-//! What is said of a damaged or torn log.
+//! Messages about damaged or incomplete logs.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -20,7 +20,7 @@ pub(super) fn count(number: u64, one: &str, many: &str) -> String {
     if number == 1 { format!("1 {one}") } else { format!("{number} {many}") }
 }
 
-/// Says what is damaged: file, byte, index, and how much follows.
+/// Describes a damaged place: file, position, index, and the amount of data after it.
 pub(super) fn damage(shard: u32, damage: &Damage) -> String {
     let index = damage.index.map_or(String::new(), |index| format!(" (index {index})"));
     let records = damage.following.records;
@@ -39,7 +39,7 @@ pub(super) fn damage(shard: u32, damage: &Damage) -> String {
     line
 }
 
-/// Says that a crash left something behind the end of a log, which is no damage.
+/// Reports an incomplete entry at the end of a log, which a crash leaves and which is no damage.
 pub(super) fn torn(stderr: Stderr, shard: u32, report: &LogReport) {
     for Torn { path, position, bytes, entries } in &report.torn {
         let bytes = count(*bytes, "byte", "bytes");

@@ -1,10 +1,10 @@
-//! `prkdb wal`: the logs of a stopped node, looked at and mended.
+//! `prkdb wal`: inspects and repairs the logs of a stopped node.
 //!
-//! - `args`: what is typed.
-//! - `place`: the directory, its lock, its shards; errors of the storage engine in the words of commands.
-//! - `told`: what is said of damage, the same in every verb.
-//! - `info`, `dump`, `verify`: look, through a disk that refuses to be changed.
-//! - `repair`, `truncate`: end a log behind an entry, after a plan and a question.
+//! - `args`: options.
+//! - `open_directory`: the data directory with its lock and shards.
+//! - `messages`: messages about damage, shared by all subcommands.
+//! - `info`, `dump`, `verify`: read the logs through a disk that refuses writes.
+//! - `repair`, `truncate`: cut off a log after an entry, once the plan is confirmed.
 
 mod args;
 mod dump;

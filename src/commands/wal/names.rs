@@ -1,4 +1,4 @@
-//! Which collection a partition of a log belongs to: read from the log of shard 0.
+//! Finds the collection of each partition, from the log of shard 0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,10 +19,10 @@ use crate::storage::{
     },
 };
 
-/// The shard with the catalogue.
+/// The shard that stores the catalogue of collections.
 pub(super) const METADATA_SHARD: u32 = 0;
 
-/// A partition's collection, and its number there.
+/// Name of a collection, and the number of a partition in it.
 #[derive(Clone, Debug)]
 struct Name {
     collection: String,
@@ -30,22 +30,22 @@ struct Name {
     shard: u32,
 }
 
-/// The names of all partitions, as far as the catalogue can be read.
+/// The collections of all partitions, as far as the catalogue can be read.
 #[derive(Debug, Default)]
 pub(super) struct Names {
     by_partition: BTreeMap<u32, Name>,
 }
 
 impl Names {
-    /// Reads the catalogue. What cannot be read has no name; that it cannot, `verify` tells.
+    /// Reads the catalogue. Partitions in its unreadable part have no name; `verify` reports the damage.
     pub(super) fn read(place: &OpenDirectory) -> Self {
         Self::read_to(place, u64::MAX)
     }
 
-    /// Reads the catalogue as it is when the log of its shard ends with this index.
+    /// Reads the catalogue up to an index, as if its log ended there.
     pub(super) fn read_to(place: &OpenDirectory, last: u64) -> Self {
         let mut names = Self::default();
-        // An error ends the reading: the names so far are right.
+        // The names that were read before an error are valid.
         let _read = place.walk(METADATA_SHARD, |visited| {
             for change in changes(visited, last) {
                 if let ShardChange::CollectionPut(put) = change {
@@ -57,8 +57,8 @@ impl Names {
         names
     }
 
-    /// Says which partitions of other shards would have no name any more. Their numbers would be given
-    /// out again, and two collections would meet in one partition.
+    /// Returns a description of partitions in other shards that the catalogue no longer contains. Their numbers would
+    /// be assigned again, and two collections would share a partition.
     pub(super) fn nameless(&self, place: &OpenDirectory, shards: &[u32]) -> Option<String> {
         for shard in shards.iter().filter(|shard| **shard != METADATA_SHARD) {
             let hosted = hosted(place, *shard);
@@ -82,12 +82,12 @@ impl Names {
         }
     }
 
-    /// Returns the collection of a partition and its number there.
+    /// Returns the collection of a partition, and its number there.
     pub(super) fn of(&self, partition: u32) -> Option<(&str, u32)> {
         self.by_partition.get(&partition).map(|name| (name.collection.as_str(), name.number))
     }
 
-    /// Returns the shards that collections lie in, dropped ones too, in order.
+    /// Returns the shards with partitions of collections, including dropped ones, in order.
     pub(super) fn shards(&self) -> Vec<u32> {
         let mut shards: Vec<u32> = self.by_partition.values().map(|name| name.shard).collect();
         shards.sort_unstable();
@@ -96,7 +96,7 @@ impl Names {
     }
 }
 
-/// The partitions that a shard hosts, by what its log says.
+/// Returns the partitions of a shard, according to its log.
 fn hosted(place: &OpenDirectory, shard: u32) -> BTreeSet<u32> {
     let mut hosted = BTreeSet::new();
     let _read = place.walk(shard, |visited| {
@@ -112,7 +112,7 @@ fn hosted(place: &OpenDirectory, shard: u32) -> BTreeSet<u32> {
     hosted
 }
 
-/// The metadata records of an entry up to an index.
+/// Returns the metadata records of an entry, if its index is at most `last`.
 fn changes(visited: &Visited<'_>, last: u64) -> Vec<ShardChange> {
     let Item::Entry(Entry { id, payload: Payload::Normal(write), is_void: false }) = visited.item
     else {

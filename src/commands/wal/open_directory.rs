@@ -1,4 +1,4 @@
-//! The data directory that is looked at or mended.
+//! Opens the data directory that `wal` reads or changes.
 
 use std::{
     fs,
@@ -24,34 +24,34 @@ use crate::{
     },
 };
 
-/// Where to look.
+/// Options of subcommands that read.
 #[derive(Debug, clap::Args)]
 pub(super) struct ReadArgs {
     /// Data directory of a stopped node
     #[arg(long, value_name = "DIR", env = "PRKDB_DATA_DIR", hide_env_values = true)]
     data_dir: PathBuf,
-    /// Read also while a node runs on it: what is read may be older than what the node has
+    /// Read although a node uses the directory; the newest entries may be missing
     #[arg(long)]
     allow_live: bool,
 }
 
-/// How often a log that is written to meanwhile is read until it says the same twice.
+/// Attempts to read a log while a node writes to it, until two results agree.
 const LIVE_TRIES: u32 = 8;
 
-/// What reading a log gives.
+/// Result of reading a log.
 type LogRead = std::result::Result<LogReport, StorageError>;
 
-/// A directory that is open, and the disk it is read through.
+/// An open data directory, and the disk through which it is read.
 pub(super) struct OpenDirectory {
     dir: OfflineDir,
     disk: Arc<dyn Disk>,
 }
 
 impl OpenDirectory {
-    /// Opens a directory to be read.
+    /// Opens a directory for reading.
     ///
     /// # Errors
-    /// 15 where a node runs on it; those of a directory that is not ours.
+    /// 15 if a node uses it; the errors of a directory that does not belong to PrkDB.
     pub(super) fn read(session: &Session, args: &ReadArgs) -> Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk)));
         let usage = if args.allow_live { Use::ReadLive } else { Use::Read };
@@ -65,7 +65,7 @@ impl OpenDirectory {
         Ok(Self { dir, disk })
     }
 
-    /// Opens a directory to be copied: nobody may change it meanwhile.
+    /// Opens a directory for copying: nobody else may change it meanwhile.
     ///
     /// # Errors
     /// As [`OpenDirectory::read`].
@@ -75,7 +75,7 @@ impl OpenDirectory {
         Ok(Self { dir: dir.map_err(|error| opening(&error, "stop the node"))?, disk })
     }
 
-    /// Opens a directory to be changed.
+    /// Opens a directory for changes.
     ///
     /// # Errors
     /// As [`OpenDirectory::read`].
@@ -98,15 +98,15 @@ impl OpenDirectory {
         &self.dir
     }
 
-    /// Returns the disk that it is read through.
+    /// Returns the disk through which the directory is read.
     pub(super) fn disk(&self) -> &dyn Disk {
         self.disk.as_ref()
     }
 
-    /// Returns the shard asked for, or all of them.
+    /// Returns the requested shard, or all shards.
     ///
     /// # Errors
-    /// 2 where there is no such shard.
+    /// 2 if there is no such shard.
     pub(super) fn shards(&self, asked: Option<u32>) -> Result<Vec<u32>> {
         let all = self.dir.shards(self.disk()).map_err(|error| of_dir(&error))?;
         let Some(shard) = asked else { return Ok(all) };
@@ -127,7 +127,7 @@ impl OpenDirectory {
     /// Reads a log, entry by entry.
     ///
     /// # Errors
-    /// What keeps it from being read at all.
+    /// If it cannot be read at all.
     pub(super) fn walk(
         &self,
         shard: u32,
@@ -137,7 +137,7 @@ impl OpenDirectory {
         inspect::inspect(&self.disk, &path, owner, Depth::Checksums, &mut visit)
     }
 
-    /// Reads a log and says whether it is sound.
+    /// Reads a log, and checks every entry.
     ///
     /// # Errors
     /// As [`OpenDirectory::walk`].
@@ -146,7 +146,7 @@ impl OpenDirectory {
         self.settled(|| inspect::verify(&self.disk, &path, self.owner(shard), depth))
     }
 
-    /// Looks again at a log that was called damaged while a node may have written to it.
+    /// Reads a log again that seemed damaged, since a node may have been writing to it.
     ///
     /// # Errors
     /// As [`OpenDirectory::walk`].
@@ -157,8 +157,8 @@ impl OpenDirectory {
         }
     }
 
-    /// Reads once, or, where a node writes meanwhile, until the same is wrong twice: what was read
-    /// half written is another place the next time.
+    /// Reads once, or, while a node writes to the log, until the same place is damaged twice. A half-written entry
+    /// appears at another place the next time.
     fn settled(&self, mut read: impl FnMut() -> LogRead) -> LogRead {
         let mut last = read();
         if self.dir.holder().is_none() {
@@ -197,7 +197,7 @@ pub(super) fn of_log(shard: u32, error: &StorageError) -> Failure {
     Failure::of(error.code(), format!("shard {shard}: {message}"))
 }
 
-/// Returns whether a path lies in a directory or would, whatever it is written like.
+/// Returns whether a path is inside a directory, or would be, in whatever form it is written.
 pub(super) fn lies_in(path: &Path, dir: &Path) -> bool {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new(".")).canonicalize();

@@ -1,4 +1,4 @@
-//! `prkdb wal dump --raw-batches`: the record batches of a log for readers of Kafka's format.
+//! `prkdb wal dump --raw-batches`: writes the record batches of a log, for programs that read Kafka's format.
 
 use std::{
     fs::File,
@@ -24,13 +24,13 @@ use crate::{
     },
 };
 
-/// Where batches go.
+/// Where the batches are written to.
 enum Target {
     Stdout,
     File(BufWriter<File>),
 }
 
-/// How much was written.
+/// Amount of written data.
 #[derive(Default)]
 struct Written {
     batches: u64,
@@ -38,12 +38,10 @@ struct Written {
     bytes: u64,
 }
 
-/// Writes the batches of all entries that are asked for, in the order of the log. Void entries have
-/// none for anybody.
+/// Writes the batches of all selected entries, in the order of the log, without those of void entries.
 ///
 /// # Errors
-/// 12 where the log is damaged, after all that stands before it; 13 where the file is there already or
-/// cannot be written.
+/// 12 if the log is damaged, after writing everything before the damage; 13 if the file exists or cannot be written.
 pub(super) fn run(
     session: &mut Session,
     args: &DumpArgs,
@@ -80,7 +78,7 @@ pub(super) fn run(
     end(session, args.shard, &report)
 }
 
-/// Refuses bytes for a terminal, and a file among those of the log.
+/// Refuses to write to a terminal, or into the data directory.
 fn check(session: &Session, place: &OpenDirectory, file: &Path) -> Result {
     if file.as_os_str() == "-" && session.output.is_terminal {
         let failure = Failure::usage("--raw-batches -: standard output is a terminal");

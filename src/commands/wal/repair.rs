@@ -1,4 +1,4 @@
-//! `prkdb wal repair`: ends damaged logs behind the last entry that can be read.
+//! `prkdb wal repair`: cuts off damaged logs after the last readable entry.
 
 use std::{
     fmt::Write as _,
@@ -29,11 +29,11 @@ use crate::{
     },
 };
 
-/// What a replica of which something was lost may never do again.
+/// Warning for replicas that have lost a part of their log.
 pub(super) const FORGETS: &str = "a replica whose log was cut may have forgotten a vote: if the shard has other replicas, it must \
-     never vote again; begin it anew on an empty directory";
+     never vote again; start it with an empty directory";
 
-/// A log, and how it is cut if it is damaged.
+/// A log, and the plan for cutting it if it is damaged.
 struct Log {
     shard: u32,
     report: LogReport,
@@ -49,8 +49,7 @@ impl Log {
 /// Runs `wal repair`.
 ///
 /// # Errors
-/// 9 where it is not confirmed; 13 where the target is there already; 14 where a log is of a newer
-/// version.
+/// 9 if it is not confirmed; 13 if the target exists; 14 if a newer version wrote a log.
 pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
     let place = if args.in_place {
         OpenDirectory::change(session, &args.data_dir)?
@@ -119,7 +118,7 @@ fn nothing(session: &mut Session, args: &RepairArgs) -> Result {
     session.output.confirmation("no log is damaged: nothing to repair")
 }
 
-/// A log that was cleaned can be cut behind its checkpoint only.
+/// Refuses to cut a cleaned log before its checkpoint.
 ///
 /// # Errors
 /// 12.
@@ -128,14 +127,14 @@ pub(super) fn check_history(shard: u32, report: &LogReport, plan: &CutPlan) -> R
         return Ok(());
     }
     let message = format!(
-        "shard {shard} cannot be cut there: its log was cleaned, and what stands before its last checkpoint \
+        "shard {shard} cannot be cut there: its log was cleaned, and the part before its last checkpoint \
          is needed whole"
     );
     let failure = Failure::of(ErrorCode::Corrupt, message);
     Err(failure.hint("restore a backup: prkdb backup restore FILE --data-dir DIR").into())
 }
 
-/// A catalogue that is cut must still name every partition that the other shards host.
+/// Refuses to cut the catalogue if partitions in other shards would lose their names.
 ///
 /// # Errors
 /// 12.
@@ -149,7 +148,7 @@ pub(super) fn check_catalogue(place: &OpenDirectory, left: &Names, shards: &[u32
     Err(failure.hint("restore its segments from a copy of the directory").into())
 }
 
-/// The target must be new: nothing in it is written over.
+/// Refuses an existing target, since nothing may be overwritten.
 fn check_target(from: &Path, to: &Path) -> Result {
     let taken = RealDisk.exists(to);
     match taken.map_err(|error| Failure::io(format_args!("look for {}", to.display()), &error))? {
@@ -182,7 +181,7 @@ fn tell_plan(stderr: Stderr, logs: &[Log]) {
     stderr.notice(FORGETS);
 }
 
-/// Says what the log ends with, and what is lost behind it.
+/// Describes the last remaining entry, and what is lost after it.
 fn loss(report: &LogReport, damage: &Damage) -> String {
     let last = report.last.map(|last| last.index);
     let first = last.map_or(0, |last| last + 1);
@@ -201,11 +200,11 @@ fn loss(report: &LogReport, damage: &Damage) -> String {
     }
     let readable = messages::count(damage.following.records, "record", "records");
     let committed = damage.following.committed_records;
-    format!("the log {ends}{lost}; {readable} behind it can still be read, {committed} committed")
+    format!("the log {ends}{lost}; {readable} after it can still be read, {committed} committed")
 }
 
-/// Writes a whole directory with the damaged logs cut. Its identity comes last: until then it is not a
-/// data directory.
+/// Copies the whole directory, with the damaged logs cut off. The identity file is written last: without it, no node
+/// uses the directory.
 fn copy(place: &OpenDirectory, logs: &[Log], to: &Path, now_ms: i64) -> Result {
     create(to)?;
     for log in logs {
@@ -219,7 +218,7 @@ fn copy(place: &OpenDirectory, logs: &[Log], to: &Path, now_ms: i64) -> Result {
         .sync_dir(to)
         .map_err(|error| Failure::io(format_args!("sync {}", to.display()), &error))?;
     place.dir().copy_identity(&RealDisk, to).map_err(|error| of_dir(&error))?;
-    // Its name: who reads that it is repaired may remove what it was made of.
+    // Sync the new name too: the user may remove the original once the copy is reported as complete.
     let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     RealDisk
@@ -243,7 +242,7 @@ fn cut(place: &OpenDirectory, logs: &[Log], now_ms: i64) -> Result<Vec<PathBuf>>
     Ok(aside)
 }
 
-/// Reads what was written as a start would.
+/// Reads the copy in the way in which a node does at its start.
 fn check_result(place: &OpenDirectory) -> Result {
     for shard in place.shards(None)? {
         let report =

@@ -1,4 +1,4 @@
-//! `prkdb wal truncate`: ends a sound log behind an entry.
+//! `prkdb wal truncate`: cuts off an undamaged log after an entry.
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::PathBuf};
 
@@ -24,12 +24,12 @@ use crate::{
     },
 };
 
-/// Where the entry stands that is the last one afterwards, and what stands behind it.
+/// Finds the last entry to keep, and the entries after it.
 struct Search {
     after: u64,
-    /// Segment, and where the entry ends in it.
+    /// Segment of the entry, and the position of its end there.
     found: Option<(u64, u64)>,
-    /// Records of the entries behind it, by index.
+    /// Number of records of the entries after it, by index.
     behind: BTreeMap<u64, u64>,
 }
 
@@ -44,7 +44,7 @@ impl Search {
                     self.behind.insert(index, inspect::records(visited.item));
                 }
             }
-            // Entries that an older truncation took away may come again, elsewhere.
+            // Entries that an earlier truncation removed may have been written again at another place.
             Item::Control(Control::Truncate(kept)) => {
                 let first_gone = kept.map_or(0, |kept| kept.index + 1);
                 self.behind.split_off(&first_gone);
@@ -60,7 +60,7 @@ impl Search {
 /// Runs `wal truncate`.
 ///
 /// # Errors
-/// 2 where there is no entry with that index; 9 where it is not confirmed; 12 where the log is damaged.
+/// 2 if there is no entry with this index; 9 if it is not confirmed; 12 if the log is damaged.
 pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     let place = OpenDirectory::change(session, &args.data_dir)?;
     place.shards(Some(args.shard))?;
@@ -70,7 +70,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         ControlFlow::Continue(())
     });
     let report = walked.map_err(|error| of_log(args.shard, &error))?;
-    // What is damaged is repaired, not truncated: where it ends is then no choice.
+    // A damaged log needs `repair`, which determines the last entry itself.
     dump::end(session, args.shard, &report)?;
     if report.last.is_none_or(|last| last.index <= args.after) {
         return tell(session, args, &report, None);
@@ -116,7 +116,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     tell(session, args, &report, Some(&cut))
 }
 
-/// What was cut off.
+/// The removed part.
 struct Cut {
     entries: u64,
     records: u64,

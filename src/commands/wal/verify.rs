@@ -1,4 +1,4 @@
-//! `prkdb wal verify`: whether the logs are what was written.
+//! `prkdb wal verify`: checks the logs for damage.
 
 use prkdb_types::ErrorCode;
 
@@ -38,7 +38,7 @@ const LOGS: Listing = Listing {
 /// Runs `wal verify`.
 ///
 /// # Errors
-/// 12 where a log is damaged or missing; 14 where it is of a newer version.
+/// 12 if a log is damaged or missing; 14 if a newer version wrote it.
 pub(super) fn run(session: &mut Session, args: &VerifyArgs) -> Result {
     session.output.begin(LOGS)?;
     let place = OpenDirectory::read(session, &args.read)?;
@@ -65,7 +65,8 @@ pub(super) fn run(session: &mut Session, args: &VerifyArgs) -> Result {
     told(session, &place, failures)
 }
 
-/// The shards that have no directory and should: numbers rise by one, and the catalogue names places.
+/// Returns the shards without a directory: shards are numbered without gaps, and the catalogue names the shard of
+/// each partition.
 pub(super) fn missing(place: &OpenDirectory, shards: &[u32]) -> Vec<Failure> {
     let named = Names::read(place).shards();
     let end = shards.last().copied().max(named.last().copied()).map_or(0, |last| last + 1);
@@ -78,7 +79,7 @@ pub(super) fn missing(place: &OpenDirectory, shards: &[u32]) -> Vec<Failure> {
     lost.map(failure).collect()
 }
 
-/// Tells every failure; the command ends with damage, if there is any, else with the first.
+/// Prints all failures; returns damage, if there is any, else the first failure.
 fn told(session: &Session, place: &OpenDirectory, mut failures: Vec<Failure>) -> Result {
     let is_damage = |failure: &Failure| failure.code() == ErrorCode::Corrupt.name();
     let last = failures.iter().position(is_damage).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Commits of one collection, read back from the log; and the adapter that has nothing else.
+//! Reads the commits of one collection from the log, and implements the adapter that is only a log.
 
 use std::{ops::ControlFlow, path::Path};
 
@@ -32,7 +32,7 @@ const READ_BYTES: u64 = 1 << 20;
 pub struct SegmentedLog {
     db: PrkDb,
     collection: Collection,
-    /// Nothing else is in the database: cleaning waits for what is trimmed.
+    /// The database has no other data, so cleaning can wait for trims.
     is_alone: bool,
 }
 
@@ -66,11 +66,11 @@ impl SegmentedLog {
         Ok(log)
     }
 
-    /// Keeps the log in a collection of a database, `log`. Commits that are not trimmed may go from it where
-    /// a cleaning takes something out for other collections: [`AdapterError::Compacted`] says so.
+    /// Keeps the log in the collection `log` of a database. Cleaning for other collections may
+    /// remove commits that were not trimmed; reads then fail with [`AdapterError::Compacted`].
     ///
     /// # Errors
-    /// That the collection cannot be created.
+    /// The collection cannot be created.
     pub fn new(db: PrkDb) -> Result<Self, DbError> {
         let settings = CollectionSettings {
             key_index: KeyIndex::Off,
@@ -134,7 +134,7 @@ impl StorageAdapter for SegmentedLog {
     fn trim_log(&self, before: Revision) -> Result<(), AdapterError> {
         let partition = self.collection.place(0).map_err(adapted)?;
         let shard = self.db.shard();
-        // Asked before the reading: what is appended meanwhile stays.
+        // Ask before reading, so that entries appended meanwhile stay.
         let stays = before.min(shard.revision() + 1);
         let end = shard.partition_state(partition).map_or(0, |state| state.next_offset);
         let mut log_start = end;
@@ -144,7 +144,7 @@ impl StorageAdapter for SegmentedLog {
         });
         match read {
             Ok(()) => {}
-            // It has gone already.
+            // Already removed.
             Err(AdapterError::Compacted { .. }) => return Ok(()),
             Err(error) => return Err(error),
         }
@@ -164,8 +164,8 @@ impl StorageAdapter for SegmentedLog {
     }
 }
 
-/// Reads the commits of a collection with one partition: as long as the log is kept whole, which ends where it
-/// is trimmed, and where a cleaning has something to take out of it.
+/// Reads the commits of a collection with one partition. Works only on the part of the log that was
+/// neither trimmed nor cleaned.
 pub(super) fn commits(
     db: &PrkDb,
     collection: &Collection,
@@ -200,11 +200,11 @@ pub(super) fn commits(
         found.push(Commit { revision, changes });
         Ok(ControlFlow::Continue(()))
     })?;
-    // All that was there has gone.
+    // All commits were removed.
     if is_trimmed { Err(AdapterError::Compacted { oldest: end }) } else { Ok(found) }
 }
 
-/// Shows the frames of a partition entry by entry, in order.
+/// Visits the frames of a partition entry by entry, in order.
 fn entries(
     db: &PrkDb,
     partition: u32,
@@ -216,7 +216,7 @@ fn entries(
     while next < end {
         let read = db.shard().read(next..end, READ_BYTES);
         let read = read.map_err(|error| adapted(error.into()))?;
-        // Asked after the reading: what lies below the mark is left out of it.
+        // Check after reading: the read silently omits entries below the mark.
         let mark = db.shard().log_state().purged.map_or(0, |mark| mark.index);
         if next <= mark {
             return Err(AdapterError::Compacted { oldest: mark + 1 });

@@ -1,7 +1,8 @@
 //! The engine as a storage adapter: below the typed layer, or beside others in the same suite.
 //!
-//! [`WalStorage`] has every tier but trimming, on the collection `default`: its log is the store, and what is
-//! trimmed would take keys with it. [`SegmentedLog`] is the same log without a key index, which is trimmed.
+//! [`WalStorage`] has every tier but trimming, on the collection `default`: its log is the store,
+//! and trimming would remove keys. [`SegmentedLog`] is the same log without a key index, which is
+//! trimmed.
 
 mod log;
 mod wal;
@@ -13,7 +14,7 @@ use prkdb_types::adapter::AdapterError;
 pub use self::{log::SegmentedLog, wal::WalStorage};
 use super::DbError;
 
-/// Returns the adapter's error of a database's.
+/// Converts an error of the database into one of the adapter.
 fn adapted(error: DbError) -> AdapterError {
     match error {
         DbError::Refused { code, message, .. } => AdapterError::Refused { code, message },

@@ -32,7 +32,7 @@ use crate::{
 pub struct WalStorage {
     db: PrkDb,
     collection: Collection,
-    /// Snapshots that somebody holds: what a read set names by its revision.
+    /// Snapshots in use. A read set names one by its revision.
     held: Mutex<BTreeMap<Revision, Weak<ShardSnapshot>>>,
 }
 
@@ -57,7 +57,7 @@ impl WalStorage {
     /// Returns the storage of a database.
     ///
     /// # Errors
-    /// [`DbError::NoSuchCollection`] where its default collection was dropped.
+    /// [`DbError::NoSuchCollection`] if its default collection was dropped.
     pub fn new(db: PrkDb) -> Result<Self, DbError> {
         let collection = db.collection(prkdb_types::CollectionName::DEFAULT)?;
         Ok(Self { db, collection, held: Mutex::default() })
@@ -67,7 +67,7 @@ impl WalStorage {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a snapshot; of one revision there is one.
+    /// Takes a snapshot, or shares the existing one of this revision.
     fn take(&self) -> Arc<ShardSnapshot> {
         let mut held = self.held();
         held.retain(|_, snapshot| snapshot.strong_count() > 0);
@@ -95,7 +95,7 @@ impl WalStorage {
                 Basis::Snapshot(known.ok_or(AdapterError::SnapshotGone { revision })?)
             }
         };
-        // The later of two changes of a key holds.
+        // The later of two changes of a key wins.
         let mut changes = Vec::with_capacity(batch.changes.len());
         let mut seen = BTreeSet::new();
         for Change { key, value } in batch.changes.into_iter().rev() {

@@ -1,4 +1,4 @@
-//! The leader makes the nodes that ask for it replicas of every shard: first they follow, then they vote.
+//! The leader adds joining nodes to every shard: first as learners, then as voters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,11 +8,11 @@ use std::{
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::introduction::PROTOCOL;
+use super::{addresses::find_replica, introduction::PROTOCOL, levels::LEVEL};
 use crate::node::{
     Node,
     outcome::Failure,
@@ -20,13 +20,17 @@ use crate::node::{
     shard_handle::ShardHandle,
 };
 
-/// How often it is looked whether a node that asked is missing among the replicas.
+/// Interval of checks for candidates that are not replicas yet.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Most replicas that vote; others only follow.
+/// Maximum number of replicas that vote; others only follow.
 pub(in crate::node) const VOTERS_MAX: usize = 5;
-/// A node that has not asked again for so long is not waited for.
+/// A candidate is forgotten if it does not ask again within this time.
 const CANDIDATE_TIME: Duration = Duration::from_secs(10);
-/// Most ids that are remembered for nodes that have none.
+/// How long finishing a change of the voters of one shard may take: a majority must answer.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of logs of replicas whose end is remembered.
+const ENDS_MAX: usize = 4096;
+/// Maximum number of ids that are remembered for nodes that have none.
 const GIVEN_IDS_MAX: usize = 1024;
 
 /// A node that asks to be a member.
@@ -42,16 +46,20 @@ struct Candidate {
 pub(in crate::node) struct Candidates(Mutex<Known>);
 
 #[derive(Debug, Default)]
-struct Known {
+pub(super) struct Known {
     /// By node.
     asking: BTreeMap<u64, Candidate>,
     /// Ids that were given to nodes without a directory, by address.
     given: BTreeMap<String, u64>,
-    /// Nodes that are being taken out.
+    /// Nodes that are being removed.
     leaving: BTreeSet<u64>,
+    /// The last entry of each replica, by shard and replica, as a leader reported it.
+    pub(super) ends: BTreeMap<(u32, u64), u64>,
+    /// The last damage that a leader reported in its log.
+    damage: String,
 }
 
-/// While it lives, a node is not taken in again.
+/// Keeps a node from rejoining until this is dropped.
 #[derive(Debug)]
 pub(super) struct Leaving<'a>(&'a Candidates, u64);
 
@@ -62,11 +70,11 @@ impl Drop for Leaving<'_> {
 }
 
 impl Candidates {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a node in no more, as long as what it returns lives.
+    /// Refuses to admit a node while the returned guard lives.
     pub(super) fn turn_away(&self, node_id: u64) -> Leaving<'_> {
         let mut known = self.known();
         known.asking.remove(&node_id);
@@ -90,6 +98,28 @@ impl Candidates {
         highest + 1
     }
 
+    /// Stores the log ends that a leader reported.
+    pub(super) fn remember(&self, ends: &[v1::ReplicaEnd]) {
+        if !ends.is_empty() {
+            debug!(?ends, "a leader has said how far the replicas are");
+        }
+        let shards: BTreeSet<u32> = ends.iter().map(|end| end.shard).collect();
+        let mut known = self.known();
+        known.ends.retain(|(shard, _), _| !shards.contains(shard));
+        let ends = ends.iter().map(|end| ((end.shard, end.replica), end.entry));
+        known.ends.extend(ends.take(ENDS_MAX));
+    }
+
+    /// Stores a leader's report of damage. Returns whether it is new.
+    pub(super) fn is_new_damage(&self, damage: &str) -> bool {
+        let mut known = self.known();
+        let is_new = known.damage != damage;
+        if is_new {
+            damage.clone_into(&mut known.damage);
+        }
+        is_new && !damage.is_empty()
+    }
+
     fn current(&self) -> Vec<Candidate> {
         let mut known = self.known();
         known.asking.retain(|_, candidate| candidate.asked.elapsed() < CANDIDATE_TIME);
@@ -97,7 +127,7 @@ impl Candidates {
     }
 }
 
-fn mismatch(message: String) -> Failure {
+pub(super) fn mismatch(message: String) -> Failure {
     Failure::new(ErrorCode::IdentityMismatch, message)
 }
 
@@ -105,18 +135,31 @@ impl Node {
     /// Decides whether a node is a member, or becomes one; returns its id. Only the leader knows.
     ///
     /// # Errors
-    /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`]; [`ErrorCode::IdentityMismatch`] for a node that can be none.
+    /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`]; [`ErrorCode::IdentityMismatch`] for a
+    /// node that cannot be a member.
     pub(in crate::node) async fn admit(&self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
         self.check_leads(0)?;
         let metadata = self.shard(0)?;
-        // A leader of the past knows nodes that have gone, and not those that have come.
+        // A deposed leader has an outdated list of members.
         metadata.read_barrier().await?;
         self.check_leads(0)?;
-        let from = asks.from.unwrap_or_default();
+        let from = asks.from.clone().unwrap_or_default();
         let id = from.node_id;
         if from.protocol != PROTOCOL {
             let message = format!("node {id} speaks another version of the messages between nodes");
             return Err(mismatch(message).with_hint("run one release everywhere"));
+        }
+        if from.level < LEVEL && !self.catalog().properties.is_empty() {
+            let message = format!(
+                "node {id} runs an older release, which lacks the settings of Kafka topics"
+            );
+            return Err(mismatch(message).with_hint("run one release everywhere"));
+        }
+        if from.level < LEVEL && !self.catalog().leaders.is_empty() {
+            let message =
+                format!("node {id} runs an older release, and would lead every shard itself");
+            return Err(mismatch(message)
+                .with_hint("run one release everywhere, or first: prkdb leader transfer"));
         }
         if !from.cluster_id.is_empty() && from.cluster_id != self.cluster_id().as_slice() {
             return Err(mismatch(format!(
@@ -144,6 +187,8 @@ impl Node {
             return Err(mismatch(message).with_hint(hint));
         }
         self.check_is_whole(id, asks.replica, &asks.last)?;
+        // Other nodes may lead other shards.
+        self.check_remembered(&asks)?;
         if asks.replica == 0 || !asks.last.is_empty() {
             // It has not begun yet.
             return Ok(id);
@@ -157,26 +202,22 @@ impl Node {
         Ok(id)
     }
 
-    /// Refuses a replica whose log ends before what it has acknowledged: it may have forgotten votes, too.
-    fn check_is_whole(&self, node_id: u64, replica: u64, last: &[u64]) -> Result<(), Failure> {
-        for (handle, last) in self.shards().iter().zip(last) {
-            let known = handle.replicas().into_iter().find(|known| known.id == replica);
-            let Some(matched) = known.and_then(|known| known.matched) else { continue };
-            if matched > *last {
-                let number = handle.number;
-                let message = format!(
-                    "the data directory of node {node_id} is an old copy: shard {number} ends at entry {last}, and \
-                     the node has acknowledged entry {matched}"
-                );
-                let hint = format!("prkdb member replace {node_id}");
-                return Err(mismatch(message).with_hint(hint));
-            }
+    /// Returns which entry this leader cannot send, and why; empty if it can send all.
+    pub(in crate::node) fn unreadable(&self) -> String {
+        let met = self.shards().iter().find_map(|handle| {
+            let reason = handle.group.unreadable()?;
+            Some((handle, format!("shard {}: {reason}", handle.number)))
+        });
+        let Some((handle, reason)) = met else { return String::new() };
+        if self.damage().of(handle.number).places == 0 {
+            // The logs are read whole, so that the operator learns of all that is damaged.
+            self.damage().hear(&Failure::new(ErrorCode::Corrupt, reason.clone()));
         }
-        Ok(())
+        reason
     }
 }
 
-/// Returns the node that a replica is on: one that was the only one when it was named is here.
+/// Returns the node of a replica. A replica that was registered alone is on this node.
 pub(super) fn node_of(node: &Node, replica: &Replica) -> u64 {
     id_of(node.node_id(), replica)
 }
@@ -188,38 +229,84 @@ fn id_of(own: u64, replica: &Replica) -> u64 {
 
 /// Makes the nodes that ask for it replicas of every shard that this one leads, until it stops.
 pub(in crate::node) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
+    let mut goals = Goals::new();
     while !stop.is_cancelled() {
-        // Unless an operator changes who is a member.
-        if let Ok(_turn) = node.member_changes.try_lock()
-            && let candidates = missing(&node)
-            && !candidates.is_empty()
-        {
+        // Skip this while an operator changes the members.
+        if let Ok(_turn) = node.member_changes.try_lock() {
+            finish_changes(&node).await;
+            let candidates = missing(&node);
+            if candidates.is_empty() && !has_moved(&node) {
+                pause(&stop).await;
+                continue;
+            }
+            if !candidates.is_empty()
+                && let Err(failure) = node.lead_all().await
+            {
+                debug!(%failure, "cannot add joining nodes; will retry");
+                pause(&stop).await;
+                continue;
+            }
             let mut reached = reached(&node, candidates).await;
             if let Some((own, member)) = node.own_member() {
-                // One that was the only one has had no name so far.
+                // A replica that was alone has no name yet.
                 reached.insert(own, member);
             }
             for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
-                if let Err(reason) = take_in(handle, &reached).await {
-                    // Another change is under way, or the leader changed: it is tried again.
-                    debug!(shard = handle.number, reason, "replicas stay as they are");
+                if let Err(reason) = take_in(handle, &reached, &mut goals).await {
+                    // Another change is in progress, or the leader changed: it is tried again.
+                    debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
                 }
             }
         }
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = stop.cancelled() => {}
+        pause(&stop).await;
+    }
+}
+
+async fn pause(stop: &CancellationToken) {
+    tokio::select! {
+        () = tokio::time::sleep(PAUSE) => {}
+        () = stop.cancelled() => {}
+    }
+}
+
+/// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
+async fn finish_changes(node: &Node) {
+    for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+        if handle.group.is_half_changed() {
+            info!(shard = handle.number, "finished an interrupted change of voters");
+            let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
+            if let Err(reason) = finished.unwrap_or_else(|_| Err("no majority answered".into())) {
+                debug!(
+                    shard = handle.number,
+                    reason, "cannot finish the change of voters; will retry"
+                );
+            }
         }
     }
 }
 
-/// Returns the candidates that have not yet become in every shard led here what they can be.
+/// Returns whether the membership has an outdated address of this leader.
+fn has_moved(node: &Node) -> bool {
+    let Some((own, member)) = node.own_member() else { return false };
+    let led = node.shards().iter().filter(|handle| handle.leads_group());
+    led.filter(|handle| !handle.group.is_alone()).any(|handle| {
+        let replicas = handle.replicas();
+        let known = replicas.iter().find(|replica| replica.id == own);
+        known.is_some_and(|known| known.member.address != member.address)
+    })
+}
+
+/// Returns whether nodes are joining.
+pub(super) fn has_missing(node: &Node) -> bool {
+    !missing(node).is_empty()
+}
+
+/// Returns the candidates that lack their final role in some shard.
 fn missing(node: &Node) -> Vec<Candidate> {
     let mut candidates = node.candidates.current();
     if candidates.is_empty() {
         return candidates;
     }
-    let led: Vec<_> = node.shards().iter().filter(|handle| handle.leads_group()).collect();
     candidates.retain(|candidate| {
         let is_done = |handle: &&Arc<ShardHandle>| {
             let replicas = handle.replicas();
@@ -230,26 +317,33 @@ fn missing(node: &Node) -> Vec<Candidate> {
                     && (replica.is_voter || replica.member.is_standby || voters >= VOTERS_MAX)
             })
         };
-        !led.iter().all(is_done)
+        !node.shards().iter().all(|handle| is_done(&handle))
     });
     candidates
 }
 
-/// Returns the replicas of those candidates that answer where they say that they are.
+/// Returns the replicas of those candidates that answer at their announced address.
 async fn reached(node: &Node, candidates: Vec<Candidate>) -> BTreeMap<u64, Member> {
     let asked = candidates.into_iter().map(async |Candidate { replica, member, .. }| {
-        let address = node.connections().address(&member);
-        let from = node.introduce(address).await.ok()?.from?;
-        let is_it = from.node_id == member.node_id
-            && from.incarnation == replica
-            && from.cluster_id == node.cluster_id().as_slice();
-        is_it.then_some((replica, member))
+        // Another machine may now have this address.
+        let places = [node.connections().address(&member), member.address.clone()];
+        let found = find_replica(node, replica, &places).await?;
+        node.connections().set_address(member.node_id, found);
+        Some((replica, member))
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
+/// By shard and replica, the entry that a replica must have before it gets a vote: the last one when it was first nearly
+/// there. One that cannot be sent an entry never gets that far, and with a vote it would hold up every write.
+type Goals = BTreeMap<(u32, u64), u64>;
+
 /// Takes the next step with a shard's replicas.
-async fn take_in(handle: &ShardHandle, reached: &BTreeMap<u64, Member>) -> Result<(), String> {
+async fn take_in(
+    handle: &ShardHandle,
+    reached: &BTreeMap<u64, Member>,
+    goals: &mut Goals,
+) -> Result<(), String> {
     let replicas = handle.replicas();
     let is_new = |id: &u64| replicas.iter().all(|replica| replica.id != *id);
     let new = reached.iter().filter(|(id, _)| is_new(id));
@@ -270,17 +364,24 @@ async fn take_in(handle: &ShardHandle, reached: &BTreeMap<u64, Member>) -> Resul
         return handle.group.rename(moved).await;
     }
     let voters = replicas.iter().filter(|replica| replica.is_voter).count();
+    let last = handle.group.last_index();
+    let mut has_its_goal = |replica: &&Replica| {
+        let goal = goals.entry((handle.number, replica.id)).or_insert(last);
+        replica.matched.is_some_and(|matched| matched >= *goal)
+    };
     let ready: BTreeSet<u64> = replicas
         .iter()
         .filter(|replica| !replica.is_voter && !replica.member.is_standby)
         .filter(|replica| reached.contains_key(&replica.id))
         .filter(|replica| handle.is_near(replica))
+        .filter(&mut has_its_goal)
         .take(VOTERS_MAX.saturating_sub(voters))
         .map(|replica| replica.id)
         .collect();
     if ready.is_empty() {
         return Ok(());
     }
+    goals.retain(|(shard, replica), _| *shard != handle.number || !ready.contains(replica));
     info!(shard = handle.number, replicas = ready.len(), "replicas get a vote");
     handle.group.add_voters(ready).await
 }
@@ -301,7 +402,7 @@ mod tests {
         assert_eq!(candidates.free_id("a:1", 1, &members), 8);
         assert_eq!(candidates.free_id("b:1", 1, &members), 9);
         assert_eq!(candidates.free_id("a:1", 1, &members), 8);
-        // It is a member now, and another node starts where it was.
+        // The node is already a member, and another one is starting at its old address.
         assert_eq!(candidates.free_id("a:1", 1, &[member(1), member(7), member(8)]), 10);
     }
 

@@ -20,7 +20,11 @@ use crate::{
 /// How often peers are asked.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a node does at its first start.
+/// Hint for nodes with directories of different clusters.
+const ONE_DIRECTORY: &str =
+    "keep the directory of one node, and start the others with empty ones: they join it";
+
+/// The role of a node at its first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Role {
     /// It begins the cluster.
@@ -36,14 +40,14 @@ pub(in crate::node) enum Role {
     },
 }
 
-/// A peer and what it said of itself, or why it did not.
+/// A peer with its introduction, or the error.
 type Met = (u64, String, Result<v1::IntroduceReply, String>);
 
-/// What follows from what peers said.
+/// The decision from the peers' introductions.
 #[derive(Debug)]
 enum Decision {
     Go(Role),
-    /// With whom, or for what.
+    /// Wait, for this reason.
     Wait(String),
 }
 
@@ -71,7 +75,7 @@ async fn ask_all(node: &Node) -> Vec<Met> {
     let now_ms = node.clock().wall_ms();
     let mut ahead: Vec<i64> = said.map(|peer| now_ms.saturating_sub(peer.wall_ms)).collect();
     if !ahead.is_empty() {
-        // The middle of all, the own one too; of two the later clock is not believed.
+        // Use the median of all clocks, including this node's. Of two clocks, trust the earlier.
         ahead.push(0);
         ahead.sort_unstable();
         let _first = ahead.get(ahead.len() / 2).map(|middle| node.clock_ahead_ms.set(*middle));
@@ -79,7 +83,7 @@ async fn ask_all(node: &Node) -> Vec<Met> {
     met
 }
 
-/// Asks the others what time it is, if none of them has said so at the start.
+/// Asks the peers for their time, if none reported it at the start.
 pub(super) async fn learn_time(node: &Node) {
     if node.clock_ahead_ms().is_some() {
         return;
@@ -95,9 +99,9 @@ pub(super) async fn learn_time(node: &Node) {
 /// Waits until it is clear whether this node begins the cluster or joins it.
 ///
 /// # Errors
-/// [`NodeError::Cluster`] where peers contradict each other or this node.
+/// [`NodeError::Cluster`] if peers contradict each other or this node.
 ///
-/// Cancel safety: nothing is lost; the others go on waiting.
+/// Cancel safety: nothing is lost; the others continue waiting.
 pub(in crate::node) async fn meet(node: &Node) -> Result<Role, NodeError> {
     let config = node.config();
     if let Some(address) = &config.join {
@@ -124,24 +128,50 @@ pub(in crate::node) async fn meet(node: &Node) -> Result<Role, NodeError> {
     }
 }
 
-/// Refuses peers that answer now and belong to another cluster, or are not who they should be.
+/// Refuses peers that answer now and belong to another cluster, or have an unexpected identity.
 ///
 /// # Errors
 /// [`NodeError::Cluster`].
 pub(in crate::node) async fn check_peers(node: &Node) -> Result<(), NodeError> {
-    let own = Own::of(node);
-    for met in ask_all(node).await {
-        let (id, address, Ok(reply)) = &met else { continue };
-        check(&own, *id, address, reply)?;
+    loop {
+        let (own, peers) = (Own::of(node), ask_all(node).await);
+        for (id, address, reply) in &peers {
+            let Ok(reply) = reply else { continue };
+            check(&own, *id, address, reply)?;
+        }
+        let Some(other) = starts_another_cluster(&own, &peers)? else { return Ok(()) };
+        node.waits(format!("waiting for node {other} to end: its directory is of another cluster"));
+        tokio::time::sleep(PAUSE).await;
     }
-    Ok(())
+}
+
+/// Looks for peers that are starting with a directory of another cluster, as after a backup was
+/// restored for each of them. One node may continue, that with the smallest id: it waits until the
+/// others have ended, since one that has begun to serve before it could know would continue.
+/// Returns whom it waits for.
+fn starts_another_cluster(own: &Own, peers: &[Met]) -> Result<Option<u64>, NodeError> {
+    let said = peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref());
+    let own = &own.said;
+    let mut others = said.filter(|peer| {
+        peer.replica == 0 && !peer.cluster_id.is_empty() && peer.cluster_id != own.cluster_id
+    });
+    let Some(other) = others.next() else { return Ok(None) };
+    let other = others.map(|peer| peer.node_id).fold(other.node_id, u64::min);
+    if other > own.node_id {
+        return Ok(Some(other));
+    }
+    let reason = format!(
+        "the data directories of nodes {other} and {} are of different clusters",
+        own.node_id
+    );
+    Err(refuse(ErrorCode::IdentityMismatch, reason, ONE_DIRECTORY.to_owned()))
 }
 
 fn shown(ids: &[u64]) -> String {
     ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// What this node knows of itself.
+/// The identity of this node.
 struct Own {
     said: v1::Introduction,
     /// The id that its data directory gives its replicas; 0: there is no directory yet.
@@ -167,7 +197,7 @@ pub(super) fn check_protocol(peer: &v1::Introduction) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::NewerFormat, reason, "run one release everywhere".into()))
 }
 
-/// Compares a peer with what this node was told of it.
+/// Compares a peer with this node's configuration.
 fn check(
     Own { said: own, replica }: &Own,
     id: u64,
@@ -181,13 +211,13 @@ fn check(
             format!("--peers says that node {id} is at {address}: there is node {}", peer.node_id);
         return Err(refuse(ErrorCode::IdentityMismatch, reason, String::new()));
     }
-    // Once nodes have come or gone, the new command lines name those that are there.
+    // After membership changes, new command lines name the current members.
     let members = reply.members.iter().filter(|member| !member.is_standby);
     let mut members: Vec<u64> = members.map(|member| member.node_id).collect();
     members.sort_unstable();
     if !peer.peers.is_empty() && peer.peers != own.peers && members != own.peers {
         let reason = format!(
-            "this node was told of nodes {}, node {id} ({address}) of {}",
+            "this node was given a list of nodes {}, node {id} ({address}) of {}",
             shown(&own.peers),
             shown(&peer.peers)
         );
@@ -197,7 +227,7 @@ fn check(
     if peer.replica != 0 && !own.cluster_id.is_empty() && peer.cluster_id != own.cluster_id {
         let reason =
             format!("node {id} ({address}) belongs to another cluster than this data directory");
-        return Err(refuse(ErrorCode::IdentityMismatch, reason, String::new()));
+        return Err(refuse(ErrorCode::IdentityMismatch, reason, ONE_DIRECTORY.to_owned()));
     }
     let own_replica = |member: &&v1::Member| member.node_id == own.node_id;
     if let Some(member) = reply.members.iter().find(own_replica)
@@ -210,7 +240,7 @@ fn check(
     Ok(())
 }
 
-/// Says what a node does that is no member of a cluster.
+/// Chooses the role of a node that belongs to no cluster.
 fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
     for (id, address, reply) in peers {
         let Ok(reply) = reply else { continue };
@@ -310,7 +340,7 @@ mod tests {
     fn peers_that_are_somebody_else_are_refused() {
         let other = v1::Introduction { peers: vec![1, 2], ..node(2, None) };
         let said = role(1, &[met(2, Some(other)), met(3, None)]).unwrap_err();
-        assert_eq!(said, "this node was told of nodes 1, 2, 3, node 2 (host2:1) of 1, 2");
+        assert_eq!(said, "this node was given a list of nodes 1, 2, 3, node 2 (host2:1) of 1, 2");
         let said = role(1, &[met(2, Some(node(3, None)))]).unwrap_err();
         assert_eq!(said, "--peers says that node 2 is at host2:1: there is node 3");
         let newer = v1::Introduction { protocol: PROTOCOL + 1, ..node(2, None) };
@@ -329,5 +359,28 @@ mod tests {
         assert_eq!((error.exit_code(), error.hint().as_ref()), (7, "prkdb member replace 3"));
         // The directory that the cluster knows, begun again after a crash in the middle of the first start.
         decided(55).unwrap();
+    }
+
+    #[test]
+    fn of_nodes_that_start_with_directories_of_different_clusters_one_goes_on() {
+        let starting = |id: u64| {
+            let cluster = u8::try_from(id).ok();
+            v1::Introduction { replica: 0, ..node(id, cluster) }
+        };
+        let decided = |own: u64, others: &[u64]| {
+            let peers: Vec<Met> = others.iter().map(|id| met(*id, Some(starting(*id)))).collect();
+            let own = Own { said: starting(own), replica: 9 };
+            starts_another_cluster(&own, &peers).map_err(|error| error.to_string())
+        };
+        assert_eq!(decided(1, &[3, 2]), Ok(Some(2)), "it waits for those that end");
+        let ended = decided(2, &[1, 3]).unwrap_err();
+        assert_eq!(ended, "the data directories of nodes 1 and 2 are of different clusters");
+        assert_eq!(decided(1, &[]), Ok(None));
+        // Of the same cluster, or without a directory.
+        let peers = [met(2, Some(node(2, None)))];
+        assert_eq!(
+            starts_another_cluster(&Own { said: starting(1), replica: 9 }, &peers).unwrap(),
+            None
+        );
     }
 }

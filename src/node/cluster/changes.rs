@@ -1,6 +1,6 @@
-//! What an operator changes: which nodes are members.
+//! Membership changes that an operator requests.
 //!
-//! Everything is checked before anything changes: a change that would leave too few nodes to go on is refused.
+//! Everything is checked before anything changes: a change that would leave too few nodes to continue is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,9 +26,11 @@ use crate::node::{
 
 /// How long a change of the replicas of one shard may take: a majority must answer.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a node may take to follow once it was told to.
+/// How long a change waits for the one before it.
+const TURN_TIME_MAX: Duration = Duration::from_secs(5);
+/// Time limit for an invited node to start following.
 const ADOPTION_TIME_MAX: Duration = Duration::from_secs(8);
-/// How often it is looked whether it does.
+/// Polling interval while waiting for that.
 const LOOKS: Duration = Duration::from_millis(20);
 
 pub(super) fn refused(message: String) -> Failure {
@@ -44,12 +46,12 @@ pub struct Voters {
     pub after: Vec<u64>,
 }
 
-/// Why a node is taken out.
+/// Why a node is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// It goes.
+    /// The node leaves permanently.
     ForGood,
-    /// It is a standby, and goes.
+    /// The node is a standby, and leaves.
     OfStandby,
     /// It has lost its data, and comes back with an empty directory.
     ToComeBack,
@@ -69,15 +71,16 @@ impl Node {
         Ok(own)
     }
 
-    /// Takes the turn to change who is a member: one change at a time.
-    fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Failure> {
-        for handle in self.shards() {
-            self.check_leads(handle.number)?;
-        }
-        self.member_changes.try_lock().map_err(|_| {
-            refused("another change of the nodes is under way".to_owned())
+    /// Waits for the lock that allows one membership change at a time.
+    async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Failure> {
+        self.check_leads(0)?;
+        // The leader's own membership changes also take the lock, but only briefly.
+        let turn = timeout(TURN_TIME_MAX, self.member_changes.lock()).await.map_err(|_| {
+            refused("another change of the nodes is in progress".to_owned())
                 .with_hint("prkdb member list")
-        })
+        })?;
+        self.lead_all().await?;
+        Ok(turn)
     }
 
     fn voters(&self) -> Result<Vec<u64>, Failure> {
@@ -94,11 +97,11 @@ impl Node {
             return true;
         }
         let address = self.connections().address(&replica.member);
-        let from = self.introduce(address).await.ok().and_then(|reply| reply.from);
+        let from = self.introduce(&address).await.ok().and_then(|reply| reply.from);
         from.is_some_and(|from| from.replica == replica.id)
     }
 
-    /// Refuses to take a node out where too few of the rest answer.
+    /// Refuses to remove a node if too few of the others answer.
     async fn check_rest(&self, node_id: u64) -> Result<Voters, Failure> {
         let before = self.voters()?;
         let mut after = before.clone();
@@ -126,19 +129,19 @@ impl Node {
         Ok(Voters { before, after })
     }
 
-    /// Takes a node out of every shard. With `is_dry_run` only says what would be.
+    /// Removes a node from every shard. With `is_dry_run`, only returns the plan.
     ///
     /// # Errors
-    /// [`ErrorCode::NotLeader`], also where the node leads: another one takes over, and is asked next.
-    /// [`ErrorCode::NodeNotFound`]; [`ErrorCode::MemberRefused`] where too few nodes would be left, and for a node that
-    /// runs and is to come back.
+    /// [`ErrorCode::NotLeader`], also if the node leads: another one takes over, and is asked next.
+    /// [`ErrorCode::NodeNotFound`]; [`ErrorCode::MemberRefused`] if too few nodes would be left,
+    /// and for a node that runs and is to come back.
     pub async fn remove_member(
         &self,
         node_id: u64,
         removal: Removal,
         is_dry_run: bool,
     ) -> Result<Voters, Failure> {
-        let turn = self.begin_change()?;
+        let turn = self.begin_change().await?;
         let known = self.replicas_of(node_id)?;
         if removal == Removal::OfStandby && !known.iter().all(|replica| replica.member.is_standby) {
             return Err(refused(format!("node {node_id} is no standby"))
@@ -184,7 +187,7 @@ impl Node {
         Ok(voters)
     }
 
-    /// Takes in a node that waits for it. Returns its id, who votes, and whether it is new.
+    /// Adds a waiting node. Returns its id, the voters, and whether it is new.
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`]; [`ErrorCode::MemberRefused`] for a node that does not answer, or belongs to a cluster.
@@ -192,7 +195,7 @@ impl Node {
         &self,
         asks: v1::AddMemberRequest,
     ) -> Result<(u64, Voters, bool), Failure> {
-        let turn = self.begin_change()?;
+        let turn = self.begin_change().await?;
         let v1::AddMemberRequest { address, node, is_standby, dry_run } = asks;
         let met = self.introduce(&address).await;
         let from = met.map_err(|reason| {
@@ -219,7 +222,7 @@ impl Node {
             };
             return Err(refused(format!("node {} is {is}", from.node_id)).with_hint(hint));
         }
-        // Another leader may have told it, and this one is asked again.
+        // This may be a retry after another leader invited the node.
         let joins = from.cluster_id == self.cluster_id().as_slice();
         if !from.awaits_adoption && !joins {
             let message = format!("the node at {address} does not wait for a cluster");
@@ -254,7 +257,7 @@ impl Node {
         Ok((node_id, voters, true))
     }
 
-    /// Tells a node to join.
+    /// Invites a node to join.
     async fn call_in(&self, address: &str, node_id: u64, is_standby: bool) -> Result<(), Failure> {
         let asks = v1::AdoptRequest { address: self.advertised().to_owned(), node_id, is_standby };
         let client = self.connections().at(address, Purpose::Control);
@@ -267,7 +270,7 @@ impl Node {
         if why.is_empty() { Ok(()) } else { Err(refused(format!("{address}: {why}"))) }
     }
 
-    /// Waits until a node that was told to join follows every shard.
+    /// Waits until an invited node follows every shard.
     async fn await_replica(&self, address: &str, node_id: u64) -> Result<(), Failure> {
         let began = Instant::now();
         let follows = |replicas: Vec<Replica>| {
@@ -276,7 +279,7 @@ impl Node {
         while !self.shards().iter().all(|handle| follows(handle.replicas())) {
             if began.elapsed() > ADOPTION_TIME_MAX {
                 let message =
-                    format!("node {node_id} ({address}) was told to join, and has not yet");
+                    format!("node {node_id} ({address}) was invited, and has not joined yet");
                 return Err(Failure::unknown(message).with_hint("prkdb member list"));
             }
             sleep(LOOKS).await;
@@ -284,13 +287,13 @@ impl Node {
         Ok(())
     }
 
-    /// Lets a node vote that only follows.
+    /// Promotes a learner to a voter.
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], [`ErrorCode::NodeUnreachable`];
-    /// [`ErrorCode::MemberRefused`] for a node that is behind, and where as many vote as can.
+    /// [`ErrorCode::MemberRefused`] for a node that lags, and at the limit of voters.
     pub async fn promote_member(&self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
-        let _turn = self.begin_change()?;
+        let _turn = self.begin_change().await?;
         let known = self.replicas_of(node_id)?;
         let before = self.voters()?;
         let votes = |handle: &std::sync::Arc<crate::node::shard_handle::ShardHandle>| {
@@ -304,7 +307,7 @@ impl Node {
             return Err(refused(format!("{VOTERS_MAX} nodes vote, and no more can")));
         }
         for replica in &known {
-            // With its vote counted, and not there, the others might be no majority any more.
+            // An unreachable voter could cost the others their majority.
             if !self.answers(replica).await {
                 let address = self.connections().address(&replica.member);
                 let message = format!("node {node_id} ({address}) does not answer");
@@ -321,6 +324,12 @@ impl Node {
                 let message =
                     format!("node {node_id} is {behind} entries behind in shard {number}");
                 return Err(refused(message).with_hint("try again when it has caught up"));
+            }
+            let has_all = own.is_some_and(|own| own.matched >= Some(handle.group.last_index()));
+            if let Some(reason) = handle.group.unreadable().filter(|_| !has_all) {
+                let number = handle.number;
+                let message = format!("node {node_id} cannot get all of shard {number}: {reason}");
+                return Err(refused(message).with_hint("prkdb status"));
             }
         }
         let mut after: BTreeSet<u64> = before.iter().copied().collect();

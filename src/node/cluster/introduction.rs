@@ -1,10 +1,11 @@
-//! Who a node is, as it tells its peers.
+//! The identity that a node presents to its peers.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use prkdb_proto::v1;
 
+use super::levels::LEVEL;
 use crate::{
     node::{Node, raft::Purpose},
     storage::dir::Identity,
@@ -12,11 +13,13 @@ use crate::{
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;
-/// How long a peer may take to say who it is.
+/// Message for a peer whose introduction times out.
+pub(super) const NO_ANSWER: &str = "no answer";
+/// Time limit of a peer's introduction.
 const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Returns what this node says of itself.
+    /// Returns this node's introduction.
     pub(in crate::node) fn introduction(&self) -> v1::Introduction {
         let identity = self.identity();
         let replica = identity.map_or(0, Identity::replica);
@@ -39,8 +42,11 @@ impl Node {
             peers,
             replica: if is_member { replica } else { 0 },
             data_shards: if is_member { u32::try_from(data_shards).unwrap_or(0) } else { 0 },
-            wall_ms: self.clock().wall_ms(),
+            wall_ms: self.log_wall_ms(),
             awaits_adoption: self.adoption.is_awaited(),
+            level: LEVEL,
+            kafka_address: self.kafka_address().to_owned(),
+            ready_ms: self.ready_ms(),
         }
     }
 
@@ -56,13 +62,18 @@ impl Node {
         replicas.collect()
     }
 
-    /// Tells the node at an address who this one is, and hears who that is.
+    /// Exchanges introductions with the node at an address.
     pub(super) async fn introduce(&self, address: &str) -> Result<v1::IntroduceReply, String> {
         let mut client =
             self.connections().at(address, Purpose::Control).map_err(|error| error.to_string())?;
         let request = v1::IntroduceRequest { from: Some(self.introduction()) };
         let asked = tokio::time::timeout(INTRODUCTION_TIME_MAX, client.introduce(request)).await;
-        let replied = asked.map_err(|_| "no answer".to_owned())?;
-        replied.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
+        let replied = asked.map_err(|_| NO_ANSWER.to_owned())?;
+        let reply = replied.map_err(|status| status.message().to_owned())?.into_inner();
+        if let Some(peer) = reply.from.as_ref().filter(|peer| *peer.cluster_id == self.cluster_id())
+        {
+            self.levels.note(peer);
+        }
+        Ok(reply)
     }
 }

@@ -1,4 +1,4 @@
-//! The other side of admission: a node finds its cluster, asks to be a member, and hears that it is none any more.
+//! The other side of admission: a node finds its cluster, asks to be a member, and learns of its removal.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,6 +14,7 @@ use tracing::warn;
 use super::{
     admission::VOTERS_MAX,
     bootstrap::{Role, refuse},
+    ends::is_old_copy,
 };
 use crate::{
     node::{
@@ -28,15 +29,15 @@ use crate::{
     },
 };
 
-/// How often a node asks that is not what it can be yet, and one that is.
+/// Pause between requests for membership; below, between a member's checks.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_OF_MEMBERS: Duration = Duration::from_secs(2);
 /// How long the leader may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
-/// How long a node looks for the one that it was told to join.
+/// Time limit for reaching the node of `--join`.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// What a cluster says that takes a waiting node in.
+/// A cluster's invitation to a waiting node.
 #[derive(Clone, Debug)]
 struct Adopted {
     /// A member.
@@ -45,7 +46,7 @@ struct Adopted {
     is_standby: bool,
 }
 
-/// A node that waits for a cluster, and the one that takes it in.
+/// Passes a cluster's invitation to the waiting node.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Adoption {
     is_awaited: watch::Sender<bool>,
@@ -53,7 +54,7 @@ pub(in crate::node) struct Adoption {
 }
 
 impl Adoption {
-    /// Returns once the node waits for it.
+    /// Returns once the node waits for an invitation.
     ///
     /// Cancel safety: nothing is lost.
     pub(in crate::node) async fn begins(&self) {
@@ -62,7 +63,7 @@ impl Adoption {
         let _awaited = is_awaited.wait_for(|is_awaited| *is_awaited).await;
     }
 
-    /// Returns whether the node waits for it.
+    /// Returns whether the node waits for an invitation.
     pub(in crate::node) fn is_awaited(&self) -> bool {
         *self.is_awaited.borrow()
     }
@@ -83,13 +84,13 @@ impl Adoption {
     }
 }
 
-/// What the cluster answered.
+/// The cluster's answer.
 #[derive(Debug)]
 enum Answer {
     /// The node is a member, or will be: under this id.
     Member(u64),
     Refused(NodeError),
-    /// Nobody who decides was reached; the last reason.
+    /// No leader was reached; contains the last error.
     Nobody(String),
 }
 
@@ -115,7 +116,7 @@ impl Node {
         Some((replica, Member { address, node_id, is_standby: false }))
     }
 
-    /// Returns whether this replica is in every shard what it can be.
+    /// Returns whether this replica has its final role in every shard.
     fn is_settled(&self) -> bool {
         let own = self.identity().map_or(0, Identity::replica);
         let is_settled = |replicas: Vec<Replica>| {
@@ -126,7 +127,7 @@ impl Node {
         self.shards().iter().all(|handle| is_settled(handle.replicas()))
     }
 
-    /// Returns where the other nodes are, as this one knows: by its command line, its log, and who took it in.
+    /// Returns the other nodes' addresses: from the command line, the log and the invitation.
     fn others(&self) -> Vec<String> {
         let adopted =
             self.adoption.adopted.borrow().as_ref().map(|adopted| adopted.address.clone());
@@ -134,7 +135,9 @@ impl Node {
         let metadata = self.shards().first();
         let members = metadata.map(|metadata| metadata.replicas()).unwrap_or_default();
         let members = members.iter().filter(|replica| replica.id != own);
-        let members = members.map(|replica| self.connections().address(&replica.member).to_owned());
+        let members = members.flat_map(|replica| {
+            [self.connections().address(&replica.member), replica.member.address.clone()]
+        });
         let named = self.config().peers.iter().map(|(_, address)| address.clone());
         let mut all: Vec<String> =
             named.chain(self.config().join.clone()).chain(adopted).chain(members).collect();
@@ -144,21 +147,43 @@ impl Node {
         all
     }
 
-    /// Asks nodes, and who leads by what they say, whether this one is a member.
+    /// Asks nodes, and the leaders that they name, whether this node is a member.
     async fn ask_for_admission(&self, nodes: Vec<String>, request: v1::AdmitRequest) -> Answer {
-        // One that has begun has a log at least.
+        let (replica, last) = (request.replica, request.last.clone());
+        // A node that has started has at least one log.
         let was_member = request.was_member || !request.last.is_empty();
         let asked = nodes.iter().map(|address| self.ask_one(address, request.clone()));
         let mut replies = futures_util::future::join_all(asked).await;
         let leader = replies.iter().flatten().map(|reply| &reply.leader);
-        let mut leader = leader.filter(|leader| !leader.is_empty() && !nodes.contains(leader));
+        let is_asked =
+            |leader: &str| leader == self.advertised() || nodes.iter().any(|node| node == leader);
+        let mut leader = leader.filter(|leader| !leader.is_empty() && !is_asked(leader));
         if let Some(leader) = leader.next_back().cloned() {
             replies.push(self.ask_one(&leader, request).await);
         }
+        let is_own = |reply: &&v1::AdmitReply| reply.cluster_id == self.cluster_id().as_slice();
+        let ends = replies.iter().flatten().filter(is_own).flat_map(|reply| &reply.ends);
+        for end in ends.filter(|end| end.replica == replica) {
+            let last = usize::try_from(end.shard).ok().and_then(|shard| last.get(shard));
+            if let Some(last) = last.filter(|last| **last < end.entry) {
+                let failure = is_old_copy(self.node_id(), end.shard, *last, end.entry);
+                let Failure { code, message, hint, .. } = failure;
+                return Answer::Refused(refuse(code, message.into_owned(), hint.into_owned()));
+            }
+        }
         let mut reason = "nobody leads".to_owned();
+        for reply in replies.iter().flatten() {
+            self.candidates.remember(&reply.ends);
+            if self.candidates.is_new_damage(&reply.damage) && !self.is_settled() {
+                warn!(
+                    reason = reply.damage,
+                    "the leader cannot send all entries: its log is damaged"
+                );
+            }
+        }
         for reply in replies {
             match reply {
-                // Somebody else has the address of a node that has gone.
+                // Another process now has the address of a former node.
                 Ok(reply) if was_member && reply.cluster_id != self.cluster_id().as_slice() => {}
                 Ok(reply) if !reply.refused.is_empty() => {
                     let code = ErrorCode::IdentityMismatch;
@@ -195,12 +220,13 @@ impl Node {
     }
 }
 
-/// Asks the cluster to be its member until it is one, and then whether it still is. Ends the node where the cluster
-/// says no.
+/// Requests membership until it is granted, and then checks it regularly. Ends the node if the
+/// cluster refuses.
 pub(in crate::node) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
     loop {
         let others = node.others();
-        let leads = node.shards().first().is_some_and(|metadata| metadata.leads_group());
+        // Only a shard's leader knows the log ends of its replicas, and every node needs them.
+        let leads = node.shards().iter().all(|handle| handle.leads_group());
         if !others.is_empty()
             && !leads
             && let Answer::Refused(error) = node.ask_for_admission(others, node.asks()).await
@@ -216,8 +242,8 @@ pub(in crate::node) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: Ca
     }
 }
 
-/// Asks the others, before this node votes, whether its directory is the one that they know, as new as they know it.
-/// Where nobody leads, nobody knows.
+/// Checks with the peers, before this node votes, that its directory is neither replaced nor
+/// outdated. Only a leader can answer that.
 ///
 /// # Errors
 /// [`NodeError::Cluster`].
@@ -244,7 +270,7 @@ pub(in crate::node) async fn check_directory(
     }
 }
 
-/// Waits until a cluster takes this node in.
+/// Waits until a cluster invites this node.
 ///
 /// # Errors
 /// As [`find_cluster`].
@@ -257,7 +283,7 @@ pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
         match find_cluster(node, &address, node_id).await {
             Err(error) if error.code() == ErrorCode::Unreachable => {
                 // The address that the cluster gave is not one for this machine.
-                warn!(%error, "the node waits again");
+                warn!(%error, "cannot join; waiting for a cluster again");
                 node.adoption.adopted.send_replace(None);
             }
             found => return found,
@@ -268,7 +294,7 @@ pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
 /// Finds the cluster of a node at an address, and the id that this node has there.
 ///
 /// # Errors
-/// [`NodeError::Cluster`] where nobody answers in time, or the cluster says no.
+/// [`NodeError::Cluster`] if no node answers in time, or the cluster refuses.
 pub(super) async fn find_cluster(
     node: &Node,
     address: &str,

@@ -1,29 +1,58 @@
-//! One node leads all shards: batches of a client then have one way.
+//! Moves leaderships to their intended nodes: one node for all shards, or each shard's preferred leader.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use tokio::time::Instant;
+use prkdb_types::command::PreferredLeader;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::{bootstrap::learn_time, changes::refused};
-use crate::node::{Node, outcome::Failure, shard_handle::ShardHandle};
+use super::{admission::has_missing, bootstrap::learn_time, changes::refused};
+use crate::{
+    node::{Node, outcome::Failure, shard_handle::ShardHandle},
+    storage::kv::catalog::Catalog,
+};
 
-/// How often it is looked who leads.
+/// Interval at which the leaders are checked.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long a stop waits for others to take over, and how often it looks.
+/// A drained node leads after this many consecutive checks without a leader.
+const LOOKS_WITHOUT_LEADER: u32 = 3;
+/// How long a stop waits for others to take over, and the polling interval.
 const LEAVING_TIME_MAX: Duration = Duration::from_secs(2);
 const LEAVING_LOOKS: Duration = Duration::from_millis(20);
-/// So often a node without room for its log lets others lead: they may have none either.
+/// Pause between handovers of a node with a full disk: the other disks may be full too.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
-/// How long another node may take to lead that an operator names, and how often it is looked whether it does.
+/// Time limit of a transfer that an operator requests, and the polling interval.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 const TRANSFER_LOOKS: Duration = Duration::from_millis(20);
 
-/// Hands the data shards that this node leads to the node that leads the metadata shard, until the node stops. A node
-/// whose disk is full leads nothing where others can.
-pub(in crate::node) async fn gather_leaderships(node: Arc<Node>, stop: CancellationToken) {
+/// How long it waits for a change of the members.
+const TURN_TIME_MAX: Duration = Duration::from_millis(500);
+/// A preferred leader gets its shard back when it has been ready for this long.
+const READY_MS: u64 = 30_000;
+/// Pause before a preferred leader is asked again to lead a shard.
+const ASKED_AGAIN: Duration = Duration::from_mins(10);
+
+/// Which preferred leaders this node has asked to lead.
+#[derive(Debug, Default)]
+struct Returns {
+    /// The preferred leaders at the last check.
+    known: Option<Arc<Catalog>>,
+    /// Shards that an operator gave to another node since: they move at once.
+    ordered: BTreeSet<u32>,
+    asked: BTreeMap<u32, Instant>,
+}
+
+/// Hands shards that this node leads to those that are to lead them, until the node stops: the
+/// preferred leader, or else the node that leads the metadata shard. A node whose disk is full
+/// leads nothing if others can.
+pub(in crate::node) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
     let mut left_at: Option<Instant> = None;
+    let mut returns = Returns::default();
     while !stop.is_cancelled() {
         learn_time(&node).await;
         let is_full = node.shards().iter().any(|handle| handle.shard.disk_is_full());
@@ -31,9 +60,14 @@ pub(in crate::node) async fn gather_leaderships(node: Arc<Node>, stop: Cancellat
             leave(&node).await;
             left_at = Some(Instant::now());
         }
+        returns.look(node.catalog());
+        returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
+        let catalog = node.catalog();
         let leader = node.shards().first().and_then(|metadata| metadata.leader_elsewhere());
-        if let Some(leader) = leader {
-            for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+        for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+            if let Some(preferred) = catalog.leaders.get(&handle.number) {
+                returns.give_back(&node, handle, *preferred).await;
+            } else if let Some(leader) = &leader {
                 hand_over(handle, leader.node_id).await;
             }
         }
@@ -44,11 +78,58 @@ pub(in crate::node) async fn gather_leaderships(node: Arc<Node>, stop: Cancellat
     }
 }
 
+impl Returns {
+    /// Records changes of the preferred leaders.
+    fn look(&mut self, catalog: Arc<Catalog>) {
+        let Some(known) = &self.known else {
+            self.known = Some(catalog);
+            return;
+        };
+        if Arc::ptr_eq(known, &catalog) {
+            return;
+        }
+        let is_other = |(shard, node): &(&u32, &u64)| known.leaders.get(shard) != Some(node);
+        self.ordered.extend(catalog.leaders.iter().filter(is_other).map(|(shard, _)| *shard));
+        self.known = Some(catalog);
+    }
+
+    /// Transfers a shard to its preferred leader, if it has been ready for a while.
+    async fn give_back(&mut self, node: &Node, handle: &ShardHandle, preferred: u64) {
+        let is_ordered = self.ordered.contains(&handle.number);
+        let asked = self.asked.get(&handle.number);
+        if preferred == node.node_id() {
+            self.ordered.remove(&handle.number);
+            return;
+        }
+        if !is_ordered && asked.is_some_and(|at| at.elapsed() < ASKED_AGAIN) {
+            return;
+        }
+        // While members change, one node leads everything.
+        let Ok(_turn) = timeout(TURN_TIME_MAX, node.member_changes.lock()).await else { return };
+        if has_missing(node) {
+            return;
+        }
+        let replicas = handle.replicas();
+        let target = replicas.iter().find(|replica| replica.member.node_id == preferred);
+        let Some(target) = target.filter(|target| target.is_voter && handle.is_near(target)) else {
+            return;
+        };
+        let met = node.introduce(&node.connections().address(&target.member)).await;
+        let ready_ms = met.ok().and_then(|reply| reply.from).map_or(0, |from| from.ready_ms);
+        if ready_ms >= if is_ordered { 1 } else { READY_MS } {
+            hand_over(handle, preferred).await;
+            if !self.ordered.remove(&handle.number) {
+                self.asked.insert(handle.number, Instant::now());
+            }
+        }
+    }
+}
+
 /// Hands every shard that this node leads to the replica that is furthest, before the node stops or while it cannot
 /// write: nobody then waits for an election.
 pub(in crate::node) async fn leave(node: &Node) {
     let leaving = async {
-        // The metadata shard first: its leader is who the others gather at.
+        // Transfer the metadata shard first: the other shards follow its leader.
         for handle in node.shards() {
             let others = handle
                 .replicas()
@@ -61,8 +142,43 @@ pub(in crate::node) async fn leave(node: &Node) {
             }
         }
     };
-    if tokio::time::timeout(LEAVING_TIME_MAX, leaving).await.is_err() {
+    if timeout(LEAVING_TIME_MAX, leaving).await.is_err() {
         info!("leaderships are left to an election");
+    }
+}
+
+/// While this node is drained: leads a shard that nobody else can lead, and hands it over as soon as another replica has
+/// caught up. The drained node may be the only one that runs and has the last writes.
+pub(in crate::node) async fn stand_in(node: Arc<Node>, stop: CancellationToken) {
+    let mut without_leader = vec![0; node.shards().len()];
+    while !stop.is_cancelled() {
+        for (handle, looks) in node.shards().iter().zip(&mut without_leader) {
+            if !handle.is_drained() {
+                continue;
+            }
+            if handle.leads_group() {
+                leave_shard(&node, handle).await;
+            } else if handle.read_barrier().await.is_ok() {
+                *looks = 0;
+                handle.group.set_stands_in(false);
+            } else {
+                *looks += 1;
+                handle.group.set_stands_in(*looks >= LOOKS_WITHOUT_LEADER);
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(PAUSE) => {}
+            () = stop.cancelled() => {}
+        }
+    }
+}
+
+/// Asks the replica that is furthest to lead a shard, if it has nearly everything.
+async fn leave_shard(node: &Node, handle: &ShardHandle) {
+    let mut others = handle.replicas();
+    others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
+    if let Some(next) = others.into_iter().max_by_key(|replica| replica.matched) {
+        hand_over(handle, next.member.node_id).await;
     }
 }
 
@@ -76,15 +192,15 @@ pub(in crate::node) async fn hand_over(handle: &ShardHandle, node_id: u64) {
     }
     info!(shard = handle.number, to = node_id, "leadership is handed over");
     if let Err(error) = handle.group.hand_over(target.id).await {
-        debug!(shard = handle.number, error, "leadership stays");
+        debug!(shard = handle.number, error, "cannot transfer the leadership");
     }
 }
 
 impl Node {
-    /// Lets this node lead nothing until it is told otherwise or starts again.
+    /// Gives up all leaderships, until the drain is undone or the node restarts.
     ///
     /// # Errors
-    /// [`ErrorCode::MemberRefused`] where no other node takes over: it leads on.
+    /// [`ErrorCode::MemberRefused`] if no other node takes over: this one keeps leading.
     pub async fn drain(&self) -> Result<(), Failure> {
         if self.shard(0)?.group.is_alone() {
             return Err(refused("no other node can lead".to_owned()));
@@ -104,11 +220,12 @@ impl Node {
         self.shards().iter().for_each(|handle| handle.group.set_drained(false));
     }
 
-    /// Lets another node lead every shard; `None`: the one that is furthest. Returns which one does.
+    /// Transfers every shard to another node (`None`: the most up-to-date one), and clears the
+    /// preferred leaders. Returns the new leader.
     ///
     /// # Errors
-    /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], and [`ErrorCode::MemberRefused`] where it does not take
-    /// over in time.
+    /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], and [`ErrorCode::MemberRefused`] if
+    /// it does not take over in time.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, Failure> {
         self.check_leads(0)?;
         let metadata = self.shard(0)?;
@@ -121,6 +238,12 @@ impl Node {
             let next = others.into_iter().max_by_key(|replica| replica.matched);
             next.ok_or_else(|| refused("no other node can lead".to_owned()))?.member.node_id
         };
+        {
+            let _one_at_a_time = self.lead_catalog().await?;
+            let preferred = self.catalog().leaders.keys().copied().collect::<Vec<u32>>();
+            let none = preferred.into_iter().map(|shard| PreferredLeader { shard, node: 0 });
+            self.prefer_leaders(none.collect()).await?;
+        }
         let until = Instant::now() + TRANSFER_TIME_MAX;
         for handle in self.shards() {
             while node_id != self.node_id()

@@ -1,18 +1,19 @@
-//! Until when members count as there: pure, with the time as an argument.
+//! Decides until when members are alive. Pure: the time is an argument.
 //!
-//! A member has its session from each sign of life on. One whose connection ends while it is heard of has ended, or it is
-//! back in a moment. One that was silent before hangs, and keeps its session: a transport closes what is silent too.
+//! Each heartbeat extends a member's session. If the connection of a member with recent heartbeats ends, its process
+//! has ended, or it reconnects in a moment. A member without recent heartbeats hangs and keeps its session, because
+//! the transport also closes connections that are merely silent.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-/// How long a member whose connection ended may take to come back.
+/// Time for a member to reconnect after its connection ended.
 const BACK: Duration = Duration::from_secs(1);
-/// Silent for so long, a member hangs. It says something more often than that.
+/// A member without a heartbeat for this long hangs. Heartbeats come more often than that.
 const HANGS: Duration = Duration::from_secs(8);
 
-/// When each member was heard last, and until when it is waited for.
+/// Last heartbeat and deadline of each member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Attendance {
     members: BTreeMap<String, Presence>,
@@ -21,36 +22,36 @@ pub(super) struct Attendance {
 #[derive(Clone, Copy, Debug)]
 struct Presence {
     session: Duration,
-    /// `None`: not since this began.
+    /// `None`: no heartbeat since this node coordinates the group.
     heard: Option<Instant>,
     until: Instant,
 }
 
-/// For how long a member is waited for whose connection ended.
+/// How long to wait for a member whose connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// A moment.
+    /// [`BACK`].
     Moment,
-    /// Its session: it comes back under the name of its instance.
+    /// Its session: it rejoins under its instance id.
     Session,
 }
 
 impl Attendance {
-    /// Waits for a member for one session.
+    /// Starts a session of a member.
     pub(super) fn expect(&mut self, id: &str, session: Duration, now: Instant) {
         let presence = Presence { session, heard: None, until: now + session };
         self.members.insert(id.to_owned(), presence);
     }
 
-    /// Notes a sign of life.
-    pub(super) fn hear(&mut self, id: &str, now: Instant) {
+    /// Records a heartbeat.
+    pub(super) fn heartbeat(&mut self, id: &str, now: Instant) {
         if let Some(presence) = self.members.get_mut(id) {
             presence.heard = Some(now);
             presence.until = now + presence.session;
         }
     }
 
-    /// Notes that a member's connection ended.
+    /// Records that the connection of a member ended.
     pub(super) fn lose(&mut self, id: &str, wait: Wait, now: Instant) {
         if let Some(presence) = self.members.get_mut(id)
             && wait == Wait::Moment
@@ -60,24 +61,24 @@ impl Attendance {
         }
     }
 
-    /// Forgets all but these.
+    /// Removes all members except these.
     pub(super) fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
         self.members.retain(|id, _| is_member(id));
     }
 
-    /// Returns whose time is over.
+    /// Returns the members whose deadline has passed.
     pub(super) fn lapsed(&self, now: Instant) -> Vec<String> {
         let over = self.members.iter().filter(|(_, presence)| presence.until <= now);
         over.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Returns when the next one's is.
+    /// Returns the next deadline.
     pub(super) fn next_lapse(&self) -> Option<Instant> {
         self.members.values().map(|presence| presence.until).min()
     }
 
-    /// Returns for how long nothing was heard of a member; `None` for one that was not heard at all.
-    pub(super) fn silent(&self, id: &str, now: Instant) -> Option<Duration> {
+    /// Returns the time since the last heartbeat of a member; `None` if there was none.
+    pub(super) fn idle_time(&self, id: &str, now: Instant) -> Option<Duration> {
         Some(now.duration_since(self.members.get(id)?.heard?))
     }
 }
@@ -103,10 +104,10 @@ mod tests {
     fn a_member_is_waited_for_as_long_as_it_may_still_come() {
         let second = Duration::from_secs(1);
         assert_eq!(after(|_, _| {}), SESSION, "it has not come back yet");
-        assert_eq!(after(|members, began| members.hear("a", began + 9 * second)), 54 * second);
+        assert_eq!(after(|members, began| members.heartbeat("a", began + 9 * second)), 54 * second);
         let lost = |silent: u32, wait| {
             after(move |members, began| {
-                members.hear("a", began);
+                members.heartbeat("a", began);
                 members.lose("a", wait, began + silent * second);
             })
         };

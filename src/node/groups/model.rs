@@ -1,4 +1,4 @@
-//! Members that hear of changes late, for the tests of the roster: no partition is ever read by two of them.
+//! Members that learn of changes late, for the tests of the roster: no partition is ever read by two of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::storage::{
 
 const PARTITIONS: u32 = 12;
 
-/// A group and what each member reads, which may be older than what it is told.
+/// A group and the partitions that each member reads, which may differ from the latest assignment.
 #[derive(Default)]
 struct Model {
     roster: Roster,
@@ -51,7 +51,7 @@ impl Model {
         self.balance();
     }
 
-    /// A member does what it is told: it reads what is its own, and lets go what others are to get.
+    /// A member follows its assignment: it reads its own partitions, and releases those that others are to get.
     fn hear(&mut self, id: &str) {
         let own = self.roster.owners.iter().filter(|(_, owner)| *owner == id);
         let own: BTreeSet<CommitKey> = own.map(|(key, _)| *key).collect();
@@ -76,7 +76,7 @@ impl Model {
     }
 }
 
-/// Lets members come, go and hear in any order.
+/// Lets members join, leave and follow their assignments in random order.
 fn run(seed: u64) -> Result<(), String> {
     let mut rng = SeededRng::new(seed);
     let mut model = Model::default();
@@ -91,7 +91,7 @@ fn run(seed: u64) -> Result<(), String> {
         }
         model.check().map_err(|why| format!("seed {seed}: {why}"))?;
     }
-    // Once all have heard of everything, each partition has its reader.
+    // Once all members follow the latest assignment, each partition has a reader.
     if model.reading.is_empty() {
         model.join();
     }

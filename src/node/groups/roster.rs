@@ -1,4 +1,4 @@
-//! Who is in a group and who owns which partitions: pure, and all that the group's own row says.
+//! The members of a group and their partitions: the content of the group's row, and pure functions on it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,33 +8,36 @@ use std::{
 use super::{
     CommitKey,
     assign::{Assignment, Owners, assign},
+    classic::ClassicGroup,
 };
 
-/// A member, whether it is heard of or not.
+/// A member, connected or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The ids of the collections that it reads.
+    /// Ids of the collections that it reads.
     pub collections: BTreeSet<u32>,
-    /// How long it may be silent.
+    /// Session timeout.
     pub session: Duration,
-    /// The name that it keeps over restarts of its own; empty for one without.
+    /// Instance id, which stays the same over restarts; empty without one.
     pub instance: String,
-    /// What its process calls itself.
+    /// Name that its process has given itself.
     pub client: String,
 }
 
-/// The members of a group by id, and what they own.
+/// The members of a group and their partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// The members.
+    /// Members by id.
     pub members: BTreeMap<String, Member>,
-    /// Who owns what.
+    /// Owner of each partition.
     pub owners: Owners,
+    /// Present while the members are Kafka clients. They assign the partitions themselves.
+    pub classic: Option<Box<ClassicGroup>>,
 }
 
 impl Roster {
-    /// Takes a member in, or one back that is there. It takes over what the one before had under the same name of an
-    /// instance, which is out then.
+    /// Adds a member, or updates an existing one. If another member has the same instance id, that one is removed,
+    /// and this one gets its partitions.
     pub fn join(&mut self, id: &str, member: Member) {
         let is_before = |(other, known): (&String, &Member)| {
             let is_same = !member.instance.is_empty() && known.instance == member.instance;
@@ -49,22 +52,21 @@ impl Roster {
         self.members.insert(id.to_owned(), member);
     }
 
-    /// Puts a member out. What it owned is free.
+    /// Removes a member. Its partitions have no owner then.
     pub fn leave(&mut self, id: &str) {
         self.members.remove(id);
         self.owners.retain(|_, owner| owner != id);
     }
 
-    /// Takes partitions from their owner, if that is who lets them go.
+    /// Takes partitions from a member, as far as it owns them.
     pub fn release(&mut self, id: &str, partitions: &BTreeSet<CommitKey>) {
         self.owners.retain(|key, owner| owner != id || !partitions.contains(key));
     }
 
-    /// Gives out what is free and says what is to move. `collections` has the numbers of partitions of those that are
-    /// there.
+    /// Assigns free partitions, and returns which ones must move. `collections` has the number of partitions of each
+    /// existing collection.
     pub fn balance(&mut self, collections: &BTreeMap<u32, u32>) -> Assignment {
         let next = assign(&self.owners, &self.members, collections);
-        // The clone is what is written down.
         self.owners = next.owners.clone();
         next
     }
@@ -93,7 +95,7 @@ mod tests {
         assert!(!roster.members.contains_key("a"));
         assert_eq!(roster.balance(&collections).revoked, BTreeSet::new());
         assert_eq!(owned(&roster, "c"), had);
-        // Without a name of their own two members are never the same.
+        // Members without an instance id are always different ones.
         roster.join("d", member(""));
         assert!(roster.members.contains_key("b"));
     }

@@ -1,8 +1,8 @@
-//! Tombstones for keys whose time is over.
+//! Appends tombstones for expired keys.
 //!
-//! A key that is expired is gone for readers as soon as the log's time says so; its tombstone frees what
-//! the index keeps of it. The first one of a group also carries the log's time on, where nothing else is
-//! written: so a key is gone at most about a second late on a log that is idle.
+//! Readers stop seeing a key as soon as the log's time passes its expiry; the tombstone frees its
+//! memory in the index. On an idle log the first tombstone also advances the log's time, so a key
+//! expires at most about a second late.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,29 +11,40 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::{BYTES_AT_ONCE, KEYS_AT_ONCE, next_look};
+use super::{BYTES_AT_ONCE, KEYS_AT_ONCE};
 use crate::{
     node::{core::Node, outcome::WrittenKind, shard_handle::ShardHandle},
     storage::sequencer::WriteRequest,
 };
 
-/// So often it is looked for keys that are due.
+/// Interval of checks for expired keys.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Between two batches others get their turn: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
 /// A batch is not waited for longer than this.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 
-/// Sweeps a shard until `stop`.
+/// Sweeps a shard until `stop`, as soon as it leads.
 pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
     let mut leading = handle.leading();
     loop {
+        let term = tokio::select! {
+            () = stop.cancelled() => return,
+            term = leading.wait_for(|term| *term != 0) => match term {
+                Ok(term) => *term,
+                Err(_) => return,
+            },
+        };
+        let mut has_more = sweep(&node, &handle).await;
+        handle.group.note_sweep(term);
+        while has_more && !stop.is_cancelled() {
+            tokio::time::sleep(PAUSE).await;
+            has_more = sweep(&node, &handle).await;
+        }
         tokio::select! {
             () = stop.cancelled() => return,
-            leads = next_look(&mut leading, LOOK_EVERY) => if !leads { return },
-        }
-        while !stop.is_cancelled() && sweep(&node, &handle).await {
-            tokio::time::sleep(PAUSE).await;
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+            _ = leading.changed() => {}
         }
     }
 }
@@ -61,7 +72,7 @@ async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
             written.kind == WrittenKind::Appended
         }
         Err(failure) => {
-            debug!(shard = handle.number, count, %failure, "expired keys are swept later");
+            debug!(shard = handle.number, count, %failure, "cannot remove expired keys; will retry");
             false
         }
     }

@@ -1,8 +1,7 @@
-//! What a shard's leader does by itself, beside the writes of others: keys whose time is over get their
-//! tombstones ([`expiry`]), and what is beyond a retention goes ([`retention`]).
+//! Background work of a shard's leader: tombstones for expired keys ([`expiry`]), and removal of
+//! old records ([`retention`]).
 //!
-//! Both are decisions, and stand in the log. What nobody can need any more is then taken out of the log by
-//! each replica for itself: that is the driver's.
+//! Both are entries of the log. Each replica's driver later cleans the garbage from its own files.
 
 mod expiry;
 mod retention;
@@ -34,18 +33,19 @@ impl Purge for ThroughRaft {
     }
 }
 
-/// Waits for the next look; only while this replica leads. False where it never will again.
+/// Waits for the next check, and until this replica leads. Returns false once it has stopped.
 async fn next_look(leading: &mut watch::Receiver<u64>, every: Duration) -> bool {
     tokio::time::sleep(every).await;
     leading.wait_for(|term| *term != 0).await.is_ok()
 }
 
-/// Starts what decides, until `stop`.
+/// Starts expiry and retention, until `stop`.
 pub(super) fn start(
     node: &Arc<Node>,
     handle: &Arc<ShardHandle>,
     stop: &CancellationToken,
 ) -> Vec<JoinHandle<()>> {
+    handle.group.note_sweep(0);
     let expiry = expiry::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     let retention = retention::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     vec![tokio::spawn(expiry), tokio::spawn(retention)]

@@ -1,7 +1,7 @@
-//! The beginnings of partitions go that are beyond a retention, or that somebody truncates.
+//! Removes the oldest records of partitions, for retention and for `truncate`.
 //!
-//! Where there is a key index, the keys go first whose latest record would go: each gets a tombstone, on
-//! the condition that it still has that version. Only then the partition begins later.
+//! With a key index, each key whose latest record would be removed first gets a tombstone,
+//! conditional on its version. Only then does the log start advance.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,9 +19,9 @@ use crate::{
     storage::{TrimPoint, sequencer::WriteRequest},
 };
 
-/// So often it is looked for partitions that hold too much.
+/// Interval of checks for partitions beyond their retention.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Keys that are looked at at once.
+/// Number of keys that one step examines.
 const LOOKS_AT_ONCE: usize = 20_000;
 
 /// Trims a shard until `stop`.
@@ -32,7 +32,7 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
             () = stop.cancelled() => return,
             leads = next_look(&mut leading, LOOK_EVERY) => if !leads { return },
         }
-        // Ages go by the log's time, also where nothing is written: a clock that is set forward is not believed.
+        // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
         let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
         for past_retention in handle.shard.past_retention(now_ms) {
             let partition = (past_retention.partition, past_retention.collection);
@@ -41,18 +41,18 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
                 trimmed = trim(&node, &handle, partition, (past_retention.begun, past_retention.point)) => trimmed,
             };
             if let Err(failure) = trimmed {
-                debug!(shard = handle.number, partition = past_retention.partition, %failure, "trimmed later");
+                debug!(shard = handle.number, partition = past_retention.partition, %failure, "cannot trim a partition; will retry");
             }
         }
     }
 }
 
-/// Lets a partition begin later, keys first, that began at an offset when the point was found.
+/// Trims a partition, keys first, given its first offset when the trim point was found.
 ///
 /// # Errors
-/// Those of the writes; some may be done then.
+/// Errors of the writes; some may be done then.
 ///
-/// Cancel safety: what is written is right by itself.
+/// Cancel safety: each write is valid by itself.
 pub(crate) async fn trim(
     node: &Node,
     handle: &ShardHandle,
@@ -70,7 +70,7 @@ pub(crate) async fn trim(
         node.write(handle.number, request, None).await.map(Some)
     };
     let written = written.await;
-    // Keys that have gone are gone.
+    // Deleted keys stay deleted.
     let in_part = |failure: Failure| {
         let outcome = if has_written { Outcome::Unknown } else { failure.outcome };
         Failure { outcome, ..failure }

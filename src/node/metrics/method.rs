@@ -1,8 +1,8 @@
-//! What a client can ask for, as metrics name it.
+//! The methods, as metrics name them.
 
 macro_rules! methods {
     ($($(#[doc = $doc:literal])+ $variant:ident = $label:literal;)+) => {
-        /// What a client can ask for: a call, or an operation inside a stream.
+        /// A call, or an operation inside a stream.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Method {
             $($(#[doc = $doc])+ $variant,)+
@@ -45,29 +45,53 @@ methods! {
     BatchPut = "Kv/BatchPut";
     /// A scan, up to its first page.
     Scan = "Kv/Scan";
+    /// The opening of a watch.
+    Watch = "Watch/Watch";
     /// A batch of a stream, or the opening of one.
     Produce = "Stream/Produce";
     /// The opening of a stream of batches to be read.
     Fetch = "Stream/Fetch";
     /// A question for offsets.
     ListOffsets = "Stream/ListOffsets";
+    /// A Kafka request with batches.
+    KafkaProduce = "Kafka/Produce";
+    /// A Kafka fetch, including its wait for records.
+    KafkaFetch = "Kafka/Fetch";
+    /// A Kafka request for offsets of partitions.
+    KafkaListOffsets = "Kafka/ListOffsets";
+    /// A Kafka request for brokers, topics or coordinators.
+    KafkaMetadata = "Kafka/Metadata";
+    /// A commit of a Kafka consumer.
+    KafkaOffsetCommit = "Kafka/OffsetCommit";
+    /// A Kafka request for committed offsets.
+    KafkaOffsetFetch = "Kafka/OffsetFetch";
+    /// A Kafka consumer that joins, syncs or leaves.
+    KafkaRebalance = "Kafka/Rebalance";
+    /// A heartbeat of a Kafka consumer.
+    KafkaHeartbeat = "Kafka/Heartbeat";
+    /// A Kafka request for versions, a login or a producer id.
+    KafkaHandshake = "Kafka/Handshake";
+    /// A request of Kafka's admin client.
+    KafkaAdmin = "Kafka/Admin";
     /// The list of consumer groups.
     ListGroups = "Groups/ListGroups";
-    /// How far consumer groups are.
+    /// The description of consumer groups.
     DescribeGroups = "Groups/DescribeGroups";
-    /// Where a consumer group goes on.
+    /// A read of committed offsets.
     FetchOffsets = "Groups/FetchOffsets";
-    /// How far a consumer group is, to be noted.
+    /// A commit of offsets.
     CommitOffsets = "Groups/CommitOffsets";
     /// The opening of a membership.
     JoinGroup = "Groups/Join";
-    /// The end of a consumer group.
+    /// The deletion of a consumer group.
     DeleteGroup = "Groups/DeleteGroup";
-    /// The end of some of a consumer group's commits.
+    /// The deletion of some of a consumer group's commits.
     DeleteOffsets = "Groups/DeleteOffsets";
     /// The resets of a consumer group.
     ListResets = "Groups/ListResets";
-    /// What a reset of offsets would do.
+    /// The removal of a group's member.
+    RemoveGroupMember = "Groups/RemoveMember";
+    /// The plan of an offset reset.
     PlanOffsetReset = "Admin/PlanOffsetReset";
     /// A reset of offsets.
     ResetConsumerOffset = "Admin/ResetConsumerOffset";
@@ -89,13 +113,15 @@ methods! {
     DescribeCollection = "Collections/Describe";
     /// A change of a collection.
     AlterCollection = "Collections/Alter";
-    /// The end of the beginning of a collection.
+    /// Another name for a collection.
+    RenameCollection = "Collections/Rename";
+    /// The removal of a collection's oldest records.
     TruncateCollection = "Collections/Truncate";
-    /// The end of a collection.
+    /// The removal of a collection.
     DropCollection = "Collections/Drop";
-    /// Where things are.
+    /// A request for nodes, leaders and partitions.
     Metadata = "Admin/Metadata";
-    /// How the node is doing.
+    /// The status of the node.
     Status = "Admin/Status";
     /// These metrics.
     Metrics = "Admin/Metrics";
@@ -117,14 +143,32 @@ methods! {
     AddMember = "Members/AddMember";
     /// A standby that gets a vote.
     PromoteMember = "Members/PromoteMember";
-    /// A node that goes.
+    /// The removal of a node.
     RemoveMember = "Members/RemoveMember";
-    /// A node that joins anew.
+    /// The replacement of a node.
     ReplaceMember = "Members/ReplaceMember";
     /// A change of the leader.
     TransferLeader = "Members/TransferLeader";
+    /// Shards that get other leaders.
+    Rebalance = "Members/Rebalance";
     /// A node that hands its leaderships over.
     Drain = "Members/Drain";
     /// The list of shards.
     ListShards = "Members/ListShards";
+    /// The caller's name and roles.
+    WhoAmI = "Access/WhoAmI";
+    /// The list of users.
+    ListUsers = "Access/ListUsers";
+    /// A new user.
+    CreateUser = "Access/CreateUser";
+    /// A change of a user's roles or password.
+    AlterUser = "Access/AlterUser";
+    /// The removal of a user.
+    DropUser = "Access/DropUser";
+    /// The list of tokens.
+    ListTokens = "Access/ListTokens";
+    /// A new token.
+    CreateToken = "Access/CreateToken";
+    /// The revocation of a token.
+    RevokeToken = "Access/RevokeToken";
 }

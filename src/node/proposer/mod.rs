@@ -2,8 +2,8 @@
 //!
 //! It owns the shard's [`Sequencer`] while this replica leads. Writes come in over a bounded queue,
 //! are decided in the order of the queue, gathered into an entry, and proposed when fewer than two
-//! entries are under way or 256 KiB wait: what arrives meanwhile makes the next one. Answers are sent
-//! from the task that applies, not from here.
+//! entries are in progress or 256 KiB wait: what arrives meanwhile makes the next one. Answers are
+//! sent from the task that applies, not from here.
 //!
 //! After an entry was refused or found void, everything decided on it is void too. Nothing is
 //! accepted then until every proposal of the term is resolved; a new sequencer starts from what was
@@ -11,11 +11,11 @@
 
 mod progress;
 pub(super) mod queue;
+mod term;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -28,14 +28,15 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    progress::{Progress, Ticket, Waiters},
+    progress::{Progress, Ticket},
     queue::QueueReceiver,
+    term::{BYTES_WAITING, Blocked, Term, reply},
 };
 use super::{
     core::Submission,
     fatal::Fatal,
     log_time::SharedLogTime,
-    outcome::{Failure, Reply, Written, WrittenKind},
+    outcome::{Failure, Reply},
     raft::{Group, Leadership, LeadershipWatch},
     router::being_created,
 };
@@ -44,24 +45,20 @@ use crate::storage::{
     sequencer::{Answer, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 
-/// With fewer entries under way than this, whatever waits is proposed.
-const ENTRIES_UNDER_WAY: usize = 2;
-/// With more bytes waiting than this, they are proposed in any case.
-const BYTES_WAITING: u64 = 256 << 10;
-/// How long after the end of a term those wait whose entries nobody knows of yet. Then they are told so.
+/// Time after the end of a term until unresolved writes are answered with an unknown outcome.
 const UNRESOLVED_TIME_MAX: Duration = Duration::from_millis(500);
-/// How long a stop waits for writes under way that no majority has yet.
+/// How long a stop waits for writes in flight that no majority has yet.
 const STOP_TIME_MAX: Duration = Duration::from_secs(3);
-/// So many writes are decided before the task looks at anything else.
+/// Number of writes decided before the task checks other events.
 const DECISIONS_AT_ONCE: usize = 1024;
-/// So long after the disk has filled up, another node may take over.
+/// Time that another node gets to take over after the disk fills up.
 const TAKE_OVER_TIME: Duration = Duration::from_secs(3);
-/// How often a leader looks whether a majority still answers.
+/// How often a leader checks whether a majority still answers.
 const QUORUM_LOOK: Duration = Duration::from_millis(250);
-/// While nothing more is decided, it is looked so often whether that is because the disk is full.
+/// Interval at which a stalled proposer checks for a full disk.
 const FULL_DISK_LOOK: Duration = Duration::from_millis(100);
 
-/// What a proposer works with.
+/// Dependencies of a proposer.
 pub(super) struct Proposer {
     pub(super) group: Arc<Group>,
     pub(super) shard: Arc<Shard>,
@@ -80,37 +77,6 @@ pub(super) struct Proposer {
     pub(super) clock_skew_ms: Arc<AtomicI64>,
     /// Since when the disk has no room.
     pub(super) full_since: Option<Instant>,
-}
-
-/// One term's work.
-struct Term {
-    number: u64,
-    sequencer: Sequencer,
-    progress: Arc<Progress>,
-    /// Who waits for the entry being gathered.
-    gathering: Waiters,
-    /// Answers that rest on an entry under way, by entry.
-    waiting_answers: BTreeMap<u64, Vec<(Reply, Answer)>>,
-    /// A write that cannot be decided yet; nothing overtakes it.
-    blocked: Option<Blocked>,
-    /// The last entry known to be applied.
-    resolved: u64,
-}
-
-/// A write that waits.
-enum Blocked {
-    /// For the entry being gathered to be proposed: it has no room.
-    Room(Submission),
-    /// For this entry to be applied.
-    Entry(Submission, u64),
-}
-
-impl Blocked {
-    fn into_submission(self) -> Submission {
-        match self {
-            Self::Room(write) | Self::Entry(write, _) => write,
-        }
-    }
 }
 
 impl Proposer {
@@ -212,15 +178,15 @@ impl Proposer {
             }
         }
         term.close();
-        // What was proposed is answered by whoever applies or refuses it; until all of it is, the
-        // applied state is not what a new sequencer may start from.
+        // Proposals are answered when they are applied or refused. A new sequencer must not start
+        // from the applied state until all are resolved.
         self.wait_for_the_end(&term.progress).await;
         term.resolve();
         term.refuse_resting();
     }
 
-    /// Waits until every proposal of a term is resolved. A leader that was cut off learns that from the next one
-    /// alone: nobody waits for it as long.
+    /// Waits until every proposal of a term is resolved. A leader that was cut off learns that from
+    /// the next one alone: callers get an unknown outcome before that.
     async fn wait_for_the_end(&mut self, progress: &Progress) {
         let given_up = tokio::time::sleep(UNRESOLVED_TIME_MAX);
         tokio::pin!(given_up);
@@ -239,7 +205,7 @@ impl Proposer {
         }
     }
 
-    /// Decides the writes that wait in the queue, up to what makes an entry worth proposing.
+    /// Decides queued writes, until the entry is large enough to propose.
     fn decide_queued(&mut self, term: &mut Term, first: Submission) {
         let mut next = Some(first);
         let mut count = 0;
@@ -256,14 +222,14 @@ impl Proposer {
         }
     }
 
-    /// Refuses what waits behind entries that the disk has no room for.
+    /// Refuses the writes that are queued after entries for which the disk has no space.
     fn refuse_queued(&self) {
         for write in self.queue.remove_all_but(goes_on_when_full) {
             (write.reply)(Err(self.no_room()));
         }
     }
 
-    /// Returns why the full disk refuses a write. Where there are other nodes, one of them is about to lead.
+    /// Returns why the full disk refuses a write. If there are other nodes, one of them is about to lead.
     fn no_room(&self) -> Failure {
         let is_new = self.full_since.is_none_or(|since| since.elapsed() < TAKE_OVER_TIME);
         if is_new && !self.group.is_alone() { no_leader() } else { disk_full() }
@@ -284,8 +250,13 @@ impl Proposer {
             return;
         }
         let time = self.log_time.now();
-        self.clock_skew_ms.store(time.held_back_ms, Ordering::Relaxed);
-        match self.shard.decide(&mut term.sequencer, &write.request, time.ms) {
+        self.clock_skew_ms.store(time.clock_offset_ms, Ordering::Relaxed);
+        let verdict = if write.may_arrive_again {
+            self.shard.decide_repeatable(&mut term.sequencer, &write.request, time.ms)
+        } else {
+            self.shard.decide(&mut term.sequencer, &write.request, time.ms)
+        };
+        match verdict {
             Verdict::Accepted { frame, .. } => term.gathering.push(frame, write.reply),
             Verdict::Full => term.blocked = Some(Blocked::Room(write)),
             Verdict::WaitFor(entry) => term.blocked = Some(Blocked::Entry(write, entry)),
@@ -294,7 +265,9 @@ impl Proposer {
             {
                 (write.reply)(Err(failure));
             }
-            Verdict::Answered { rests_on: None, answer } => self.answer(write.reply, answer),
+            Verdict::Answered { rests_on: None, answer } => {
+                self.answer(term.number, write.reply, answer);
+            }
             Verdict::Answered { rests_on: Some(entry), answer } => {
                 term.waiting_answers.entry(entry).or_default().push((write.reply, answer));
             }
@@ -308,16 +281,16 @@ impl Proposer {
         if is_missing { asked() } else { None }
     }
 
-    /// Answers a write that appends nothing. What is refused, or not there, was read: it holds only as long as no
-    /// other replica leads.
-    fn answer(&self, to: Reply, answer: Answer) {
+    /// Answers a write that appends nothing. A refusal or "not found" depends on the state of a
+    /// term, and holds only if this replica still leads in it.
+    fn answer(&self, term: u64, to: Reply, answer: Answer) {
         if matches!(answer, Answer::Duplicate { .. }) || self.group.is_alone() {
             reply(to, answer, 0);
             return;
         }
         let group = Arc::clone(&self.group);
         tokio::spawn(async move {
-            match group.read_barrier().await {
+            match group.confirm_term(term).await {
                 Ok(()) => reply(to, answer, 0),
                 Err(_) => to(Err(no_leader())),
             }
@@ -332,107 +305,17 @@ impl Proposer {
     }
 }
 
-impl Term {
-    fn new(number: u64, sequencer: Sequencer, resolved: u64) -> Self {
-        Self {
-            number,
-            sequencer,
-            progress: Arc::new(Progress::default()),
-            gathering: Waiters::default(),
-            waiting_answers: BTreeMap::new(),
-            blocked: None,
-            resolved,
-        }
-    }
-
-    /// Takes in what was applied since, and answers what rested on it.
-    fn resolve(&mut self) {
-        for (sequence, revision) in self.progress.take_resolved() {
-            self.resolved = sequence;
-            self.sequencer.resolved(sequence);
-            // Answers are asked for in any order of what they rest on: a repeat of an old write comes
-            // after a refusal because of a new one.
-            while let Some(entry) =
-                self.waiting_answers.first_entry().filter(|e| *e.key() <= sequence)
-            {
-                for (to, answer) in entry.remove() {
-                    reply(to, answer, revision);
-                }
-            }
-        }
-    }
-
-    /// Takes the write that waited, if it need not wait any more.
-    fn take_held(&mut self) -> Option<Submission> {
-        let is_ready = match &self.blocked {
-            None => false,
-            Some(Blocked::Room(_)) => self.sequencer.pending_bytes() == 0,
-            Some(Blocked::Entry(_, entry)) => self.resolved >= *entry,
-        };
-        if is_ready { self.blocked.take().map(Blocked::into_submission) } else { None }
-    }
-
-    fn must_propose(&self) -> bool {
-        let waiting = self.sequencer.pending_bytes();
-        let (under_way, _) = self.sequencer.in_flight();
-        let is_full = waiting >= BYTES_WAITING || matches!(self.blocked, Some(Blocked::Room(_)));
-        waiting > 0 && self.sequencer.has_room() && (under_way < ENTRIES_UNDER_WAY || is_full)
-    }
-
-    /// Returns whether nothing is gathered, blocked or under way.
-    fn is_quiet(&self) -> bool {
-        self.blocked.is_none() && self.sequencer.pending_bytes() == 0 && self.progress.is_idle()
-    }
-
-    /// Answers what was not proposed: it never will be.
-    fn close(&mut self) {
-        for to in std::mem::take(&mut self.gathering).into_replies() {
-            to(Err(no_leader()));
-        }
-        if let Some(blocked) = self.blocked.take() {
-            (blocked.into_submission().reply)(Err(no_leader()));
-        }
-    }
-
-    /// Answers what rested on entries that were not applied.
-    fn refuse_resting(&mut self) {
-        for (to, _) in std::mem::take(&mut self.waiting_answers).into_values().flatten() {
-            to(Err(no_leader()));
-        }
-    }
-}
-
-/// Sends an answer that appends nothing.
-fn reply(to: Reply, answer: Answer, revision_of_rest: u64) {
-    to(match answer {
-        Answer::Duplicate { partition, base_offset, revision, append_time_ms } => Ok(Written {
-            partition,
-            base_offset,
-            revision: revision.unwrap_or(revision_of_rest),
-            append_time_ms,
-            replaced: None,
-            kind: WrittenKind::Duplicate,
-        }),
-        Answer::Absent { partition } => Ok(Written {
-            partition,
-            base_offset: 0,
-            revision: revision_of_rest,
-            append_time_ms: 0,
-            replaced: None,
-            kind: WrittenKind::Absent,
-        }),
-        Answer::Refused(refusal) => Err(refusal.into()),
-    });
-}
-
 /// The failure of a write that a leader would have taken.
 pub(super) fn no_leader() -> Failure {
     Failure::new(ErrorCode::NoLeader, "the shard has no leader that takes writes at present")
 }
 
-/// Returns whether a write is let through on a full disk: it may be what frees room.
+/// Returns whether a write is allowed on a full disk, because it may free space.
 fn goes_on_when_full(write: &Submission) -> bool {
-    matches!(write.request, WriteRequest::Control { .. })
+    matches!(
+        write.request,
+        WriteRequest::Control { .. } | WriteRequest::Catalog { .. } | WriteRequest::Leaders { .. }
+    )
 }
 
 fn disk_full() -> Failure {

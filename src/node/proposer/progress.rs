@@ -1,4 +1,4 @@
-//! What became of the entries a proposer proposed, and who waits for them.
+//! Tracks proposed entries and their callbacks.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,7 @@ pub(super) struct Progress {
     /// Sequence and revision of entries that were applied, in order.
     resolved: Mutex<Vec<(u64, u64)>>,
     under_way: AtomicUsize,
-    /// Who waits for which entry.
+    /// Callbacks by entry.
     waiting: Mutex<BTreeMap<u64, Waiters>>,
     /// An entry was refused, void or lost: nothing decided after it holds.
     is_broken: AtomicBool,
@@ -37,7 +37,7 @@ impl Progress {
         self.resolved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes what was applied since the last call.
+    /// Takes the entries applied since the last call.
     pub(super) fn take_resolved(&self) -> Vec<(u64, u64)> {
         std::mem::take(&mut *self.resolved())
     }
@@ -47,7 +47,7 @@ impl Progress {
         self.is_broken.load(Ordering::Acquire)
     }
 
-    /// Returns whether nothing is under way.
+    /// Returns whether nothing is in progress.
     pub(super) fn is_idle(&self) -> bool {
         self.under_way.load(Ordering::Acquire) == 0
     }
@@ -59,7 +59,7 @@ impl Progress {
         self.changed.notified().await;
     }
 
-    /// Waits until nothing is under way.
+    /// Waits until nothing is in progress.
     pub(super) async fn all_resolved(&self) {
         while !self.is_idle() {
             self.changed.notified().await;
@@ -70,7 +70,7 @@ impl Progress {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tells everybody who waits that nobody knows. The entries stay under way.
+    /// Answers all waiters with an unknown outcome. The entries stay pending.
     pub(super) fn give_up(&self) {
         let waiting = std::mem::take(&mut *self.waiting());
         for reply in waiting.into_values().flat_map(Waiters::into_replies) {
@@ -88,12 +88,12 @@ impl Progress {
     }
 }
 
-/// Who waits for an entry: a reply for each frame, in order.
+/// The callbacks of an entry: one for each frame, in order.
 #[derive(Default)]
 pub(super) struct Waiters(Vec<(usize, Reply)>);
 
 impl Waiters {
-    /// Adds the one who waits for a frame.
+    /// Adds the callback of a frame.
     pub(super) fn push(&mut self, frame: usize, reply: Reply) {
         self.0.push((frame, reply));
     }
@@ -123,7 +123,7 @@ impl Waiters {
     }
 }
 
-/// One proposal under way. Dropped without an end, its outcome is unknown.
+/// One proposal in flight. Dropped without an end, its outcome is unknown.
 pub(super) struct Ticket {
     progress: Arc<Progress>,
     sequence: u64,
@@ -138,10 +138,10 @@ impl Ticket {
         Self { progress, sequence, has_ended: false }
     }
 
-    /// Answers everybody who waits.
+    /// Answers all waiters.
     pub(super) fn end(mut self, end: ProposalEnd) {
         self.has_ended = true;
-        // Nobody waits any more where they were told that nobody knows.
+        // The waiters may already have got an unknown outcome.
         let waiters = self.progress.waiting().remove(&self.sequence).unwrap_or_default();
         match end {
             ProposalEnd::Applied(applied) if !applied.is_void => {

@@ -1,11 +1,10 @@
-//! The writes that wait for a shard's proposer: first come first served within a flow, and flows by
-//! turns, so that one that has much on its way does not hold up the others.
+//! The queue of a shard's proposer. Each flow keeps its order, and flows take turns, so that a busy
+//! one does not delay the others.
 //!
-//! Self-clocked fair queueing (Golestani 1994). A write ends as many bytes as it has behind the one before it of
-//! its flow, or behind where the queue has got to, if that is further; the one that ends first is next, and the
-//! queue has got to its end. Flows that always have something waiting get equal bytes, one that rarely has goes
-//! before their backlog, nobody saves up turns while nothing of theirs waits, and whoever comes later, however
-//! many they are, stands behind what ends before them.
+//! Self-clocked fair queueing (Golestani 1994). Each write gets a finish tag: its size plus the
+//! greater of its flow's last tag and the queue's virtual time. The smallest tag goes next, and
+//! becomes the virtual time. Busy flows thus get equal bytes, a light flow overtakes their backlog,
+//! an idle flow saves no credit, and new arrivals cannot starve a waiting write.
 
 #[cfg(test)]
 mod tests;
@@ -24,17 +23,17 @@ use crate::node::core::Submission;
 
 /// Writes that may wait for a shard's proposer.
 pub(in crate::node) const QUEUE_WRITES_MAX: usize = 4096;
-/// A write counts as so many bytes at least: deciding it costs as much as copying them.
+/// Minimum weight of a write: deciding it costs as much as copying this many bytes.
 const BYTES_MIN: u64 = 256;
 
-/// What keeps its order: what writes come from, and takes turns with others; and a producer, which does not.
+/// A sequence of writes that keeps its order. Sources of writes take turns; a producer only orders its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
     /// The node itself.
     Node,
     /// A stream, or the single calls of a connection.
     Calls(u64),
-    /// What has sequences of a producer, by its number.
+    /// The writes of a producer, by its id.
     Producer(i64),
 }
 
@@ -51,7 +50,7 @@ impl Flow {
 pub(in crate::node) enum PushError {
     /// [`QUEUE_WRITES_MAX`] wait.
     Full(Submission),
-    /// Nobody takes writes any more.
+    /// The queue is closed.
     Closed(Submission),
 }
 
@@ -61,11 +60,11 @@ pub(in crate::node) fn new() -> (QueueSender, QueueReceiver) {
     (QueueSender(Arc::clone(&shared)), QueueReceiver(shared))
 }
 
-/// Where writes go in.
+/// The sending end.
 #[derive(Clone, Debug)]
 pub(in crate::node) struct QueueSender(Arc<Shared>);
 
-/// Where the proposer takes them out. Dropped, it closes the queue and drops what waits.
+/// The proposer's end. Dropping it closes the queue and drops the waiting writes.
 #[derive(Debug)]
 pub(in crate::node) struct QueueReceiver(Arc<Shared>);
 
@@ -78,22 +77,22 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By where they end, and by arrival where that is equal.
+    /// Ordered by finish tag, then by arrival.
     waiting: BTreeMap<(u64, u64), Submission>,
     arrivals: u64,
-    /// Where the write ends that was taken last.
+    /// The virtual time: the finish tag of the last write taken.
     reached: u64,
-    /// The flows, and the producers, of which something waits.
+    /// The flows and producers with waiting writes.
     flows: HashMap<Flow, Waiting>,
     is_closed: bool,
 }
 
-/// What waits of a flow.
+/// The waiting writes of a flow.
 #[derive(Debug, Default)]
 struct Waiting {
     /// How many writes.
     writes: usize,
-    /// Where the last of them ends.
+    /// Finish tag of the last one.
     end: u64,
 }
 
@@ -104,7 +103,12 @@ impl Shared {
 }
 
 impl QueueSender {
-    /// Puts a write behind those of its flow. Never blocks.
+    /// Returns how many writes wait.
+    pub(in crate::node) fn waiting(&self) -> usize {
+        self.0.state().waiting.len()
+    }
+
+    /// Puts a write after those of its flow. Never blocks.
     ///
     /// # Errors
     /// The write, if it cannot be taken.
@@ -149,7 +153,7 @@ impl State {
         Some(write)
     }
 
-    /// Hears that a write waits no more.
+    /// Records that a write has left the queue.
     fn left(&mut self, write: &Submission) {
         for flow in [Some(write.from), producer_of(write)].into_iter().flatten() {
             if let Entry::Occupied(mut waiting) = self.flows.entry(flow) {
@@ -169,9 +173,8 @@ impl Waiting {
     }
 }
 
-/// Returns the producer whose sequences a write has. Whatever it comes from, it stays behind what that producer has
-/// waiting: an attempt that a broken stream or connection has left here must come neither behind its repeat nor
-/// behind what was sent when that was answered.
+/// Returns the producer of a write. A producer's writes keep their order across flows: an attempt
+/// from a broken connection must precede its retry, and the writes after that.
 fn producer_of(write: &Submission) -> Option<Flow> {
     write.request.producer().map(Flow::Producer)
 }
@@ -210,7 +213,7 @@ impl QueueReceiver {
         }
     }
 
-    /// Takes no more writes; what waits can still be received.
+    /// Refuses new writes; waiting ones can still be received.
     pub(in crate::node) fn close(&self) {
         self.0.state().is_closed = true;
     }
@@ -223,7 +226,7 @@ impl Drop for QueueReceiver {
             state.is_closed = true;
             std::mem::take(&mut state.waiting)
         };
-        // Not under the lock: what is dropped is answered.
+        // Release the lock first: dropping a write answers it.
         drop(waiting);
     }
 }

@@ -1,8 +1,8 @@
-//! What a proposer answers to repeats.
+//! A proposer's answers to retries.
 
 use std::sync::mpsc;
 
-use super::*;
+use super::{progress::Waiters, *};
 use crate::{node::raft::ProposalEnd, storage::kv::state::Applied};
 
 const LIMITS: SequencerLimits = SequencerLimits {

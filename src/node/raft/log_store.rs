@@ -9,10 +9,13 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds, RangeInclusive},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
+
+use arc_swap::ArcSwapOption;
 
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
@@ -35,14 +38,58 @@ use crate::{
 
 /// A reader hands out about this much at once.
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// How often a damaged entry is tried again that another replica needs.
+const DAMAGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The log of one shard. A clone is another handle.
 #[derive(Clone, Debug)]
 pub(super) struct LogStore {
     shard: Arc<Shard>,
     flusher: Flusher,
-    /// Consensus looks at the log to begin with it; nothing is replicated from it yet.
+    /// Consensus is reading the log to start; nothing is replicated yet.
     is_starting: Arc<AtomicBool>,
+    /// Set when the leader wants entries removed that are applied here.
+    contradiction: Arc<OnceLock<Contradiction>>,
+    unreadable: Arc<Unreadable>,
+}
+
+/// The damage that keeps this replica from sending entries to another one.
+#[derive(Debug, Default)]
+pub(super) struct Unreadable(ArcSwapOption<String>);
+
+impl Unreadable {
+    fn meet(&self, index: u64, error: &StorageError) {
+        let reason = format!("entry {index} cannot be sent: {error}");
+        if self.reason().is_none_or(|known| known != reason) {
+            tracing::error!(reason, "a replica that needs the entry does not catch up");
+            self.0.store(Some(Arc::new(reason)));
+        }
+    }
+
+    /// Returns which entry was met last, and what is wrong with it.
+    pub(super) fn reason(&self) -> Option<String> {
+        self.0.load().as_deref().cloned()
+    }
+}
+
+/// The leader lacks entries that this replica has applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Contradiction {
+    /// The last entry that both have.
+    kept: u64,
+    /// The last one that was applied here.
+    applied: u64,
+}
+
+impl std::fmt::Display for Contradiction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "the leader has no entry after {}, and this node has applied entry {}: the other nodes have lost \
+             writes that were acknowledged",
+            self.kept, self.applied
+        )
+    }
 }
 
 fn storage(error: StorageError) -> io::Error {
@@ -52,11 +99,23 @@ fn storage(error: StorageError) -> io::Error {
 impl LogStore {
     /// Returns a view of the shard that `flusher` flushes.
     pub(super) fn new(shard: Arc<Shard>, flusher: Flusher) -> Self {
-        Self { shard, flusher, is_starting: Arc::new(AtomicBool::new(true)) }
+        let is_starting = Arc::new(AtomicBool::new(true));
+        let (contradiction, unreadable) = (Arc::default(), Arc::default());
+        Self { shard, flusher, is_starting, contradiction, unreadable }
     }
 
-    /// Returns an applied entry that cannot be read any more, where consensus asks for its name alone: damage in history
-    /// keeps no node from starting.
+    /// Returns where the damage is noted that replication meets.
+    pub(super) fn unreadable(&self) -> Arc<Unreadable> {
+        Arc::clone(&self.unreadable)
+    }
+
+    /// Returns the slot that is set when the leader lacks entries applied here.
+    pub(super) fn contradiction(&self) -> Arc<OnceLock<Contradiction>> {
+        Arc::clone(&self.contradiction)
+    }
+
+    /// Returns a placeholder for an unreadable applied entry, if consensus needs only its id.
+    /// Damage in old entries must not prevent a start.
     fn name_alone(&self, range: &Range<u64>, error: &StorageError) -> Option<Entry> {
         let is_alone = self.is_starting.load(Ordering::Acquire) && range.end == range.start + 1;
         let applied = self.shard.applied().0.map_or(0, |id| id.index);
@@ -67,7 +126,7 @@ impl LogStore {
         Some(Entry { id, is_void: false, payload: Payload::Blank })
     }
 
-    /// Returns the last entry of a term that is not behind `end`.
+    /// Returns the last entry of a term that is not after `end`.
     fn last_of_term(&self, id: LogId, end: u64) -> LogId {
         let (mut last, mut beyond) = (id.index, end + 1);
         while last + 1 < beyond {
@@ -131,8 +190,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
-        let read = self.shard.read(start..end, READ_BYTES_MAX).map_err(storage)?;
-        read.iter().map(to_entry).collect()
+        match self.shard.read(start..end, READ_BYTES_MAX) {
+            Ok(read) => read.iter().map(to_entry).collect(),
+            Err(error @ StorageError::Corrupt { .. }) => {
+                // An error would end this node, which has all that is needed to lead. Without entries the other replica gets
+                // heartbeats alone.
+                self.unreadable.meet(start, &error);
+                tokio::time::sleep(DAMAGE_PAUSE).await;
+                Ok(Vec::new())
+            }
+            Err(error) => Err(storage(error)),
+        }
     }
 
     /// The index of the log has the terms: no entry is read for them.
@@ -211,6 +279,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         last_log_id: Option<LogIdOf<TypeConfig>>,
     ) -> Result<(), io::Error> {
         let kept = last_log_id.as_ref().map(from_log_id);
+        let applied = self.shard.revision();
+        if kept.map_or(0, |kept| kept.index) < applied {
+            // Applied entries were acknowledged, so this replica can neither remove them nor continue.
+            let kept = kept.map_or(0, |kept| kept.index);
+            let contradiction = Contradiction { kept, applied };
+            let _first = self.contradiction.set(contradiction);
+            return Err(io::Error::other(contradiction.to_string()));
+        }
         let lsn = self.shard.truncate_after(kept).map_err(storage)?;
         self.synced(lsn).await
     }

@@ -1,4 +1,4 @@
-//! Who the replicas of a shard are, as it stands in the log.
+//! The membership of a shard, as the log stores it.
 //!
 //! The record names its cluster: a backup that was restored is a cluster of its own, and what its log says of
 //! replicas is about those of another one.
@@ -12,7 +12,7 @@ use prost::Message as _;
 /// Where a replica is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Member {
-    /// Where its node serves, as clients are told.
+    /// The advertised address of its node.
     pub(crate) address: String,
     /// The node; 0 for a replica that was the only one when it was named.
     pub(crate) node_id: u64,
@@ -69,10 +69,10 @@ pub struct Members {
 }
 
 impl Members {
-    /// Decodes a membership as it stands in the log.
+    /// Decodes a membership as it is in the log.
     ///
     /// # Errors
-    /// That the bytes are none.
+    /// The bytes are invalid.
     pub fn decode(bytes: &Bytes) -> io::Result<Self> {
         let membership = membership_from_bytes(bytes)?;
         let node = |replica: u64| match membership.get_node(&replica) {
@@ -85,7 +85,7 @@ impl Members {
 }
 
 impl Members {
-    /// Returns where the other replicas are by a membership as it stands in the log.
+    /// Returns the addresses of the other replicas in a stored membership.
     pub(in crate::node) fn others(bytes: &Bytes, own: u64) -> Vec<String> {
         let Ok(set) = membership_from_bytes(bytes) else { return Vec::new() };
         let others = set.nodes().filter(|(id, _)| **id != own);
@@ -104,7 +104,7 @@ pub(in crate::node) fn membership_to_bytes(set: &ReplicaSet, cluster_id: [u8; 16
         .nodes()
         .map(|(id, member)| Replica {
             id: *id,
-            // The record has an owner of its own.
+            // The record needs its own copy.
             address: member.address.clone(),
             node_id: member.node_id,
             is_standby: member.is_standby,
@@ -117,7 +117,7 @@ pub(in crate::node) fn membership_to_bytes(set: &ReplicaSet, cluster_id: [u8; 16
 /// Decodes a membership from the log.
 ///
 /// # Errors
-/// That the bytes are none.
+/// The bytes are invalid.
 pub(in crate::node) fn membership_from_bytes(bytes: &Bytes) -> io::Result<ReplicaSet> {
     to_set(MembershipRecord::decode(bytes.clone()).map_err(io::Error::other)?)
 }
@@ -150,7 +150,7 @@ impl OwnReplica {
     /// is the only one of the new cluster.
     ///
     /// # Errors
-    /// That the bytes are none.
+    /// The bytes are invalid.
     pub(in crate::node) fn membership(&self, bytes: &Bytes) -> io::Result<ReplicaSet> {
         let record = MembershipRecord::decode(bytes.clone()).map_err(io::Error::other)?;
         // Logs without a cluster's name have one replica, which is called 1.

@@ -1,4 +1,4 @@
-//! What replicas say to each other, as messages and as openraft has it.
+//! Converts between wire messages and openraft's types.
 
 use std::{io, sync::Arc};
 

@@ -19,11 +19,11 @@ use rand::{SeedableRng as _, rngs::SmallRng};
 const NEAR: Duration = Duration::from_micros(2);
 
 thread_local! {
-    /// What random numbers of this thread follow from; `None`: nobody foretells them.
+    /// The random seed of this thread; `None`: unpredictable.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Lets everything random on this thread follow from a number, so that a simulation can be repeated.
+/// Seeds all randomness on this thread, so that a simulation can be repeated.
 #[cfg(debug_assertions)]
 pub(super) fn seed(number: u64) {
     SEED.set(Some(number));

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// How often a snapshot is tried where the process may open no more files, and how long after each other.
+/// Attempts to open a snapshot while file descriptors are exhausted, and the pause between them.
 const FILES_TRIES: u32 = 300;
 const FILES_PAUSE: Duration = Duration::from_millis(100);
 
@@ -54,23 +54,25 @@ pub(super) struct Checkpoints {
     pub(super) is_forced: bool,
 }
 
-/// Returns the last checkpoint with its files; `None` where there is none.
+/// Returns the last checkpoint with its files; `None` if there is none.
 ///
 /// # Errors
 /// For files that cannot be opened and a membership that cannot be read.
 pub(super) async fn last(
-    shard: &Shard,
-    checkpointer: &Checkpointer,
+    shard: &Arc<Shard>,
 ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-    // One that is damaged is none: the log was read whole.
+    // Ignore a damaged checkpoint: the whole log was read instead.
     if shard.last_checkpoint().is_none() {
         return Ok(None);
     }
     let mut tries_left = FILES_TRIES;
     let copy = loop {
-        // Its files are opened on the checkpoints' thread: consensus waits for no disk.
-        match checkpointer.run(Shard::copy).await.map_err(io::Error::other)? {
-            // Connections come and go, and consensus ends with an error.
+        // Its files are opened on a thread of their own. On that of the checkpoints, this would wait while one is written,
+        // and so would every write: the task that waits here also applies entries.
+        let own = Arc::clone(shard);
+        let copied = tokio::task::spawn_blocking(move || own.copy());
+        match copied.await.map_err(io::Error::other)? {
+            // Retry: closing connections free descriptors, and an error would end consensus.
             Err(StorageError::Io { source, .. }) if is_out_of_files(&source) && tries_left > 0 => {
                 tries_left -= 1;
                 tokio::time::sleep(FILES_PAUSE).await;
@@ -102,7 +104,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Checkpoints {
             let asked = self.checkpointer.ask().await;
             asked.map_err(io::Error::other)?.map_err(io::Error::other)?;
         }
-        let last = last(&self.shard, &self.checkpointer).await?;
+        let last = last(&self.shard).await?;
         last.ok_or_else(|| io::Error::other("the shard has no checkpoint yet"))
     }
 }
@@ -116,8 +118,7 @@ pub(super) struct Installer {
 }
 
 impl Installer {
-    /// Verifies a snapshot, loads it and makes it durable, beside everything else; does nothing for one with
-    /// which that was done.
+    /// Verifies, loads and syncs a snapshot in the background, unless that is done already.
     ///
     /// # Errors
     /// For one that is damaged or does not fit: nothing was changed then.
@@ -143,11 +144,11 @@ impl Installer {
         Ok(SnapshotData::Prepared(version, Box::new(prepared)))
     }
 
-    /// Makes the shard what a snapshot says.
+    /// Replaces the shard's state with a snapshot.
     ///
     /// # Errors
-    /// For one that is not what is said of it, or does not fit: nothing was changed then. And those of the
-    /// disk.
+    /// The snapshot does not match its metadata or this shard; nothing is changed then. Also errors
+    /// of the disk.
     pub(super) async fn install(
         &self,
         said: &SnapshotMetaOf<TypeConfig>,

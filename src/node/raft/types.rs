@@ -44,7 +44,7 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// What is proposed: an entry of the sequencer.
+/// A proposed entry of the sequencer.
 #[derive(Clone, Debug)]
 pub(super) struct Proposal(pub(super) Arc<Write>);
 
@@ -54,7 +54,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What apply answers; `None` for entries without frames.
+/// The result of applying an entry; `None` for entries without frames.
 #[derive(Clone, Debug)]
 pub(super) struct Response(pub(super) Option<Applied>);
 
@@ -98,7 +98,7 @@ pub(super) fn from_vote(vote: &VoteOf<TypeConfig>) -> Vote {
 /// Returns an entry as openraft has it; its payload is shared.
 ///
 /// # Errors
-/// That a membership in the log cannot be read.
+/// A membership in the log cannot be read.
 pub(super) fn to_entry(entry: &Entry) -> io::Result<EntryOf<TypeConfig>> {
     let payload = match &entry.payload {
         Payload::Blank => EntryPayload::Blank,

@@ -1,81 +1,150 @@
-//! Who may do what: asked by every handler before anything else, never by apply.
+//! Authentication and authorisation. Every handler asks before anything else; apply never does.
+//!
+//! Each protocol takes the same three steps: [`Security::accept`] for a connection, [`Users::identify`] for its
+//! credentials, and [`Policy::authorise`], through the context of a request, for each action.
 
-use super::outcome::Failure;
+mod audit;
+mod identify;
+mod keys;
+mod password;
+mod policy;
+mod principal;
+mod rights;
+mod role;
+mod store;
+mod transport;
+pub(super) mod upkeep;
+mod warnings;
+
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+pub use keys::{Keys, SecurityConfig};
+pub use password::{Passwords, Verifier};
+pub use policy::{Action, AllowAll, DenyAll, Policy, Resource};
+pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
 use prkdb_types::ErrorCode;
+pub use rights::no_credentials;
+pub use role::{Level, Role, user_name};
+pub use store::{COLLECTION, TokenRow, User, UserRow, Users};
+use tokio::sync::watch;
+pub use warnings::Warning;
 
-/// Who calls.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Principal {
-    /// Somebody on this machine, or wherever listening without authentication was allowed.
-    Anonymous,
+use super::{Config, outcome::Failure};
+use crate::storage::clock::Clock;
+
+/// The keys, the users and the audit log of a node.
+pub struct Security {
+    clock: Arc<dyn Clock>,
+    /// The names in the node's certificate.
+    hosts: Vec<String>,
+    keys: ArcSwapOption<Keys>,
+    /// Follows from `keys`. Every operation on an open node reads it.
+    needs_credentials: AtomicBool,
+    loading: Mutex<()>,
+    keys_changed: watch::Sender<()>,
+    users: ArcSwap<Users>,
+    /// The revision of the metadata shard at which `users` were read.
+    users_revision: Mutex<Option<u64>>,
+    rights_changed: watch::Sender<()>,
+    /// Hashes passwords.
+    pub passwords: Passwords,
+    audit_log: audit::AuditLog,
+    insecure_callers: Mutex<warnings::InsecureCallers>,
+    /// Why other nodes are not trusted, by address.
+    mismatches: Mutex<BTreeMap<String, String>>,
 }
 
-/// What is done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Records are read.
-    Read,
-    /// Records are written.
-    Write,
-    /// Collections are created or dropped.
-    Manage,
-    /// The cluster is looked at.
-    Observe,
-    /// The cluster hands out everything it has.
-    Administer,
-    /// A node takes part in the cluster.
-    Replicate,
-}
+impl Security {
+    /// Returns the state before the node has read its key.
+    pub(super) fn new(config: &Config, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            clock,
+            hosts: keys::hosts(config),
+            keys: ArcSwapOption::empty(),
+            needs_credentials: AtomicBool::new(config.security.cluster_key.is_some()),
+            loading: Mutex::default(),
+            keys_changed: watch::Sender::default(),
+            users: ArcSwap::default(),
+            users_revision: Mutex::default(),
+            rights_changed: watch::Sender::default(),
+            passwords: Passwords::default(),
+            audit_log: audit::AuditLog::default(),
+            insecure_callers: Mutex::default(),
+            mismatches: Mutex::default(),
+        })
+    }
 
-/// To what.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource<'a> {
-    /// A collection, by name.
-    Collection(&'a str),
-    /// The cluster as a whole.
-    Cluster,
-}
+    /// Returns the keys; `None` on a node without a cluster key.
+    pub fn keys(&self) -> Option<Arc<Keys>> {
+        self.keys.load_full()
+    }
 
-/// Decides what is allowed.
-pub trait Policy: Send + Sync + std::fmt::Debug {
-    /// Refuses what is not allowed.
-    ///
-    /// # Errors
-    /// [`ErrorCode::PermissionDenied`].
-    fn authorise(
-        &self,
-        principal: &Principal,
-        action: Action,
-        resource: Resource<'_>,
-    ) -> Result<(), Failure>;
-}
+    /// Waits until the node has a cluster key.
+    pub(super) async fn gets_key(&self) {
+        let mut changes = self.keys_changed.subscribe();
+        while self.keys().is_none() && changes.changed().await.is_ok() {}
+    }
 
-/// Allows everything: who can reach a node on loopback may use it.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AllowAll;
+    /// Returns the users as this node knows them.
+    pub fn users(&self) -> Arc<Users> {
+        self.users.load_full()
+    }
 
-impl Policy for AllowAll {
-    fn authorise(&self, _: &Principal, _: Action, _: Resource<'_>) -> Result<(), Failure> {
-        Ok(())
+    /// Returns whether callers without credentials are refused.
+    pub fn needs_credentials(&self) -> bool {
+        self.needs_credentials.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the node has a key, and still admits callers without credentials.
+    fn is_in_transition(&self) -> bool {
+        !self.needs_credentials() && self.keys.load().is_some()
+    }
+
+    /// Returns a receiver that is notified when anybody's rights may have changed.
+    pub(super) fn rights_changes(&self) -> watch::Receiver<()> {
+        self.rights_changed.subscribe()
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.clock.wall_ms()
     }
 }
 
-/// Allows nothing.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct DenyAll;
-
-impl Policy for DenyAll {
-    fn authorise(
-        &self,
-        _: &Principal,
-        action: Action,
-        resource: Resource<'_>,
-    ) -> Result<(), Failure> {
-        let on = match resource {
-            Resource::Collection(name) => format!("collection '{name}'"),
-            Resource::Cluster => "the cluster".to_owned(),
-        };
-        let message = format!("{action:?} on {on} is not permitted").to_lowercase();
-        Err(Failure::new(ErrorCode::PermissionDenied, message))
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Security").finish_non_exhaustive()
     }
+}
+
+/// Returns random bytes for a secret.
+///
+/// # Errors
+/// The system gives none.
+pub fn random<const N: usize>() -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        Failure::new(ErrorCode::Internal, format!("draw random bytes: {error}"))
+    })?;
+    Ok(bytes)
+}
+
+fn unauthenticated(message: impl Into<Cow<'static, str>>) -> Failure {
+    Failure::new(ErrorCode::Unauthenticated, message)
+}
+
+fn date(ms: i64) -> chrono::NaiveDate {
+    chrono::DateTime::from_timestamp_millis(ms).unwrap_or_default().date_naive()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

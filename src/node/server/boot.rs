@@ -1,9 +1,10 @@
-//! Starting what drives a node's shards, and stopping it.
+//! Starts and stops the threads and tasks of a node's shards.
 
 use std::{
     io,
     sync::{Arc, atomic::AtomicI64},
     thread,
+    time::Duration,
 };
 
 use tokio::{
@@ -14,11 +15,11 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::shards::shard_dir;
+use super::{shards::shard_dir, sync_time};
 use crate::{
     driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer},
     node::{
-        NodeError, cluster,
+        NodeError, clock_offset, cluster,
         core::Node,
         fatal::{Fatal, ShardObserver},
         janitor::{self, ThroughRaft},
@@ -31,15 +32,15 @@ use crate::{
     storage::{Shard, dir::DataDir, disk::RealDisk, sequencer::SequencerLimits},
 };
 
-/// Most bytes of entries under way in a shard: what every write waits behind, whoever it is from. Enough
-/// for a group to gather while another is synced.
+/// Maximum bytes of pending entries in a shard; every new write waits for them. Enough for one
+/// group to gather while another is synced.
 const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
-/// Most entries under way in a shard.
+/// Maximum number of entries in flight in a shard.
 const IN_FLIGHT_ENTRIES_MAX: usize = 1024;
-/// What runs behind the shards of a node.
+/// The threads and tasks of a node's shards.
 pub(in crate::node) struct Booted {
     shards: Vec<Running>,
-    /// Janitors, and what keeps the cluster together.
+    /// Janitors, and tasks that maintain the cluster.
     tasks: Vec<JoinHandle<()>>,
     scrubber: Scrubber,
     stop: CancellationToken,
@@ -65,15 +66,39 @@ pub(in crate::node) async fn start(
     fatal: &Fatal,
 ) -> Result<Booted, NodeError> {
     let stop = CancellationToken::new();
-    // What a crash kept from beginning, or a repair set aside whole, begins anew where no other replica has it.
+    // Initialise a shard that a crash or a repair left empty, unless another replica has it.
     let is_alone = is_alone(node, directory, &opened)?;
     let begins = begins || (node.config().peers.is_empty() && is_alone);
+    if let Some(offset_ms) = directory.clock_offset_ms(&RealDisk) {
+        // Reports of other nodes take precedence.
+        let _known = node.clock_ahead_ms.set(offset_ms);
+    }
     let mut running = Vec::new();
     let mut handles = Vec::new();
     // The metadata shard has no keys: the others share the memory.
     let data_shards = opened.len().saturating_sub(1).max(1) as u64;
     let index_bytes_max = node.config().index_memory / data_shards;
-    let start = Start { node, directory, consensus, fatal, stop: &stop, index_bytes_max, is_alone };
+    let election_timeout = if is_alone && node.config().peers.is_empty() {
+        // No other replica votes before the next start.
+        node.config().election_timeout
+    } else {
+        let (place, owner) = (directory.path().to_owned(), Arc::clone(node));
+        let measure = move || {
+            let configured = owner.config().election_timeout;
+            sync_time::election_timeout(configured, &place, owner.clock())
+        };
+        off_runtime("sync", measure).await?
+    };
+    let start = Start {
+        node,
+        directory,
+        consensus,
+        fatal,
+        stop: &stop,
+        index_bytes_max,
+        is_alone,
+        election_timeout,
+    };
     let mut metadata = None;
     for (number, shard) in opened {
         let metadata = Arc::clone(metadata.get_or_insert_with(|| Arc::clone(&shard)));
@@ -81,19 +106,23 @@ pub(in crate::node) async fn start(
         running.push(one);
         handles.push(handle);
     }
+    // Set once: a node is started once.
+    let _set = node.shards.set(handles.clone());
     let mut tasks: Vec<JoinHandle<()>> =
         handles.iter().flat_map(|handle| janitor::start(node, handle, &stop)).collect();
-    // Set once: a node is started once.
-    let _set = node.shards.set(handles);
     if begins {
         for one in &running {
             one.group.initialize().await?;
         }
     }
     tasks.push(tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())));
-    tasks.push(tokio::spawn(cluster::gather_leaderships(Arc::clone(node), stop.clone())));
+    tasks.push(tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())));
+    tasks.push(tokio::spawn(cluster::stand_in(Arc::clone(node), stop.clone())));
     let asking = cluster::stay_member(Arc::clone(node), fatal.clone(), stop.clone());
     tasks.push(tokio::spawn(asking));
+    tasks.push(tokio::spawn(cluster::keep_addresses(Arc::clone(node), stop.clone())));
+    let keeping = clock_offset::keep(Arc::clone(node), Arc::clone(directory), stop.clone());
+    tasks.push(tokio::spawn(keeping));
     let scrubber = Scrubber::start(node).map_err(|source| NodeError::Io {
         action: "start a thread that reads logs of",
         path: directory.path().to_path_buf(),
@@ -127,7 +156,7 @@ fn is_alone(
     Ok(set.nodes().all(|(id, _)| *id == own.id))
 }
 
-/// What every shard is started with.
+/// Settings shared by all shards at their start.
 struct Start<'a> {
     node: &'a Arc<Node>,
     directory: &'a Arc<DataDir>,
@@ -138,6 +167,7 @@ struct Start<'a> {
     index_bytes_max: u64,
     /// The node has been the only one.
     is_alone: bool,
+    election_timeout: (Duration, Duration),
 }
 
 #[expect(clippy::too_many_lines, reason = "one thing after the other, each with its parts")]
@@ -147,7 +177,16 @@ async fn start_shard(
     shard: Arc<Shard>,
     metadata: Arc<Shard>,
 ) -> Result<(Running, Arc<ShardHandle>), NodeError> {
-    let Start { node, directory, consensus, fatal, stop, index_bytes_max, is_alone } = *start;
+    let Start {
+        node,
+        directory,
+        consensus,
+        fatal,
+        stop,
+        index_bytes_max,
+        is_alone,
+        election_timeout,
+    } = *start;
     let config = node.config();
     let observer: Arc<dyn Observer> = Arc::new(ShardObserver {
         shard: number,
@@ -182,7 +221,7 @@ async fn start_shard(
         incoming: directory.path().join(format!("incoming-{number:010}")),
         catch_up_bytes: config.catch_up_bytes,
         heartbeat: config.heartbeat,
-        election_timeout: config.election_timeout,
+        election_timeout,
     };
     let started = {
         let (shard, driven) = (Arc::clone(&shard), (driver.flusher(), driver.checkpointer()));
@@ -245,28 +284,28 @@ async fn start_shard(
 }
 
 impl Booted {
-    /// Lets the proposers finish, stops consensus, writes what waits, ends the threads.
+    /// Lets the proposers finish, stops consensus, writes pending entries, ends the threads.
     pub(in crate::node) async fn stop(self) {
         self.stop.cancel();
         for task in self.tasks {
-            // A batch of its under way is answered by the proposer, which ends after it.
+            // The proposer ends later, and answers the janitor's pending batch.
             let _ended = task.await;
         }
         let _stopped = off_runtime("stop", move || self.scrubber.stop()).await;
         let mut drivers = Vec::new();
         for Running { group, proposer, driver, cleaner } in self.shards {
-            // Its work under way is given up; a purge that it waits for ends with consensus, or in time.
+            // Its work in progress is given up; a purge that it waits for ends with consensus, or in time.
             let _stopped = off_runtime("stop", move || cleaner.stop()).await;
             // A panic of the task has ended the process already.
             let _ended = proposer.await;
             let shutdown = self.consensus.spawn(async move { group.shutdown().await });
             if let Ok(Err(error)) = shutdown.await {
-                warn!(%error, "consensus did not stop in order");
+                warn!(%error, "consensus did not stop cleanly");
             }
             drivers.push(driver);
         }
-        // Joining threads blocks for as long as a group takes to be written: elsewhere, so that a
-        // second signal is heard meanwhile.
+        // Joining blocks until a group is written. Do it on another thread, so that a second signal
+        // is still handled.
         let stop = move || drivers.into_iter().for_each(Driver::stop);
         let _joined = off_runtime("stop", stop).await;
     }

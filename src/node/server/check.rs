@@ -1,7 +1,7 @@
 //! Reading a data directory without changing anything.
 //!
-//! Identity and lock are looked at, every log is judged as a start would do, and read whole, also what a checkpoint
-//! spares a start.
+//! Checks identity and lock, and validates every log as a start does. Unlike a start, it also reads
+//! the entries before the checkpoint.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,7 +21,7 @@ use crate::storage::{
     },
 };
 
-/// What a check found.
+/// The result of a check.
 #[derive(Debug)]
 pub enum Checked {
     /// There is no data yet.
@@ -37,9 +37,9 @@ pub enum Checked {
 pub struct CheckedLog {
     /// The shard.
     pub shard: u32,
-    /// What was read; nothing of a log that a start refuses.
+    /// The amount read; nothing for a log that a start refuses.
     pub read: LogRead,
-    /// Each damaged place: its file, where in it, and what stood there.
+    /// Each damaged place: its file, position and content.
     pub damaged: Vec<String>,
     /// Why a start refuses it, if it does.
     pub refused: Option<NodeError>,
@@ -48,9 +48,10 @@ pub struct CheckedLog {
 /// Checks configuration and data directory.
 ///
 /// # Errors
-/// Those that a start would end with, but for a directory in use and for damaged logs.
+/// The errors of a start, except for a directory in use and damaged logs.
 pub fn check(config: &Config) -> Result<Checked, NodeError> {
     config.check()?;
+    config.security.check_files()?;
     let parent = config.data_dir.parent().unwrap_or(Path::new("."));
     if config.creates_parent && !RealDisk.exists(parent).unwrap_or(true) {
         return Ok(Checked::New);

@@ -1,4 +1,4 @@
-//! The data directory of a node: opened, locked, and whose it is.
+//! Opens, locks and identifies the data directory of a node.
 
 use std::{io, path::Path, time::Duration};
 
@@ -17,15 +17,15 @@ use crate::{
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// What the directory of a node must be. A new one begins a cluster of its own, unless one is given, with the id that
-/// the node has there.
+/// Returns the required identity of the directory. A new one starts its own cluster, unless a
+/// cluster and a node id are given.
 pub(super) fn wanted(config: &Config, joined: Option<(ClusterId, u64)>) -> Wanted {
     let node_id = joined.map_or(config.node_id, |(_, node_id)| node_id);
     Wanted { kind: Kind::Node, node_id, cluster_id: joined.map(|(cluster_id, _)| cluster_id) }
 }
 
-/// Returns the id of the node that a directory belongs to, whether it runs or not. `None` where there is none, or it cannot
-/// be read: the opening says why.
+/// Returns the id of the node that a directory belongs to, whether it runs or not. `None` if there
+/// is none, or it cannot be read: the opening says why.
 #[cfg(feature = "cli")]
 pub(crate) fn owner(path: &Path) -> Option<u64> {
     let opened = dir::OfflineDir::open(&RealDisk, path, dir::Use::ReadLive).ok()?;
@@ -33,7 +33,7 @@ pub(crate) fn owner(path: &Path) -> Option<u64> {
     (identity.kind == Kind::Node).then_some(identity.node_id)
 }
 
-/// Opens and locks the data directory. Waits for a process that was killed to let it go.
+/// Opens and locks the data directory. Waits for a process that was killed to release it.
 pub(in crate::node) async fn open_directory(
     config: &Config,
     joined: Option<(ClusterId, u64)>,
@@ -50,7 +50,7 @@ pub(in crate::node) async fn open_directory(
     try_open_directory(config, joined, clock)
 }
 
-/// Opens and locks the data directory, or says who has it.
+/// Opens and locks the data directory, or names the process that holds it.
 pub(in crate::node) fn try_open_directory(
     config: &Config,
     joined: Option<(ClusterId, u64)>,
@@ -74,7 +74,7 @@ pub(in crate::node) fn try_open_directory(
     Ok(directory)
 }
 
-/// Creates the directory that a data directory stands in, if it is missing.
+/// Creates the parent of a data directory, if it is missing.
 fn create_parent(path: &Path) -> Result<(), NodeError> {
     let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) else {
         return Ok(());

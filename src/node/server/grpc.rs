@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     pin::Pin,
     sync::Arc,
     task::{Context as TaskContext, Poll, ready},
@@ -11,16 +12,17 @@ use std::{
 
 use futures_util::Stream;
 use prkdb_proto::{
-    DESCRIPTOR_SET,
+    DESCRIPTOR_SET, READINESS_SERVICE,
     v1::{
         kv_server::KvServer, peer_server::PeerServer, stream_server::StreamServer,
-        txn_server::TxnServer,
+        txn_server::TxnServer, watch_server::WatchServer,
     },
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    time::{Sleep, sleep},
+    task::JoinSet,
+    time::{Instant, Sleep, sleep},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -31,14 +33,15 @@ use tonic::{
 use tonic_health::ServingStatus;
 use tracing::{debug, warn};
 
-use super::ControlPlane;
+use super::{ControlPlane, gate::GateLayer};
 use crate::node::{
     Node, NodeError,
+    condition::not_ready,
     config::WINDOW_BYTES,
     core::Phase,
     limits::{self, CONNECTION_STREAMS_MAX, Connection as Admitted, HANDSHAKE_TIME_MAX},
-    security::Policy,
-    service::{Context, KvService, PeerService, StreamService, TxnService},
+    security::{Origin, Policy},
+    service::{Admission, KvService, PeerService, StreamService, TxnService, WatchService},
 };
 
 /// Largest message of another node: an entry, and a mebibyte of others.
@@ -52,17 +55,24 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const PENDING_RESETS_MAX: usize = 100;
 /// After a connection could not be accepted, the next one is tried so much later.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// What a client sends first: the preface of HTTP/2.
+/// Minimum interval between log lines about refused connections.
+const TOLD_EVERY: Duration = Duration::from_mins(1);
+/// Length of the HTTP/2 preface.
 const PREFACE_BYTES: usize = 24;
-/// What the health service knows; the empty name is the node.
-const SERVICES: [&str; 7] = [
+/// How often a secured node updates its readiness in the health service.
+const READINESS_EVERY: Duration = Duration::from_millis(100);
+/// Names in the health service; the empty name is the node.
+const SERVICES: [&str; 10] = [
     "",
     "prkdb.v1.Kv",
     "prkdb.v1.Stream",
     "prkdb.v1.Txn",
+    "prkdb.v1.Watch",
     "prkdb.v1.Collections",
     "prkdb.v1.Groups",
     "prkdb.v1.Admin",
+    "prkdb.v1.Members",
+    "prkdb.v1.Access",
 ];
 
 /// Returns a server with the windows, frames and limits of a node.
@@ -78,7 +88,7 @@ fn builder() -> Server {
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
 }
 
-/// Serves until told to stop, and then until the calls under way have ended.
+/// Serves until stopped, and then until the calls in progress have ended.
 ///
 /// # Errors
 /// [`NodeError::Io`] if the server fails as a whole.
@@ -98,17 +108,17 @@ pub(in crate::node) async fn serve(
         .build_v1()
         .map_err(|error| failed(io::Error::other(error)))?;
     let bytes_max = node.config().max_message;
-    let context = Context::new(Arc::clone(&node), policy);
-    let kv = KvServer::new(KvService::new(context.clone(), stop.clone()))
+    let admission = Admission::new(Arc::clone(&node), policy);
+    let kv = KvServer::new(KvService::new(admission.clone(), stop.clone()))
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(usize::MAX);
-    let streams = StreamServer::new(StreamService::new(context.clone(), stop.clone()))
+    let streams = StreamServer::new(StreamService::new(admission.clone(), stop.clone()))
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(usize::MAX);
-    let transactions = TxnServer::new(TxnService::new(context.clone()))
+    let transactions = TxnServer::new(TxnService::new(admission.clone()))
         .max_decoding_message_size(bytes_max)
         .max_encoding_message_size(usize::MAX);
-    let peers = PeerServer::new(PeerService::new(context.clone(), stop.clone()))
+    let peers = PeerServer::new(PeerService::new(admission.clone(), stop.clone()))
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX);
     let of_peers = Arc::clone(&node);
@@ -118,16 +128,24 @@ pub(in crate::node) async fn serve(
         }
         Ok(request)
     });
-    let incoming = Incoming { listener, node: Arc::clone(&node), pause: None };
+    let incoming = Incoming {
+        listener,
+        node: Arc::clone(&node),
+        handshakes: JoinSet::new(),
+        pause: None,
+        told: None,
+    };
     let services = builder()
+        .layer(GateLayer(Arc::clone(&node)))
         .add_service(kv)
         .add_service(streams)
         .add_service(transactions)
+        .add_service(WatchServer::new(WatchService::new(admission.clone(), stop.clone())))
         .add_service(peers)
         .add_service(health_service)
         .add_service(reflection);
     let served = plane
-        .add_services(&context, &stop, services)
+        .add_services(&admission, &stop, services)
         .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
         .await;
     // Ended by the stop, or together with the server.
@@ -136,7 +154,7 @@ pub(in crate::node) async fn serve(
     served.map_err(|error| failed(io::Error::other(error)))
 }
 
-/// Keeps the health service telling what the node is doing.
+/// Keeps the health service in step with the node's phase.
 async fn report_health(
     node: Arc<Node>,
     mut health: tonic_health::server::HealthReporter,
@@ -153,21 +171,58 @@ async fn report_health(
         }
         tokio::select! {
             changed = phases.changed() => if changed.is_err() { break },
+            () = report_readiness(&node, &health) => {}
             () = stop.cancelled() => break,
         }
     }
-    // Whoever watches is told, and their stream ends: it must not keep the node from stopping.
-    for service in SERVICES {
+    // Notify watchers and end their streams, which would keep the node from stopping.
+    for service in SERVICES.into_iter().chain([READINESS_SERVICE]) {
         health.set_service_status(service, ServingStatus::NotServing).await;
         health.clear_service_status(service).await;
     }
 }
 
-/// Accepts connections up to the limit; what is beyond it is closed and counted.
+/// Reports the answer of `/readyz` as a service, for probes that have no credentials for a read. Never returns.
+async fn report_readiness(node: &Node, health: &tonic_health::server::HealthReporter) {
+    node.security().gets_key().await;
+    let mut reported = None;
+    loop {
+        let is_ready =
+            not_ready(node).is_none() && !node.shards().iter().any(|shard| shard.lacks_quorum());
+        let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+        if reported.replace(status) != Some(status) {
+            health.set_service_status(READINESS_SERVICE, status).await;
+        }
+        sleep(READINESS_EVERY).await;
+    }
+}
+
+/// Accepts connections up to the limit; excess ones are closed and counted.
 struct Incoming {
     listener: TcpListener,
     node: Arc<Node>,
+    /// Each has a place among the connections, which bounds their number.
+    handshakes: JoinSet<io::Result<Connection>>,
     pause: Option<Pin<Box<Sleep>>>,
+    /// When refused connections were last logged.
+    told: Option<Instant>,
+}
+
+impl Incoming {
+    /// Gives a connection a slot. Without one, it is served only long enough to get the error.
+    fn admit(&mut self, peer: SocketAddr) -> Option<Admitted> {
+        let limits = self.node.limits();
+        if let Some(admitted) = limits.connect(peer.ip()) {
+            return Some(admitted);
+        }
+        self.node.metrics().limit(limits::names::CONNECTIONS);
+        let limit = self.node.config().max_connections;
+        if self.told.is_none_or(|told| told.elapsed() > TOLD_EVERY) {
+            self.told = Some(Instant::now());
+            warn!(%peer, limit, "connections are refused: the node has as many as max-connections allows");
+        }
+        limits.connect_beyond_limit(peer.ip())
+    }
 }
 
 impl Stream for Incoming {
@@ -175,6 +230,12 @@ impl Stream for Incoming {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
         loop {
+            while let Poll::Ready(Some(ended)) = self.handshakes.poll_join_next(cx) {
+                match ended.map_err(io::Error::from).flatten() {
+                    Ok(connection) => return Poll::Ready(Some(Ok(connection))),
+                    Err(error) => debug!(%error, "connection closed before it began"),
+                }
+            }
             if let Some(pause) = &mut self.pause {
                 ready!(pause.as_mut().poll(cx));
                 self.pause = None;
@@ -185,25 +246,13 @@ impl Stream for Incoming {
             };
             match accepted {
                 Ok((stream, peer)) => {
-                    let Some(admitted) = self.node.limits().connect(peer.ip()) else {
-                        self.node.metrics().limit(limits::names::CONNECTIONS);
-                        debug!(%peer, "connection turned away: max-connections");
-                        continue;
-                    };
-                    if let Err(error) = stream.set_nodelay(true) {
-                        debug!(%peer, %error, "connection closed before it began");
-                        continue;
-                    }
-                    let opening = Opening {
-                        bytes_left: PREFACE_BYTES,
-                        limit: Box::pin(sleep(HANDSHAKE_TIME_MAX)),
-                    };
-                    let connection = Connection { stream, opening: Some(opening), admitted };
-                    return Poll::Ready(Some(Ok(connection)));
+                    let Some(admitted) = self.admit(peer) else { continue };
+                    let node = Arc::clone(&self.node);
+                    self.handshakes.spawn(Connection::accept(node, stream, admitted));
                 }
                 Err(error) => {
-                    // No descriptor is free, or the peer is gone: the next one may do better, but
-                    // not at once, or nothing else would be done.
+                    // No descriptor is free, or the peer has left. Pause before the next accept, to
+                    // avoid a busy loop.
                     warn!(%error, "connection not accepted");
                     self.pause = Some(Box::pin(sleep(ACCEPT_PAUSE)));
                 }
@@ -215,23 +264,36 @@ impl Stream for Incoming {
 /// A connection and its place among them.
 #[derive(Debug)]
 pub(super) struct Connection {
-    stream: TcpStream,
+    stream: prkdb_tls::Stream,
+    origin: Arc<Origin>,
     opening: Option<Opening>,
     admitted: Admitted,
 }
 
-/// A connection that has not said yet that it speaks HTTP/2.
+/// A connection that has not sent the HTTP/2 preface yet.
 #[derive(Debug)]
 struct Opening {
     bytes_left: usize,
     limit: Pin<Box<Sleep>>,
 }
 
+impl Connection {
+    async fn accept(node: Arc<Node>, tcp: TcpStream, admitted: Admitted) -> io::Result<Self> {
+        let opening = Some(Opening {
+            // One that has no place is closed in any case.
+            bytes_left: if admitted.is_beyond_limit() { usize::MAX } else { PREFACE_BYTES },
+            limit: Box::pin(sleep(HANDSHAKE_TIME_MAX)),
+        });
+        let (stream, origin) = node.security().accept(tcp, &[prkdb_tls::HTTP2]).await?;
+        Ok(Self { stream, origin, opening, admitted })
+    }
+}
+
 impl Connected for Connection {
-    type ConnectInfo = Admitted;
+    type ConnectInfo = (Admitted, Arc<Origin>);
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.admitted.clone()
+        (self.admitted.clone(), Arc::clone(&self.origin))
     }
 }
 

@@ -1,73 +1,67 @@
-//! HTTP beside gRPC: `/livez`, `/readyz`, `/metrics`, `/version`.
+//! The paths that every node serves over HTTP: `/livez`, `/readyz`, `/metrics` and `/version`. Others go to the API.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, pin::Pin, sync::Arc};
 
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use hyper::{
     Method, Request, Response, StatusCode,
     body::{Bytes, Incoming},
-    header::{ACCEPT, ALLOW, CONTENT_TYPE, HeaderValue},
-    server::conn::http1,
-    service::service_fn,
+    header::{
+        ACCEPT, ALLOW, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE,
+    },
 };
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{net::TcpListener, sync::Semaphore, task::JoinSet};
-use tokio_util::sync::CancellationToken;
-use tracing::debug;
 
-use crate::node::{Node, VERSION, condition::not_ready};
+use crate::node::{
+    Node, VERSION,
+    condition::not_ready,
+    outcome::Failure,
+    security::{Action, Credential, Origin, Resource, Users},
+    service::Admission,
+};
 
-/// Connections at once; more wait to be accepted.
-const CONNECTIONS_MAX: usize = 64;
-/// A client has so long to send its request.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const PROBES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/version"];
 const TEXT: &str = "text/plain; charset=utf-8";
 const METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const OLDER_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Serves until told to stop.
-pub(in crate::node) async fn serve(
-    node: Arc<Node>,
-    listener: TcpListener,
-    stop: CancellationToken,
-) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let mut connections = JoinSet::new();
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = stop.cancelled() => break,
-        };
-        while connections.try_join_next().is_some() {}
-        let Ok((stream, _)) = accepted else {
-            // No descriptor is free, perhaps: others need the processor to give one back.
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        let node = Arc::clone(&node);
-        connections.spawn(async move {
-            let answer = service_fn(move |request| {
-                let response = respond(&node, &request);
-                async move { Ok::<_, Infallible>(response) }
-            });
-            let served = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), answer)
-                .await;
-            if let Err(error) = served {
-                debug!(%error, "http connection ended");
-            }
-            drop(place);
-        });
-    }
-    while connections.join_next().await.is_some() {}
+/// The body of a response.
+pub type HttpBody = UnsyncBoxBody<Bytes, Infallible>;
+/// A response.
+pub type HttpResponse = Response<HttpBody>;
+
+/// Answers all other paths. The layer above the node provides it.
+pub trait HttpApi: Send + Sync {
+    /// Answers a request.
+    fn answer(
+        self: Arc<Self>,
+        origin: Arc<Origin>,
+        request: Request<Incoming>,
+    ) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>>;
 }
 
-fn respond(node: &Arc<Node>, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+pub(super) async fn respond(
+    node: &Arc<Node>,
+    api: Option<Arc<dyn HttpApi>>,
+    origin: Arc<Origin>,
+    request: Request<Incoming>,
+) -> HttpResponse {
+    let route = PROBES.into_iter().find(|path| *path == request.uri().path());
+    if let Some(api) = api.filter(|_| route.is_none()) {
+        return api.answer(origin, request).await;
+    }
+    let began = tokio::time::Instant::now();
+    let mut response = probe(node, &origin, &request).await;
+    node.metrics().http(route.unwrap_or("other"), response.status().as_u16(), began.elapsed());
+    // Simple probes read until the connection ends.
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    response.map(Full::boxed_unsync)
+}
+
+async fn probe(
+    node: &Arc<Node>,
+    origin: &Origin,
+    request: &Request<Incoming>,
+) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
         refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -80,6 +74,9 @@ fn respond(node: &Arc<Node>, request: &Request<Incoming>) -> Response<Full<Bytes
             Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
         },
         "/metrics" => {
+            if let Err(failure) = admit_monitor(node, origin, request).await {
+                return refusal(&failure);
+            }
             let metrics = node.metrics().render(node);
             if takes_older_text(request) {
                 with_type(StatusCode::OK, OLDER_METRICS, older_text(&metrics))
@@ -92,7 +89,26 @@ fn respond(node: &Arc<Node>, request: &Request<Incoming>) -> Response<Full<Bytes
     }
 }
 
-/// Returns whether who asks for metrics takes text, and not that of `OpenMetrics`.
+async fn admit_monitor(
+    node: &Arc<Node>,
+    origin: &Origin,
+    request: &Request<Incoming>,
+) -> Result<(), Failure> {
+    const CALL: &str = "GET /metrics";
+    let credential = Credential::of_header(request.headers().get(AUTHORIZATION));
+    let caller = Users::identify(node, origin, credential, CALL).await?;
+    let context = Admission::of_node(node).admit(caller, None, None).named(CALL);
+    context.permits(Action::Monitor, Resource::Cluster)
+}
+
+fn refusal(failure: &Failure) -> Response<Full<Bytes>> {
+    let status = StatusCode::from_u16(failure.code.http_status()).unwrap_or(StatusCode::FORBIDDEN);
+    let mut response = text(status, format!("{failure}\n"));
+    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    response
+}
+
+/// Returns whether the scraper accepts plain text but not `OpenMetrics`.
 fn takes_older_text(request: &Request<Incoming>) -> bool {
     let accepted = request.headers().get_all(ACCEPT).iter();
     let accepted: Vec<&str> = accepted.filter_map(|value| value.to_str().ok()).collect();

@@ -1,6 +1,6 @@
-//! What a node asks of the machine before it starts: files, clock, user, file system.
+//! Checks the machine before a node starts: files, clock, user, file system.
 //!
-//! Too few files end the start; the rest is told in the log and left to the operator.
+//! Too few files end the start; the rest is logged and left to the operator.
 
 use std::path::Path;
 
@@ -15,10 +15,10 @@ use crate::storage::clock::Clock;
 
 /// Fewer files than this and no node starts: segments, sockets, runtimes.
 const FILES_MIN: u64 = 256;
-/// No machine that runs this was set up before: 1 January 2020.
+/// Earliest plausible time of the clock: 1 January 2020.
 const CLOCK_MS_MIN: i64 = 1_577_836_800_000;
 
-/// Checks limits, clock and user, and tells what the node will do.
+/// Checks limits, clock and user, and logs the node's settings.
 ///
 /// # Errors
 /// [`NodeError::FewFiles`].
@@ -33,7 +33,7 @@ pub(super) fn check(config: &Config, clock: &dyn Clock) -> Result<(), NodeError>
     }
     let now_ms = clock.wall_ms();
     if is_clock_wrong(now_ms) {
-        warn!(now_ms, "the clock of the machine stands before 2020");
+        warn!(now_ms, "the machine's clock is set before 2020");
     }
     if geteuid().is_root() && !is_container() {
         warn!("running as root: a user of its own is safer");

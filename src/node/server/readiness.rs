@@ -6,7 +6,7 @@ use prkdb_types::command::PartitionPlace;
 
 use crate::node::{Node, cluster, raft::Replica, shard_handle::ShardHandle};
 
-/// How often it is looked.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Waits until every shard has a leader, this node votes for it and has applied what was committed, and a cluster
@@ -15,16 +15,24 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Cancel safety: nothing is lost.
 pub(super) async fn serves(node: &Node) {
     while let Some(reason) = missing(node) {
-        node.waits(reason);
+        node.waits(distrusted(node).unwrap_or(reason));
         tokio::time::sleep(PAUSE).await;
     }
     for handle in node.shards() {
-        // What was written while it was away is here before anybody asks for it.
+        // Catch up on missed writes before serving requests.
         while let Err(failure) = handle.read_barrier().await {
             node.waits(format!("catching up with {}", failure.message));
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
+
+/// Names a member whose cluster key does not fit to this node's.
+fn distrusted(node: &Node) -> Option<String> {
+    node.members().iter().find_map(|member| {
+        let reason = node.security().mismatch(&member.address)?;
+        Some(format!("waiting for node {} ({}): {reason}", member.node_id, member.address))
+    })
 }
 
 fn voters(handle: &ShardHandle) -> usize {
@@ -77,7 +85,7 @@ fn missing(node: &Node) -> Option<String> {
     unhosted.map(|row| format!("waiting for the partitions of collection '{}'", row.name.as_str()))
 }
 
-/// Returns whether a shard has been told of a partition that the catalogue gives it.
+/// Returns whether a shard hosts a partition that the catalogue assigns to it.
 fn hosts(node: &Node, place: &PartitionPlace) -> bool {
     let hosted = node.shard(place.shard).map(|handle| handle.shard.catalog());
     hosted.is_ok_and(|hosted| hosted.partitions.contains_key(&place.partition))

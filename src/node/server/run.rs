@@ -5,16 +5,18 @@ use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 use tokio::{
     net::TcpListener,
     runtime::{Builder, Handle, Runtime},
-    signal::unix::{Signal, SignalKind, signal},
     task::JoinHandle,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
 
 use super::{
     ControlPlane,
     boot::{self, Booted},
-    directory, grpc, http, machine, readiness, shards,
+    directory, grpc,
+    http::HttpApi,
+    http_connections, machine, readiness, shards,
+    signals::{Reload, Signals, dump_on_signal, exit_at_once, reload_on_signal},
 };
 use crate::{
     node::{
@@ -23,7 +25,8 @@ use crate::{
         config::HttpListen,
         core::{Node, Phase},
         fatal::Fatal,
-        security::AllowAll,
+        security::{SecurityConfig, upkeep},
+        service::Admission,
     },
     storage::{
         clock::{Clock, SystemClock},
@@ -32,14 +35,14 @@ use crate::{
     },
 };
 
-/// How long after a look at the catalogue the next one is.
+/// Interval of checks of the catalogue.
 const CATALOG_EVERY: Duration = Duration::from_secs(10);
-/// How long after a failed look at the catalogue the next one is.
+/// Pause after a failed check of the catalogue.
 const CATALOG_PAUSE: Duration = Duration::from_millis(100);
-/// How often it is looked whether every shard has a leader.
+/// Interval of checks whether every shard has a leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
 
-/// What is said of a node that is ready.
+/// The announcement of a ready node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ready {
     /// Its id.
@@ -48,21 +51,28 @@ pub struct Ready {
     pub grpc: SocketAddr,
     /// Where HTTP listens, if it does.
     pub http: Option<SocketAddr>,
+    /// Where the Kafka listener is, if there is one.
+    pub kafka: Option<SocketAddr>,
 }
 
-/// How a node stopped that was asked to.
+/// The result of a requested stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stopped {
     /// The number of the signal.
     pub signal: i32,
 }
 
-/// What the process around a node does at the turns of its life.
+/// Callbacks for the events in a node's life.
 pub struct Process<'a> {
     on_ready: Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>,
     on_stopping: fn(),
-    on_reload: Box<dyn Fn() + Send>,
+    on_reload: Reload,
+    start_api: Option<StartApi>,
 }
+
+/// Starts the HTTP API of a node, given the address of its gRPC services and the signal to stop.
+type StartApi =
+    Box<dyn FnOnce(Arc<Node>, SocketAddr, CancellationToken) -> Arc<dyn HttpApi> + Send>;
 
 impl std::fmt::Debug for Process<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -71,28 +81,42 @@ impl std::fmt::Debug for Process<'_> {
 }
 
 impl<'a> Process<'a> {
-    /// A process that only hears that the node is ready.
+    /// Creates callbacks with only a handler for readiness.
     pub fn new(on_ready: impl FnOnce(&Ready) -> io::Result<()> + Send + 'a) -> Self {
-        Self { on_ready: Box::new(on_ready), on_stopping: || {}, on_reload: Box::new(|| {}) }
+        Self {
+            on_ready: Box::new(on_ready),
+            on_stopping: || {},
+            on_reload: Box::new(|| None),
+            start_api: None,
+        }
     }
 
-    /// Hears that the node drains and ends.
+    /// Serves an API at the HTTP address.
+    #[must_use]
+    pub fn with_http_api(self, start: StartApi) -> Self {
+        Self { start_api: Some(start), ..self }
+    }
+
+    /// Sets the callback for the start of the shutdown.
     #[must_use]
     pub fn on_stopping(self, on_stopping: fn()) -> Self {
         Self { on_stopping, ..self }
     }
 
-    /// Hears SIGHUP, on a thread that may block.
+    /// Handles SIGHUP, on a thread that may block. The handler returns the new security settings, if it could read any.
     #[must_use]
-    pub fn on_reload(self, on_reload: impl Fn() + Send + 'static) -> Self {
+    pub fn on_reload(
+        self,
+        on_reload: impl Fn() -> Option<SecurityConfig> + Send + 'static,
+    ) -> Self {
         Self { on_reload: Box::new(on_reload), ..self }
     }
 }
 
-/// Runs a node until it is told to stop. Blocks; builds its own runtimes.
+/// Runs a node until it is stopped. Blocks; builds its own runtimes.
 ///
 /// # Errors
-/// [`NodeError`]: what kept it from starting, or ended it.
+/// [`NodeError`]: why the node could not start, or has ended.
 pub fn run(
     config: Config,
     process: Process<'_>,
@@ -124,6 +148,7 @@ struct Sockets {
     grpc: TcpListener,
     grpc_at: SocketAddr,
     http: Option<(TcpListener, SocketAddr)>,
+    kafka: Option<(TcpListener, SocketAddr)>,
 }
 
 async fn bind(config: &Config) -> Result<Sockets, NodeError> {
@@ -138,17 +163,21 @@ async fn bind(config: &Config) -> Result<Sockets, NodeError> {
         HttpListen::Off => None,
         HttpListen::At(address) => Some(listen(address).await?),
     };
-    Ok(Sockets { grpc, grpc_at, http })
+    let kafka = match config.kafka.listen {
+        None => None,
+        Some(address) => Some(listen(address).await?),
+    };
+    Ok(Sockets { grpc, grpc_at, http, kafka })
 }
 
-/// Says that a node is ready, unless that was said already.
+/// Announces that the node is ready, at most once.
 fn announce<'a>(
     node: &Node,
-    (grpc, http): (SocketAddr, Option<SocketAddr>),
+    (grpc, http, kafka): (SocketAddr, Option<SocketAddr>, Option<SocketAddr>),
     on_ready: Option<Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>>,
 ) -> Result<(), NodeError> {
     let Some(on_ready) = on_ready else { return Ok(()) };
-    let ready = Ready { node_id: node.node_id(), grpc, http };
+    let ready = Ready { node_id: node.node_id(), grpc, http, kafka };
     info!(node = ready.node_id, %grpc, "ready");
     on_ready(&ready).map_err(|source| NodeError::Io {
         action: "announce readiness",
@@ -163,7 +192,7 @@ async fn live(
     process: Process<'_>,
     plane: Arc<dyn ControlPlane>,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_stopping, on_reload } = process;
+    let Process { on_ready, on_stopping, on_reload, start_api } = process;
     let mut signals = Signals::listen()?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let started = clock.monotonic();
@@ -171,11 +200,16 @@ async fn live(
     machine::check(&config, clock.as_ref())?;
     let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc_at.to_string());
     let (grpc, http) = (sockets.grpc_at, sockets.http.as_ref().map(|(_, at)| *at));
+    let kafka = sockets.kafka.as_ref().map(|(_, at)| *at);
     let node = Arc::new(Node::new(config, advertised, clock, started));
+    node.security().load(Some(node.config().security.clone()))?;
+    let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
     let asked = signals.dump.take();
-    let reloads =
-        signals.hangup.take().map(|hangup| tokio::spawn(reload_on_signal(on_reload, hangup)));
-    let servers = Servers::start(&node, &plane, sockets);
+    let reloads = signals
+        .hangup
+        .take()
+        .map(|hangup| tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup)));
+    let servers = Servers::start(&node, &plane, sockets, start_api);
     let dumps = asked.map(|asked| tokio::spawn(dump_on_signal(Arc::clone(&node), asked)));
     let fatal = Fatal::default();
     let mut on_ready = Some(on_ready);
@@ -187,7 +221,7 @@ async fn live(
             signal = signals.next() => return Ok(servers.abandon(signal)),
             // All that it can do until then is to wait.
             () = node.adoption.begins(), if on_ready.is_some() => {
-                announce(&node, (grpc, http), on_ready.take())?;
+                announce(&node, (grpc, http, kafka), on_ready.take())?;
             }
         }
     };
@@ -199,7 +233,7 @@ async fn live(
         }
     };
     node.enter(Phase::Serving);
-    announce(&node, (grpc, http), on_ready)?;
+    announce(&node, (grpc, http, kafka), on_ready)?;
     let ended = tokio::select! {
         signal = signals.next() => Ok(signal),
         error = fatal.raised() => Err(error),
@@ -207,7 +241,7 @@ async fn live(
     let signal = match ended {
         Ok(signal) => signal,
         Err(error) => {
-            // Nothing may be promised any more: no drain.
+            // The node must acknowledge nothing more, so skip the drain.
             servers.stop.cancel();
             return Err(error);
         }
@@ -222,7 +256,7 @@ async fn live(
             Some(error) => Err(error),
             None => stopped.map(|()| Stopped { signal }),
         },
-        // Nothing may be promised any more: no further drain.
+        // The node must acknowledge nothing more, so end the drain.
         error = fatal.raised() => Err(error),
         again = signals.next() => {
             warn!(signal = again, "second signal: stopping at once");
@@ -253,7 +287,7 @@ pub(in crate::node) async fn boot(
     };
     let directory = Arc::new(directory::open_directory(node.config(), joined, clock).await?);
     machine::check_file_system(directory.path());
-    // The clone has an owner of its own.
+    // The clone needs its own copy.
     node.adopt(directory.identity().clone());
     if known {
         cluster::check_peers(node).await?;
@@ -282,8 +316,8 @@ pub(in crate::node) async fn boot(
     Ok(booted)
 }
 
-/// Lets the control plane keep the catalogue while this node leads the metadata shard. Since it looks again and again, a
-/// change that was interrupted is finished: until then a node that starts would wait for it.
+/// Runs the catalogue's upkeep repeatedly while this node leads the metadata shard. That finishes
+/// interrupted changes, which a starting node would wait for.
 async fn keep_catalog(node: Arc<Node>, plane: Arc<dyn ControlPlane>) {
     let Ok(metadata) = node.shard(0).cloned() else { return };
     let mut leading = metadata.leading();
@@ -300,7 +334,7 @@ async fn keep_catalog(node: Arc<Node>, plane: Arc<dyn ControlPlane>) {
                 }
             }
             Err(failure) => {
-                warn!(%failure, "the catalogue is looked at again");
+                warn!(%failure, "cannot update the catalogue; will retry");
                 tokio::time::sleep(CATALOG_PAUSE).await;
             }
         }
@@ -312,18 +346,30 @@ struct Servers {
     stop: CancellationToken,
     grpc: JoinHandle<Result<(), NodeError>>,
     http: Option<JoinHandle<()>>,
+    kafka: Option<JoinHandle<()>>,
 }
 
 impl Servers {
-    fn start(node: &Arc<Node>, plane: &Arc<dyn ControlPlane>, sockets: Sockets) -> Self {
+    fn start(
+        node: &Arc<Node>,
+        plane: &Arc<dyn ControlPlane>,
+        sockets: Sockets,
+        start_api: Option<StartApi>,
+    ) -> Self {
         let stop = CancellationToken::new();
-        let policy = Arc::new(AllowAll);
+        let policy = Arc::clone(node.security());
+        let kafka = sockets.kafka.map(|(listener, bound)| {
+            node.advertise_kafka(bound);
+            let admission = Admission::of_node(node);
+            tokio::spawn(plane.serve_kafka(admission, listener, stop.clone()))
+        });
         let (served, plane, ended) = (Arc::clone(node), Arc::clone(plane), stop.clone());
         let grpc = async move { grpc::serve(served, policy, &*plane, sockets.grpc, ended).await };
         let http = sockets.http.map(|(listener, _)| {
-            tokio::spawn(http::serve(Arc::clone(node), listener, stop.clone()))
+            let api = start_api.map(|start| start(Arc::clone(node), sockets.grpc_at, stop.clone()));
+            tokio::spawn(http_connections::serve(Arc::clone(node), api, listener, stop.clone()))
         });
-        Self { stop, grpc: tokio::spawn(grpc), http }
+        Self { stop, grpc: tokio::spawn(grpc), http, kafka }
     }
 
     /// Stops before the node was ever ready: nothing was promised.
@@ -333,7 +379,7 @@ impl Servers {
     }
 }
 
-/// Finishes what is under way, writes what waits, and closes.
+/// Finishes open requests, writes pending entries, and closes.
 async fn stop(node: &Arc<Node>, servers: Servers, booted: Booted) -> Result<(), NodeError> {
     info!("stopping");
     cluster::leave(node).await;
@@ -343,8 +389,8 @@ async fn stop(node: &Arc<Node>, servers: Servers, booted: Booted) -> Result<(), 
     let drained = async {
         servers.stop.cancel();
         let served = servers.grpc.await;
-        if let Some(http) = servers.http {
-            let _ended = http.await;
+        for listener in [servers.http, servers.kafka].into_iter().flatten() {
+            let _ended = listener.await;
         }
         served
     };
@@ -353,93 +399,14 @@ async fn stop(node: &Arc<Node>, servers: Servers, booted: Booted) -> Result<(), 
         Ok(Ok(Err(error))) => warn!(%error, "the server ended with an error"),
         // A call that does not end holds up nobody's writes: those are finished next.
         Err(_) => {
-            warn!(?limit, "connections with calls under way are cut off");
+            warn!(?limit, "closing connections with unfinished calls");
             grpc_abort.abort();
         }
     }
+    let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
     if tokio::time::timeout(limit.max(Duration::from_secs(1)), booted.stop()).await.is_err() {
         return Err(NodeError::ShutdownTimeout { limit });
     }
     info!("stopped");
     Ok(())
-}
-
-/// Logs how the shards are at every SIGUSR1.
-async fn dump_on_signal(node: Arc<Node>, mut asked: Signal) {
-    while asked.recv().await.is_some() {
-        for handle in node.shards() {
-            let stats = handle.shard.stats();
-            info!(
-                shard = handle.number,
-                term = handle.term(),
-                revision = handle.shard.revision(),
-                lag = handle.lag(),
-                segments = stats.segment_count,
-                log_bytes = stats.log_bytes,
-                keys = stats.keys,
-                producers = stats.producers,
-                "state"
-            );
-        }
-        info!(phase = ?node.phase(), connections = node.limits().open_connections(), "state");
-    }
-}
-
-/// Lets the process read its configuration again whenever it is asked.
-async fn reload_on_signal(on_reload: Box<dyn Fn() + Send>, mut asked: Signal) {
-    let mut on_reload = Some(on_reload);
-    while asked.recv().await.is_some() {
-        let Some(reload) = on_reload.take() else { return };
-        let reloaded = boot::off_runtime("reload", move || {
-            reload();
-            reload
-        });
-        on_reload = reloaded.await.ok();
-    }
-}
-
-/// SIGTERM and SIGINT.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    /// SIGUSR1, until a task takes it.
-    dump: Option<Signal>,
-    /// SIGHUP, until a task takes it.
-    hangup: Option<Signal>,
-}
-
-impl Signals {
-    fn listen() -> Result<Self, NodeError> {
-        let on = |kind| {
-            signal(kind).map_err(|source| NodeError::Io {
-                action: "listen for signals",
-                path: "the process".into(),
-                source,
-            })
-        };
-        Ok(Self {
-            terminate: on(SignalKind::terminate())?,
-            interrupt: on(SignalKind::interrupt())?,
-            dump: Some(on(SignalKind::user_defined1())?),
-            hangup: Some(on(SignalKind::hangup())?),
-        })
-    }
-
-    /// Waits for the next one and returns its number.
-    ///
-    /// Cancel safety: a signal is not lost.
-    async fn next(&mut self) -> i32 {
-        tokio::select! {
-            _ = self.terminate.recv() => SignalKind::terminate().as_raw_value(),
-            _ = self.interrupt.recv() => SignalKind::interrupt().as_raw_value(),
-        }
-    }
-}
-
-/// A shell's code for a process that a signal ended.
-const SIGNAL_EXIT_BASE: i32 = 128;
-
-#[expect(clippy::exit, reason = "a second signal asks for just this; the log recovers from it")]
-fn exit_at_once(signal: i32) -> ! {
-    std::process::exit(SIGNAL_EXIT_BASE + signal)
 }

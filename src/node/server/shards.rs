@@ -26,8 +26,8 @@ pub(in crate::node) fn shard_dir(data_dir: &Path, shard: u32) -> PathBuf {
     data_dir.join(format!("shard-{shard:010}"))
 }
 
-/// Opens the metadata shard and the data shards; creates them, and as many data shards as are asked for, where there
-/// are none.
+/// Opens the metadata shard and the data shards; creates them, and as many data shards as are asked
+/// for, if there are none.
 ///
 /// All logs are read before the first is changed: damage in one leaves the whole directory as it is.
 pub(in crate::node) fn open_shards(
@@ -44,7 +44,7 @@ pub(in crate::node) fn open_shards(
         judged.push((number, judge_shard(node, data_dir, number)?));
     }
     if let Err(error) = directory.make_room(&RealDisk) {
-        warn!(%error, "the reserve stays, whatever room there is");
+        warn!(%error, "cannot release the disk reserve");
     }
     let mut shards = Vec::new();
     for (number, (judged, started)) in judged {
@@ -66,7 +66,7 @@ pub(in crate::node) fn open_shards(
         return Err(missing(data_dir, lost));
     }
     if let Err(error) = directory.begin_ballast(&RealDisk) {
-        warn!(%error, "no room for the reserve that a full disk is met with");
+        warn!(%error, "no space to create the disk reserve");
     }
     Ok(shards)
 }

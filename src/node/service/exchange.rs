@@ -1,9 +1,10 @@
 //! `Kv.Exchange`: single operations over one stream, answered in any order.
 //!
-//! One task reads the stream. A get is answered there and then, or waits beside it (`reads`); a write's reply goes from the task
-//! that applies it straight into the stream. What is under way is bounded: beyond the limit nothing
-//! more is read, and HTTP/2 tells the client to wait. When the node stops, the stream ends with that
-//! as its reason, after the replies to everything that was read.
+//! One task reads the stream. A get is answered there and then, or waits beside it (`reads`); a
+//! write's reply goes from the task that applies it straight into the stream. Pending operations
+//! are bounded: beyond the limit nothing more is read, and HTTP/2 tells the client to wait. When
+//! the node stops, the stream ends with that as its reason, after the replies to everything that
+//! was read.
 
 mod reads;
 
@@ -24,7 +25,7 @@ use tonic::{Status, Streaming};
 use reads::{Read, Reads};
 
 use super::{
-    context::{Caller, Context, check_deadline, deadline_after},
+    context::{Context, check_deadline, deadline_after},
     convert::{ReplyShape, Routed, write_reply},
     kv::{self, Replies, stopping},
     status::{to_detail, to_status},
@@ -37,7 +38,7 @@ use crate::node::{
     proposer::queue::Flow,
 };
 
-/// Operations of one stream under way at once.
+/// Operations of one stream in flight at once.
 const OPERATIONS_MAX: u32 = 1024;
 /// One place more, for the reason why the stream ends.
 const PLACES: usize = 1025;
@@ -55,22 +56,21 @@ struct Permits {
 /// Serves one stream.
 pub(super) fn serve(
     context: Context,
-    caller: Caller,
     requests: Streaming<v1::ExchangeRequest>,
     stop: CancellationToken,
 ) -> Replies<v1::ExchangeReply> {
     let (replies, stream) = mpsc::channel(PLACES);
+    let context = Arc::new(context);
     let bytes = Arc::new(Semaphore::new(STREAM_CREDIT_BYTES));
     let reader = Reader {
-        reads: Reads::new(context.clone(), Arc::clone(&bytes)),
+        reads: Reads::new(Arc::clone(&context), Arc::clone(&bytes)),
         context,
-        caller,
         flow: Flow::new(),
         replies,
         places: Arc::new(Semaphore::new(PLACES - 1)),
         bytes,
     };
-    // Ends with its stream: when the client goes, or the replies have nobody to go to.
+    // Ends when the client disconnects or drops the replies.
     let task = AbortOnDropHandle::new(tokio::spawn(reader.run(requests, stop)));
     Box::pin(ReceiverStream::new(stream).map(move |(reply, _permits)| {
         let _owned = &task;
@@ -78,7 +78,7 @@ pub(super) fn serve(
     }))
 }
 
-/// Waits until a stream has room for so many bytes.
+/// Waits until a stream has room for this many bytes.
 async fn share(bytes: &Arc<Semaphore>, size: usize) -> Option<OwnedSemaphorePermit> {
     let size = u32::try_from(size.min(STREAM_CREDIT_BYTES)).unwrap_or(u32::MAX);
     // Never closed.
@@ -87,8 +87,7 @@ async fn share(bytes: &Arc<Semaphore>, size: usize) -> Option<OwnedSemaphorePerm
 
 /// Reads one stream.
 struct Reader {
-    context: Context,
-    caller: Caller,
+    context: Arc<Context>,
     flow: Flow,
     replies: Sender,
     places: Arc<Semaphore>,
@@ -108,13 +107,13 @@ impl Reader {
                     return self.end().await;
                 }
             };
-            // The client has nothing more to ask, or is gone; replies under way still go out.
+            // The client has nothing more to ask, or is gone; replies in flight still go out.
             let Ok(Some(request)) = request else { return };
             self.begin(request, place).await;
         }
     }
 
-    /// Says why the stream ends, once every reply has left.
+    /// Sends the reason why the stream ends, once every reply has left.
     async fn end(self) {
         if let Ok(_all) = self.places.acquire_many(OPERATIONS_MAX).await {
             // Closed: the client is gone and needs no reason.
@@ -126,7 +125,7 @@ impl Reader {
         let size = request.encoded_len();
         let responder = Responder {
             id: request.id,
-            context: self.context.clone(),
+            context: Arc::clone(&self.context),
             method: method_of(request.operation.as_ref()),
             began: self.context.now(),
             replies: self.replies.clone(),
@@ -138,7 +137,7 @@ impl Reader {
         let deadline = deadline_after(timeout);
         let context = &self.context;
         if let Some(operation) = &request.operation {
-            context.learn(collection_of(operation)).await;
+            context.wait_for_collection(collection_of(operation)).await;
         }
         let routed = match request.operation {
             Some(exchange_request::Operation::Put(put)) => kv::route_put(context, put),
@@ -153,17 +152,27 @@ impl Reader {
         };
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
-            let held = context.hold(&self.caller, size)?;
+            let held = context.hold(size)?;
             let shard = Arc::clone(&context.node.shard(routed.shard)?.shard);
             Ok((routed, shard, held))
         });
         match prepared {
-            Ok((Routed { shard: to, number, request, wants_previous }, shard, held)) => {
+            Ok((routed, shard, held)) => {
+                let Routed { shard: to, number, request, wants_previous, may_arrive_again } =
+                    routed;
                 let shape = ReplyShape { shard, number, wants_previous };
                 let reply = responder.into_reply(shape, held);
                 let deadline = Some(deadline);
                 let (flow, bytes) = (self.flow, size as u64);
-                let write = Submission { request, from: flow, bytes, term: None, deadline, reply };
+                let write = Submission {
+                    request,
+                    from: flow,
+                    bytes,
+                    term: None,
+                    deadline,
+                    may_arrive_again,
+                    reply,
+                };
                 context.node.submit(to, write);
             }
             Err(failure) => responder.send(Err(failure)),
@@ -190,10 +199,10 @@ fn method_of(operation: Option<&exchange_request::Operation>) -> Method {
     }
 }
 
-/// Sends the reply to one operation; dropped unused, it says that nobody knows.
+/// Sends the reply to one operation; dropped unused, it reports an unknown outcome.
 struct Responder {
     id: u64,
-    context: Context,
+    context: Arc<Context>,
     method: Method,
     began: Duration,
     replies: Sender,
@@ -227,7 +236,7 @@ impl Responder {
                 self.send(reply.map(exchange_reply::Result::Write));
             };
             if wants_previous {
-                // The value before is read from the log: not on the task that applies.
+                // The previous value is read from the log, which must not block the task that applies.
                 let _task = here.spawn(async move { answer() });
             } else {
                 answer();

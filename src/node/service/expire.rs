@@ -1,24 +1,19 @@
 //! `Kv.Expire`: a key's value is given another time to live.
 //!
 //! The record is appended once more, as it is but for that header, on the condition that nothing was
-//! written to the key meanwhile. A repeat after an unknown outcome counts from then on, and does no harm.
+//! written to the key meanwhile. A client names the version that it means: an attempt that the network delivers late
+//! finds another one, and changes nothing.
 
 use prkdb_proto::v1;
-use prkdb_types::{ErrorCode, headers::Ttl, limits::MAX_TTL_MS};
+use prkdb_types::{ErrorCode, batch::check_key, headers::Ttl, limits::MAX_TTL_MS};
 
-use super::{
-    context::{Caller, Context},
-    kv,
-};
+use super::{context::Context, kv};
 use crate::{
     node::{outcome::Failure, security::Action},
-    storage::{
-        kv::tree::NEVER,
-        sequencer::{WriteRequest, check_key},
-    },
+    storage::{kv::tree::NEVER, sequencer::WriteRequest},
 };
 
-/// A key that is written to all the time is not tried for ever.
+/// Maximum attempts on a key that changes concurrently.
 const TRIES: usize = 16;
 
 /// Reads a time to live of a request.
@@ -34,10 +29,9 @@ pub(super) fn ttl(ttl_ms: u64) -> Result<Ttl, Failure> {
 /// Serves one request.
 pub(super) async fn serve(
     context: &Context,
-    caller: &Caller,
     request: v1::ExpireRequest,
 ) -> Result<v1::ExpireReply, Failure> {
-    context.learn(&request.collection).await;
+    context.wait_for_collection(&request.collection).await;
     let route = context.route(Action::Write, &request.collection)?;
     check_key(&request.key, context.node.config().max_key)?;
     if !route.is_keyed() {
@@ -48,7 +42,7 @@ pub(super) async fn serve(
     let place = route.of(&request.key)?;
     let handle = context.node.shard(place.shard)?;
     for _ in 0..TRIES {
-        caller.check_deadline()?;
+        context.check_deadline()?;
         handle.read_barrier().await?;
         let Some(leaf) = handle.shard.leaf(route.collection.id, &request.key) else {
             let revision = handle.shard.revision();
@@ -58,6 +52,12 @@ pub(super) async fn serve(
                 ..v1::ExpireReply::default()
             });
         };
+        if let Some(wanted) = request.if_version.filter(|wanted| *wanted != leaf.version) {
+            let message = format!("the key has version {}, not {wanted}", leaf.version);
+            let failure = Failure::new(ErrorCode::VersionMismatch, message);
+            return Err(Failure { current_version: Some(leaf.version), ..failure });
+        }
+        let place = route.place(route.number_of(leaf.partition))?;
         let expired_before = leaf.expires_ms != NEVER;
         let reply = v1::ExpireReply {
             existed: true,
@@ -79,8 +79,9 @@ pub(super) async fn serve(
             WriteRequest::Put { value, .. } => value.len(),
             _ => 0,
         };
-        let held = context.hold(caller, request.key.len() + value_bytes)?;
-        match kv::submit(context, caller, held, place.shard, write).await {
+        let held = context.hold(request.key.len() + value_bytes)?;
+        let write = kv::Write { shard: place.shard, request: write, may_arrive_again: false };
+        match kv::submit(context, held, write).await {
             Ok(written) => {
                 let version = if ttl == Ttl::Ms(0) { 0 } else { written.base_offset };
                 return Ok(v1::ExpireReply { version, revision: written.revision, ..reply });

@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, pin::Pin, sync::Arc};
 
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
+use prkdb_types::batch::check_key;
 use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    context::{Caller, Context},
+    context::{Admission, Context},
     convert::{self, ReplyShape, Routed, write_reply},
     exchange, expire,
     produce::{self, BatchCall},
@@ -25,38 +26,46 @@ use crate::{
         router::Route,
         security::{Action, Resource},
     },
-    storage::sequencer::{WriteRequest, check_key},
+    storage::sequencer::WriteRequest,
 };
 
 /// A stream of replies.
 pub(super) type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Most keys of one read.
+/// Maximum number of keys of one read.
 const KEYS_MAX: usize = 4096;
 
 /// The service.
 #[derive(Clone, Debug)]
 pub struct KvService {
-    context: Context,
+    admission: Admission,
     stop: CancellationToken,
 }
 
 impl KvService {
     /// Returns the service of a node. Its streams end when `stop` is cancelled.
-    pub fn new(context: Context, stop: CancellationToken) -> Self {
-        Self { context, stop }
+    pub fn new(admission: Admission, stop: CancellationToken) -> Self {
+        Self { admission, stop }
     }
 
-    /// Admits a stream; each of its requests is asked about by itself.
-    fn admit_stream(&self) -> Result<(), Failure> {
-        self.context.authorise(Action::Observe, Resource::Cluster)?;
+    /// Admits a stream; each of its requests is authorised separately.
+    fn admit_stream(&self, context: &Context) -> Result<(), Failure> {
+        context.authorise(Action::Observe, Resource::Cluster)?;
         if self.stop.is_cancelled() { Err(stopping()) } else { Ok(()) }
     }
 }
 
-/// Why a stream ends that nobody else ended.
+/// The error that ends streams when the node stops.
 pub(super) fn stopping() -> Failure {
     Failure::new(prkdb_types::ErrorCode::Stopping, "the node is stopping")
+}
+
+/// A write, and the shard that it goes to.
+pub(super) struct Write {
+    pub(super) shard: u32,
+    pub(super) request: WriteRequest,
+    /// As in [`Submission`].
+    pub(super) may_arrive_again: bool,
 }
 
 /// Writes and waits. The bytes are held until the write is answered, whether or not anybody waits
@@ -65,23 +74,22 @@ pub(super) fn stopping() -> Failure {
 /// Cancel safety: dropped, the write may still be applied.
 pub(super) async fn submit(
     context: &Context,
-    caller: &Caller,
     held: HeldBytes,
-    shard: u32,
-    request: WriteRequest,
+    write: Write,
 ) -> Result<Written, Failure> {
+    let Write { shard, request, may_arrive_again } = write;
     let (answer, answered) = oneshot::channel();
-    let (flow, bytes) = (caller.flow(), held.bytes());
+    let (flow, bytes) = (context.flow(), held.bytes());
     let reply: Reply = Box::new(move |result| {
         drop(held);
-        // Whoever gave up needs no answer.
+        // The caller may have stopped waiting.
         let _gone = answer.send(result);
     });
-    let deadline = Some(caller.deadline);
-    context
-        .node
-        .submit(shard, Submission { request, from: flow, bytes, term: None, deadline, reply });
-    match tokio::time::timeout_at(caller.deadline, answered).await {
+    let deadline = Some(context.deadline);
+    let write =
+        Submission { request, from: flow, bytes, term: None, deadline, may_arrive_again, reply };
+    context.node.submit(shard, write);
+    match tokio::time::timeout_at(context.deadline, answered).await {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(Failure::unknown("the node stopped before the write was applied")),
         Err(_) => Err(Failure::unknown("the deadline passed; the write may still be applied")),
@@ -91,17 +99,17 @@ pub(super) async fn submit(
 /// As [`submit`], a put or a delete.
 async fn write(
     context: &Context,
-    caller: &Caller,
     held: HeldBytes,
     routed: Routed,
 ) -> Result<v1::WriteReply, Failure> {
-    let Routed { shard: to, number, request, wants_previous } = routed;
+    let Routed { shard: to, number, request, wants_previous, may_arrive_again } = routed;
     let shard = Arc::clone(&context.node.shard(to)?.shard);
-    let written = submit(context, caller, held, to, request).await?;
+    let write = Write { shard: to, request, may_arrive_again };
+    let written = submit(context, held, write).await?;
     write_reply(&written, &ReplyShape { shard, number, wants_previous })
 }
 
-/// Waits until what is read of keys here is as new as was asked for.
+/// Waits until this replica meets the requested consistency for the keys.
 pub(super) async fn wait_to_read(
     context: &Context,
     route: &Route,
@@ -128,7 +136,7 @@ pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::Ge
     let found =
         handle.shard.get(route.collection.id, key).map_err(|error| Failure::from(&error))?;
     let log_time_ms = handle.shard.log_time_ms();
-    let found = found.map(|found| convert::value(found, place.number, log_time_ms));
+    let found = found.map(|found| convert::value(found, route, log_time_ms));
     Ok(v1::GetReply { found, revision })
 }
 
@@ -165,7 +173,7 @@ pub(super) fn multi_get(
     for key in &request.keys {
         let reply = get(context, route, key)?;
         bytes += reply.found.as_ref().map_or(0, |found| found.value.len());
-        // One alone is as a get: it may be older than the limit.
+        // A single value is treated like a get: it may have been written under a higher limit.
         if bytes > context.node.config().max_message && request.keys.len() > 1 {
             let limit = context.node.config().max_message;
             let message = format!("the values are more than {limit} bytes (max-message)");
@@ -197,84 +205,84 @@ impl Kv for KvService {
         &self,
         request: Request<v1::PutRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
+        let context = self.admission.of(&request);
         let put = async {
-            let caller = Caller::of(&request);
             let put = request.into_inner();
             let bytes = put.encoded_len();
-            self.context.learn(&put.collection).await;
-            let routed = route_put(&self.context, put)?;
-            caller.check_deadline()?;
-            let held = self.context.hold(&caller, bytes)?;
-            write(&self.context, &caller, held, routed).await
+            context.wait_for_collection(&put.collection).await;
+            let routed = route_put(&context, put)?;
+            context.check_deadline()?;
+            let held = context.hold(bytes)?;
+            write(&context, held, routed).await
         };
-        self.context.answer(Method::Put, put).await
+        context.answer(Method::Put, put).await
     }
 
     async fn get(
         &self,
         request: Request<v1::GetRequest>,
     ) -> Result<Response<v1::GetReply>, Status> {
+        let context = self.admission.of(&request);
         let read = async {
-            let caller = Caller::of(&request);
             let request = request.into_inner();
-            self.context.learn(&request.collection).await;
-            let route = read_route(&self.context, &request.collection)?;
-            caller.check_deadline()?;
+            context.wait_for_collection(&request.collection).await;
+            let route = read_route(&context, &request.collection)?;
+            context.check_deadline()?;
             let consistency = consistency(request.consistency)?;
             let keys = std::iter::once(request.key.as_ref());
-            wait_to_read(&self.context, &route, keys, consistency).await?;
-            get(&self.context, &route, &request.key)
+            wait_to_read(&context, &route, keys, consistency).await?;
+            get(&context, &route, &request.key)
         };
-        self.context.answer_read(Method::Get, read).await
+        context.answer_read(Method::Get, read).await
     }
 
     async fn delete(
         &self,
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
+        let context = self.admission.of(&request);
         let delete = async {
-            let caller = Caller::of(&request);
             let delete = request.into_inner();
             let bytes = delete.encoded_len();
-            self.context.learn(&delete.collection).await;
-            let routed = route_delete(&self.context, &delete)?;
-            caller.check_deadline()?;
-            let held = self.context.hold(&caller, bytes)?;
-            write(&self.context, &caller, held, routed).await
+            context.wait_for_collection(&delete.collection).await;
+            let routed = route_delete(&context, &delete)?;
+            context.check_deadline()?;
+            let held = context.hold(bytes)?;
+            write(&context, held, routed).await
         };
-        self.context.answer(Method::Delete, delete).await
+        context.answer(Method::Delete, delete).await
     }
 
     async fn expire(
         &self,
         request: Request<v1::ExpireRequest>,
     ) -> Result<Response<v1::ExpireReply>, Status> {
+        let context = self.admission.of(&request);
         let expired = async {
-            let caller = Caller::of(&request);
             let request = request.into_inner();
-            let _held = self.context.hold(&caller, request.encoded_len())?;
-            expire::serve(&self.context, &caller, request).await
+            let _held = context.hold(request.encoded_len())?;
+            expire::serve(&context, request).await
         };
-        self.context.answer(Method::Expire, expired).await
+        context.answer(Method::Expire, expired).await
     }
 
     async fn multi_get(
         &self,
         request: Request<v1::MultiGetRequest>,
     ) -> Result<Response<v1::MultiGetReply>, Status> {
+        let context = self.admission.of(&request);
         let read = async {
-            let caller = Caller::of(&request);
             let request = request.into_inner();
             let bytes = request.encoded_len();
-            self.context.learn(&request.collection).await;
-            let route = read_route(&self.context, &request.collection)?;
-            caller.check_deadline()?;
-            let _held = self.context.hold(&caller, bytes)?;
+            context.wait_for_collection(&request.collection).await;
+            let route = read_route(&context, &request.collection)?;
+            context.check_deadline()?;
+            let _held = context.hold(bytes)?;
             let keys = request.keys.iter().map(AsRef::as_ref);
-            wait_to_read(&self.context, &route, keys, consistency(request.consistency)?).await?;
-            multi_get(&self.context, &route, &request)
+            wait_to_read(&context, &route, keys, consistency(request.consistency)?).await?;
+            multi_get(&context, &route, &request)
         };
-        self.context.answer_read(Method::MultiGet, read).await
+        context.answer_read(Method::MultiGet, read).await
     }
 
     type ExchangeStream = Replies<v1::ExchangeReply>;
@@ -283,12 +291,13 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::ExchangeRequest>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let context = self.admission.of(&request);
         let opened = async {
-            self.admit_stream()?;
-            let (caller, stop) = (Caller::of(&request), self.stop.clone());
-            Ok(exchange::serve(self.context.clone(), caller, request.into_inner(), stop))
+            self.admit_stream(&context)?;
+            // The clone counts references.
+            Ok(exchange::serve(context.clone(), request.into_inner(), self.stop.clone()))
         };
-        self.context.answer(Method::Exchange, opened).await
+        context.open(Method::Exchange, opened).await
     }
 
     type BatchPutStream = Replies<v1::ProduceReply>;
@@ -297,21 +306,18 @@ impl Kv for KvService {
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::BatchPutStream>, Status> {
+        let context = self.admission.of(&request);
         let opened = async {
-            self.admit_stream()?;
-            let (caller, stop) = (Caller::of(&request), self.stop.clone());
-            Ok(produce::serve(
-                BatchCall::BatchPut,
-                self.context.clone(),
-                caller,
-                request.into_inner(),
-                stop,
-            ))
+            self.admit_stream(&context)?;
+            let batches = (BatchCall::BatchPut, produce::Sender::Client);
+            // The clone counts references.
+            let (context, stop) = (context.clone(), self.stop.clone());
+            Ok(produce::serve(batches, context, request.into_inner(), stop))
         };
         // Batches are counted, each by itself; so is a stream that is not opened.
         match opened.await {
             Ok(stream) => Ok(Response::new(stream)),
-            Err(failure) => self.context.answer(Method::BatchPut, async { Err(failure) }).await,
+            Err(failure) => context.open(Method::BatchPut, async { Err(failure) }).await,
         }
     }
 
@@ -321,13 +327,14 @@ impl Kv for KvService {
         &self,
         request: Request<v1::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
+        let context = self.admission.of(&request);
         let opened = async {
-            let caller = Caller::of(&request);
             let stop = self.stop.clone();
-            let stream = scan::serve(&self.context, request.into_inner(), stop).await?;
-            caller.check_deadline()?;
-            Ok(stream)
+            let collection = request.get_ref().collection.clone();
+            let stream = scan::serve(&context, request.into_inner(), stop).await?;
+            context.check_deadline()?;
+            Ok(context.while_readable(stream, collection))
         };
-        self.context.answer_read(Method::Scan, opened).await
+        context.open_read(Method::Scan, opened).await
     }
 }

@@ -1,4 +1,4 @@
-//! The data plane: each handler decodes, authorises, makes one call, encodes.
+//! The data plane: each handler takes the [`Context`] of its request, authorises, makes one call, encodes.
 //!
 //! Does not know: how a write is decided, who leads, what a terminal shows.
 
@@ -6,6 +6,9 @@ mod context;
 mod convert;
 mod exchange;
 mod expire;
+mod forward;
+mod groups;
+mod grpc;
 mod kv;
 mod peer;
 mod produce;
@@ -15,11 +18,15 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod txn;
+mod watch;
 
-pub use context::Context;
+pub use context::{Admission, Context};
 pub use convert::limits as limits_message;
+pub use groups::GroupsService;
+pub use grpc::{AnswerBytes, Identified};
 pub use kv::KvService;
 pub use peer::PeerService;
 pub use status::{to_detail, to_status};
 pub use stream::StreamService;
 pub use txn::TxnService;
+pub use watch::WatchService;

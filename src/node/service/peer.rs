@@ -1,4 +1,4 @@
-//! The service `Peer`: what the other nodes of the cluster ask.
+//! The service `Peer`: requests between nodes.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -11,12 +11,19 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Context, to_status};
+use super::{
+    Admission,
+    kv::Replies,
+    produce::{self, BatchCall},
+    to_status,
+};
 use crate::{
     node::{
+        cluster::let_lead,
+        definitions::{Definition, define_here},
         outcome::Failure,
         raft::Group,
-        security::{Action, Resource},
+        security::{Action, Principal, Resource},
     },
     storage::sequencer::WriteRequest,
 };
@@ -27,26 +34,39 @@ const COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
 /// The service `Peer`.
 #[derive(Clone, Debug)]
 pub struct PeerService {
-    context: Context,
+    admission: Admission,
     stop: CancellationToken,
 }
 
 impl PeerService {
     /// Returns the service of a node; its streams end with `stop`.
-    pub fn new(context: Context, stop: CancellationToken) -> Self {
-        Self { context, stop }
+    pub fn new(admission: Admission, stop: CancellationToken) -> Self {
+        Self { admission, stop }
     }
 
-    fn authorise(&self) -> Result<(), Status> {
-        let allowed = self.context.permits(Action::Replicate, Resource::Cluster);
+    /// Refuses a request from a caller that is not a node of the cluster.
+    fn admit<T>(&self, request: &Request<T>) -> Result<(), Status> {
+        let allowed = self.admission.of(request).permits(Action::Replicate, Resource::Cluster);
         allowed.map_err(|failure| to_status(&failure))
+    }
+
+    /// Serves batches that another node forwards. That node has counted them for its client.
+    fn take_batches(
+        &self,
+        call: BatchCall,
+        request: Request<Streaming<v1::ProduceRequest>>,
+    ) -> Result<Response<Replies<v1::ProduceReply>>, Status> {
+        self.admit(&request)?;
+        let context = self.admission.admit(Principal::Producer, None, None);
+        let batches = (call, produce::Sender::Node);
+        let replies = produce::serve(batches, context, request.into_inner(), self.stop.clone());
+        Ok(Response::new(replies))
     }
 
     /// Returns the replica that a message is for.
     fn group(&self, to: Option<&v1::ReplicaAddress>) -> Result<Arc<Group>, Status> {
-        self.authorise()?;
         let to = to.ok_or_else(|| Status::invalid_argument("the message is for no replica"))?;
-        let node = &self.context.node;
+        let node = &self.admission.node;
         if to.cluster_id != node.cluster_id().as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
@@ -68,15 +88,20 @@ fn stopped(error: String) -> Status {
 #[tonic::async_trait]
 impl Peer for PeerService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::AppendReply, Status>> + Send>>;
+    type BatchPutStream = Replies<v1::ProduceReply>;
+    type ProduceStream = Replies<v1::ProduceReply>;
     type InstallSnapshotStream =
         Pin<Box<dyn Stream<Item = Result<v1::SnapshotReply, Status>> + Send>>;
 
     async fn introduce(
         &self,
-        _request: Request<v1::IntroduceRequest>,
+        request: Request<v1::IntroduceRequest>,
     ) -> Result<Response<v1::IntroduceReply>, Status> {
-        self.authorise()?;
-        let node = &self.context.node;
+        self.admit(&request)?;
+        let node = &self.admission.node;
+        if let Some(peer) = request.into_inner().from {
+            node.connections().announce(peer.node_id, &peer.address);
+        }
         let from = Some(node.introduction());
         Ok(Response::new(v1::IntroduceReply { from, members: node.members() }))
     }
@@ -85,18 +110,29 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::AdmitRequest>,
     ) -> Result<Response<v1::AdmitReply>, Status> {
-        self.authorise()?;
-        let node = &self.context.node;
-        let mut reply = match node.admit(request.into_inner()).await {
-            Ok(node_id) => v1::AdmitReply { node_id, ..Default::default() },
-            Err(failure) if failure.code == ErrorCode::IdentityMismatch => v1::AdmitReply {
-                refused: failure.message.into_owned(),
-                hint: failure.hint.into_owned(),
-                ..Default::default()
-            },
-            // Another node decides, or nobody does at present.
-            Err(failure) => v1::AdmitReply { leader: failure.leader_address, ..Default::default() },
+        self.admit(&request)?;
+        let node = &self.admission.node;
+        let request = request.into_inner();
+        let refuse = |failure: Failure| v1::AdmitReply {
+            refused: failure.message.into_owned(),
+            hint: failure.hint.into_owned(),
+            ..Default::default()
         };
+        let remembered = node.check_remembered(&request);
+        let mut reply = match node.admit(request).await {
+            Ok(node_id) => {
+                v1::AdmitReply { node_id, damage: node.unreadable(), ..Default::default() }
+            }
+            Err(failure) if failure.code == ErrorCode::IdentityMismatch => refuse(failure),
+            // Another node decides, or nobody does at present.
+            Err(failure) => match remembered {
+                // The leader that this node knows may be dead.
+                Err(old_copy) => refuse(old_copy),
+                Ok(()) => v1::AdmitReply { leader: failure.leader_address, ..Default::default() },
+            },
+        };
+        // Another node may lead the metadata shard, and this one others.
+        reply.ends = node.replica_ends();
         reply.cluster_id = Bytes::copy_from_slice(&node.cluster_id());
         Ok(Response::new(reply))
     }
@@ -105,8 +141,8 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::AdoptRequest>,
     ) -> Result<Response<v1::AdoptReply>, Status> {
-        self.authorise()?;
-        let adopted = self.context.node.adopt_into(request.into_inner());
+        self.admit(&request)?;
+        let adopted = self.admission.node.adopt_into(request.into_inner());
         let refused = adopted.err().map(|failure| failure.message.into_owned());
         Ok(Response::new(v1::AdoptReply { refused: refused.unwrap_or_default() }))
     }
@@ -115,7 +151,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        self.authorise()?;
+        self.admit(&request)?;
         let mut requests = request.into_inner();
         let opening = requests.message().await?.unwrap_or_default();
         // The leader opens another stream when the node is back.
@@ -128,6 +164,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::VoteRequest>,
     ) -> Result<Response<v1::VoteReply>, Status> {
+        self.admit(&request)?;
         let request = request.into_inner();
         let group = self.group(request.to.as_ref())?;
         group.vote(&request).await.map(Response::new).map_err(stopped)
@@ -137,6 +174,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::TakeOverRequest>,
     ) -> Result<Response<v1::TakeOverReply>, Status> {
+        self.admit(&request)?;
         let request = request.into_inner();
         let group = self.group(request.to.as_ref())?;
         let refused = group.take_over(&request).await.map_err(stopped)?.unwrap_or_default();
@@ -147,16 +185,46 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::ReadIndexRequest>,
     ) -> Result<Response<v1::ReadIndexReply>, Status> {
+        self.admit(&request)?;
         let group = self.group(request.into_inner().to.as_ref())?;
         let index = group.read_index().await.map_err(stopped)?;
         Ok(Response::new(v1::ReadIndexReply { index }))
+    }
+
+    async fn batch_put(
+        &self,
+        request: Request<Streaming<v1::ProduceRequest>>,
+    ) -> Result<Response<Self::BatchPutStream>, Status> {
+        self.take_batches(BatchCall::BatchPut, request)
+    }
+
+    async fn produce(
+        &self,
+        request: Request<Streaming<v1::ProduceRequest>>,
+    ) -> Result<Response<Self::ProduceStream>, Status> {
+        self.take_batches(BatchCall::Produce, request)
+    }
+
+    async fn hand_over(
+        &self,
+        request: Request<v1::HandOverRequest>,
+    ) -> Result<Response<v1::HandOverReply>, Status> {
+        self.admit(&request)?;
+        let v1::HandOverRequest { to, node } = request.into_inner();
+        self.group(to.as_ref())?;
+        let shard = to.map_or(0, |to| to.shard);
+        let handle = self.admission.node.shard(shard).map_err(|failure| to_status(&failure))?;
+        if handle.leads_group() {
+            let_lead(&self.admission.node, handle, node).await;
+        }
+        Ok(Response::new(v1::HandOverReply {}))
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<v1::SnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        self.authorise()?;
+        self.admit(&request)?;
         let mut requests = request.into_inner();
         let opening = requests.message().await?.and_then(|request| request.message);
         let Some(v1::snapshot_request::Message::Offer(offer)) = opening else {
@@ -171,22 +239,39 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::SharedIndexRequest>,
     ) -> Result<Response<v1::SharedIndexReply>, Status> {
+        self.admit(&request)?;
         let group = self.group(request.into_inner().to.as_ref())?;
         let index = group.index_all_have().map_err(stopped)?;
         Ok(Response::new(v1::SharedIndexReply { index }))
+    }
+
+    async fn define(
+        &self,
+        request: Request<v1::DefineRequest>,
+    ) -> Result<Response<v1::DefineReply>, Status> {
+        self.admit(&request)?;
+        let definition = Definition::from_message(request.into_inner())
+            .ok_or_else(|| Status::invalid_argument("the definition cannot be read"))?;
+        let failure = define_here(&self.admission.node, definition).await.err();
+        let reply = failure.map(|failure| v1::DefineReply {
+            code: failure.code.name().to_owned(),
+            message: failure.to_string(),
+        });
+        Ok(Response::new(reply.unwrap_or_default()))
     }
 
     async fn command(
         &self,
         request: Request<v1::CommandRequest>,
     ) -> Result<Response<v1::CommandReply>, Status> {
+        self.admit(&request)?;
         let v1::CommandRequest { to, commands } = request.into_inner();
-        // Only the leader decides: the write says so where this replica is none.
+        // Only the leader decides: on another replica the write fails with that error.
         self.group(to.as_ref())?;
         let commands: Result<Vec<ShardCommand>, _> =
             commands.into_iter().map(ShardCommand::decode).collect();
         let commands = commands.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let node = &self.context.node;
+        let node = &self.admission.node;
         let request = WriteRequest::Control { commands, timestamp_ms: node.clock().wall_ms() };
         let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
         let shard = to.map_or(0, |to| to.shard);

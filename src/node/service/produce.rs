@@ -1,32 +1,31 @@
 //! `Stream.Produce` and `Kv.BatchPut`: opaque batches in, an acknowledgement or a failure for each out.
 //!
-//! A batch for a collection without key index is checked as a whole and never opened. One for a
-//! collection with it is walked once: each key must belong to the partition.
-//!
-//! Batches are checked and handed on in the order they came. The bytes that are under way are
-//! bounded by the credit the client is told of; a client that sends more is not read from. After a
-//! failure the rest of the partition's window fails by itself: its sequences leave a gap.
+//! Batches are checked and forwarded in the order they came. The bytes that are in progress are
+//! bounded by the client's credit; a client that sends more is not read from. After a failure the
+//! rest of the partition's window fails by itself: its sequences leave a gap.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, produce_reply, produce_request};
-use prkdb_types::{ErrorCode, limits};
+use prkdb_types::{ErrorCode, batch::Keyless, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Status, Streaming};
 
 use super::{
-    context::{Caller, Context},
+    context::Context,
     convert,
+    forward::{OnItsWay, Ways},
     kv::{Replies, stopping},
     status::{to_detail, to_status},
     stream::check_same,
 };
 use crate::{
     node::{
+        batches::write_of,
         core::Submission,
         limits::HeldBytes,
         metrics::Method,
@@ -35,23 +34,19 @@ use crate::{
         router::Route,
         security::Action,
     },
-    storage::sequencer::{CheckedBatch, KeyRules, Keyless, WriteRequest},
+    storage::sequencer::WriteRequest,
 };
 
-/// Batches of one stream under way at once.
+/// Batches of one stream in flight at once.
 const BATCHES_MAX: u32 = 1024;
 /// Two places more: for the opening, and for an error that ends the stream.
-const PLACES: usize = 1026;
-/// A batch may be so many times as large when decompressed, if the largest message allows it.
-const EXPANSION_MAX: usize = 100;
-/// A small batch may be so large when decompressed in any case.
-const DECOMPRESSED_BYTES_MIN: usize = 64 << 10;
+pub(super) const PLACES: usize = 1026;
 
 type Message = Result<v1::ProduceReply, Status>;
-type Sender = mpsc::Sender<(Message, Option<Permits>)>;
+type ReplySender = mpsc::Sender<(Message, Option<Permits>)>;
 
-/// A place in the channel and the batch's share of the credit.
-type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
+/// A place in the channel, the batch's share of the credit, and the pin of its partition's route.
+type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<OnItsWay>);
 
 /// The call a stream came by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,11 +67,19 @@ impl BatchCall {
     }
 }
 
+/// The sender of a stream of batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sender {
+    /// A client: batches for shards that other nodes lead are forwarded.
+    Client,
+    /// Another node, which found that this one leads.
+    Node,
+}
+
 /// Serves one stream.
 pub(super) fn serve(
-    call: BatchCall,
+    (call, sender): (BatchCall, Sender),
     context: Context,
-    caller: Caller,
     requests: Streaming<v1::ProduceRequest>,
     stop: CancellationToken,
 ) -> Replies<v1::ProduceReply> {
@@ -84,11 +87,11 @@ pub(super) fn serve(
     // Ends with its stream.
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(PLACES - 2));
-        let reader = Reader { call, context, caller, replies, places };
+        let reader = Reader { call, sender, context: Arc::new(context), replies, places };
         if let Err(failure) = reader.run(requests, &stop).await
             && let Ok(_all) = reader.places.acquire_many(BATCHES_MAX).await
         {
-            // What was read before is answered. Closed: the client is gone and needs no reason.
+            // Earlier batches are answered. Closed: the client is gone and needs no reason.
             let _sent = reader.replies.try_send((Err(to_status(&failure)), None));
         }
     }));
@@ -101,9 +104,9 @@ pub(super) fn serve(
 /// Reads one stream.
 struct Reader {
     call: BatchCall,
-    context: Context,
-    caller: Caller,
-    replies: Sender,
+    sender: Sender,
+    context: Arc<Context>,
+    replies: ReplySender,
     places: Arc<Semaphore>,
 }
 
@@ -113,7 +116,7 @@ impl Reader {
         mut requests: Streaming<v1::ProduceRequest>,
         stop: &CancellationToken,
     ) -> Result<(), Failure> {
-        let Self { context, replies, .. } = self;
+        let replies = &self.replies;
         let opened = tokio::select! {
             opened = self.open(&mut requests) => opened?,
             () = stop.cancelled() => return Err(stopping()),
@@ -121,6 +124,8 @@ impl Reader {
         let Some((name, collection_id)) = opened else { return Ok(()) };
         let credit = Arc::new(Semaphore::new(limits::STREAM_CREDIT_BYTES));
         let flow = Flow::new();
+        let open = produce_request::Open { collection: name.clone(), collection_id };
+        let mut ways = Ways::new(self.call, open);
         loop {
             let request = tokio::select! {
                 request = requests.message() => request,
@@ -136,8 +141,7 @@ impl Reader {
                 }
                 Ok(None) | Err(_) => return Ok(()),
             };
-            let size = batch.batch.len();
-            let bytes = size.clamp(1, limits::STREAM_CREDIT_BYTES);
+            let bytes = batch.batch.len().clamp(1, limits::STREAM_CREDIT_BYTES);
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             let (Ok(place), Ok(share)) = (
                 Arc::clone(&self.places).acquire_owned().await,
@@ -145,38 +149,66 @@ impl Reader {
             ) else {
                 return Ok(());
             };
-            let responder = Responder {
-                method: self.call.method(),
-                id: batch.id,
-                partition: batch.partition,
-                context: context.clone(),
-                began: context.now(),
-                replies: replies.clone(),
-                permits: Some((place, share)),
-            };
-            // The collection may have been dropped since the stream was opened.
-            let checked = context.node.route(&name).and_then(|route| {
-                check_same(&route, collection_id)?;
-                let held = context.hold(&self.caller, size)?;
-                let (shard, request) = self.check(&route, batch.partition, batch.batch)?;
-                Ok((shard, request, held))
-            });
-            match checked {
-                Ok((shard, request, held)) => {
-                    let reply = responder.into_reply(held);
-                    let bytes = size as u64;
-                    let write = Submission {
-                        request,
-                        from: flow,
-                        bytes,
-                        term: None,
-                        deadline: None,
-                        reply,
-                    };
-                    context.node.submit(shard, write);
-                }
-                Err(failure) => responder.send(Err(failure)),
+            self.take(batch, (place, share, None), (&name, collection_id), flow, &mut ways);
+        }
+    }
+}
+
+impl Reader {
+    /// Passes a batch to the leader of its shard.
+    fn take(
+        &self,
+        batch: produce_request::Batch,
+        permits: Permits,
+        (name, collection_id): (&str, u32),
+        flow: Flow,
+        ways: &mut Ways,
+    ) {
+        let (context, size) = (&self.context, batch.batch.len());
+        let mut responder = Responder {
+            method: self.call.method(),
+            id: batch.id,
+            partition: batch.partition,
+            context: Arc::clone(context),
+            began: context.now(),
+            replies: self.replies.clone(),
+            permits: Some(permits),
+        };
+        // The collection may have been dropped since the stream was opened, or the right revoked.
+        let admitted = context.route(Action::Write, name).and_then(|route| {
+            check_same(&route, collection_id)?;
+            let place = route.place(batch.partition)?;
+            Ok((context.hold(size)?, place.shard, route))
+        });
+        let (held, shard, route) = match admitted {
+            Ok(admitted) => admitted,
+            Err(failure) => return responder.send(Err(failure)),
+        };
+        // If one node leads all shards, clients find it.
+        if self.sender == Sender::Client && !context.node.catalog().leaders.is_empty() {
+            let (elsewhere, on_its_way) = ways.next(&context.node, (batch.partition, shard));
+            if let Some((_, _, kept)) = &mut responder.permits {
+                *kept = Some(on_its_way);
             }
+            if let Some(address) = elsewhere {
+                return ways.hand_on(&context.node, &address, batch.batch, (responder, held));
+            }
+        }
+        match self.check(&route, batch.partition, batch.batch) {
+            Ok((shard, request)) => {
+                let write = Submission {
+                    request,
+                    from: flow,
+                    bytes: size as u64,
+                    term: None,
+                    deadline: None,
+                    // A batch has no condition, so a refusal depends only on its content.
+                    may_arrive_again: false,
+                    reply: responder.into_reply(held),
+                };
+                context.node.submit(shard, write);
+            }
+            Err(failure) => responder.send(Err(failure)),
         }
     }
 }
@@ -186,7 +218,7 @@ fn invalid(message: &'static str) -> Failure {
 }
 
 impl Reader {
-    /// Reads the opening message and answers it. `None`: the client went before it.
+    /// Reads the opening message and answers it. `None`: the client disconnected first.
     async fn open(
         &self,
         requests: &mut Streaming<v1::ProduceRequest>,
@@ -195,7 +227,7 @@ impl Reader {
         let Some(produce_request::Message::Open(open)) = first.message else {
             return Err(invalid("a batch stream must begin with the collection it is for"));
         };
-        self.context.learn(&open.collection).await;
+        self.context.wait_for_collection(&open.collection).await;
         let route = self.context.route(Action::Write, &open.collection)?;
         check_same(&route, open.collection_id)?;
         if self.call == BatchCall::BatchPut && !route.is_keyed() {
@@ -219,47 +251,56 @@ impl Reader {
         number: u32,
         bytes: Bytes,
     ) -> Result<(u32, WriteRequest), Failure> {
-        let place = route.place(number)?;
-        let config = self.context.node.config();
-        let decompressed = bytes.len().saturating_mul(EXPANSION_MAX).max(DECOMPRESSED_BYTES_MIN);
-        let table = &route.table;
-        let partition_of = |key: &[u8]| table.partition(key);
-        let keys = KeyRules {
-            bytes_max: config.max_key,
-            value_bytes_max: config.max_value,
-            records_max: limits::MAX_KEYED_BATCH_RECORDS,
-            decompressed_bytes_max: decompressed.min(config.max_message),
-            number,
-            partition_of: &partition_of,
-            keyless: match self.call {
-                BatchCall::BatchPut => Keyless::Refused,
-                BatchCall::Produce => Keyless::Allowed,
-            },
+        let keyless = match self.call {
+            BatchCall::BatchPut => Keyless::Refused,
+            BatchCall::Produce => Keyless::Allowed,
         };
-        let batch = CheckedBatch::check(bytes, route.is_keyed().then_some(&keys))?;
-        if batch.producer().is_none() {
-            // Without sequences, what follows a failure would not be refused.
+        let (shard, request) = write_of(&self.context.node, route, number, bytes, keyless)?;
+        if request.producer().is_none() {
+            // Without sequences, batches after a failure would not be refused.
             let message = "a batch of a stream must have producer, epoch and sequence";
             return Err(Failure::new(ErrorCode::BatchInvalid, message));
         }
-        let collection = route.collection.id;
-        Ok((place.shard, WriteRequest::Batch { partition: place.partition, collection, batch }))
+        Ok((shard, request))
     }
 }
 
-/// Sends the answer to one batch; dropped unused, it says that nobody knows.
-struct Responder {
+/// Sends the answer to one batch; dropped unused, it reports an unknown outcome.
+pub(super) struct Responder {
     method: Method,
     id: u64,
     partition: u32,
-    context: Context,
+    context: Arc<Context>,
     began: Duration,
-    replies: Sender,
+    replies: ReplySender,
     permits: Option<Permits>,
 }
 
 impl Responder {
-    fn send(mut self, result: Result<Written, Failure>) {
+    /// Returns the number of the batch's partition in its collection.
+    pub(super) fn partition(&self) -> u32 {
+        self.partition
+    }
+
+    /// Passes the answer of another node on.
+    pub(super) fn pass_on(mut self, mut message: produce_reply::Message) {
+        let Some(permits) = self.permits.take() else { return };
+        let id = match &mut message {
+            produce_reply::Message::Ack(ack) => {
+                ack.handed_on = true;
+                &mut ack.id
+            }
+            produce_reply::Message::Failed(failed) => &mut failed.id,
+            _ => return,
+        };
+        *id = self.id;
+        // The other node counts it as well, with its error.
+        self.context.count(self.method, self.began, None);
+        let _sent =
+            self.replies.try_send((Ok(v1::ProduceReply { message: Some(message) }), Some(permits)));
+    }
+
+    pub(super) fn send(mut self, result: Result<Written, Failure>) {
         self.send_once(result);
     }
 
@@ -275,6 +316,7 @@ impl Responder {
                 revision: written.revision,
                 append_time_ms: written.append_time_ms,
                 duplicate: written.kind == WrittenKind::Duplicate,
+                handed_on: false,
             }),
             Err(failure) => produce_reply::Message::Failed(produce_reply::Failed {
                 id,

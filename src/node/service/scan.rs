@@ -24,7 +24,7 @@ use crate::{
 /// A page that has this many bytes is sent. The row that got it there may be as large as a value can
 /// be, and the page must still fit into a message.
 const PAGE_BYTES: usize = 768 << 10;
-/// What a row takes beside its key and value, at most.
+/// Maximum size of a row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 72;
 /// A page has at most this many rows.
 const PAGE_ROWS: usize = 1000;
@@ -37,7 +37,7 @@ struct Part {
     next: Option<(Vec<u8>, Leaf)>,
 }
 
-/// A scan under way.
+/// A scan in progress.
 struct Scan {
     route: Arc<Route>,
     parts: Vec<Part>,
@@ -82,7 +82,7 @@ pub(super) async fn serve(
     request: v1::ScanRequest,
     stop: CancellationToken,
 ) -> Result<Replies<v1::ScanReply>, Failure> {
-    context.learn(&request.collection).await;
+    context.wait_for_collection(&request.collection).await;
     let route = read_route(context, &request.collection)?;
     let consistency = consistency(request.consistency)?;
     let (from, to) = bounds(&request);
@@ -197,15 +197,11 @@ fn row(
     leaf: Leaf,
     keys_only: bool,
 ) -> Result<v1::scan_reply::Row, Failure> {
-    // Numbers in frames rise with those in the collection: they are given out together.
-    let places = &route.collection.partitions;
-    let at = places.binary_search_by_key(&leaf.partition, |place| place.partition).ok();
-    let number = at.and_then(|at| places.get(at));
     let mut row = v1::scan_reply::Row {
         key: key.into(),
         value: bytes::Bytes::new(),
         version: leaf.version,
-        partition: number.map_or(0, |place| place.number),
+        partition: route.number_of(leaf.partition),
         timestamp_ms: 0,
         ..v1::scan_reply::Row::default()
     };

@@ -4,23 +4,26 @@ use std::time::Duration;
 
 use futures_util::stream;
 use prkdb_proto::v1::{self, position::Place, stream_server::Stream};
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    context::{Caller, Context, of_a_read},
+    context::{Admission, Context, of_a_read},
     kv::{Replies, stopping},
     produce::{self, BatchCall},
-    status::to_status,
+    status::{to_detail, to_status},
 };
-use crate::node::{
-    metrics::Method,
-    outcome::Failure,
-    read::{Piece, Position, Reader, resolve},
-    router::Route,
-    security::{Action, Resource},
+use crate::{
+    node::{
+        metrics::Method,
+        outcome::Failure,
+        read::{Piece, Position, Reader, resolve},
+        router::Route,
+        security::{Action, Resource},
+    },
+    storage::Fetched,
 };
 
 /// Bytes of batches in one reply, unless a single batch has more.
@@ -30,13 +33,15 @@ const WAIT_DEFAULT: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Bytes of a fetch that ends by itself.
 const FETCH_BYTES_DEFAULT: u64 = 16 << 20;
+/// How often a stream that follows checks whether its collection has more partitions.
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// Partitions of one request: more are asked for by several.
 const PARTITIONS_MAX: usize = 100_000;
 
 /// The service.
 #[derive(Clone, Debug)]
 pub struct StreamService {
-    context: Context,
+    admission: Admission,
     stop: CancellationToken,
 }
 
@@ -48,18 +53,18 @@ pub(super) fn check_same(route: &Route, collection_id: u32) -> Result<(), Failur
     let name = route.collection.name.as_str();
     let message = format!("collection '{name}' was dropped, and another one has its name");
     Err(Failure::new(ErrorCode::CollectionNotFound, message)
-        .with_hint("begin anew with the new one"))
+        .with_hint("start again with the new collection"))
 }
 
 impl StreamService {
     /// Returns the service of a node. Its streams end when `stop` is cancelled.
-    pub fn new(context: Context, stop: CancellationToken) -> Self {
-        Self { context, stop }
+    pub fn new(admission: Admission, stop: CancellationToken) -> Self {
+        Self { admission, stop }
     }
 
-    async fn open(&self, request: v1::FetchRequest) -> Result<Fetch, Failure> {
-        self.context.learn(&request.collection).await;
-        let route = self.context.route(Action::Read, &request.collection)?;
+    async fn open(&self, context: Context, request: v1::FetchRequest) -> Result<Fetch, Failure> {
+        context.wait_for_collection(&request.collection).await;
+        let route = context.route(Action::Read, &request.collection)?;
         check_same(&route, request.collection_id)?;
         check_count(request.starts.len())?;
         if request.starts.is_empty() {
@@ -70,7 +75,12 @@ impl StreamService {
             .iter()
             .map(|start| Ok((start.partition, position(start.from)?)))
             .collect::<Result<Vec<(u32, Position)>, Failure>>()?;
-        let reader = Reader::open(&self.context.node, &route, &starts).await?;
+        let mut reader = Reader::open(&context.node, &route, &starts).await?;
+        if !request.partition_errors
+            && let Some((_, failure)) = reader.take_failure()
+        {
+            return Err(failure);
+        }
         let wait = request.max_wait_ms.map_or(WAIT_DEFAULT, |ms| Duration::from_millis(ms.into()));
         let end = (!request.follow).then(|| End {
             deadline: Instant::now() + wait.min(WAIT_MAX),
@@ -80,14 +90,29 @@ impl StreamService {
                 bytes => bytes,
             },
         });
-        let (context, stop) = (self.context.clone(), self.stop.clone());
         let collection_id = route.collection.id;
-        Ok(Fetch { context, collection_id, stop, reader, end, bytes: 0, is_over: false })
+        let mut fetch = Fetch {
+            context,
+            collection_id,
+            partitions: 0,
+            stop: self.stop.clone(),
+            reader,
+            partition_errors: request.partition_errors,
+            end,
+            bytes: 0,
+            is_over: false,
+        };
+        fetch.partitions = fetch.count_partitions();
+        Ok(fetch)
     }
 
-    async fn list(&self, request: v1::ListOffsetsRequest) -> Result<v1::ListOffsetsReply, Failure> {
-        self.context.learn(&request.collection).await;
-        let route = self.context.route(Action::Read, &request.collection)?;
+    async fn list(
+        &self,
+        context: &Context,
+        request: v1::ListOffsetsRequest,
+    ) -> Result<v1::ListOffsetsReply, Failure> {
+        context.wait_for_collection(&request.collection).await;
+        let route = context.route(Action::Read, &request.collection)?;
         check_count(request.items.len())?;
         let asked: Vec<(u32, Position)> = if request.items.is_empty() {
             (0..route.table.partitions()).map(|number| (number, Position::Latest)).collect()
@@ -97,7 +122,7 @@ impl StreamService {
             };
             request.items.iter().map(ask).collect::<Result<_, _>>()?
         };
-        let node = &self.context.node;
+        let node = &context.node;
         for shard in route.shards() {
             node.shard(shard)?.read_barrier().await?;
         }
@@ -150,8 +175,12 @@ struct End {
 struct Fetch {
     context: Context,
     collection_id: u32,
+    /// How many partitions the collection had when they were counted last.
+    partitions: u32,
     stop: CancellationToken,
     reader: Reader,
+    /// Whether the others continue when a partition cannot be read.
+    partition_errors: bool,
     /// `None`: it follows.
     end: Option<End>,
     bytes: u64,
@@ -181,8 +210,22 @@ impl Fetch {
                 Some(end) => (end.bytes_max - self.bytes).min(REPLY_BYTES),
                 None => REPLY_BYTES,
             };
-            if let Some(piece) = self.reader.next(usize::try_from(room).unwrap_or(usize::MAX))? {
-                return Ok(Some(self.reply(piece)));
+            let room = usize::try_from(room).unwrap_or(usize::MAX);
+            if let Some(Piece { number, fetched }) = self.reader.next(room) {
+                return match fetched {
+                    Ok(fetched) => Ok(Some(self.reply(number, fetched))),
+                    Err(failure) if self.partition_errors => Ok(Some(self.failed(number, failure))),
+                    Err(failure) => Err(failure),
+                };
+            }
+            if self.reader.is_over() {
+                return Ok(None);
+            }
+            let partitions = self.count_partitions();
+            if self.end.is_none() && partitions > self.partitions {
+                self.partitions = partitions;
+                self.reader.tell_again();
+                continue;
             }
             let deadline = self.end.map(|end| end.deadline);
             let is_enough = self.end.is_some_and(|end| self.bytes >= end.bytes_min);
@@ -192,7 +235,7 @@ impl Fetch {
             let passed = async {
                 match deadline {
                     Some(deadline) => tokio::time::sleep_until(deadline).await,
-                    None => std::future::pending().await,
+                    None => tokio::time::sleep(COUNT_INTERVAL).await,
                 }
             };
             tokio::select! {
@@ -203,10 +246,32 @@ impl Fetch {
         }
     }
 
-    fn reply(&mut self, piece: Piece) -> v1::FetchReply {
-        let Piece { number, fetched } = piece;
+    /// Returns how many partitions the collection has, without those that a shard of this node does not have yet.
+    fn count_partitions(&self) -> u32 {
+        let (node, known) = (&self.context.node, self.partitions);
+        let catalog = node.catalog();
+        let Some(row) = catalog.collections.get(&self.collection_id) else { return known };
+        let is_there = |place: &&PartitionPlace| {
+            node.shard(place.shard).is_ok_and(|handle| handle.shard.hosts(place.partition))
+        };
+        let later = row.partitions.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
+        known + u32::try_from(later.take_while(is_there).count()).unwrap_or_default()
+    }
+
+    /// Reports why a partition cannot be read.
+    fn failed(&self, number: u32, failure: Failure) -> v1::FetchReply {
+        self.context.node.damage().hear(&failure);
+        v1::FetchReply {
+            collection_id: self.collection_id,
+            partition: number,
+            error: Some(to_detail(&of_a_read(failure))),
+            ..v1::FetchReply::default()
+        }
+    }
+
+    fn reply(&mut self, number: u32, fetched: Fetched) -> v1::FetchReply {
         self.bytes += fetched.bytes as u64;
-        self.context.node.metrics().fetched(fetched.bytes as u64);
+        self.context.node.metrics().fetched(self.collection_id, &fetched);
         v1::FetchReply {
             collection_id: self.collection_id,
             partition: number,
@@ -214,6 +279,8 @@ impl Fetch {
             log_start: fetched.bounds.log_start,
             batches: fetched.parts,
             next_offset: fetched.next_offset,
+            partitions: self.partitions,
+            error: None,
         }
     }
 }
@@ -226,25 +293,18 @@ impl Stream for StreamService {
         &self,
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
-        let admitted = self
-            .context
+        let context = self.admission.of(&request);
+        let admitted = context
             .authorise(Action::Observe, Resource::Cluster)
             .and_then(|()| if self.stop.is_cancelled() { Err(stopping()) } else { Ok(()) });
         // Batches are counted, each by itself; so is a stream that is not opened.
         match admitted {
             Ok(()) => {
-                let (caller, stop) = (Caller::of(&request), self.stop.clone());
-                let context = self.context.clone();
-                let requests = request.into_inner();
-                Ok(Response::new(produce::serve(
-                    BatchCall::Produce,
-                    context,
-                    caller,
-                    requests,
-                    stop,
-                )))
+                let batches = (BatchCall::Produce, produce::Sender::Client);
+                let (requests, stop) = (request.into_inner(), self.stop.clone());
+                Ok(Response::new(produce::serve(batches, context, requests, stop)))
             }
-            Err(failure) => self.context.answer(Method::Produce, async { Err(failure) }).await,
+            Err(failure) => context.open(Method::Produce, async { Err(failure) }).await,
         }
     }
 
@@ -254,25 +314,28 @@ impl Stream for StreamService {
         &self,
         request: Request<v1::FetchRequest>,
     ) -> Result<Response<Self::FetchStream>, Status> {
+        let context = self.admission.of(&request);
         let opened = async {
-            let caller = Caller::of(&request);
-            caller.check_deadline()?;
-            let fetch = self.open(request.into_inner()).await?;
+            context.check_deadline()?;
+            let collection = request.get_ref().collection.clone();
+            // The clone counts references.
+            let fetch = self.open(context.clone(), request.into_inner()).await?;
             let replies = stream::unfold(fetch, async |mut fetch| {
                 let reply = fetch.next().await?;
                 Some((reply, fetch))
             });
             let replies: Self::FetchStream = Box::pin(replies);
-            Ok(replies)
+            Ok(context.while_readable(replies, collection))
         };
-        self.context.answer_read(Method::Fetch, opened).await
+        context.open_read(Method::Fetch, opened).await
     }
 
     async fn list_offsets(
         &self,
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsReply>, Status> {
-        let listed = self.list(request.into_inner());
-        self.context.answer_read(Method::ListOffsets, listed).await
+        let context = self.admission.of(&request);
+        let listed = self.list(&context, request.into_inner());
+        context.answer_read(Method::ListOffsets, listed).await
     }
 }

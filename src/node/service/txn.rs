@@ -1,100 +1,138 @@
-//! The service `Txn`: snapshots that a client reads, and commits that rest on them.
+//! The service `Txn`: snapshots that a client reads, and commits that depend on them.
 //!
 //! - `snapshots`: those that are kept, for how long and how many.
 //! - `commit`: from a message to a request of the sequencer.
+//! - `elsewhere`: forwarding to the shard's leader.
 //!
 //! A transaction covers one shard: whatever leads to another is refused, and nothing is applied.
 
 mod commit;
+mod elsewhere;
 mod snapshots;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prkdb_proto::v1::{self, txn_server::Txn};
-use prkdb_types::ErrorCode;
+use prkdb_proto::v1::{self, txn_client::TxnClient, txn_server::Txn};
+use prkdb_types::{ErrorCode, batch::check_key};
 use prost::Message as _;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, transport::Channel};
 
-use self::snapshots::{Kept, Snapshots};
+use self::{
+    elsewhere::Elsewhere,
+    snapshots::{Kept, Snapshots},
+};
 use super::{
-    context::{Caller, Context},
-    convert, kv,
+    context::{Admission, Context},
+    convert, kv, to_status,
 };
-use crate::{
-    node::{
-        metrics::Method,
-        outcome::{Failure, WrittenKind},
-        router::Route,
-        security::{Action, Resource},
-    },
-    storage::sequencer::check_key,
+use crate::node::{
+    metrics::Method,
+    outcome::{Failure, WrittenKind},
+    router::Route,
+    security::{Action, Resource},
 };
 
-/// Most keys of one read.
+/// Maximum number of keys of one read.
 const KEYS_MAX: usize = 4096;
 /// A page that has this many bytes is sent.
 const PAGE_BYTES: usize = 768 << 10;
 /// A page has at most this many rows.
 const PAGE_ROWS: usize = 1000;
-/// What a row takes beside its key and value, at most.
+/// Maximum size of a row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 48;
 
 /// The service.
 #[derive(Debug)]
 pub struct TxnService {
-    context: Context,
+    admission: Admission,
     snapshots: Arc<Snapshots>,
-    /// Lets go what nobody asks for any more; ends with the service.
+    elsewhere: Elsewhere,
+    /// Releases unused snapshots; ends with the service.
     _sweeper: AbortOnDropHandle<()>,
 }
 
 impl TxnService {
     /// Returns the service of a node. Needs a runtime around it.
-    pub fn new(context: Context) -> Self {
+    pub fn new(admission: Admission) -> Self {
         let snapshots = Arc::new(Snapshots::default());
         let sweeper =
             AbortOnDropHandle::new(tokio::spawn(snapshots::sweep(Arc::clone(&snapshots))));
-        Self { context, snapshots, _sweeper: sweeper }
+        Self { admission, snapshots, elsewhere: Elsewhere::default(), _sweeper: sweeper }
     }
 
-    async fn begin_now(&self, request: v1::BeginTxnRequest) -> Result<v1::BeginTxnReply, Failure> {
-        self.context.learn(&request.collection).await;
-        let route = kv::read_route(&self.context, &request.collection)?;
-        check_key(&request.key, self.context.node.config().max_key)?;
+    /// Returns where a transaction is to begin, if another node leads its shard.
+    async fn leader_elsewhere(
+        &self,
+        context: &Context,
+        request: &Request<v1::BeginTxnRequest>,
+    ) -> Option<String> {
+        let begin = request.get_ref();
+        context.wait_for_collection(&begin.collection).await;
+        let route = kv::read_route(context, &begin.collection).ok()?;
+        let handle = context.node.shard(route.of(&begin.key).ok()?.shard).ok()?;
+        elsewhere::leader_of(&context.node, handle, request)
+    }
+
+    async fn begin_now(
+        &self,
+        context: &Context,
+        request: v1::BeginTxnRequest,
+    ) -> Result<v1::BeginTxnReply, Failure> {
+        context.wait_for_collection(&request.collection).await;
+        let route = kv::read_route(context, &request.collection)?;
+        check_key(&request.key, context.node.config().max_key)?;
         let place = route.of(&request.key)?;
-        let handle = self.context.node.shard(place.shard)?;
+        let handle = context.node.shard(place.shard)?;
         handle.read_barrier().await?;
-        // Before the snapshot: what is created between the two it may know, and is refused all the same.
-        let last_collection = self.context.node.catalog().collections.keys().next_back().copied();
+        // Read this before taking the snapshot: a collection created in between is refused, even if
+        // the snapshot has it.
+        let last_collection = context.node.catalog().collections.keys().next_back().copied();
         let last_collection = last_collection.unwrap_or_default();
         let snapshot = Arc::new(handle.shard.snapshot());
         let revision = snapshot.revision();
-        let kept = Kept { shard: place.shard, snapshot, last_collection };
+        let owner = context.principal().name().into();
+        let kept = Kept { shard: place.shard, snapshot, last_collection, owner };
         let kept = self.snapshots.keep(kept, Instant::now()).inspect_err(|failure| {
             if failure.code == ErrorCode::Overloaded {
-                self.context.node.metrics().limit(crate::node::limits::names::TXN_SNAPSHOTS);
+                context.node.metrics().limit(crate::node::limits::names::TXN_SNAPSHOTS);
             }
         })?;
         let idle_ms = u32::try_from(snapshots::IDLE.as_millis()).unwrap_or(u32::MAX);
         Ok(v1::BeginTxnReply { snapshot: kept, revision, shard: place.shard, idle_ms })
     }
 
-    fn read_now(&self, request: &v1::ReadTxnRequest) -> Result<v1::ReadTxnReply, Failure> {
-        let route = kv::read_route(&self.context, &request.collection)?;
+    /// Returns the node that keeps a snapshot, if it is another one and the caller has this right.
+    fn keeper(
+        &self,
+        context: &Context,
+        (action, resource): (Action, Resource<'_>),
+        snapshot: u64,
+    ) -> Result<Option<TxnClient<Channel>>, Status> {
+        context.authorise(action, resource).map_err(|failure| to_status(&failure))?;
+        self.elsewhere.keeper(&context.node, snapshot).transpose()
+    }
+
+    fn read_now(
+        &self,
+        context: &Context,
+        request: &v1::ReadTxnRequest,
+    ) -> Result<v1::ReadTxnReply, Failure> {
+        let route = kv::read_route(context, &request.collection)?;
         if request.keys.len() > KEYS_MAX {
             let message = format!("{} keys, limit {KEYS_MAX} (txn-read-keys)", request.keys.len());
             return Err(Failure::new(ErrorCode::MessageTooLarge, message));
         }
-        let kept = self.snapshots.find(request.snapshot, Instant::now())?;
+        let kept =
+            self.snapshots.find(request.snapshot, context.principal().name(), Instant::now())?;
         kept.check_collection(&route.collection)?;
-        let max_message = self.context.node.config().max_message;
+        let max_message = context.node.config().max_message;
         let mut values = kept.snapshot.values();
         let (mut items, mut bytes) = (Vec::with_capacity(request.keys.len()), 0);
         for key in &request.keys {
-            check_key(key, self.context.node.config().max_key)?;
+            check_key(key, context.node.config().max_key)?;
             let place = route.of(key)?;
             check_shard(&kept, place.shard)?;
             let found = match kept.snapshot.leaf(route.collection.id, key) {
@@ -102,21 +140,26 @@ impl TxnService {
                 None => None,
             };
             bytes += found.as_ref().map_or(0, |found| found.value.len()) + ROW_OVERHEAD_BYTES;
-            // One alone is as a get: it may be older than the limit.
+            // A single value is treated like a get: it may have been written under a higher limit.
             if bytes > max_message && request.keys.len() > 1 {
                 let message = format!("the values are more than {max_message} bytes (max-message)");
                 return Err(Failure::new(ErrorCode::MessageTooLarge, message));
             }
             let found =
-                found.map(|found| convert::value(found, place.number, kept.snapshot.log_time_ms()));
+                found.map(|found| convert::value(found, &route, kept.snapshot.log_time_ms()));
             items.push(v1::read_txn_reply::Item { found });
         }
         Ok(v1::ReadTxnReply { items })
     }
 
-    fn scan_now(&self, request: &v1::ScanTxnRequest) -> Result<v1::ScanTxnReply, Failure> {
-        let route = kv::read_route(&self.context, &request.collection)?;
-        let kept = self.snapshots.find(request.snapshot, Instant::now())?;
+    fn scan_now(
+        &self,
+        context: &Context,
+        request: &v1::ScanTxnRequest,
+    ) -> Result<v1::ScanTxnReply, Failure> {
+        let route = kv::read_route(context, &request.collection)?;
+        let kept =
+            self.snapshots.find(request.snapshot, context.principal().name(), Instant::now())?;
         kept.check_collection(&route.collection)?;
         for shard in route.shards() {
             check_shard(&kept, shard)?;
@@ -130,41 +173,44 @@ impl TxnService {
 
     async fn commit_now(
         &self,
-        caller: &Caller,
+        context: &Context,
         request: v1::CommitTxnRequest,
     ) -> Result<v1::CommitTxnReply, Failure> {
-        self.context.authorise(Action::Observe, Resource::Cluster)?;
+        context.authorise(Action::Observe, Resource::Cluster)?;
         let (bytes, id) = (request.encoded_len(), request.snapshot);
         let kept = match id {
             0 => None,
-            id => Some(self.snapshots.find(id, Instant::now())),
+            id => Some(self.snapshots.find(id, context.principal().name(), Instant::now())),
         };
-        let (shard, request) = commit::request(&self.context, request, kept)?;
-        caller.check_deadline()?;
-        let held = self.context.hold(caller, bytes)?;
-        let written = kv::submit(&self.context, caller, held, shard, request).await;
-        // One that was refused for a while is sent again, and rests on the snapshot still.
+        let (shard, request) = commit::request(context, request, kept)?;
+        context.check_deadline()?;
+        let held = context.hold(bytes)?;
+        let written = {
+            let write = kv::Write { shard, request, may_arrive_again: false };
+            kv::submit(context, held, write).await
+        };
+        // A commit is retried after a temporary refusal, and still needs the snapshot.
         if written.as_ref().err().is_none_or(|failure| is_over(failure.code)) {
-            self.snapshots.let_go(id);
+            self.snapshots.let_go(id, context.principal().name());
         }
-        let written = written.map_err(|failure| self.named(failure))?;
+        let written = written.map_err(|failure| named(context, failure))?;
         Ok(v1::CommitTxnReply {
             revision: written.revision,
             append_time_ms: written.append_time_ms,
             duplicate: written.kind == WrittenKind::Duplicate,
         })
     }
+}
 
-    /// Says the collection of a conflict by its name.
-    fn named(&self, mut failure: Failure) -> Failure {
-        if let Some(conflict) = &mut failure.conflict
-            && let Ok(id) = conflict.collection.parse()
-            && let Some(known) = self.context.node.catalog().collections.get(&id)
-        {
-            known.name.as_str().clone_into(&mut conflict.collection);
-        }
-        failure
+/// Replaces the id of a conflict's collection with its name.
+fn named(context: &Context, mut failure: Failure) -> Failure {
+    if let Some(conflict) = &mut failure.conflict
+        && let Ok(id) = conflict.collection.parse()
+        && let Some(known) = context.node.catalog().collections.get(&id)
+    {
+        known.name.as_str().clone_into(&mut conflict.collection);
     }
+    failure
 }
 
 /// Returns whether an answer ends a transaction.
@@ -172,7 +218,7 @@ fn is_over(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::ConflictDetected | ErrorCode::SnapshotGone | ErrorCode::CrossShard)
 }
 
-/// Refuses what does not lie in the transaction's shard.
+/// Refuses access outside the transaction's shard.
 fn check_shard(kept: &Kept, shard: u32) -> Result<(), Failure> {
     if kept.shard == shard { Ok(()) } else { Err(commit::cross_shard(kept.shard, shard)) }
 }
@@ -205,63 +251,91 @@ impl Txn for TxnService {
         &self,
         request: Request<v1::BeginTxnRequest>,
     ) -> Result<Response<v1::BeginTxnReply>, Status> {
+        let context = self.admission.of(&request);
+        if let Some(leader) = self.leader_elsewhere(&context, &request).await {
+            return self.elsewhere.begin(&context, leader, context.forwarded(request)).await;
+        }
         let begun = async {
-            let caller = Caller::of(&request);
-            caller.check_deadline()?;
-            self.begin_now(request.into_inner()).await
+            context.check_deadline()?;
+            self.begin_now(&context, request.into_inner()).await
         };
-        self.context.answer_read(Method::BeginTxn, begun).await
+        context.answer_read(Method::BeginTxn, begun).await
     }
 
     async fn read(
         &self,
         request: Request<v1::ReadTxnRequest>,
     ) -> Result<Response<v1::ReadTxnReply>, Status> {
+        let context = self.admission.of(&request);
+        let asked = request.get_ref();
+        let right = (Action::Read, Resource::Collection(&asked.collection));
+        if let Some(mut keeper) = self.keeper(&context, right, asked.snapshot)? {
+            return keeper.read(context.forwarded(request)).await;
+        }
         let read = async {
-            let caller = Caller::of(&request);
             let request = request.into_inner();
-            self.context.authorise(Action::Read, Resource::Collection(&request.collection))?;
-            caller.check_deadline()?;
-            let _held = self.context.hold(&caller, request.encoded_len())?;
-            self.read_now(&request)
+            context.authorise(Action::Read, Resource::Collection(&request.collection))?;
+            context.check_deadline()?;
+            let _held = context.hold(request.encoded_len())?;
+            self.read_now(&context, &request)
         };
-        self.context.answer_read(Method::ReadTxn, read).await
+        context.answer_read(Method::ReadTxn, read).await
     }
 
     async fn scan(
         &self,
         request: Request<v1::ScanTxnRequest>,
     ) -> Result<Response<v1::ScanTxnReply>, Status> {
+        let context = self.admission.of(&request);
+        let asked = request.get_ref();
+        let right = (Action::Read, Resource::Collection(&asked.collection));
+        if let Some(mut keeper) = self.keeper(&context, right, asked.snapshot)? {
+            return keeper.scan(context.forwarded(request)).await;
+        }
         let read = async {
-            let caller = Caller::of(&request);
             let request = request.into_inner();
-            self.context.authorise(Action::Read, Resource::Collection(&request.collection))?;
-            caller.check_deadline()?;
-            self.scan_now(&request)
+            context.authorise(Action::Read, Resource::Collection(&request.collection))?;
+            context.check_deadline()?;
+            self.scan_now(&context, &request)
         };
-        self.context.answer_read(Method::ScanTxn, read).await
+        context.answer_read(Method::ScanTxn, read).await
     }
 
     async fn commit(
         &self,
         request: Request<v1::CommitTxnRequest>,
     ) -> Result<Response<v1::CommitTxnReply>, Status> {
-        let committed = async {
-            let caller = Caller::of(&request);
-            self.commit_now(&caller, request.into_inner()).await
-        };
-        self.context.answer(Method::CommitTxn, committed).await
+        let context = self.admission.of(&request);
+        let right = (Action::Observe, Resource::Cluster);
+        if let Some(mut keeper) = self.keeper(&context, right, request.get_ref().snapshot)? {
+            // The keeper may have no cluster key yet, and would then allow everything.
+            for part in &request.get_ref().parts {
+                let action = if part.changes.is_empty() { Action::Read } else { Action::Write };
+                let allowed = context.permits(action, Resource::Collection(&part.collection));
+                allowed.map_err(|failure| to_status(&failure))?;
+            }
+            return keeper.commit(context.forwarded(request)).await;
+        }
+        let committed = async { self.commit_now(&context, request.into_inner()).await };
+        context.answer(Method::CommitTxn, committed).await
     }
 
     async fn rollback(
         &self,
         request: Request<v1::RollbackTxnRequest>,
     ) -> Result<Response<v1::RollbackTxnReply>, Status> {
+        let context = self.admission.of(&request);
+        let snapshot = request.get_ref().snapshot;
+        let right = (Action::Observe, Resource::Cluster);
+        if let Some(mut keeper) = self.keeper(&context, right, snapshot)? {
+            self.elsewhere.forget(snapshot, context.principal().name());
+            return keeper.rollback(context.forwarded(request)).await;
+        }
         let ended = async {
-            self.context.authorise(Action::Observe, Resource::Cluster)?;
-            self.snapshots.let_go(request.into_inner().snapshot);
+            context.authorise(Action::Observe, Resource::Cluster)?;
+            self.snapshots.let_go(snapshot, context.principal().name());
             Ok(v1::RollbackTxnReply {})
         };
-        self.context.answer_read(Method::RollbackTxn, ended).await
+        context.answer_read(Method::RollbackTxn, ended).await
     }
 }

@@ -1,14 +1,13 @@
 //! Numbers and byte strings of a checkpoint, one after the other.
 //!
-//! Counts and places are LEB128; what must be found at a fixed size is little-endian. What is read
-//! allocates no more than the bytes that are there.
+//! Counts and positions are LEB128; fixed-size fields are little-endian. Decoding allocates no more
+//! than the size of the input.
 
 use crate::{bug::bug, log::entry::LogId};
 
-/// Bytes that are not what they should be: a section of a file whose checksum holds, so a defect or a
-/// file of another make.
+/// Invalid content in a section with a valid checksum: a defect, or a foreign file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a section does not read as what its kind says")]
+#[error("a section has invalid content")]
 pub(crate) struct Malformed;
 
 /// Appends to a buffer.
@@ -17,7 +16,7 @@ pub(crate) trait Put {
     fn put_number(&mut self, number: u64);
     /// A signed number, small ones short.
     fn put_signed(&mut self, number: i64);
-    /// Bytes behind their length.
+    /// Bytes after their length.
     fn put_bytes(&mut self, bytes: &[u8]);
     /// The name of an entry.
     fn put_id(&mut self, id: LogId);

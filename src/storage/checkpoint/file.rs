@@ -32,10 +32,10 @@ pub(super) const MAGIC: [u8; 4] = *b"PrkC";
 pub(super) const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 40;
 const SECTION_BYTES: usize = 16;
-/// After so many bytes they are synced, so that the log's syncs find little of it to wait for.
+/// Bytes between two syncs, so that syncs of the log never wait for a large backlog.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// What a section holds.
+/// The kind of a section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// The applied state without windows and keys.
@@ -123,9 +123,9 @@ impl Writer {
 /// Why sections cannot be read.
 #[derive(Debug)]
 pub(super) enum Fault {
-    /// The disk says so.
+    /// An error of the disk.
     Io(io::Error),
-    /// What is there is not what was written.
+    /// The file is damaged.
     Damaged,
     /// A later version wrote it.
     Format(u8),
@@ -173,7 +173,7 @@ impl Reader {
         self.read(&mut head)?;
         let len = u32::from_le_bytes(array_at(&head, 4));
         let number = u32::from_le_bytes(array_at(&head, 8));
-        // A length is believed only within the file.
+        // A length is trusted only within the file.
         if number != self.number || u64::from(len) > self.len.saturating_sub(self.position) {
             return Err(Fault::Damaged);
         }
@@ -195,7 +195,7 @@ impl Reader {
         }
     }
 
-    /// Reads the next section of a kind into `content`; others are passed over and not checked.
+    /// Reads the next section of a kind into `content`; others are skipped and not checked.
     pub(super) fn next_of(&mut self, kind: Kind, content: &mut Vec<u8>) -> Result<(), Fault> {
         loop {
             let mut head = [0; SECTION_BYTES];

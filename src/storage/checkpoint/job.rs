@@ -22,8 +22,8 @@ use crate::{
 
 /// Room that must be left beside a checkpoint: it is not worth a disk that takes no more writes.
 const ROOM_BYTES: u64 = 256 << 20;
-/// As much where one gives room back.
-const ROOM_BYTES_CLEANED: u64 = 8 << 20;
+/// The same for a checkpoint that frees space: on a full disk nothing else may.
+const ROOM_BYTES_CLEANED: u64 = 1 << 20;
 
 /// A shard as it was at one entry.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct Capture {
     pub(crate) is_cleaned: bool,
     /// How many of the segments that were replaced it does not name.
     pub(crate) retired: usize,
-    /// It is, or leads to, room that comes back.
+    /// Whether it frees disk space, now or later.
     pub(crate) gives_back: bool,
     /// About how large it will be.
     pub(crate) bytes_likely: u64,
@@ -68,7 +68,7 @@ pub enum CheckpointDone {
     NoRoom,
 }
 
-/// What a shard hears of it.
+/// The result that is reported to the shard.
 pub type CheckpointResult = Result<CheckpointDone, StorageError>;
 
 impl CheckpointJob {
@@ -149,11 +149,11 @@ pub(crate) fn checkpoint_room() -> u64 {
     ROOM_BYTES
 }
 
-/// Writes a state and the index of its streams as a file, makes it durable and returns its size. The caller
-/// makes its name so.
+/// Writes a state and the index of its streams as a file, makes it durable and returns its size.
+/// The caller syncs the directory.
 ///
 /// # Errors
-/// What the disk says.
+/// Errors of the disk.
 pub(crate) fn write_checkpoint(
     disk: &dyn Disk,
     path: &Path,

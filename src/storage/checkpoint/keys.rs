@@ -1,4 +1,4 @@
-//! A key index as sections: its keys in order, each without what it has in common with the one before.
+//! A key index as sections: its keys in order, each without the prefix that it shares with the one before.
 
 use std::{collections::BTreeMap, io, ops::Bound};
 

@@ -34,12 +34,12 @@ pub(crate) struct Loaded {
     pub(crate) bytes: u64,
 }
 
-/// What was found in a shard's directory.
+/// The contents of a shard's directory.
 #[derive(Debug, Default)]
 pub(crate) struct Opened {
     /// The checkpoint that counts, if it is whole.
     pub(crate) loaded: Option<Loaded>,
-    /// What the manifest says was synced.
+    /// The synced LSN according to the manifest.
     pub(crate) synced_lsn: Lsn,
     /// Manifest or checkpoint were there and are no use: the whole log is read.
     pub(crate) damaged: Option<PathBuf>,
@@ -61,7 +61,7 @@ pub(crate) fn find(
         Found::Missing => return Ok(Opened::default()),
         Found::Damaged => {
             let path = dir.join(manifest::MANIFEST);
-            // What lies there may be all that there is of the state.
+            // These files may be the only copy of the state.
             refuse_history(disk.as_ref(), dir, "one that does not verify")?;
             return Ok(Opened { damaged: Some(path), ..Opened::default() });
         }
@@ -69,7 +69,7 @@ pub(crate) fn find(
     let synced_lsn = manifest.resume.lsn;
     let path = dir.join(checkpoint_name(manifest.resume.log_id, manifest.generation));
     let is_cleaned = manifest.is_cleaned;
-    // What was taken out of the log stands nowhere else.
+    // Only the checkpoint has the effects of cleaned entries.
     let lost = |path: PathBuf, found: &str| StorageError::Corrupt {
         path,
         position: 0,
@@ -184,8 +184,8 @@ fn load_file(
 }
 
 impl Opened {
-    /// Removes what an interrupted or an earlier checkpoint left behind. A damaged one is left for whoever
-    /// wants to look at it, until the next one is written.
+    /// Removes old and incomplete checkpoints. A damaged one stays for inspection until the next
+    /// one is written.
     pub(crate) fn tidy(&self, disk: &dyn Disk, dir: &Path) {
         if self.damaged.is_some() {
             return;

@@ -41,7 +41,7 @@ const HEADER_BYTES: usize = 16;
 /// More than the names of all segments there can be.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// What the file says.
+/// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) shard: u32,
@@ -56,7 +56,7 @@ pub(crate) struct Manifest {
     pub(crate) resume: Resume,
 }
 
-/// What was found of it.
+/// The result of reading the manifest.
 #[derive(Debug)]
 pub(super) enum Found {
     Whole(Box<Manifest>),
@@ -197,7 +197,7 @@ impl Resume {
     fn is_sound(&self) -> bool {
         let (stretches, terms) = (&self.past.stretches, &self.past.terms);
         let last = stretches.last();
-        // Those of the log rise; history segments stand anywhere among them, and once.
+        // Those of the log rise; history segments are anywhere among them, and once.
         let sealed = self.sealed.iter().map(|(number, _)| *number).chain([self.segment]);
         let of_log: Vec<u64> = sealed.clone().filter(|number| !is_history(*number)).collect();
         let of_history: BTreeSet<u64> = sealed.filter(|number| is_history(*number)).collect();
@@ -232,7 +232,7 @@ impl Resume {
 }
 
 impl Resume {
-    /// Returns whether behind each number there is another one.
+    /// Returns whether each number can be incremented without overflow.
     fn leaves_room(&self) -> bool {
         let HardState { vote, purged, .. } = self.hard_state;
         let ids = [Some(self.applied), purged].into_iter().flatten();
@@ -262,7 +262,7 @@ pub(super) fn read(
     Ok(found)
 }
 
-/// Reads a manifest, whosever it is.
+/// Reads a manifest without checking its owner.
 ///
 /// # Errors
 /// [`StorageError::NewerFormat`]; [`StorageError::Io`].
@@ -295,7 +295,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Found, StorageError> {
     Ok(manifest.map_or(Found::Damaged, |manifest| Found::Whole(Box::new(manifest))))
 }
 
-/// Returns the error for what belongs to another shard or cluster.
+/// Returns the error for a file of another shard or cluster.
 fn foreign(path: &Path, manifest: &Manifest, shard: u32, cluster_id: [u8; 16]) -> StorageError {
     let name = |shard: u32, cluster: [u8; 16]| {
         format!("shard {shard} of cluster {:032x}", u128::from_be_bytes(cluster))
@@ -330,7 +330,7 @@ impl Manifest {
     }
 }
 
-/// Returns the manifest that counts, and its size; `None` where there is none.
+/// Returns the manifest that counts, and its size; `None` if there is none.
 ///
 /// # Errors
 /// As [`read`], and [`StorageError::Corrupt`].
@@ -403,7 +403,7 @@ pub(crate) fn stage(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> io::Res
     file.sync_all()
 }
 
-/// Makes the manifest that was written the one that counts. Where this fails, nobody knows which does.
+/// Makes the staged manifest current. After a failure, either manifest may be current.
 pub(crate) fn commit(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.rename(&dir.join(MANIFEST_NEW), &dir.join(MANIFEST))?;
     disk.sync_dir(dir)

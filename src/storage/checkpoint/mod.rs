@@ -1,17 +1,18 @@
 //! Checkpoints: the state of a shard at one entry, so that a start reads the tail of the log and not its
 //! history.
 //!
-//! A checkpoint is written beside the writer: what is small is encoded while the state stands still, of
-//! the key indexes the roots are taken. It is synced under its name before the `MANIFEST` names it, and
-//! an older one is removed after that. Nothing depends on it: a shard whose manifest or checkpoint is
-//! damaged or gone is built from its whole log. But what the manifest says was synced is believed.
+//! A checkpoint is written concurrently with the log: small parts are encoded under the state's
+//! lock, and key indexes from their roots. It is synced before the `MANIFEST` names it, and the
+//! older one is removed after that. A cleaned log cannot be opened without its checkpoint. Any
+//! other shard is rebuilt from its whole log if the manifest or checkpoint is damaged or missing.
+//! The manifest's synced LSN is always trusted.
 //!
 //! The bytes are described in `docs/internals/checkpoints.md`.
 //!
 //! - `codec`: numbers and byte strings.
 //! - `file`: sections with checksums.
 //! - `keys`: a key index as sections.
-//! - `manifest`: what is named, and where reading begins.
+//! - `manifest`: the current files, and where reading begins.
 //! - `job`: writes both. `load`: reads them. `version`: which snapshot a manifest is.
 //! - `renumber`: the segments of another log, under numbers of this one.
 

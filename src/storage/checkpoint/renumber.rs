@@ -1,4 +1,4 @@
-//! Segments that go under other numbers, each byte where it was.
+//! Renumbers segments; positions within them stay.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ impl Renumber {
         self.0.get(&number).map(|(new, _)| *new)
     }
 
-    /// Returns the new number of a segment that has one, and bytes behind a position.
+    /// Returns the new number of a segment that has one, and bytes after a position.
     pub(super) fn of_place(&self, number: u32, position: u32) -> Result<u32, Malformed> {
         let (new, len) = self.0.get(&number.into()).ok_or(Malformed)?;
         if u64::from(position) >= *len {

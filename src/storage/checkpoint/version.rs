@@ -34,7 +34,7 @@ pub struct SnapshotVersion {
     pub manifest: Bytes,
 }
 
-/// A snapshot that was looked at as files.
+/// A snapshot that was examined as files.
 #[derive(Debug)]
 pub struct SnapshotReport {
     /// Which it is.
@@ -126,8 +126,8 @@ impl Fault {
     }
 }
 
-/// Looks at the snapshot that a manifest is, without changing anything: the manifest and every section of the
-/// checkpoint are checked, and that the segments are there and long enough.
+/// Examines the snapshot that a manifest is, without changing anything: the manifest and every
+/// section of the checkpoint are checked, and that the segments are there and long enough.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`], [`StorageError::NewerFormat`], [`StorageError::Io`].

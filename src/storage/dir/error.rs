@@ -22,9 +22,9 @@ pub enum DirError {
     Io {
         /// What was tried.
         action: &'static str,
-        /// With what.
+        /// The file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The system's error.
         source: io::Error,
     },
     /// Another process uses it.
@@ -32,7 +32,7 @@ pub enum DirError {
     Locked {
         /// The directory.
         path: PathBuf,
-        /// Who, as far as is known.
+        /// The holder, as far as known.
         holder: Holder,
     },
     /// It holds something and is not one of ours.
@@ -48,9 +48,9 @@ pub enum DirError {
     WrongKind {
         /// The directory.
         path: PathBuf,
-        /// What it is for.
+        /// Its actual kind.
         found: Kind,
-        /// What it was opened for.
+        /// The expected kind.
         wanted: Kind,
     },
     /// It belongs to another node.
@@ -78,25 +78,25 @@ pub enum DirError {
     NewerFormat {
         /// The file that says so.
         path: PathBuf,
-        /// What it says.
+        /// The format found.
         format: u32,
     },
-    /// A file does not hold what was written.
+    /// A file is damaged.
     #[error("{} is damaged at {position}: expected {expected}, found {found}", .path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
         /// Where, in bytes from its start.
         position: usize,
-        /// What should be there.
+        /// The expected content.
         expected: String,
-        /// What is.
+        /// The actual content.
         found: String,
     },
     /// The identity could not be put into JSON.
     #[error("encode identity")]
     Encode {
-        /// Why.
+        /// The cause.
         source: serde_json::Error,
     },
 }

@@ -1,8 +1,8 @@
 //! The file `IDENTITY`: who a data directory belongs to.
 //!
-//! One line: a JSON object, a space, the CRC32C of the object's bytes as eight hex digits, a newline.
-//! The object's `format` is looked at before its other fields, so that a line of a newer version is
-//! told from a damaged one. The file is written once and never changed.
+//! One line: a JSON object, a space, the CRC32C of the object's bytes as eight hex digits, a
+//! newline. The object's `format` is checked before its other fields, so that a line of a newer
+//! version is distinguished from a damaged one. The file is written once and never changed.
 
 use std::{fmt, io::IoSlice, path::Path};
 
@@ -32,7 +32,7 @@ const LINE_BYTES_MAX: usize = 4096;
 /// ` `, eight hex digits, `\n`.
 const TAIL_BYTES: usize = 10;
 
-/// What uses a data directory.
+/// The kind of program that uses a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -61,7 +61,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Whose directory it is.
+/// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The format of the directory, which it keeps.
@@ -72,7 +72,7 @@ pub struct Identity {
     pub node_id: u64,
     /// Drawn when the directory is created: tells two directories of one node id apart.
     pub incarnation: u64,
-    /// What uses it.
+    /// The kind of program that uses it.
     pub kind: Kind,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: i64,
@@ -94,7 +94,7 @@ struct Object {
     joins: bool,
 }
 
-/// What every version's object has.
+/// The fields that all versions have.
 #[derive(Deserialize)]
 struct Versioned {
     format: u32,
@@ -160,7 +160,7 @@ impl Identity {
             let found = format!("{:?}", tail.escape_ascii().to_string());
             return Err(corrupt(object_len, &format!("checksum {crc:08x}"), found));
         }
-        // The checksum holds from here on: what is wrong was written so.
+        // The checksum is valid, so any later error was written that way.
         let not_json = |error: &serde_json::Error| {
             corrupt(error.column().saturating_sub(1), "an identity", error.to_string())
         };
@@ -192,7 +192,7 @@ impl Identity {
     }
 }
 
-/// Returns the number of exactly so many lower-case hex digits.
+/// Returns the number of exactly this many lower-case hex digits.
 fn parse_hex(text: &str, digits: usize) -> Option<u128> {
     let is_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     (text.len() == digits && text.bytes().all(is_hex))

@@ -1,8 +1,8 @@
 //! The file `LOCK`: one process per data directory.
 //!
-//! What counts is the `flock`, which ends with the process however it ends; the text in the file
-//! (pid, host, boot id, a line each) only tells a second process who holds it. The file is never
-//! removed: two processes must not lock two files of the same name.
+//! The lock is the `flock`, which ends with the process however it ends; the text in the file (pid,
+//! host, boot id, a line each) only tells a second process who holds it. The file is never removed:
+//! two processes must not lock two files of the same name.
 
 use std::{fs, fs::TryLockError, io, io::IoSlice, path::Path, sync::Arc};
 
@@ -22,7 +22,7 @@ pub struct Holder {
     pub pid: Option<u32>,
     /// The name of its host.
     pub host: Option<String>,
-    /// Drawn by its kernel at each start; tells a process id of before a restart.
+    /// Random id of the kernel's boot; identifies process ids from before a reboot.
     pub boot_id: Option<String>,
 }
 
@@ -37,7 +37,7 @@ impl Holder {
     }
 
     /// Returns whether the process is gone or about to go, so that its lock will end by itself.
-    /// False where that cannot be known.
+    /// False if that cannot be known.
     pub fn is_ending(&self) -> bool {
         let this = Self::this_process();
         if self.host != this.host || self.boot_id != this.boot_id {
@@ -60,7 +60,7 @@ impl Holder {
         format!("pid {pid}\nhost {host}\nboot {boot_id}\n")
     }
 
-    /// Takes what it understands: the text may be half written, or be somebody else's.
+    /// Parses what it can: the text may be half written, or come from another program.
     pub(crate) fn from_text(text: &str) -> Self {
         let field = |name: &str| {
             let mut lines = text.lines().filter_map(|line| line.split_once(' '));
@@ -133,7 +133,7 @@ pub(super) fn lock(disk: &dyn Disk, dir: &Path) -> Result<Lock, DirError> {
 }
 
 /// Keeps every process from locking the directory as long as the file returned lives; others may do
-/// the same. Writes nothing. `None` where there is no lock to be taken.
+/// the same. Writes nothing. `None` if there is no lock to be taken.
 pub(super) fn share(disk: &dyn Disk, dir: &Path) -> Result<Option<Lock>, DirError> {
     let path = dir.join(LOCK);
     let failed = |source| io_error("lock", &path, source);
@@ -151,7 +151,7 @@ pub(super) fn share(disk: &dyn Disk, dir: &Path) -> Result<Option<Lock>, DirErro
     }
 }
 
-/// Returns who has the directory locked, without locking it; `None` where nobody has.
+/// Returns the holder of the lock, if any, without taking it.
 pub(super) fn holder(disk: &dyn Disk, dir: &Path) -> Result<Option<Holder>, DirError> {
     let path = dir.join(LOCK);
     let failed = |source| io_error("read", &path, source);

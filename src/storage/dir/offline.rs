@@ -1,14 +1,14 @@
-//! A data directory that is looked at, or mended, while no node runs on it.
+//! A data directory that is inspected or repaired while no node runs on it.
 //!
-//! Reading takes the lock together with other readers and writes nothing, not even the name of who
-//! has it. Changing takes the lock alone, as a node does.
+//! Reading takes the lock together with other readers and writes nothing, not even the holder's
+//! name. Changing takes the lock alone, as a node does.
 
 use std::path::{Path, PathBuf};
 
 use super::{DirError, Holder, Identity, check_ours, io_error, lock, lock::Lock, names};
 use crate::disk::Disk;
 
-/// What a directory is opened for.
+/// The purpose for which a directory is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     /// To be read; no node may start meanwhile.
@@ -19,7 +19,7 @@ pub enum Use {
     Change,
 }
 
-/// A data directory and whose it is.
+/// A data directory and its identity.
 #[derive(Debug)]
 pub struct OfflineDir {
     path: PathBuf,
@@ -29,7 +29,7 @@ pub struct OfflineDir {
     _lock: Option<Lock>,
 }
 
-/// The number is written with so many digits.
+/// The number is written with this many digits.
 const SHARD_DIGITS: usize = 10;
 const SHARD_PREFIX: &str = "shard-";
 
@@ -37,8 +37,8 @@ impl OfflineDir {
     /// Opens a directory that has an identity.
     ///
     /// # Errors
-    /// `Locked` where a process uses it; `WrongDirectory` if it is not ours; `NewerFormat`,
-    /// `Corrupt`; `Io` for everything else, a missing directory or identity too.
+    /// `Locked` if a process uses it; `WrongDirectory` if it is not ours; `NewerFormat`, `Corrupt`;
+    /// `Io` foreverything else, a missing directory or identity too.
     pub fn open(disk: &dyn Disk, path: &Path, usage: Use) -> Result<Self, DirError> {
         check_ours(path, &names(disk, path)?)?;
         let identity = Identity::read(disk, path)?;

@@ -192,7 +192,7 @@ fn a_second_user_is_refused_with_the_pid_until_the_first_is_gone() {
     assert_eq!(code, ErrorCode::Locked);
     assert!(text.contains(&format!("in use by process {}", std::process::id())), "{text}");
     drop(first);
-    // What a process that died left in the file is in nobody's way.
+    // The text of a dead process does not block the lock.
     fs::write(path.join(LOCK), "pid 4194305\nhost elsewhere\nboot none\n".repeat(9)).unwrap();
     drop(open(&path, &NODE_1).unwrap());
     assert_eq!(fs::read_to_string(path.join(LOCK)).unwrap().lines().count(), 3);
@@ -295,8 +295,8 @@ fn an_identity_named_by_a_process_that_died_is_synced_before_it_is_believed() {
     }
 }
 
-/// Opens a new directory on a disk whose syncs of one sort do nothing, and returns how often a power
-/// cut at the end, when the caller was told that the identity is durable, leaves another outcome.
+/// Opens a new directory on a disk whose syncs of one sort do nothing, and returns how often a
+/// power cut at the end, after the identity was reported as durable, leaves another outcome.
 fn lies_caught(calls: Calls) -> usize {
     let path = Path::new("/data");
     let disk = SimDisk::new();

@@ -1,13 +1,13 @@
 //! The disk as storage sees it: files that are written at a position and synced by name.
 //!
 //! Everything the engine does to a file goes through [`Disk`] and [`DiskFile`]. [`RealDisk`] is a
-//! directory of the operating system; the simulated disk loses what was not synced and fails when it
-//! is told to. Both keep the same contract:
+//! directory of the operating system; the simulated disk loses unsynced data and fails on demand.
+//! Both keep the same contract:
 //!
 //! - What a file *contains* is durable after [`DiskFile::sync_data`]; that it has a *name* is durable
 //!   after [`Disk::sync_dir`] of its directory. Neither implies the other.
-//! - A write is complete or an error. After an error nobody knows which part arrived; after a failed
-//!   sync nobody knows what is durable. Nothing here repeats a failed write or sync.
+//! - A write either completes or fails. After a failed write, any part may have been written; after
+//!   a failed sync, any part may be durable. Neither is ever retried.
 //! - A handle stays valid when its file is renamed or removed.
 
 mod read_only;
@@ -27,7 +27,7 @@ use std::{
 pub use read_only::ReadOnlyDisk;
 pub use real::{RealDisk, is_disk_full, is_out_of_files};
 
-/// What a handle to an existing file may be used for.
+/// The access mode of a file handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Reading only.
@@ -52,7 +52,7 @@ pub enum Privacy {
 pub struct Space {
     /// All of it.
     pub total: u64,
-    /// What an unprivileged process may still use.
+    /// The space available to an unprivileged process.
     pub free: u64,
 }
 
@@ -108,19 +108,19 @@ pub trait Disk: Send + Sync + Debug {
     /// Takes all rights to a directory from its group and from others.
     ///
     /// # Errors
-    /// `PermissionDenied` if it belongs to somebody else.
+    /// `PermissionDenied` if it belongs to another user.
     fn make_private(&self, dir: &Path) -> io::Result<Privacy>;
 
     /// Makes the names in a directory durable.
     ///
     /// # Errors
-    /// Whatever the operating system says; the names are then of unknown durability.
+    /// The system's error; the names are then of unknown durability.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Returns the room of the file system that holds the directory.
     ///
     /// # Errors
-    /// Whatever the operating system says.
+    /// The system's error.
     fn space(&self, dir: &Path) -> io::Result<Space>;
 }
 
@@ -131,39 +131,39 @@ pub trait DiskFile: Send + Sync + Debug {
     ///
     /// # Errors
     /// `WriteZero` if the disk takes nothing more; on any error an unknown part was written. A full
-    /// disk or quota is told by [`is_disk_full`].
+    /// disk or quota is recognised by [`is_disk_full`].
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()>;
 
     /// Reads until `into` is full or the file ends, and returns how many bytes were read.
     ///
     /// # Errors
-    /// Whatever the operating system says; `into` then has unknown content.
+    /// The system's error; `into` then has unknown content.
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize>;
 
     /// Returns the length.
     ///
     /// # Errors
-    /// Whatever the operating system says.
+    /// The system's error.
     fn len(&self) -> io::Result<u64>;
 
     /// Cuts the file to a length, or extends it with zeros that have no blocks.
     ///
     /// # Errors
-    /// Whatever the operating system says.
+    /// The system's error.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
     /// Gives blocks to `len` bytes from `from`, extending the file if it is shorter: writing there
     /// later cannot meet a full disk. Bytes that were written keep their content.
     ///
     /// # Errors
-    /// A full disk or quota is told by [`is_disk_full`].
+    /// A full disk or quota is recognised by [`is_disk_full`].
     fn allocate(&self, from: u64, len: u64) -> io::Result<()>;
 
     /// Makes content and length durable (`fdatasync`).
     ///
     /// # Errors
-    /// Whatever the operating system says; what was written since the last sync is then of unknown
-    /// durability, and a second sync that succeeds proves nothing.
+    /// The system's error; what was written since the last sync is then of unknown durability, and
+    /// a second sync that succeeds proves nothing.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Makes content, length and attributes durable (`fsync`).
@@ -172,9 +172,9 @@ pub trait DiskFile: Send + Sync + Debug {
     /// As [`DiskFile::sync_data`].
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Says that bytes will be read soon, so that the disk may fetch them meanwhile. Only a hint.
+    /// Announces that bytes will be read soon, so that the disk may fetch them meanwhile. Only a hint.
     fn will_need(&self, position: u64, len: u64);
 
-    /// Returns the file to map into memory; `None` where there is no file of the operating system.
+    /// Returns the file to map into memory; `None` if there is no file of the operating system.
     fn map_source(&self) -> Option<&File>;
 }

@@ -4,8 +4,8 @@ use std::{ffi::OsString, io, path::Path, sync::Arc};
 
 use super::{Access, Disk, DiskFile, Privacy, Space};
 
-/// Passes on what reads, and refuses the rest. Files are opened for reading alone: a write through a
-/// handle fails by the rules of the disk behind it.
+/// Forwards reads, and refuses changes. Files are opened read-only, so the underlying disk refuses
+/// writes through a handle.
 #[derive(Clone, Debug)]
 pub struct ReadOnlyDisk {
     inner: Arc<dyn Disk>,

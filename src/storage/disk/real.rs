@@ -1,7 +1,7 @@
 //! The disk of the operating system.
 //!
 //! Owns the flags files are opened with and the loops that make a write or a read complete. An
-//! interrupted read or write goes on; a sync is called once. Knows nothing of what is stored.
+//! interrupted read or write continues; a sync is called once. Knows nothing of what is stored.
 
 use std::{
     ffi::OsString,
@@ -19,7 +19,7 @@ use rustix::{
 
 use super::{Access, Disk, DiskFile, Privacy, Space};
 
-/// What Linux takes in one vectored call (`IOV_MAX`).
+/// Maximum slices in one vectored call (`IOV_MAX`).
 const SLICES_PER_CALL_MAX: usize = 1024;
 
 /// The number of btrfs in `statfs(2)`.
@@ -127,20 +127,20 @@ struct RealFile {
 }
 
 impl RealFile {
-    /// Lets btrfs write an empty file where its blocks are: they are reserved for nothing where each write goes
-    /// elsewhere, and a full disk would then meet a write that was promised room.
+    /// Turns off btrfs's copy-on-write for an empty file. Otherwise reserved blocks are useless,
+    /// and an admitted write could hit a full disk.
     fn write_in_place(&self) {
         let kind = rustix::fs::fstatfs(&self.file).ok().map(|found| found.f_type);
         if kind.and_then(|kind| u32::try_from(kind).ok()) != Some(BTRFS) {
             return;
         }
-        // Where it is refused the disk works, but for what it does when it is full.
+        // A failure here matters only when the disk is full.
         let _set = rustix::fs::ioctl_getflags(&self.file)
             .and_then(|flags| rustix::fs::ioctl_setflags(&self.file, flags | IFlags::NOCOW));
     }
 
     /// Extends the file by written zeros: what `fallocate` does, for file systems that lack it.
-    /// What lies within its length stays as it is; a hole there stays one.
+    /// Existing bytes are unchanged; a hole there stays one.
     fn write_zeros_to(&self, end: u64) -> io::Result<()> {
         let mut position = self.len()?;
         while position < end {

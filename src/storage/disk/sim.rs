@@ -1,4 +1,4 @@
-//! A disk in memory that loses what was not synced, fails when told to, and repeats itself exactly.
+//! A deterministic disk in memory that loses unsynced data, and fails on demand.
 //!
 //! The model. A sector of 512 bytes is written whole or not at all, and each unsynced sector by
 //! itself. `sync_data` makes content and length of one file durable, `sync_dir` the names of one
@@ -164,7 +164,7 @@ impl SimDisk {
         self.lock().faults.arm(fault);
     }
 
-    /// Disarms all faults. What failed syncs left in doubt stays so.
+    /// Disarms all faults. Data of failed syncs stays unsynced.
     pub fn heal(&self) {
         self.lock().faults.clear();
     }
@@ -192,7 +192,7 @@ impl SimDisk {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         if let Some(Node::File { durable, seen }) = inner.state.nodes.get_mut(&inode) {
-            // Where both are one, they stay one.
+            // If both are one, they stay one.
             let is_synced = Arc::ptr_eq(durable, seen);
             Arc::make_mut(seen).flip(position, bit);
             if is_synced {

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use prkdb_types::{
     Cleanup, CollectionName, CollectionSettings, KeyIndex, ShardCommand,
     command::{
-        CollectionPut, CommandError, PartitionDrop, PartitionPlace, PartitionPut, ShardChange, Trim,
+        CollectionProperties, CollectionPut, CommandError, PartitionDrop, PartitionPlace,
+        PartitionPut, PreferredLeader, ShardChange, Trim,
     },
 };
 
@@ -20,24 +21,24 @@ pub const CONTROL_PARTITION: u32 = 0;
 /// A row of the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionEntry {
-    /// Its id, given out once.
+    /// Its id, assigned once.
     pub id: u32,
     /// Version of the row; a change must have a higher one.
     pub version: u64,
     /// Its name.
     pub name: CollectionName,
-    /// What it was created with.
+    /// Its settings.
     pub settings: CollectionSettings,
     /// When it was created.
     pub created_ms: i64,
     /// Where its partitions lie, by number.
     pub partitions: Vec<PartitionPlace>,
-    /// The row is kept so that its id and partitions are not given out again.
+    /// The row is kept so that its id and partitions are not assigned again.
     pub is_dropped: bool,
 }
 
 impl CollectionEntry {
-    /// Returns the metadata record that makes the row what it is.
+    /// Returns the metadata record that creates this row.
     pub fn command(&self) -> ShardCommand {
         let put = CollectionPut {
             collection: self.id,
@@ -51,7 +52,7 @@ impl CollectionEntry {
         ShardCommand { id: self.id.into(), version: self.version, change }
     }
 
-    /// Returns the metadata record that tells the shard of a partition what the row says of it.
+    /// Returns the metadata record for the shard of one of the row's partitions.
     pub fn partition_command(&self, place: &PartitionPlace) -> ShardCommand {
         let change = if self.is_dropped {
             ShardChange::PartitionDrop(PartitionDrop { partition: place.partition })
@@ -67,15 +68,15 @@ impl CollectionEntry {
                 retention_bytes: self.settings.retention.bytes.unwrap_or_default(),
             })
         };
-        // A row's version rises with each change: what a shard hears of a partition is that of its row.
+        // A partition's command carries the version of its row, which rises with each change.
         ShardCommand { id: place.partition.into(), version: self.version, change: Some(change) }
     }
 }
 
-/// Partition numbers are given out once for ever; the catalogue remembers each.
+/// Partition numbers are assigned once forever; the catalogue remembers each.
 const PARTITIONS_EVER_MAX: u64 = 1_000_000;
 
-/// Numbers are given out once, and there are no more of them.
+/// Numbers are assigned once, and there are no more of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NumbersGone {
     /// Ids of collections.
@@ -86,7 +87,7 @@ pub enum NumbersGone {
     Partitions,
 }
 
-/// What a command's version is about.
+/// The object that a command's version refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Collection(u64),
@@ -100,6 +101,10 @@ pub struct Catalog {
     pub collections: BTreeMap<u32, CollectionEntry>,
     /// Partitions that this shard hosts, by their number in frames.
     pub partitions: BTreeMap<u32, PartitionPut>,
+    /// The preferred leaders, by shard. Only the metadata shard has them.
+    pub leaders: BTreeMap<u32, u64>,
+    /// Named texts of collections, by collection id. Only the metadata shard has them.
+    pub properties: BTreeMap<u32, BTreeMap<String, String>>,
     by_name: BTreeMap<String, u32>,
     versions: BTreeMap<Subject, u64>,
 }
@@ -113,7 +118,7 @@ impl Catalog {
         if self.next_collection() == u32::MAX { Err(NumbersGone::Collections) } else { Ok(()) }
     }
 
-    /// Asks for the numbers of so many partitions more.
+    /// Asks for the numbers of this many partitions more.
     ///
     /// # Errors
     /// [`NumbersGone`].
@@ -137,12 +142,12 @@ impl Catalog {
         self.versions.get(&Subject::Partition(partition.into())).copied().unwrap_or_default()
     }
 
-    /// Returns the first id that was never given out.
+    /// Returns the first id that was never assigned.
     pub fn next_collection(&self) -> u32 {
         self.collections.last_key_value().map_or(1, |(id, _)| id.saturating_add(1))
     }
 
-    /// Returns the first partition number that was never given out.
+    /// Returns the first partition number that was never assigned.
     pub fn next_partition(&self) -> u32 {
         let given = self.collections.values().flat_map(|entry| &entry.partitions);
         given.map(|place| place.partition.saturating_add(1)).max().unwrap_or(CONTROL_PARTITION + 1)
@@ -153,7 +158,28 @@ impl Catalog {
         self.versions.contains_key(&Subject::Partition(partition.into()))
     }
 
-    /// Applies one command; returns what changed in what this shard hosts.
+    /// Applies a preferred leader.
+    pub(crate) fn prefer(&mut self, PreferredLeader { shard, node }: PreferredLeader) {
+        if node == 0 {
+            self.leaders.remove(&shard);
+        } else {
+            self.leaders.insert(shard, node);
+        }
+    }
+
+    /// Replaces the properties of a collection.
+    pub(crate) fn set_properties(
+        &mut self,
+        CollectionProperties { collection, properties }: CollectionProperties,
+    ) {
+        if properties.is_empty() {
+            self.properties.remove(&collection);
+        } else {
+            self.properties.insert(collection, properties);
+        }
+    }
+
+    /// Applies one command; returns the change to the hosted partitions.
     ///
     /// # Errors
     /// [`CommandError`] if the command cannot be understood: a newer version wrote it.
@@ -189,14 +215,17 @@ impl Catalog {
                         self.by_name.remove(&before);
                     }
                 }
-                if !put.dropped {
+                if put.dropped {
+                    self.properties.remove(&put.collection);
+                } else {
                     self.by_name.insert(folded, put.collection);
                 }
                 Hosting::Unchanged
             }
             ShardChange::PartitionPut(put) => {
-                self.partitions.insert(put.partition, *put);
-                Hosting::Added(*put)
+                let before = self.partitions.insert(put.partition, *put);
+                let was_kept = before.is_some_and(|before| !before.compact);
+                Hosting::Added { put: *put, begins_compaction: put.compact && was_kept }
             }
             ShardChange::PartitionDrop(drop) => {
                 self.partitions.remove(&drop.partition);
@@ -209,11 +238,15 @@ impl Catalog {
     }
 }
 
-/// What a command changed in what the shard hosts.
+/// A command's change to the hosted partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hosting {
     Unchanged,
-    Added(PartitionPut),
+    Added {
+        put: PartitionPut,
+        /// Its older records were all kept until now.
+        begins_compaction: bool,
+    },
     Removed(u32),
     Trimmed(Trim),
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::tree::NEVER;
 
-/// What an entry takes beside its key, about.
+/// Approximate size of an entry without its key.
 const ENTRY_BYTES: usize = 48;
 
 /// The keys of one collection that expire, the next one first.
@@ -40,7 +40,7 @@ impl Due {
         expired.map(|(_, key)| key.as_ref())
     }
 
-    /// Returns the keys that expire behind a time and up to another.
+    /// Returns the keys that expire after a time and up to another.
     pub fn between(&self, after_ms: i64, to_ms: i64) -> impl Iterator<Item = &[u8]> {
         let keys = self.keys.range((after_ms.saturating_add(1), Box::default())..);
         keys.take_while(move |(at, _)| *at <= to_ms).map(|(_, key)| key.as_ref())

@@ -28,7 +28,7 @@ impl KeyRange {
         Self { keys, expired_at_ms: None }
     }
 
-    /// Takes the first key left: replaces the content of `key` by it and returns where its record stands.
+    /// Takes the first key left: replaces the content of `key` by it and returns where its record is.
     pub fn next_into(&mut self, key: &mut Vec<u8>) -> Option<Leaf> {
         loop {
             let leaf = self.keys.next_into(key)?;
@@ -62,7 +62,7 @@ impl Iterator for KeyRange {
         Some((key, leaf))
     }
 
-    /// Reads no key where none is expired.
+    /// Reads no key if none is expired.
     fn count(mut self) -> usize {
         if self.expired_at_ms.is_none() {
             return self.keys.count();

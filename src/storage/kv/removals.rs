@@ -1,12 +1,11 @@
-//! Which keys lost their value of late.
+//! Recently deleted keys.
 //!
-//! The index forgets a key together with its value, so a key without one does not tell whether it had one
-//! since some revision. Who writes a key that was absent in a snapshot must know: another may have written
-//! and deleted it meanwhile. Every tombstone applied is therefore remembered for a while, in log order;
-//! what was forgotten is told as such.
+//! The index forgets a deleted key, so it cannot show whether the key had a value since some
+//! revision. A transaction that writes a key absent from its snapshot needs that: another may have
+//! written and deleted it meanwhile. Recent tombstones are therefore kept, in log order. A query
+//! about older ones returns `Forgotten`.
 //!
-//! It is knowledge of this replica alone and decides nothing that stands in the log: it is not in a
-//! checkpoint.
+//! This memory is local to the replica, and affects no applied entry, so checkpoints omit it.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -14,15 +13,15 @@ use bytes::Bytes;
 
 use crate::bug::bug;
 
-/// Most tombstones remembered.
+/// Maximum number of tombstones remembered.
 pub const REMOVALS_MAX: usize = 64 << 10;
-/// Most bytes of their keys.
+/// Maximum bytes of their keys.
 pub const REMOVAL_BYTES_MAX: usize = 4 << 20;
 
 /// The tombstones that were applied last.
 #[derive(Debug, Default)]
 pub struct Removals {
-    // Looked up by key and never walked: its order reaches nothing.
+    // Never iterated, so its order cannot affect results.
     last: HashMap<(u32, Bytes), u64>,
     order: VecDeque<(u64, (u32, Bytes))>,
     bytes: usize,
@@ -30,7 +29,7 @@ pub struct Removals {
     forgotten: u64,
 }
 
-/// What is known of a key without a value.
+/// The history of a key without a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     /// It had no tombstone since.
@@ -42,7 +41,7 @@ pub enum Since {
 }
 
 impl Removals {
-    /// Returns an empty memory that begins behind `revision`.
+    /// Returns an empty memory that begins after `revision`.
     pub fn after(revision: u64) -> Self {
         Self { forgotten: revision, ..Self::default() }
     }
@@ -64,7 +63,7 @@ impl Removals {
         }
     }
 
-    /// Returns whether a key had a tombstone behind `revision`.
+    /// Returns whether a key had a tombstone after `revision`.
     pub fn since(&self, collection: u32, key: &Bytes, revision: u64) -> Since {
         if bug!(RemovalsIgnored) {
             return Since::Untouched;

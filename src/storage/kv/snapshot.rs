@@ -52,12 +52,12 @@ impl ShardSnapshot {
         self.roots.get(&collection)
     }
 
-    /// Returns where a key's latest record stands, even if it is expired.
+    /// Returns where a key's latest record is, even if it is expired.
     pub(crate) fn latest(&self, collection: u32, key: &[u8]) -> Option<Leaf> {
         self.root(collection)?.get(key)
     }
 
-    /// Returns where a key's latest record stands, unless it is expired.
+    /// Returns where a key's latest record is, unless it is expired.
     pub fn leaf(&self, collection: u32, key: &[u8]) -> Option<Leaf> {
         self.latest(collection, key).filter(|leaf| !leaf.is_expired(self.log_time_ms))
     }
@@ -75,7 +75,7 @@ impl ShardSnapshot {
         values::read(self.segments.get(leaf.segment.into()).as_deref(), leaf)
     }
 
-    /// Returns a reader of what its keys point at.
+    /// Returns a reader of its values.
     pub fn values(&self) -> ValueReader {
         ValueReader::new(&self.segments)
     }

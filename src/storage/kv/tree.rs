@@ -1,9 +1,9 @@
 //! A copy-on-write ordered tree in memory: keys to places in the log.
 //!
-//! One writer changes the [`Tree`]; whoever holds a [`Root`] has the tree as it was when the root was
-//! taken, without a lock and for as long as it likes. Taking a root copies nothing: the writer copies
-//! a page the first time it changes it while a root still holds it, and changes it in place after
-//! that. Many changes between two roots therefore cost one copy of each page they touch.
+//! One writer changes the [`Tree`]; the holder of a [`Root`] has the tree as it was when the root
+//! was taken, without a lock and for as long as it likes. Taking a root copies nothing: the writer
+//! copies a page the first time it changes it while a root still holds it, and changes it in place
+//! after that. Many changes between two roots therefore cost one copy of each page they touch.
 //!
 //! It is a B+ tree of pages of up to 127 entries, a few KiB each. A page keeps its keys in one buffer
 //! with their common prefix cut off, and compares four bytes of each key as a number before it looks
@@ -35,7 +35,7 @@ pub use self::{build::Builder, iter::Iter};
 /// For a key that does not expire.
 pub const NEVER: i64 = i64::MAX;
 
-/// Where the latest record of a key stands, and until when it does.
+/// The position and the expiry of a key's latest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Leaf {
     /// The segment, by its number in the shard's list.
@@ -99,7 +99,7 @@ impl Tree {
         Self { root, bytes }
     }
 
-    /// Returns where a key's latest record stands.
+    /// Returns where a key's latest record is.
     pub fn get(&self, key: &[u8]) -> Option<Leaf> {
         self.root.get(key)
     }
@@ -179,7 +179,7 @@ impl Root {
         self.number
     }
 
-    /// Returns where a key's latest record stands.
+    /// Returns where a key's latest record is.
     pub fn get(&self, key: &[u8]) -> Option<Leaf> {
         self.page.get(key)
     }
@@ -194,12 +194,12 @@ impl Root {
         self.len == 0
     }
 
-    /// Returns whether both are the tree of one moment, as far as can be told without reading it.
+    /// Returns whether both are the tree of one moment, judged by identity alone.
     fn is_same(&self, other: &Self) -> bool {
         self.len == other.len && self.page.is_same(&other.page)
     }
 
-    /// Shows where the latest record of each key stands, in the order of the keys.
+    /// Visits the leaf of each key, in the order of the keys.
     pub fn for_each_leaf(&self, mut see: impl FnMut(Leaf)) {
         self.page.for_each(&mut see);
     }

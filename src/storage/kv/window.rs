@@ -1,4 +1,4 @@
-//! What is remembered of producers, so that a repeated write is answered and not applied again.
+//! The last batches of each producer, so that a repeated write is answered and not applied again.
 //!
 //! Per producer and partition the last 16 batches are kept (the idea is Kafka's KIP-98). The windows
 //! are part of the applied state: every replica keeps and forgets the same ones, in the order of the
@@ -8,9 +8,11 @@ mod saved;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use prkdb_types::{BatchHeader, limits::PRODUCER_WINDOW_BATCHES, sequence_after};
+use prkdb_types::{
+    BatchHeader, command::AnsweredWrite, limits::PRODUCER_WINDOW_BATCHES, sequence_after,
+};
 
-/// A producer that was silent for so long, by the log's time, is forgotten.
+/// A producer that was silent for this long, by the log's time, is forgotten.
 pub const PRODUCER_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// Default for the memory of all windows of a shard.
 pub const PRODUCER_BYTES_MAX: u64 = 64 << 20;
@@ -29,11 +31,11 @@ pub struct ProducerKey {
 pub struct Remembered {
     /// Sequence of its first record.
     pub sequence: i32,
-    /// Records.
+    /// Records; 0 for a write that was answered without one.
     pub count: u32,
     /// The batch's checksum: a repeat has the same bytes.
     pub crc: u32,
-    /// Where it was placed.
+    /// Where it was placed. Without a record: the version that its key had.
     pub base_offset: u64,
     /// The entry that holds it: a revision once it is applied, the sequencer's number before.
     pub entry: u64,
@@ -41,7 +43,21 @@ pub struct Remembered {
     pub append_time_ms: i64,
 }
 
-/// What a producer's batch is to its window.
+impl Remembered {
+    /// Returns the window entry for a write that was answered without a record.
+    pub fn without_record(answered: &AnsweredWrite, entry: u64, append_time_ms: i64) -> Self {
+        Self {
+            sequence: answered.sequence,
+            count: 0,
+            crc: answered.crc,
+            base_offset: answered.version,
+            entry,
+            append_time_ms,
+        }
+    }
+}
+
+/// The result of comparing a batch with its producer's window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowVerdict {
     /// The next one.
@@ -71,7 +87,7 @@ impl Window {
         Self { epoch, batches: VecDeque::new() }
     }
 
-    /// Returns what a batch with `header` is to `window`.
+    /// Compares a batch with `header` against `window`.
     pub fn judge(window: Option<&Self>, header: &BatchHeader) -> WindowVerdict {
         let starts = header.base_sequence == 0;
         let Some(window) = window else {
@@ -83,7 +99,8 @@ impl Window {
         if header.producer_epoch > window.epoch {
             return if starts { WindowVerdict::Next } else { WindowVerdict::Gap(0) };
         }
-        let same = window.batches.iter().find(|known| known.sequence == header.base_sequence);
+        let mut with_records = window.batches.iter().filter(|known| known.count > 0);
+        let same = with_records.find(|known| known.sequence == header.base_sequence);
         if let Some(known) = same {
             let is_repeat = known.count == header.record_count() && known.crc == header.crc;
             return if is_repeat { WindowVerdict::Repeat(*known) } else { WindowVerdict::Reused };
@@ -94,6 +111,15 @@ impl Window {
         } else {
             WindowVerdict::Gap(expected)
         }
+    }
+
+    /// Returns the answer of a write that got one without a record, if this is another attempt of it.
+    pub fn answered(&self, header: &BatchHeader) -> Option<Remembered> {
+        let is_same = |known: &&Remembered| {
+            (known.count, known.sequence, known.crc) == (0, header.base_sequence, header.crc)
+        };
+        let is_epoch = self.epoch == header.producer_epoch;
+        self.batches.iter().find(is_same).filter(|_| is_epoch).copied()
     }
 
     /// Remembers a batch that was accepted.
@@ -122,7 +148,7 @@ impl Window {
 #[derive(Debug)]
 pub struct Windows {
     by_producer: BTreeMap<ProducerKey, Touched>,
-    /// Who wrote when, oldest first: the order of forgetting.
+    /// Producers by their last write, oldest first: the order of eviction.
     by_touch: BTreeMap<u64, ProducerKey>,
     next_touch: u64,
     bytes: u64,
@@ -158,7 +184,7 @@ impl Windows {
         self.by_producer.len()
     }
 
-    /// Remembers a batch, and forgets who was silent longest where room or time ran out.
+    /// Remembers a batch, and evicts the longest-idle producers beyond the limits of memory and age.
     pub fn push(&mut self, key: ProducerKey, epoch: i16, batch: Remembered) {
         let touch = self.next_touch;
         self.next_touch += 1;

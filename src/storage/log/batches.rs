@@ -8,6 +8,7 @@ use std::sync::{
 use prkdb_types::{
     BatchError, Compression, DecompressLimit, RecordView, Records,
     batch::{Batch, BatchHeader, HEAD_LEN, HEADER_LEN},
+    limits::MAX_DECOMPRESSED_BATCH,
 };
 
 use super::{header::array_at, segments::Segment};
@@ -26,14 +27,13 @@ pub(super) enum Trust {
 /// Size of a cell, and of a small batch.
 const CELL_BYTES: u64 = 4096;
 
-/// A decompressed batch has at most this many bytes: the largest message there can be.
-const DECOMPRESS_LIMIT: DecompressLimit = DecompressLimit::new(64 << 20);
+const DECOMPRESS_LIMIT: DecompressLimit = DecompressLimit::new(MAX_DECOMPRESSED_BATCH);
 /// Read this much at once where the length is not known: a single put fits.
 const FIRST_READ_BYTES: usize = 512;
 
 impl Segment {
-    /// Looks at the record that begins at `start` in the batch at `position`. Of the batch no more is read
-    /// than it takes.
+    /// Examines the record that begins at `start` in the batch at `position`. Of the batch no more
+    /// is read than it takes.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -56,7 +56,7 @@ impl Segment {
                     let records = Records::part_of(&header, self.read(place, len)?);
                     return Ok(look(&records.get_at(0).map_err(wrong)?));
                 }
-                // Whoever reads the batch whole says what is wrong with it.
+                // Reading the whole batch reports the error.
                 _ => {}
             }
         }
@@ -77,7 +77,7 @@ impl Segment {
         let Some(header) = BatchHeader::peek(&self.look(position, HEADER_LEN)?) else {
             return Ok(None);
         };
-        // The length field of a batch counts what stands behind it.
+        // The length field of a batch counts the bytes after it.
         let batch_len = usize::try_from(header.length).unwrap_or_default().saturating_add(12);
         let is_plain = matches!(header.compression(), Ok(Compression::None));
         if !is_plain || batch_len <= FIRST_READ_BYTES {
@@ -96,13 +96,13 @@ impl Segment {
         if first.len() < HEAD_LEN {
             return Err(self.corrupt(position, "a batch", "the end of the file"));
         }
-        // The length field of a batch counts what stands behind it.
+        // The length field of a batch counts the bytes after it.
         let len = usize::try_from(u32::from_be_bytes(array_at(&first, 8))).unwrap_or(usize::MAX);
         let total = len.saturating_add(12);
         let bytes = if total <= first.len() {
             first.slice(..total)
         } else {
-            // A length behind the end of the file gives what is there, which is no batch.
+            // A length after the end of the file gives what is there, which is no batch.
             self.read(position, total)?
         };
         let batch = Batch::parse(bytes)
@@ -111,11 +111,11 @@ impl Segment {
         Ok(batch)
     }
 
-    /// Returns how many batches from the first on are what was written; those of a segment that was checked are not
-    /// looked at.
+    /// Returns how many leading batches are intact. Batches of a checked segment are not verified
+    /// again.
     ///
     /// # Errors
-    /// That the first is not.
+    /// The first batch is damaged.
     pub(crate) fn count_sound(
         &self,
         positions: impl ExactSizeIterator<Item = u32>,

@@ -1,4 +1,4 @@
-//! Decoding the body of an entry: every length is checked before it is believed.
+//! Decoding the body of an entry: every length is checked before it is trusted.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use crate::bug::bug;
 pub enum BodyFault {
     /// The checksum of the body, or of the batch in this frame.
     Checksum {
-        /// What is stored.
+        /// The stored checksum.
         expected: u32,
-        /// What the bytes give.
+        /// The computed checksum.
         found: u32,
     },
     /// The checksum holds and a length or field contradicts another.
@@ -42,10 +42,10 @@ pub enum Check {
     Body,
 }
 
-/// Decodes what stands behind `header`. `body` has the body and its padding, and nothing more.
+/// Decodes the body after `header`. `body` has the body and its padding, and nothing more.
 ///
 /// # Errors
-/// Says what does not verify.
+/// The part that fails verification.
 pub fn decode_body(
     header: &EntryHeader,
     body: &Bytes,
@@ -95,7 +95,7 @@ pub(super) struct DamagedFrame {
 /// Returns the frames of an entry whose batches do not verify; those of a control entry are none.
 ///
 /// # Errors
-/// That not even the frames can be told.
+/// The frames cannot be decoded.
 pub(super) fn damaged_frames(
     header: &EntryHeader,
     body: &Bytes,
@@ -128,7 +128,7 @@ struct FrameHead {
     end: usize,
 }
 
-/// Returns how many bytes stand before the batches, and the heads of the frames, once the checksum over them holds.
+/// Returns how many bytes are before the batches, and the heads of the frames, once the checksum over them holds.
 fn checked_heads(
     header: &EntryHeader,
     body: &Bytes,

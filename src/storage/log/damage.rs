@@ -1,8 +1,7 @@
-//! What of a segment is damaged: found from its bytes in order, by every checksum and by the chain that leads from entry
-//! to entry.
+//! Finds damage in a segment, by checking every checksum and the chain of entries in order.
 //!
-//! Reading goes on behind each damaged place, so that all of them are named, with the records that are lost there. What
-//! is given must end where the last entry does.
+//! Reading continues after each damaged place, so that all of them are named, with the records that
+//! are lost there. The input must end where the last entry does.
 
 use std::{fmt, ops::ControlFlow};
 
@@ -19,7 +18,7 @@ use super::{
 /// Files are read in pieces of this size.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// Nothing writes an entry that is larger: a header that says so is not believed.
+/// Nothing writes an entry that is larger: a header that says so is not trusted.
 const ENTRY_BYTES_MAX: u64 = 256 << 20;
 
 /// A place that is not as it was written.
@@ -27,11 +26,11 @@ const ENTRY_BYTES_MAX: u64 = 256 << 20;
 pub struct Damaged {
     /// Where in the file it begins.
     pub position: u64,
-    /// What stood there.
+    /// The lost content.
     pub lost: Lost,
 }
 
-/// What stood at a damaged place.
+/// The content lost at a damaged place.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lost {
     /// Records of a partition of the shard.
@@ -48,7 +47,7 @@ pub enum Lost {
         /// Its index.
         index: u64,
     },
-    /// So many bytes; what was in them cannot be told.
+    /// This many bytes of unknown content.
     Bytes(u64),
 }
 
@@ -81,11 +80,11 @@ pub struct DamageScan {
     log_id: u64,
     number: u64,
     seed: Seed,
-    /// What was given and not read yet.
+    /// Input that is not processed yet.
     rest: BytesMut,
     /// Where in the file that begins.
     position: u64,
-    /// The CRC that the next entry names; `None` where what stands before it is damaged.
+    /// The CRC that the next entry names; `None` after damage.
     prev_crc: Option<u32>,
     lsn: Lsn,
     /// Where the bytes begin that no entry was found in.
@@ -126,7 +125,7 @@ impl DamageScan {
         while self.step() {}
     }
 
-    /// Passes over bytes that the disk does not give.
+    /// Skips bytes that cannot be read.
     pub fn skip(&mut self, count: u64) {
         self.lost_from.get_or_insert(self.position);
         self.has_lost = true;
@@ -134,13 +133,13 @@ impl DamageScan {
         self.rest.clear();
     }
 
-    /// Returns what was found since it was asked last.
+    /// Returns the damage found since the last call.
     pub fn take(&mut self) -> Vec<Damaged> {
         std::mem::take(&mut self.found)
     }
 
-    /// Ends behind the last entry; returns how many entries could be read, and what was found since it was asked
-    /// last.
+    /// Ends after the last entry; returns how many entries could be read, and the damage found
+    /// since the last call.
     pub fn finish(mut self) -> (u64, Vec<Damaged>) {
         if !self.rest.is_empty() {
             self.lose(self.rest.len());
@@ -157,7 +156,7 @@ impl DamageScan {
         self.finish()
     }
 
-    /// Reads one thing; false where more bytes are needed for it.
+    /// Reads one thing; false if more bytes are needed for it.
     fn step(&mut self) -> bool {
         if self.position < SEGMENT_HEADER_BYTES as u64 {
             return self.page();
@@ -216,7 +215,7 @@ impl DamageScan {
         true
     }
 
-    /// Passes over bytes that belong to no entry.
+    /// Skips bytes that belong to no entry.
     fn lose(&mut self, count: usize) {
         self.lost_from.get_or_insert(self.position);
         self.has_lost |= !is_zero(self.rest.get(..count).unwrap_or(&self.rest));
@@ -241,10 +240,10 @@ impl DamageScan {
     }
 }
 
-/// Hears after each piece how many bytes were read, and may wait. `Break` gives the reading up.
+/// Called after each piece with the bytes read, and may wait. `Break` stops the reading.
 pub(crate) type Pace<'a> = dyn FnMut(u64) -> ControlFlow<()> + 'a;
 
-/// What stands at the end of the bytes that are read.
+/// How the input ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EndsWith {
     /// The last entry.
@@ -253,8 +252,8 @@ pub(crate) enum EndsWith {
     Prepared,
 }
 
-/// Reads a segment up to `end`, and tells what is damaged; returns how many entries could be read. What the disk does not
-/// give is damaged too.
+/// Reads a segment up to `end`, and reports damage, including read errors. Returns the number of
+/// readable entries.
 pub(crate) fn read_for_damage(
     (log_id, segment): (u64, &Segment),
     (end, ends_with): (u64, EndsWith),

@@ -53,7 +53,7 @@ pub struct Frame {
     pub batch: Batch,
 }
 
-/// What the sequencer accepted, as one unit.
+/// Accepted writes, as one unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The term the sequencer decided in.
@@ -66,7 +66,7 @@ pub struct Write {
     pub frames: Vec<Frame>,
 }
 
-/// What an entry carries.
+/// The payload of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// Nothing: a new leader's first entry.
@@ -77,14 +77,14 @@ pub enum Payload {
     Membership(Bytes),
 }
 
-/// An entry as it stands in the log. A clone shares its payload.
+/// An entry as it is in the log. A clone shares its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Its name on all replicas.
     pub id: LogId,
-    /// The chain of its sequencer was broken: its frames are for nobody.
+    /// The chain of its sequencer was broken: its frames are ignored.
     pub is_void: bool,
-    /// What it carries.
+    /// Its payload.
     pub payload: Payload,
 }
 

@@ -1,4 +1,4 @@
-//! What is said of bytes of a segment that are not what was written.
+//! Errors for damaged bytes of a segment.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! The groups of entries that a driver writes and syncs.
 //!
-//! One group is under way at a time; what arrives meanwhile makes the next one. A group's entries count as durable when
-//! [`Log::flushed`] hears that its sync returned, and not before. A failed write or sync ends the log: nothing is written
-//! after it, nothing is tried again.
+//! One group is in progress at a time; entries that arrive meanwhile form the next one. A group's
+//! entries count as durable when [`Log::flushed`] learns that its sync returned, and not before. A
+//! failed write or sync ends the log: nothing is written after it, nothing is tried again.
 
 use std::{io, sync::Arc};
 
@@ -19,8 +19,8 @@ use super::{
 use crate::{StorageError, bug::bug};
 
 impl Log {
-    /// Cuts the next group. `None`: nothing waits, a group is under way, the log has failed, or no
-    /// prepared segment has room yet ([`Log::next_prepare`] then has work).
+    /// Cuts the next group. `None`: nothing waits, a group is in progress, the log has failed, or
+    /// no prepared segment has room yet ([`Log::next_prepare`] then has work).
     pub fn next_flush(&mut self) -> Option<FlushJob> {
         if self.has_failed || self.group_in_flight {
             return None;
@@ -28,7 +28,7 @@ impl Log {
         let first_bytes = self.pending.front()?.bytes;
         let is_rolling = !self.active.as_ref().is_some_and(|active| active.has_room(first_bytes));
         if is_rolling && self.unsynced.is_some() {
-            // What is not synced lies in one segment, as one group's would.
+            // Keep all unsynced entries in one segment, as with a single group.
             return None;
         }
         if is_rolling {
@@ -39,7 +39,7 @@ impl Log {
         Some(job)
     }
 
-    /// Hears how a group ended, and returns the highest number that is now synced.
+    /// Records how a group ended, and returns the highest number that is now synced.
     ///
     /// # Errors
     /// [`StorageError::Io`]: the log has failed. Every waiter's outcome is unknown, and the process
@@ -66,7 +66,7 @@ impl Log {
         }
     }
 
-    /// Goes on in the next prepared segment that has room for an entry.
+    /// Continues in the next prepared segment that has room for an entry.
     fn roll(&mut self, entry_bytes: u64) -> Option<()> {
         let next = self.preparation.take(SEGMENT_HEADER_BYTES as u64 + entry_bytes)?;
         if let Some(full) = self.active.take() {
@@ -105,7 +105,7 @@ impl Log {
         };
         while let Some(front) = self.pending.front()
             && active.has_room(front.bytes)
-            // A SYNC speaks for what was synced before its own group was begun.
+            // A SYNC vouches for the entries synced before its own group began.
             && (job.entries == 0 || front.item != Item::Control(Control::Sync))
             && (job.entries == 0 || job.bytes + front.bytes <= self.options.group_bytes_max)
             && let Some(next) = self.pending.pop_front()
@@ -143,7 +143,7 @@ impl Log {
     fn header_if_new(&self) -> Option<SegmentHeader> {
         let active = self.active.as_ref().filter(|active| active.position == 0)?;
         let first = self.pending.front()?;
-        // The first replicated entry stands at or after the one this group begins with.
+        // The first replicated entry is at or after the one this group begins with.
         let first_index = self.pending.iter().find_map(|pending| match &pending.item {
             Item::Entry(entry) => Some(entry.id.index),
             Item::Control(_) => None,

@@ -35,13 +35,13 @@ const MAGIC: [u8; 4] = *b"PrkE";
 pub const FORMAT: u8 = 1;
 const FLAG_VOID: u16 = 1;
 
-/// LSNs, terms and indexes lie below it, so that the one behind is a number too.
+/// Upper bound of LSNs, terms and indexes, so that adding one cannot overflow.
 pub(crate) const NUMBERS_END: u64 = 1 << 63;
 
 /// A log sequence number: names an entry of one replica's log. Starts at 1; 0 means none.
 pub type Lsn = u64;
 
-/// What an entry is.
+/// The kind of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A new leader's first entry.
@@ -52,7 +52,7 @@ pub enum Kind {
     Membership,
     /// A control entry: this replica's vote.
     Vote,
-    /// A control entry: entries behind an index are gone.
+    /// A control entry: entries after an index are gone.
     Truncate,
     /// A control entry: the purge mark.
     Purge,
@@ -123,9 +123,9 @@ impl Seed {
 /// A decoded header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
-    /// What the entry is.
+    /// The kind of the entry.
     pub kind: Kind,
-    /// The chain of its sequencer was broken: it has no frames for anybody.
+    /// The chain of its sequencer was broken: its frames are ignored.
     pub is_void: bool,
     /// Length of the body without padding.
     pub body_len: u32,
@@ -156,9 +156,9 @@ pub enum HeaderFault {
     Magic,
     /// Checksum: expected by the header, found over its bytes.
     Checksum {
-        /// What the header says.
+        /// The stored checksum.
         expected: u32,
-        /// What its bytes give.
+        /// The computed checksum.
         found: u32,
     },
     /// The checksum holds, and the format is one this version does not know.
@@ -219,7 +219,7 @@ impl EntryHeader {
     /// Decodes a header and returns it with its CRC.
     ///
     /// # Errors
-    /// Says why the bytes are none.
+    /// Why the bytes are not a header.
     pub fn decode(
         bytes: &[u8; ENTRY_HEADER_BYTES],
         seed: &Seed,

@@ -1,10 +1,10 @@
 //! History segments: what cleaning leaves of segments that Raft does not read any more.
 //!
-//! They hold entries as the log does, each with its name and time, in the order of the log; but records,
-//! frames and entries that nobody can need any more are left out. A history segment takes the place of
-//! the segments that it was made of. It is written once, synced, and never written to again. Its first
-//! page is that of a segment; it names no predecessor, since not the pages but the manifest says which
-//! history segments a log has, and in which order.
+//! They hold entries as the log does, each with its name and time, in the order of the log; but
+//! records, frames and entries that are garbage are left out. A history segment takes the place of
+//! the segments that it was made of. It is written once, synced, and never written to again. Its
+//! first page is that of a segment; it names no predecessor, since not the pages but the manifest
+//! says which history segments a log has, and in which order.
 
 use std::{
     io::{self, IoSlice},
@@ -29,7 +29,7 @@ use crate::{StorageError, bug::bug, disk::Disk};
 pub(crate) const HISTORY_FIRST: u64 = 1 << 31;
 /// Entries are written in pieces of about this size.
 const PIECE_BYTES: u64 = 1 << 20;
-/// After so many bytes they are synced, so that the log's syncs find little of it to wait for.
+/// Bytes between two syncs, so that syncs of the log never wait for a large backlog.
 const SYNC_BYTES: u64 = 8 << 20;
 
 /// Returns whether a segment was made by cleaning.
@@ -37,7 +37,7 @@ pub(crate) fn is_history(number: u64) -> bool {
     number >= HISTORY_FIRST
 }
 
-/// Whose log a history segment is of.
+/// The log that a history segment belongs to.
 #[derive(Clone, Debug)]
 pub(crate) struct Home {
     pub(crate) disk: Arc<dyn Disk>,
@@ -69,11 +69,11 @@ impl HistoryWriter {
     /// Begins one.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Errors of the disk.
     pub(crate) fn create(home: &Home, number: u64) -> Result<Self, StorageError> {
         let path = home.path(number);
         let failed = |source| StorageError::io("create history segment", &path)(source);
-        // What an interrupted cleaning left under the name is nobody's.
+        // Discard the leftover of an interrupted cleaning.
         match home.disk.remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
@@ -111,10 +111,10 @@ impl HistoryWriter {
         })
     }
 
-    /// Adds what is left of an entry that had this header; returns where it begins.
+    /// Adds the live part of an entry that had this header; returns where it begins.
     ///
     /// # Errors
-    /// What the disk says.
+    /// Errors of the disk.
     pub(crate) fn push(&mut self, header: &EntryHeader, entry: Entry) -> Result<u64, StorageError> {
         // Numbers rise here too, though some may be those of another replica's log.
         self.lsn = header.lsn.max(self.lsn + 1);
@@ -153,7 +153,7 @@ impl HistoryWriter {
     /// Makes it durable and returns it.
     ///
     /// # Errors
-    /// What the disk says: it is given up then.
+    /// Errors of the disk; the segment is then abandoned.
     pub(crate) fn finish(mut self, home: &Home) -> Result<Arc<Segment>, StorageError> {
         match self.make_durable(home) {
             Ok(()) => Ok(Arc::new(self.segment)),
@@ -175,9 +175,9 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Gives it up.
+    /// Abandons the segment.
     pub(crate) fn abandon(self, disk: &dyn Disk) {
-        // What stays is removed by the next cleaning of that number, or the next start.
+        // A leftover file is removed by the next cleaning of that number, or the next start.
         let _removed = disk.remove(&self.segment.path);
     }
 }
@@ -191,7 +191,7 @@ pub(crate) struct Entries {
 enum Places {
     /// Where each of them begins.
     Known(std::vec::IntoIter<u32>),
-    /// One behind the other, from one place to another.
+    /// One after the other, from one place to another.
     Dense(u64, u64),
 }
 

@@ -1,7 +1,7 @@
 //! Where the entries of a log lie: one slot of eight bytes per Raft index, and the terms as runs.
 //!
 //! Slots of entries that a checkpoint covers are dropped: of those only the segment is kept, as
-//! stretches, and who wants one reads the segment.
+//! stretches, and a lookup reads the segment.
 
 use std::collections::VecDeque;
 
@@ -30,7 +30,7 @@ pub(crate) struct Stretch {
     pub(crate) segment: u32,
 }
 
-/// What an index knows of an entry.
+/// The known location of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Whereabouts {
     /// It starts there.
@@ -41,7 +41,7 @@ pub(super) enum Whereabouts {
     Nowhere,
 }
 
-/// What is kept of the entries that a checkpoint covers.
+/// The compact index of the entries that a checkpoint covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Past {
     /// Those at or below the purge mark that were not cleaned, in the order of the log.
@@ -78,7 +78,7 @@ impl EntryIndex {
         }
     }
 
-    /// Returns what is to be kept of the entries up to one that is written.
+    /// Returns the compact index of the entries up to one that is written.
     pub(super) fn past(&self, last: u64) -> Past {
         let mut stretches: Vec<Stretch> = Vec::new();
         for old in self.stretches.iter().filter(|old| old.first <= last) {
@@ -155,12 +155,12 @@ impl EntryIndex {
         }
     }
 
-    /// Forgets what lies in segments that are gone.
+    /// Forgets the entries in removed segments.
     pub(super) fn drop_segments(&mut self, gone: &[u64]) {
         self.older.retain(|stretch| !gone.contains(&u64::from(stretch.segment)));
     }
 
-    /// Returns what lies in a segment of those that have no slot.
+    /// Returns the stretches of entries without a slot in a segment.
     pub(super) fn stretches_in(&self, segment: u64) -> Vec<Stretch> {
         let of_it = |stretch: &&Stretch| u64::from(stretch.segment) == segment;
         self.older.iter().chain(&self.stretches).filter(of_it).copied().collect()
@@ -199,14 +199,14 @@ impl EntryIndex {
         Some(LogId { term, index })
     }
 
-    /// Returns where the entry at `index` is; `None` where there is none, where it is not written yet
+    /// Returns where the entry at `index` is; `None` if there is none, where it is not written yet
     /// and where only its segment is known.
     pub(super) fn place(&self, index: u64) -> Option<LogPosition> {
         let place = *self.places.get(self.slot(index)?)?;
         (place != NOWHERE).then_some(place)
     }
 
-    /// Returns what is known of where the entry at `index` is; `None` where there is none.
+    /// Returns the known location of the entry at `index`; `None` if there is none.
     pub(super) fn whereabouts(&self, index: u64) -> Option<Whereabouts> {
         if let Some(slot) = self.slot(index) {
             let place = *self.places.get(slot)?;
@@ -233,7 +233,7 @@ impl EntryIndex {
         }
     }
 
-    /// Says where an entry is; one that was truncated meanwhile has no slot any more.
+    /// Sets the position of an entry; one that was truncated meanwhile has no slot any more.
     pub(super) fn set_place(&mut self, id: LogId, place: LogPosition) {
         if self.id_at(id.index) == Some(id)
             && let Some(slot) = self.slot(id.index)
@@ -243,8 +243,8 @@ impl EntryIndex {
         }
     }
 
-    /// Drops every entry behind `kept`; all of them for `None`. What a checkpoint covers is committed
-    /// and stays.
+    /// Drops every entry after `kept`; all of them for `None`. Entries that a checkpoint covers are
+    /// committed, and stay.
     pub(super) fn truncate_after(&mut self, kept: Option<u64>) {
         let keep = kept.map_or(0, |index| (index + 1).saturating_sub(self.first));
         self.places.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
@@ -254,7 +254,7 @@ impl EntryIndex {
         }
     }
 
-    /// Forgets the entries up to one that is written: the log begins behind it.
+    /// Forgets the entries up to one that is written: the log begins after it.
     pub(super) fn begin_behind(&mut self, last: u64) {
         self.older.clear();
         self.stretches.clear();

@@ -1,8 +1,8 @@
 //! A snapshot of another replica takes the place of the beginning of a log.
 //!
-//! Nothing of the log is moved or cut. A manifest says from where on the log is read, and what lies before
-//! that counts no more. Where the log has the snapshot's last entry, it is read from behind that one: what
-//! stands there was acknowledged, and stays. Where it has another in its place, or none, it is read from its end.
+//! The log is neither moved nor cut. The manifest names the position where reading starts, and
+//! everything before it is obsolete. If the log has the snapshot's last entry, reading starts after
+//! it: later entries were acknowledged, and stay. Otherwise reading starts at the end of the log.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,19 +18,19 @@ use super::{
 };
 use crate::{StorageError, bug::bug};
 
-/// From where on a log is read when a snapshot has taken the place of what lies before.
+/// The position where reading starts after a snapshot was installed.
 #[derive(Debug)]
 pub(crate) struct Footing {
     segment: Arc<Segment>,
     start: u64,
     header: EntryHeader,
     header_crc: u32,
-    /// The entries behind it stay.
+    /// The entries after it stay.
     pub(crate) keeps_own: bool,
 }
 
 impl Log {
-    /// Appends an entry that says nothing, for the log to be read from behind it.
+    /// Appends an empty entry, after which reading can start.
     ///
     /// # Errors
     /// [`StorageError::Failed`] after a failed write.
@@ -42,11 +42,12 @@ impl Log {
         Ok(self.marked_lsn)
     }
 
-    /// Returns from where on the log would be read if a snapshot ended in an entry; `None` as long as that is
-    /// not synced: where the log does not have the entry, this takes a [`Log::mark`] behind which is nothing.
+    /// Returns from where on the log would be read if a snapshot ended in an entry; `None` as long
+    /// as that is not synced: where the log does not have the entry, this takes a [`Log::mark`]
+    /// after which is nothing.
     ///
     /// # Errors
-    /// [`StorageError::Failed`]; [`StorageError::Snapshot`] where the log contradicts it;
+    /// [`StorageError::Failed`]; [`StorageError::Snapshot`] if the log contradicts it;
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub(crate) fn footing(
         &self,
@@ -130,7 +131,7 @@ impl Log {
         }
     }
 
-    /// Goes on behind a snapshot, which lies in history segments. Returns the segments that count no more.
+    /// Continues after a snapshot, which lies in history segments. Returns the segments that count no more.
     pub(crate) fn installed(
         &mut self,
         footing: &Footing,
@@ -151,7 +152,7 @@ impl Log {
         self.segments.begin_with(history, footing.segment.number)
     }
 
-    /// Accepts nothing any more: what the directory says is not known.
+    /// Refuses all further writes: the state of the directory is unknown.
     pub(crate) fn fail(&mut self) {
         self.has_failed = true;
     }

@@ -24,7 +24,7 @@ impl FlushJob {
     /// Writes the group and makes it durable.
     ///
     /// # Errors
-    /// What the disk says. Hand it to [`Log::flushed`]; never run the job again.
+    /// Errors of the disk. Hand it to [`Log::flushed`]; never run the job again.
     pub fn run(&self) -> io::Result<()> {
         self.write()?;
         self.sync()
@@ -33,16 +33,16 @@ impl FlushJob {
     /// Writes the group: it outlives this process, and not the machine.
     ///
     /// # Errors
-    /// What the disk says. Hand it to [`Log::written`]; never run the job again.
+    /// Errors of the disk. Hand it to [`Log::written`]; never run the job again.
     pub fn write(&self) -> io::Result<()> {
         let slices: Vec<_> = self.parts.iter().map(|part| io::IoSlice::new(part)).collect();
         self.segment.file.write_at(self.position, &slices)
     }
 
-    /// Makes what was written durable.
+    /// Syncs the written group.
     ///
     /// # Errors
-    /// What the disk says. Hand it to [`Log::flushed`]; never run the job again.
+    /// Errors of the disk. Hand it to [`Log::flushed`]; never run the job again.
     pub fn sync(&self) -> io::Result<()> {
         self.segment.file.sync_data()
     }
@@ -71,17 +71,17 @@ pub struct SyncJob {
 }
 
 impl SyncJob {
-    /// Makes what was written durable.
+    /// Syncs the written group.
     ///
     /// # Errors
-    /// What the disk says. Hand it to [`Log::synced`]; never run the job again.
+    /// Errors of the disk. Hand it to [`Log::synced`]; never run the job again.
     pub fn run(&self) -> io::Result<()> {
         self.segment.file.sync_data()
     }
 }
 
 impl Log {
-    /// Hears that a group was written and is to be synced later; returns its last number.
+    /// Records that a group was written and is to be synced later; returns its last number.
     ///
     /// # Errors
     /// As [`Log::flushed`].
@@ -97,8 +97,8 @@ impl Log {
         Ok(job.last_lsn)
     }
 
-    /// Returns the sync of what was written without one. `None`: there is nothing, a group is under way,
-    /// or the log has failed.
+    /// Returns the sync of the groups written without one. `None`: there is nothing, a group is in
+    /// progress, or the log has failed.
     pub fn next_sync(&mut self) -> Option<SyncJob> {
         if self.has_failed || self.group_in_flight {
             return None;
@@ -108,12 +108,12 @@ impl Log {
         Some(SyncJob { segment, last_lsn })
     }
 
-    /// Returns whether something cannot be written before what was written is synced.
+    /// Returns whether the next write must wait for a sync of the earlier ones.
     pub fn waits_for_sync(&self) -> bool {
         self.unsynced.is_some() && !self.has_failed && !self.pending.is_empty()
     }
 
-    /// Hears how a sync ended, and returns the highest number that is now synced.
+    /// Records how a sync ended, and returns the highest number that is now synced.
     ///
     /// # Errors
     /// As [`Log::flushed`].

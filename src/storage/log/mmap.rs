@@ -1,13 +1,12 @@
 //! Maps of segments: the only file with `unsafe`.
 //!
-//! What is mapped is read-only and in a directory whose lock we hold. Of a sealed segment no writer of
-//! ours changes anything, and its unused tail is trimmed behind the mapped length. Of one that is still
-//! written to nothing is looked at but what lies below the end of what was written, which is never
-//! written again and never trimmed. What remains is another
-//! program that truncates the file, or a disk that cannot be read: the kernel then raises SIGBUS at
-//! the access. The handler installed here at the first map writes one fixed line and ends the
-//! process with code 12; the next start reads the segment by `pread` and finds the damage.
-//! See `docs/internals/unsafe.md`.
+//! What is mapped is read-only and in a directory whose lock we hold. Of a sealed segment no writer
+//! of ours changes anything, and its unused tail is trimmed after the mapped length. Of one that is
+//! still written to nothing is examined but what lies below the end of what was written, which is
+//! never written again and never trimmed. What remains is another program that truncates the file,
+//! or a disk that cannot be read: the kernel then raises SIGBUS at the access. The handler
+//! installed here at the first map writes one fixed line and ends the process with code 12; the
+//! next start reads the segment by `pread` and finds the damage. See `docs/internals/unsafe.md`.
 #![allow(unsafe_code, reason = "the one file that may: see the module's text")]
 
 use std::{
@@ -28,7 +27,7 @@ static HANDLER: Once = Once::new();
 /// Maps the first `len` bytes of a sealed segment, or of a sidecar.
 ///
 /// # Errors
-/// What the system says, or that the file is shorter than `len`.
+/// The system's error, or that the file is shorter than `len`.
 pub(crate) fn map_sealed(file: &File, len: u64) -> io::Result<Bytes> {
     if file.metadata()?.len() < len {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "segment is shorter than sealed"));
@@ -58,15 +57,16 @@ impl GrowingMap {
     /// Maps a file as long as it is now.
     ///
     /// # Errors
-    /// What the system says.
+    /// The system's error.
     pub(super) fn of(file: &File) -> io::Result<Arc<Self>> {
         let len = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
         HANDLER.call_once(install_handler);
         Ok(Arc::new(Self(MmapOptions::new().len(len).map_raw_read_only(file)?)))
     }
 
-    /// Returns the bytes at `position`, fewer where less is written; `None` where nothing is. Up to
-    /// `written` the writer has said that the file is written, and nothing is ever written again or cut.
+    /// Returns the bytes at `position`, fewer if less is written; `None` if nothing is. Up to
+    /// `written` the writer has said that the file is written, and nothing is ever written again or
+    /// cut.
     pub(super) fn read(self: &Arc<Self>, written: u64, position: u64, len: usize) -> Option<Bytes> {
         let (start, len) = self.place(written, position, len)?;
         Some(Bytes::from_owner(Part { map: Arc::clone(self), start, len }))

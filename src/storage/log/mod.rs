@@ -3,7 +3,7 @@
 //! Entries are appended in memory ([`Log::append`]), written and synced in groups by a driver
 //! ([`Log::next_flush`]), into segments prepared beside ([`Log::next_prepare`]). Nothing written is
 //! overwritten, moved or written again. Vote, truncation and purge mark are control entries in the
-//! same queue, so their order is that of the log. After a crash [`Log::open`] believes nothing that
+//! same queue, so their order is that of the log. After a crash [`Log::open`] trusts nothing that
 //! was not synced: it refuses a log that lost something synced, cuts what lies above, and copies
 //! what was perhaps never on disk into a new segment before anybody reads it.
 //!

@@ -1,4 +1,4 @@
-//! What a log is told when it is opened.
+//! The options of a log.
 
 /// Settings of one shard's log.
 #[derive(Clone, Debug)]

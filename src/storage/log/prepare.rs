@@ -1,12 +1,12 @@
 //! Segments made ready ahead of the writer, and the unused tails of full ones given back.
 //!
-//! A prepared segment has its final name, size and blocks, and its directory entry is synced: to go
-//! on in it is one ordinary write. Preparing is the only step that can meet a full disk.
+//! A prepared segment has its final name, size and blocks, and its directory entry is synced: to
+//! continue in it is one ordinary write. Preparing is the only step that can meet a full disk.
 
 use std::{
     collections::VecDeque,
     io::{self, IoSlice},
-    ops::Range,
+    ops::{ControlFlow, Range},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -31,15 +31,20 @@ const READY_BYTES_ENOUGH: u64 = 192 << 20;
 const ROOM_RESERVED: u64 = 32 << 20;
 /// Whatever the options say, a segment is not larger: a position in it has 32 bits.
 const SEGMENT_BYTES_LIMIT: u64 = 2 << 30;
-/// Zeros are written in pieces of this size.
-const ZERO_BYTES: usize = 1 << 20;
+/// Size of one write of zeros. Linux sizes the folios of the page cache by it, and every later write and sync walks all
+/// blocks of its folio.
+const ZERO_BYTES: usize = 64 << 10;
+/// Beside a writer, zeros are synced in steps of this size: its own sync waits for all that the disk has queued.
+const ZERO_STEP_BYTES: u64 = 256 << 10;
+/// With less room than this, the writer is about to wait for a segment.
+const ROOM_SHORT: u64 = 1 << 20;
 
-/// What the writer has ready.
+/// The writer's prepared segments.
 #[derive(Debug, Default)]
 pub(super) struct Preparation {
     ready: VecDeque<Active>,
     to_trim: VecDeque<(Arc<Segment>, u64)>,
-    /// Prepared, passed over and never written.
+    /// Prepared, skipped and never written.
     to_remove: VecDeque<Arc<Segment>>,
     is_under_way: bool,
     /// Size that a waiting entry needs at least; 0 = none waits.
@@ -47,7 +52,7 @@ pub(super) struct Preparation {
     /// A segment has been filled.
     pub(super) has_rolled: bool,
     is_full: bool,
-    /// What was set aside for a full disk is in use.
+    /// The disk reserve is in use.
     is_on_reserve: bool,
     /// Number of the next segment to be created.
     pub(super) next_number: u64,
@@ -105,6 +110,8 @@ pub enum PrepareMode {
 #[derive(Debug)]
 pub struct PrepareJob {
     task: Task,
+    /// Whether the log has a segment to write to meanwhile.
+    is_beside_writer: bool,
 }
 
 #[derive(Debug)]
@@ -114,7 +121,7 @@ enum Task {
     Remove { disk: Arc<dyn Disk>, segment: Arc<Segment> },
 }
 
-/// What a job leaves: the file it created, if it did.
+/// The result of a job: the file it created, if it did.
 #[derive(Debug)]
 pub struct Done(Option<Arc<dyn DiskFile>>);
 
@@ -132,19 +139,33 @@ impl PrepareJob {
     /// Does the work. Hand the result to [`Log::prepared`].
     ///
     /// # Errors
-    /// What the disk says.
+    /// Errors of the disk.
     pub fn run(&self, mode: PrepareMode) -> io::Result<Done> {
+        self.run_paced(mode, || ControlFlow::Continue(()))
+    }
+
+    /// As [`Self::run`]. While the log can be written, it calls `pace` after each synced step of zeros. `pace` may wait;
+    /// after `Break`, the remaining blocks are only reserved.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub fn run_paced(
+        &self,
+        mode: PrepareMode,
+        pace: impl FnMut() -> ControlFlow<()>,
+    ) -> io::Result<Done> {
         match &self.task {
             Task::Trim { segment, len } => segment.file.truncate(*len).map(|()| Done(None)),
             // Should the name come back after a crash, recovery finds zeros and removes it again.
             Task::Remove { disk, segment } => disk.remove(&segment.path).map(|()| Done(None)),
             Task::Create { disk, dir, path, bytes, .. } => {
                 let created = disk.create(path)?;
-                let result = fill(created.as_ref(), *bytes, mode)
-                    .and_then(|()| created.sync_all())
-                    .and_then(|()| disk.sync_dir(dir));
+                let result =
+                    fill(created.as_ref(), *bytes, mode, self.is_beside_writer.then_some(pace))
+                        .and_then(|()| created.sync_all())
+                        .and_then(|()| disk.sync_dir(dir));
                 if result.is_err() {
-                    // Nothing was promised about it; a later try begins anew under the same name.
+                    // Nothing was promised about it; a later try starts again under the same name.
                     let _removed = disk.remove(path);
                 }
                 result.map(|()| Done(Some(created)))
@@ -161,26 +182,37 @@ impl PrepareJob {
     }
 }
 
-fn fill(file: &dyn DiskFile, bytes: u64, mode: PrepareMode) -> io::Result<()> {
-    match mode {
-        PrepareMode::Allocate => file.allocate(0, bytes),
-        PrepareMode::Zero => {
-            // Blocks first: a disk without room says so before anything is written.
-            file.allocate(0, bytes)?;
-            let zeros = vec![0; ZERO_BYTES];
-            let mut position = 0;
-            while position < bytes {
-                let len = usize::try_from(bytes - position).unwrap_or(ZERO_BYTES).min(ZERO_BYTES);
-                file.write_at(position, &[IoSlice::new(zeros.get(..len).unwrap_or_default())])?;
-                position += len as u64;
+fn fill(
+    file: &dyn DiskFile,
+    bytes: u64,
+    mode: PrepareMode,
+    mut pace: Option<impl FnMut() -> ControlFlow<()>>,
+) -> io::Result<()> {
+    // Blocks first, so that a full disk fails before anything is written.
+    file.allocate(0, bytes)?;
+    if mode == PrepareMode::Allocate {
+        return Ok(());
+    }
+    let zeros = vec![0; ZERO_BYTES];
+    let mut position = 0;
+    while position < bytes {
+        let len = usize::try_from(bytes - position).unwrap_or(ZERO_BYTES).min(ZERO_BYTES);
+        file.write_at(position, &[IoSlice::new(zeros.get(..len).unwrap_or_default())])?;
+        position += len as u64;
+        if let Some(pace) = &mut pace
+            && position.is_multiple_of(ZERO_STEP_BYTES)
+        {
+            file.sync_data()?;
+            if pace().is_break() {
+                break;
             }
-            Ok(())
         }
     }
+    Ok(())
 }
 
 impl Log {
-    /// Returns work on segments, if there is any and none is under way.
+    /// Returns work on segments, if there is any and none is in progress.
     pub fn next_prepare(&mut self) -> Option<PrepareJob> {
         if self.has_failed || self.preparation.is_under_way {
             return None;
@@ -193,7 +225,7 @@ impl Log {
             self.next_create()?
         };
         self.preparation.is_under_way = true;
-        Some(PrepareJob { task })
+        Some(PrepareJob { task, is_beside_writer: self.active.is_some() })
     }
 
     /// Returns whether [`Log::next_prepare`] has work.
@@ -232,17 +264,20 @@ impl Log {
         let first = self.options.segment_bytes_first;
         let wanted = self.preparation.wanted_bytes.next_multiple_of(SEGMENT_HEADER_BYTES as u64);
         if self.preparation.is_full {
-            // What is left, the reserve included, must serve votes and what was admitted.
+            // The remaining space, the reserve included, must serve votes and admitted writes.
             return first.max(wanted);
         }
-        let nominal = (self.preparation.log_bytes + first)
+        // A start keeps the last segment's unused tail until the first write: it holds nothing, and would double the next
+        // segment with every start.
+        let unused: u64 = self.stale_tails.iter().map(|(_, tail)| tail.end - tail.start).sum();
+        let nominal = (self.preparation.log_bytes.saturating_sub(unused) + first)
             .next_power_of_two()
             .clamp(first, self.options.segment_bytes_max.max(first))
             .min(SEGMENT_BYTES_LIMIT);
         nominal.max(wanted)
     }
 
-    /// Hears how a preparation ended.
+    /// Records how a preparation ended.
     ///
     /// # Errors
     /// [`StorageError::Io`] for any failure but a full disk.
@@ -254,8 +289,8 @@ impl Log {
     ) -> Result<Prepared, StorageError> {
         self.preparation.is_under_way = false;
         let (path, number, bytes) = match &job.task {
-            // A file system that copies on write may have no room for either: it is not done then, and
-            // nothing rests on it.
+            // A file system that copies on write may have no room for either: it is not done then,
+            // and nothing depends on it.
             Task::Trim { .. } | Task::Remove { .. } if result.as_ref().is_err_and(is_disk_full) => {
                 return Ok(Prepared::Ready);
             }
@@ -291,7 +326,7 @@ impl Log {
         Ok(Prepared::Ready)
     }
 
-    /// Hears that what was set aside for a full disk is in use, for what was admitted alone, or is
+    /// Records that what was set aside for a full disk is in use, for what was admitted alone, or is
     /// there again.
     pub fn on_reserve(&mut self, is_on_reserve: bool) {
         self.preparation.is_on_reserve = is_on_reserve;
@@ -304,6 +339,11 @@ impl Log {
         let is_waiting = self.preparation.wanted_bytes > 0;
         let has_little = self.room().saturating_sub(self.pending_bytes) < reserved;
         self.preparation.is_on_reserve || (self.preparation.is_full && (is_waiting || has_little))
+    }
+
+    /// Returns whether the writer waits for a segment, or soon will.
+    pub fn is_short_of_room(&self) -> bool {
+        self.preparation.wanted_bytes > 0 || self.room() < self.pending_bytes + ROOM_SHORT
     }
 
     fn room(&self) -> u64 {

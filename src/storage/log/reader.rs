@@ -1,6 +1,6 @@
 //! Reading entries by their Raft index: from the tail cache, or else from the segments.
 //!
-//! What to read is settled under the writer's lock, the files are read without it.
+//! A read is planned under the writer's lock, and executed without it.
 
 use std::{ops::Range, sync::Arc};
 
@@ -43,7 +43,7 @@ impl Log {
         self.plan_fold(start..range.end, bytes_max)
     }
 
-    /// As [`Log::plan_read`], history below the purge mark included: for whoever builds the state.
+    /// As [`Log::plan_read`], including history below the purge mark: for building the state.
     pub fn plan_fold(&self, range: Range<u64>, bytes_max: u64) -> ReadPlan {
         let start = range.start;
         let mut sources = Vec::new();
@@ -101,7 +101,7 @@ impl Log {
         found
     }
 
-    /// Returns the entry at `index` and where it lies; `None` where there is none or it has no place
+    /// Returns the entry at `index` and where it lies; `None` if there is none or it has no place
     /// yet.
     pub fn locate(&self, index: u64) -> Option<(Option<Entry>, LogPosition)> {
         Some((self.tail.get(index).cloned(), self.summary.index.place(index)?))

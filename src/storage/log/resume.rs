@@ -1,4 +1,4 @@
-//! Where a recovery may begin to read: behind the last entry that a checkpoint covers.
+//! Where a recovery may begin to read: after the last entry that a checkpoint covers.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{StorageError, bug::bug};
 
-/// What the log adds up to behind an entry that was synced.
+/// The state of the log after a synced entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Resume {
     /// The log.
@@ -52,14 +52,15 @@ impl Resume {
         (!self.is_installed()).then_some((self.applied, place))
     }
 
-    /// Returns whether the state is that of a snapshot of another replica. Reading then begins behind an entry
-    /// that may be any: the entries up to the checkpoint's lie in history segments alone.
+    /// Returns whether the state is that of a snapshot of another replica. Reading then begins
+    /// after an entry that may be any: the entries up to the checkpoint's lie in history segments
+    /// alone.
     pub(crate) fn is_installed(&self) -> bool {
         self.past.stretches.is_empty()
     }
 }
 
-/// What is to be looked up of an entry, for reading to begin behind it.
+/// The lookup that is needed to resume reading after an entry.
 #[derive(Debug)]
 pub(crate) struct ResumePlan {
     log_id: u64,
@@ -73,7 +74,7 @@ pub(crate) struct ResumePlan {
 }
 
 impl Log {
-    /// Settles how reading begins behind an entry that is applied; `None` as long as it is not known
+    /// Settles how reading begins after an entry that is applied; `None` as long as it is not known
     /// to be synced.
     pub(crate) fn plan_resume(&self, applied: LogId) -> Option<ResumePlan> {
         let place = self.summary.index.place(applied.index).or_else(|| self.covered_at(applied))?;
@@ -99,7 +100,7 @@ impl Log {
 
     /// Returns whether an entry that is applied is known to be synced.
     pub(crate) fn is_synced(&self, applied: LogId) -> bool {
-        // What has left the cache was.
+        // An entry leaves the cache only after its sync.
         let lsn = self.tail.lsn_of(applied.index);
         lsn.is_none_or(|lsn| lsn <= self.synced_lsn) || bug!(CheckpointAheadOfSync)
     }
@@ -109,7 +110,7 @@ impl Log {
         self.covered.filter(|(id, _)| *id == applied).map(|(_, place)| place)
     }
 
-    /// Hears that a checkpoint covers the entries up to one, where the chain is so: their places are
+    /// Records that a checkpoint covers the entries up to one, where the chain is so: their places are
     /// forgotten, unless the newest entries in memory need them.
     pub(crate) fn covered(&mut self, applied: LogId, chain: Chain) {
         if let Some(place) = self.summary.index.place(applied.index) {

@@ -1,4 +1,4 @@
-//! What cleaning asks of a log and tells it.
+//! The log's interface for cleaning.
 
 use super::{entry::LogId, writer::Log};
 
@@ -19,7 +19,7 @@ impl Log {
         self.summary.index.segment_of(index)
     }
 
-    /// Returns the segment that an entry lies in and where it starts there; 0 where only the segment is known.
+    /// Returns the segment that an entry lies in and where it starts there; 0 if only the segment is known.
     pub(crate) fn place_of(&self, index: u64) -> Option<(u64, u64)> {
         let position = self.summary.index.place(index).map_or(0, |place| place.position.into());
         Some((self.segment_of(index)?, position))
@@ -30,12 +30,12 @@ impl Log {
         self.summary.index.drop_segments(gone);
     }
 
-    /// Hears that a history segment with so many bytes is part of it.
+    /// Records that a history segment with this many bytes is part of it.
     pub(crate) fn took(&mut self, bytes: u64) {
         self.preparation.log_bytes += bytes;
     }
 
-    /// Hears that segments with so many bytes were removed.
+    /// Records that segments with this many bytes were removed.
     pub(crate) fn gave_back(&mut self, bytes: u64) {
         self.preparation.log_bytes = self.preparation.log_bytes.saturating_sub(bytes);
     }

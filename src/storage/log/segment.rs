@@ -44,7 +44,7 @@ const VOTE_PRESENT: u8 = 1;
 const VOTE_COMMITTED: u8 = 2;
 const PURGE_PRESENT: u8 = 4;
 
-/// What a replica must never forget, whatever becomes of its entries.
+/// The state that a replica must keep even if it loses entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The vote, if one was cast.
@@ -56,7 +56,7 @@ pub struct HardState {
 }
 
 impl HardState {
-    /// Adds what a control entry says.
+    /// Applies a control entry.
     pub fn adopt(&mut self, control: Control) {
         match control {
             Control::Vote(vote) => self.vote = Some(vote),
@@ -89,7 +89,7 @@ pub struct SegmentHeader {
     pub prev_crc: u32,
     /// LSN of the first entry.
     pub first_lsn: Lsn,
-    /// Raft index at or after which its first replicated entry stands.
+    /// Lower bound of the Raft index of its first replicated entry.
     pub first_index: u64,
     /// Highest LSN known synced when this was written.
     pub synced_lsn: Lsn,
@@ -97,7 +97,7 @@ pub struct SegmentHeader {
     pub hard_state: HardState,
     /// When it was written, by the driver's clock.
     pub created_ms: i64,
-    /// How long the file was then; 0 = it is not said.
+    /// How long the file was then; 0 = unknown.
     pub file_bytes: u64,
 }
 
@@ -108,7 +108,7 @@ pub enum PageFault {
     Zero,
     /// Damaged, or a file of something else.
     Damaged {
-        /// What the page says.
+        /// The stored value.
         expected: u32,
         /// What its bytes give.
         found: u32,
@@ -176,7 +176,7 @@ impl SegmentHeader {
     /// Decodes the page of the file named by `log_id` and `number`.
     ///
     /// # Errors
-    /// Says why the page is no header of that segment.
+    /// Why the page is no header of that segment.
     pub fn decode(
         page: &[u8; SEGMENT_HEADER_BYTES],
         log_id: u64,
@@ -274,7 +274,7 @@ fn parse_name(name: &str) -> Option<(u64, u64)> {
     if !log_id_is_canonical || number.len() != 10 || !number.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    // One number has one name, 0 is nobody's, and a place in the log has 32 bits for it.
+    // One number has one name, 0 is invalid, and a place in the log has 32 bits for it.
     let parsed: u32 = number.parse().ok().filter(|parsed| *parsed > 0)?;
     Some((u64::from_str_radix(log_id, 16).ok()?, u64::from(parsed)))
 }

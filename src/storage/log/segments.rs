@@ -1,8 +1,8 @@
 //! The segments of a log as its readers see them: by number, without the writer's lock.
 //!
-//! A segment is mapped at its first read, one that is written to as far as it is written; on disks that
-//! have no map it is read by `pread`. What a slice refers to stays valid: nothing written is overwritten, and a slice
-//! keeps its segment alive.
+//! A segment is mapped at its first read, one that is written to as far as it is written; on disks
+//! that have no map it is read by `pread`. A slice stays valid: nothing written is overwritten, and
+//! a slice keeps its segment alive.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{StorageError, disk::DiskFile};
 
-/// Above it a length, which may come from a header, is believed only as far as the file goes.
+/// Above it a length, which may come from a header, is trusted only as far as the file goes.
 const UNASKED_BYTES_MAX: usize = 1 << 20;
 
 /// One file of the log.
@@ -80,7 +80,7 @@ impl Segment {
         Self { trust: Trust::ByBatch(OnceLock::new()), ..segment }
     }
 
-    /// Says that what lies before the place where reading began was not checked.
+    /// Marks the bytes before the start of recovery as unchecked.
     #[must_use]
     pub(super) fn partly_spared(self) -> Self {
         Self { trust: Trust::ByBatch(OnceLock::new()), ..self }
@@ -92,7 +92,7 @@ impl Segment {
         Self::new(self.number, self.path.clone(), Arc::clone(&self.file), self.seed.clone())
     }
 
-    /// Says that nothing will be written behind `len` any more.
+    /// Seals the segment at `len`.
     pub fn seal(&self, len: u64) {
         // A second call says the same: a segment is sealed once, by its writer.
         let _first = self.sealed_len.set(len);
@@ -130,7 +130,7 @@ impl Segment {
     /// allocated or counted.
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub(super) fn look(&self, position: u64, len: usize) -> Result<Looked<'_>, StorageError> {
         if let Some(map) = self.mapped() {
             let start = usize::try_from(position).unwrap_or(usize::MAX).min(map.len());
@@ -163,19 +163,18 @@ impl Segment {
         let len = *self.sealed_len.get()?;
         self.map
             .get_or_init(|| {
-                // Without a map the segment is read by pread: slower, and as right.
+                // Without a map the segment is read by pread: slower, but correct.
                 self.file.map_source().and_then(|file| mmap::map_sealed(file, len).ok())
             })
             .as_ref()
     }
 
-    /// Hears from its writer that it is written up to `end`, and nothing below is written again.
+    /// Records that the segment is written up to `end`. Nothing below is written again.
     pub(super) fn advance(&self, end: u64) {
         self.written.store(end, Ordering::Release);
     }
 
-    /// Returns the map of what is written so far, and how much that is; `None` where the writer has not
-    /// said so of the byte at `position`.
+    /// Returns the map and its written length; `None` if `position` is not written yet.
     fn growing(&self, position: u64) -> Option<(&Arc<GrowingMap>, u64)> {
         let written = self.written.load(Ordering::Acquire);
         if position >= written {
@@ -289,7 +288,7 @@ impl Segments {
         self.known.load().by_number.get(&number).cloned()
     }
 
-    /// Looks at the segment of that number, without counting a reference.
+    /// Examines the segment of that number, without counting a reference.
     pub(crate) fn with<T>(&self, number: u64, look: impl FnOnce(Option<&Segment>) -> T) -> T {
         look(self.known.load().by_number.get(&number).map(Arc::as_ref))
     }
@@ -299,7 +298,7 @@ impl Segments {
         BorrowedSegments(self.known.load())
     }
 
-    /// Adds a segment behind all others; only the writer does.
+    /// Adds a segment after all others; only the writer does.
     pub fn insert(&self, segment: &Arc<Segment>) {
         self.known.rcu(|now| {
             let mut next = Known::clone(now);
@@ -333,8 +332,8 @@ impl Segments {
         });
     }
 
-    /// Puts segments into the place of all that stand before a number; returns those, which are still read
-    /// until they are removed.
+    /// Puts segments into the place of all that are before a number; returns those, which are still
+    /// read until they are removed.
     pub(crate) fn begin_with(&self, segments: &[Arc<Segment>], number: u64) -> Vec<Arc<Segment>> {
         let before = self.known.load();
         let gone = before.order.iter().take_while(|other| **other != number);

@@ -1,4 +1,4 @@
-//! What a log's entries add up to: hard state, places, the sequencer's chain, next offsets.
+//! The summary of a log's entries: hard state, places, the sequencer's chain, next offsets.
 //!
 //! The same fold runs when entries are appended and when a log is recovered, so that both agree.
 //! Truncation undoes it by reading the entries that go.
@@ -41,7 +41,7 @@ pub(super) struct LogSummary {
 pub(super) type ReadEntry<'a> = dyn Fn(&EntryIndex, u64) -> Result<Entry, StorageError> + 'a;
 
 impl LogSummary {
-    /// Returns what the log adds up to where a checkpoint was taken.
+    /// Returns the summary at a checkpoint.
     pub(super) fn resumed(resume: &Resume) -> Self {
         Self {
             hard_state: resume.hard_state,
@@ -65,8 +65,8 @@ impl LogSummary {
         self.retire();
     }
 
-    /// The entries up to one are those of a snapshot, where chain and next offsets are so: none of them has a
-    /// name or a slot here. What stands behind it stays where `keeps_own`, or else goes.
+    /// The entries up to one are those of a snapshot, where chain and next offsets are so: none of
+    /// them has a name or a slot here. Later entries stay only with `keeps_own`.
     pub(super) fn installed(
         &mut self,
         applied: LogId,
@@ -144,7 +144,7 @@ impl LogSummary {
             self.chain = Chain { term: id.term, sequence: write.sequence };
         }
         if self.index.last().is_some_and(|last| last.index + 1 != id.index) {
-            // The purge mark was set above the last entry: the log goes on behind the mark.
+            // The purge mark was set above the last entry: the log continues after the mark.
             self.index.clear();
             self.past_chain = Chain::default();
         }
@@ -155,7 +155,7 @@ impl LogSummary {
     /// Adds a control entry.
     ///
     /// # Errors
-    /// Those of `read`, for the entries that a truncation takes away.
+    /// The errors of `read`, for the entries that a truncation takes away.
     pub(super) fn control(
         &mut self,
         control: Control,
@@ -172,8 +172,8 @@ impl LogSummary {
         }
     }
 
-    /// What lies at or below the purge mark is history: Raft does not ask for it any more. Without a
-    /// checkpoint the state is built of it.
+    /// Retires the entries up to the purge mark: Raft no longer needs them. Without a checkpoint,
+    /// the state is rebuilt from them.
     fn retire(&mut self) {
         if let (Some(mark), Some(covered)) = (self.hard_state.purged, self.covered) {
             self.index.retire(mark.index.min(covered));

@@ -1,4 +1,4 @@
-//! The newest entries, in memory: they serve apply, and whoever reads at the end of the log.
+//! The newest entries, in memory, for apply and for readers at the end of the log.
 //!
 //! An entry stays until it is flushed and applied; after that until newer ones need its room.
 
@@ -60,7 +60,7 @@ impl TailCache {
         self.entries.get(slot).map(|cached| cached.lsn)
     }
 
-    /// Returns the entries from the last one on that is at or before a place, by what tells places.
+    /// Returns the entries from the last one on that is at or before a place, using the caller's lookup of positions.
     pub(super) fn since(
         &self,
         is_at_or_before: impl Fn(u64) -> bool,
@@ -69,7 +69,7 @@ impl TailCache {
         self.entries.range(behind.saturating_sub(1)..).map(|cached| &cached.entry)
     }
 
-    /// Drops the entries behind `kept`; all of them for `None`.
+    /// Drops the entries after `kept`; all of them for `None`.
     pub(super) fn truncate_after(&mut self, kept: Option<u64>) {
         while let Some(last) = self.entries.back()
             && kept.is_none_or(|kept| last.entry.id.index > kept)

@@ -1,6 +1,6 @@
 //! The log on a simulated disk, driven inline.
 
-use std::{path::Path, sync::Arc};
+use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use prkdb_types::batch::{Batch, ProducerStamp};
 
@@ -96,7 +96,7 @@ fn acknowledged_entries_survive_a_power_cut_at_every_boundary() {
     let disk = new_disk();
     disk.record();
     let (mut log, _) = open(&disk).unwrap();
-    // After this many boundaries, so many entries were acknowledged.
+    // After this many boundaries, this many entries were acknowledged.
     let mut acknowledged = vec![(disk.boundary_count(), 0)];
     let entries: Vec<Entry> =
         (0..50).map(|n| entry(n, n + 1, n, &vec![7; 200 * usize::try_from(n).unwrap()])).collect();
@@ -186,4 +186,57 @@ fn two_small_segments_are_ready_and_one_large() {
         assert_eq!(log.segments().count(), 2, "{mib} MiB: it has rolled");
         assert_eq!(log.prepared_bytes() >> 20, expected * mib - 1, "{mib} MiB");
     }
+}
+
+#[test]
+fn what_a_log_takes_follows_what_was_written_and_not_how_often_it_was_opened() {
+    use crate::disk::Disk as _;
+    let disk = new_disk();
+    disk.set_capacity(Some(4 << 20));
+    let options = || LogOptions { segment_bytes_max: 1 << 20, ..options() };
+    for index in 0..10 {
+        let rng = &mut SeededRng::new(index);
+        let (mut log, _) =
+            Log::open(Arc::new(disk.clone()), Path::new(DIR), options(), rng, 1000).unwrap();
+        log.append(vec![entry(index, index + 1, index, b"v")]).unwrap();
+        drive(&mut log);
+        log.mark_synced().unwrap();
+        drive(&mut log);
+    }
+    let space = disk.space(Path::new(DIR)).unwrap();
+    let taken = space.total - space.free;
+    assert!(taken <= 16 * options().segment_bytes_first, "{taken} bytes for ten small entries");
+}
+
+#[test]
+fn zeros_beside_a_writer_are_synced_in_steps_and_can_end_early() {
+    let disk = new_disk();
+    let options = LogOptions { segment_bytes_first: 4 << 20, ..options() };
+    let (mut log, _) =
+        Log::open(Arc::new(disk.clone()), Path::new(DIR), options, &mut SeededRng::new(1), 1000)
+            .unwrap();
+    let first = log.next_prepare().unwrap();
+    let result = first.run_paced(PrepareMode::Zero, || panic!("the writer waits for this segment"));
+    log.prepared(first, result).unwrap();
+    let entries: Vec<Entry> = (0..2).map(|n| entry(n, n + 1, n, &vec![7; 2 << 20])).collect();
+    log.append(entries[..1].to_vec()).unwrap();
+    let group = log.next_flush().unwrap();
+    let result = group.run();
+    log.flushed(group, result).unwrap();
+    assert!(!log.is_short_of_room());
+
+    let (second, mut unsynced) = (log.next_prepare().unwrap(), Vec::new());
+    let result = second.run_paced(PrepareMode::Zero, || {
+        unsynced.push(disk.unsynced_count());
+        if unsynced.len() == 3 {
+            log.append(entries[1..].to_vec()).unwrap();
+        }
+        if log.is_short_of_room() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    assert_eq!(unsynced, [unsynced[0]; 3], "unsynced zeros must not pile up");
+    log.prepared(second, result).unwrap();
+    drive(&mut log);
+    drop(log);
+    let (log, _) = open(&disk).unwrap();
+    assert!(log.plan_read(0..2, u64::MAX).run().unwrap() == entries);
 }

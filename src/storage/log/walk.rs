@@ -1,7 +1,7 @@
 //! Entries of which only the segment is known, found by reading the segment's headers.
 //!
 //! Rare: a replica that comes back after long asks for them, and a sidecar that was lost is made
-//! again. What was found for the last few segments is kept.
+//! again. The results for the last few segments are cached.
 
 use std::{
     collections::VecDeque,
@@ -25,7 +25,7 @@ const KEPT_MAX: usize = 4;
 /// Headers are read in pieces of this size.
 const WINDOW_BYTES: usize = 64 << 10;
 
-/// What was found lately.
+/// Cache of recent lookups.
 #[derive(Debug, Default)]
 pub(super) struct Walked(Mutex<VecDeque<(Stretch, Arc<[u32]>)>>);
 
@@ -80,8 +80,8 @@ pub(crate) fn walk(segment: &Segment, stretch: Stretch) -> Result<Vec<u32>, Stor
         if header.kind.is_control() || !(stretch.first..=stretch.last).contains(&header.index) {
             continue;
         }
-        // One that comes again was truncated before: the last is the one that lives. So was one that comes
-        // before those it follows.
+        // If an index repeats or goes back, the earlier entries were truncated: the last one
+        // counts.
         let at = usize::try_from(header.index - stretch.first).unwrap_or(usize::MAX);
         if at <= found.len() {
             found.truncate(at);
@@ -108,7 +108,7 @@ fn header_at(
         return Ok(head);
     }
     *window = (position, segment.read(position, WINDOW_BYTES)?);
-    // Zeros are no header: behind the end of the file there is none.
+    // Zeros are no header: after the end of the file there is none.
     Ok(inside(window).unwrap_or([0; ENTRY_HEADER_BYTES]))
 }
 

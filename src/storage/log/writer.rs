@@ -34,8 +34,8 @@ pub struct Log {
     pub(super) summary: LogSummary,
     /// The entry that the last checkpoint ends in, and where it is.
     pub(super) covered: Option<(LogId, LogPosition)>,
-    /// Vote and purge mark of the entries that have a place: what a page may repeat. A page that
-    /// told more would speak of entries that stand behind it, or that never reach the disk.
+    /// Vote and purge mark of the entries that have a position. A page may repeat only these: later
+    /// entries may never reach the disk.
     pub(super) placed_state: HardState,
     pub(super) tail: TailCache,
     pub(super) pending: VecDeque<Pending>,
@@ -49,7 +49,7 @@ pub struct Log {
     /// Bytes written since the start, and those that were read at it.
     pub(super) grown_bytes: u64,
     pub(super) group_in_flight: bool,
-    /// What was written and is not synced: the last number, and in which segment.
+    /// The last LSN that is written but not synced, and its segment.
     pub(super) unsynced: Option<(Lsn, Arc<Segment>)>,
     pub(super) has_failed: bool,
     /// Highest LSN that a SYNC entry, or the start, has made needless to repeat.
@@ -60,7 +60,7 @@ pub struct Log {
     /// synced: until then they may hold the only evidence of the watermark, and the newest segment of a log is as
     /// long as its page says.
     pub(super) stale_tails: Vec<(Arc<Segment>, Range<u64>)>,
-    /// The time that new segments carry, told by the driver.
+    /// The time that new segments carry, set by the driver.
     pub(super) now_ms: i64,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Active {
     pub(super) capacity: u64,
 }
 
-/// What the next segment's header says about the one before.
+/// The link from the next segment's header to its predecessor.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Joint {
     pub(super) predecessor: u64,
@@ -129,7 +129,7 @@ impl Log {
         self.control(Control::Vote(vote))
     }
 
-    /// Drops every entry behind `kept`; durable when the number returned is synced.
+    /// Drops every entry after `kept`; durable when the number returned is synced.
     ///
     /// # Errors
     /// [`StorageError::Failed`] after a failed write, and what reading the dropped entries meets.
@@ -162,7 +162,7 @@ impl Log {
 
     /// Returns the committed index as last remembered, with its term looked up in the log.
     pub fn committed(&self) -> Option<LogId> {
-        // A replica hears of it before it has written the entry.
+        // A replica can learn the committed index before it has written the entry.
         let last = self.summary.last().map_or(0, |last| last.index);
         let index = self.summary.hard_state.committed?.min(last);
         self.summary.index.id_at(index).or(self
@@ -207,7 +207,7 @@ impl Log {
         LogState { purged: self.summary.hard_state.purged, last: self.summary.last() }
     }
 
-    /// Returns the name of the entry at `index`, if it stands above the purge mark.
+    /// Returns the name of the entry at `index`, if it is above the purge mark.
     pub fn log_id_at(&self, index: u64) -> Option<LogId> {
         let purged = self.summary.hard_state.purged;
         if purged.is_some_and(|mark| index <= mark.index) {
@@ -244,7 +244,7 @@ impl Log {
         self.pending_bytes
     }
 
-    /// Tells the log the time, for the headers of new segments.
+    /// Sets the time, for the headers of new segments.
     pub fn set_now(&mut self, now_ms: i64) {
         self.now_ms = now_ms;
     }
@@ -264,7 +264,7 @@ impl Log {
         Arc::clone(&self.segments)
     }
 
-    /// Says how far the state machine is: older entries may leave the tail cache.
+    /// Sets the applied index: older entries may leave the tail cache.
     pub fn applied(&mut self, index: u64) {
         self.tail.evict(index, self.synced_lsn);
     }
@@ -273,7 +273,7 @@ impl Log {
         self.check_usable()?;
         let Self { summary, tail, segments, .. } = self;
         let folded = summary.control(control, &|index, at| read_one(index, tail, segments, at));
-        // A truncation that stopped half way is not in the queue: nothing may be added behind it.
+        // A truncation that stopped half way is not in the queue: nothing may be added after it.
         self.has_failed |= folded.is_err();
         folded?;
         if bug!(TruncationForgotten) && matches!(control, Control::Truncate(_)) {

@@ -5,6 +5,7 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use prkdb_types::{
     BatchBuilder, Compression, ProducerStamp, ShardCommand,
+    batch::{CheckedBatch, KeyRules, Keyless},
     command::{PartitionPut, ShardChange},
 };
 
@@ -18,10 +19,7 @@ use crate::{
         PrepareMode,
         entry::{Entry, LogId, Payload},
     },
-    sequencer::{
-        CheckedBatch, Condition, KeyRules, Keyless, Sequencer, SequencerLimits, Verdict,
-        WriteRequest,
-    },
+    sequencer::{Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 
 const DIR: &str = "/shard";
@@ -87,7 +85,7 @@ impl Engine {
         let rng = &mut SeededRng::new(7);
         let (shard, _) =
             Shard::open(Arc::new(disk.clone()), Path::new(DIR), &options, rng, 0).unwrap();
-        // What recovery believes is committed where there is one replica; a node learns it from Raft.
+        // With one replica, every recovered entry is committed; a node learns this from Raft.
         let last = shard.log_state().last.map_or(0, |id| id.index);
         let applied = shard.applied().0.map_or(0, |id| id.index);
         let mut engine = Self {

@@ -1,4 +1,4 @@
-//! Snapshots that are kept while the shard goes on, and transactions that rest on them.
+//! Snapshots that are kept while the shard continues, and transactions that depend on them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +18,7 @@ use crate::{
     sequencer::{Answer, Basis, KeyChange, Transaction, Verdict, WriteRequest},
 };
 
-/// A snapshot, and the values and versions that it must have for ever.
+/// A snapshot, and the values and versions that it must have forever.
 pub(super) struct Held {
     snapshot: Arc<ShardSnapshot>,
     content: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
@@ -43,7 +43,7 @@ impl Held {
         assert_eq!(read.collect::<BTreeMap<_, _>>(), self.content);
     }
 
-    /// Writes on this snapshot, and says of what is decided whether it may be.
+    /// Runs a transaction on this snapshot, and checks that the verdict is allowed.
     pub(super) fn transact(
         &self,
         engine: &mut Engine,

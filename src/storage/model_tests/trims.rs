@@ -1,4 +1,4 @@
-//! Trims that come between each other.
+//! Interleaved trims.
 
 use super::{
     engine::{Engine, partition_of},

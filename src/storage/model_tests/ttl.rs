@@ -1,4 +1,4 @@
-//! What is expired, case by case.
+//! Cases of expiry.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -51,7 +51,7 @@ fn a_sweep_takes_what_is_expired_and_was_not_written_since() {
     let (mut engine, old, young) = prepared();
     assert!(!takes(&mut engine, &sweep(&[(b"d", young)])), "it lasts");
     assert!(!takes(&mut engine, &sweep(&[(b"a", old + 7)])), "another version");
-    // It is written anew, and that is not applied yet.
+    // It is written again, and that is not applied yet.
     engine.accept(&put(b"a", b"new", None, Condition::None));
     let verdict = engine.decide(&sweep(&[(b"a", old)]));
     let waits = matches!(verdict, Verdict::Answered { rests_on: Some(_), .. });
@@ -65,7 +65,7 @@ fn a_sweep_takes_what_is_expired_and_was_not_written_since() {
     assert_eq!(engine.shard.keys(COLLECTION), 1);
     assert!(!takes(&mut engine, &sweep(&[(b"a", old)])), "it has its tombstone");
 
-    // The checks above see what is planted.
+    // The checks above detect planted defects.
     let (mut engine, _, young) = prepared();
     let planted = bug::plant(bug::Bug::SweptUnexpired);
     assert!(takes(&mut engine, &sweep(&[(b"d", young)])));
@@ -103,7 +103,7 @@ fn a_sweep_waits_for_batches_that_may_write_its_keys() {
     let verdict = decide(&mut engine, version);
     assert!(matches!(verdict, Verdict::Answered { .. }), "it was written anew: {verdict:?}");
     let version = engine.shard.get(COLLECTION, b"a").unwrap().unwrap().version;
-    // Another key of the partition is written: this one must not be passed over.
+    // Another key of the partition is written: this one must not be skipped.
     engine.accept(&into(&[(other_of(partition), Some(b"other".to_vec()))]));
     let planted = bug::plant(bug::Bug::SweepPassesOver);
     let verdict = decide(&mut engine, version);
@@ -225,7 +225,7 @@ fn what_expired_since_a_snapshot_was_changed_for_its_transaction() {
         assert_eq!(refused, Some((kind, Some(taken.sequence))), "{rests:?}");
         engine.append(Payload::Normal(taken));
         assert_eq!(outcome(&mut engine, &before, rests), Some((kind, None)), "{rests:?}");
-        // Who saw that it was expired has no conflict.
+        // A transaction that saw the key as expired has no conflict.
         let after = Arc::new(engine.shard.snapshot());
         assert_eq!(after.leaf(COLLECTION, b"a"), None);
         assert_eq!(outcome(&mut engine, &after, rests), None, "{rests:?}");

@@ -1,10 +1,10 @@
-//! What a write must meet before it is accepted: its partition, its producer's window, its condition, room.
+//! Checks before a write is accepted: its partition, its producer's window, its condition, room.
 
 use prkdb_types::{BatchHeader, ErrorCode};
 
 use super::{
-    Answer, Condition, KeyWrite, PENDING, Refusal, Sequencer, Target, Verdict, overlay::Known,
-    refused,
+    Answer, Condition, KeyWrite, PENDING, Refusal, Sequencer, Target, Verdict, answered::has_value,
+    overlay::Known, refused,
 };
 use crate::{
     kv::{
@@ -25,7 +25,33 @@ impl Sequencer {
         }
     }
 
-    /// Answers a repeat, refuses what its producer's window does not allow.
+    /// Where Kafka's rules differ: the same sequences are a repeat whatever the bytes, and an old epoch has its own code.
+    pub(super) fn check_kafka_window(
+        &self,
+        state: &State,
+        partition: u32,
+        header: &BatchHeader,
+    ) -> Result<(), Verdict> {
+        let key = ProducerKey { partition, producer: header.producer_id };
+        let (Some(window), rests_on) = self.overlay.window(state, key) else { return Ok(()) };
+        match Window::judge(Some(window), header) {
+            WindowVerdict::Reused => {
+                let sequences = (header.base_sequence, header.record_count());
+                let same =
+                    window.batches().find(|known| (known.sequence, known.count) == sequences);
+                same.map_or(Ok(()), |known| Err(repeat(partition, *known, state, key)))
+            }
+            WindowVerdict::Fenced(epoch) => {
+                let message =
+                    format!("the producer is at epoch {epoch}, not {}", header.producer_epoch);
+                let answer = Answer::Refused(Refusal::new(ErrorCode::ProducerFenced, message));
+                Err(Verdict::Answered { rests_on, answer })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Answers a repeat, and refuses a batch that its producer's window does not allow.
     pub(super) fn check_window(
         &self,
         state: &State,
@@ -62,12 +88,12 @@ impl Sequencer {
                 ),
             ),
         };
-        // What is under way may be what this one rests on: the answer waits for it.
+        // This verdict may depend on a pending entry, so the answer waits for it.
         let answer = Answer::Refused(Refusal::new(code, message));
         Err(Verdict::Answered { rests_on: pending, answer })
     }
 
-    /// Returns the version of a key and the entry that rests on.
+    /// Returns the version of a key and the entry that it depends on.
     pub(super) fn version(
         &self,
         state: &State,
@@ -80,8 +106,8 @@ impl Sequencer {
         }
     }
 
-    /// Returns the time of the log that an entry taken now sees, and the entry that brings it: an entry
-    /// rests on what precedes it, and so does what is expired.
+    /// Returns the time of the log that an entry taken now sees, and the entry that brings it: an
+    /// entry depends on what precedes it, and so does what is expired.
     pub(super) fn seen_time(&self, state: &State) -> (i64, u64) {
         (self.taken_ms.max(state.log_time_ms()), self.gathering - 1)
     }
@@ -97,7 +123,10 @@ impl Sequencer {
         let (version, rests_on) = self.version(state, write)?;
         let message = match (write.condition, version) {
             (Condition::IfAbsent, Some(version)) => {
-                format!("the key has a value, version {version}")
+                return Err(Verdict::Answered {
+                    rests_on,
+                    answer: Answer::Refused(has_value(version)),
+                });
             }
             (Condition::IfVersion(wanted), Some(version)) if wanted != version => {
                 format!("the key has version {version}, not {wanted}")
@@ -134,7 +163,7 @@ impl Sequencer {
         )
     }
 
-    /// Refuses what no entry can take, and asks for another entry where this one is too full.
+    /// Refuses a write that fits into no entry, and asks for another entry where this one is too full.
     pub(super) fn check_room(&self, bytes: u64, what: &str) -> Result<(), Verdict> {
         let overhead = (ENTRY_HEADER_BYTES + WRITE_PREFIX_BYTES) as u64;
         let limit = self.limits.entry_bytes_max;

@@ -1,8 +1,7 @@
-//! What the sequencer has accepted and not yet seen applied.
+//! The accepted changes that are not applied yet.
 //!
-//! Read through: what the overlay does not know, the applied state says. Only this sequencer's
-//! entries change that state, so a copy taken here stays right until the entries it rests on are
-//! applied, and goes then.
+//! Lookups fall through to the applied state. Only this sequencer's entries change that state, so a
+//! copy here stays valid until its entries are applied, and is removed then.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry},
@@ -32,18 +31,20 @@ struct Pending<T> {
 pub(super) struct Overlay {
     next_offsets: BTreeMap<u32, Pending<u64>>,
     windows: BTreeMap<ProducerKey, Pending<Window>>,
-    /// What the keys get that [`Overlay::list_keys`] was called for: looked up by key, and never walked where its
-    /// order could reach anything.
+    /// Pending versions of the keys that [`Overlay::list_keys`] has listed. Its order never affects
+    /// a result.
     versions: HashMap<Key, Pending<Option<Version>>>,
-    /// Partitions with a batch under way whose keys are not looked at here.
+    /// Partitions with a batch in flight whose keys are not examined here.
     opaque: BTreeMap<u32, u64>,
-    /// Partitions that go.
+    /// Collections with such a batch whose keys may be those of any partition.
+    opaque_anywhere: BTreeMap<u32, u64>,
+    /// Partitions that are being dropped.
     dropped: BTreeMap<u32, u64>,
-    /// What each entry changed, oldest first.
+    /// The changes of each entry, oldest first.
     changes: VecDeque<Changes>,
 }
 
-/// What a key gets from an entry under way.
+/// A key's version from a pending entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Version {
     /// The offset of its record.
@@ -62,27 +63,27 @@ struct Changes {
     listed: usize,
 }
 
-/// What is known of a key.
+/// The known state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
-    /// Its version, or that it has no value, and the entry this rests on.
+    /// Its version, or that it has no value, and the entry this depends on.
     Version(Option<u64>, Option<u64>),
-    /// Nothing before this entry is applied.
+    /// Unknown until this entry is applied.
     After(u64),
 }
 
-/// Whether something under way writes a key.
+/// Whether a pending entry writes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyUnderWay {
     No,
     /// By this entry, or one before it.
     Yes(u64),
-    /// Nobody knows before this entry is applied.
+    /// Unknown until this entry is applied.
     Maybe(u64),
 }
 
 impl Overlay {
-    /// Returns whether nothing is under way.
+    /// Returns whether nothing is in progress.
     pub(super) fn is_empty(&self) -> bool {
         // Whatever is noted, the offsets of a partition are too.
         self.changes.is_empty()
@@ -99,7 +100,7 @@ impl Overlay {
         }
     }
 
-    /// Returns a producer's window, and the last entry under way that changed it.
+    /// Returns a producer's window, and the last entry in flight that changed it.
     pub(super) fn window<'a>(
         &'a self,
         state: &'a State,
@@ -111,7 +112,7 @@ impl Overlay {
         }
     }
 
-    /// Returns what is known of a key at a time of the log, which entries up to `taken` may have brought.
+    /// Returns the state of a key at a time of the log, which entries up to `taken` may have brought.
     pub(super) fn version(
         &self,
         state: &State,
@@ -119,8 +120,8 @@ impl Overlay {
         key: &Bytes,
         (log_time_ms, taken): (i64, u64),
     ) -> Known {
-        // A batch under way may have written the key; what came after it is known again.
-        let opaque = self.opaque.get(&partition).copied();
+        // A batch in flight may have written the key; what came after it is known again.
+        let opaque = self.last_opaque(partition, collection);
         match (self.versions.get(&(collection, key.clone())), opaque) {
             (Some(pending), opaque) if opaque.is_none_or(|entry| pending.entry > entry) => {
                 match pending.value {
@@ -141,8 +142,8 @@ impl Overlay {
         }
     }
 
-    /// Returns the first key of a range that is written under way and that `is_change` is true of, and
-    /// the entry that writes it.
+    /// Returns the first key of a range that has a pending write and that `is_change` is true of,
+    /// and the entry that writes it.
     pub(super) fn first_written(
         &self,
         collection: u32,
@@ -161,8 +162,8 @@ impl Overlay {
         first.map(|((_, key), pending)| (key.clone(), pending.entry))
     }
 
-    /// Returns the last entry under way of which it is not known here what it does to the keys of a collection:
-    /// with a batch, or with the end of a partition.
+    /// Returns the last pending entry with an unknown effect on a collection's keys: a batch, or
+    /// the removal of a partition.
     pub(super) fn unsettled_in(&self, state: &State, collection: u32) -> Option<u64> {
         let hosts = |partition| state.partition(partition).map(|stats| stats.collection);
         let marks = self.opaque.iter().chain(&self.dropped);
@@ -176,12 +177,17 @@ impl Overlay {
             || state.leaf(collection, key).is_some()
     }
 
-    /// Returns whether something under way writes a key.
+    /// Returns whether a pending entry writes a key.
     pub(super) fn writes_key(&self, partition: u32, collection: u32, key: &Bytes) -> KeyUnderWay {
         if let Some(pending) = self.versions.get(&(collection, key.clone())) {
             return KeyUnderWay::Yes(pending.entry);
         }
-        self.opaque.get(&partition).map_or(KeyUnderWay::No, |entry| KeyUnderWay::Maybe(*entry))
+        self.last_opaque(partition, collection).map_or(KeyUnderWay::No, KeyUnderWay::Maybe)
+    }
+
+    /// Returns the last entry with a batch that may write keys of a partition.
+    fn last_opaque(&self, partition: u32, collection: u32) -> Option<u64> {
+        self.opaque.get(&partition).max(self.opaque_anywhere.get(&collection)).copied()
     }
 
     fn changes(&mut self, entry: u64) -> Option<&mut Changes> {
@@ -234,15 +240,15 @@ impl Overlay {
         }
     }
 
-    /// Makes room for so many more keys of an entry.
+    /// Makes room for this many more keys of an entry.
     pub(super) fn expect_keys(&mut self, entry: u64, keys: usize) {
         if let Some(changes) = self.changes(entry) {
             changes.keys.reserve(keys);
         }
     }
 
-    /// Lets the keys be found that were noted since the last call. Who waits for each of their writes never pays for it:
-    /// nothing is under way when the next one is decided.
+    /// Indexes the keys noted since the last call. A sequential writer never pays for this: nothing
+    /// is pending when its next write is decided.
     pub(super) fn list_keys(&mut self) {
         // A decision adds to one entry, and the keys before it were listed when it began.
         let Some(changes) = self.changes.back_mut() else { return };
@@ -254,12 +260,17 @@ impl Overlay {
         changes.listed = changes.keys.len();
     }
 
-    /// Notes a batch whose keys are not looked at.
+    /// Notes a batch whose keys are not examined.
     pub(super) fn write_opaque(&mut self, entry: u64, partition: u32) {
         self.opaque.insert(partition, entry);
     }
 
-    /// Notes that a partition goes.
+    /// Notes that such a batch may write the keys of any partition of its collection.
+    pub(super) fn write_opaque_anywhere(&mut self, entry: u64, collection: u32) {
+        self.opaque_anywhere.insert(collection, entry);
+    }
+
+    /// Notes that a partition is being dropped.
     pub(super) fn drop_partition(&mut self, entry: u64, partition: u32) {
         self.dropped.insert(partition, entry);
         if let Some(changes) = self.changes(entry) {
@@ -267,12 +278,13 @@ impl Overlay {
         }
     }
 
-    /// Forgets what rests on `entry` and those before: it is applied.
+    /// Forgets the changes up to `entry`, which are now applied.
     pub(super) fn resolved(&mut self, entry: u64) {
         while let Some(changes) = self.changes.front()
             && changes.entry <= entry
             && let Some(done) = self.changes.pop_front()
         {
+            self.opaque_anywhere.retain(|_, last| *last > entry);
             for partition in done.partitions {
                 remove_if_done(&mut self.next_offsets, &partition, entry);
                 for marks in [&mut self.opaque, &mut self.dropped] {
@@ -285,7 +297,7 @@ impl Overlay {
                 remove_if_done(&mut self.windows, &producer, entry);
             }
             if self.changes.is_empty() && done.listed > self.versions.capacity() / 8 {
-                // Nothing else is under way: all keys are forgotten at once.
+                // Nothing else is in progress: all keys are forgotten at once.
                 self.versions.clear();
                 continue;
             }

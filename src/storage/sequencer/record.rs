@@ -8,7 +8,7 @@ use prkdb_types::{
 
 use super::{Verdict, refused};
 
-/// What a write of one key is encoded from, beside its value.
+/// The fields of a single-key write, besides its value.
 pub(super) struct Record<'a> {
     pub(super) timestamp_ms: i64,
     pub(super) key: &'a [u8],
@@ -26,7 +26,7 @@ impl Record<'_> {
         let text = self.ttl.map(TtlText::new);
         let ttl = text.as_ref().map(|text| (headers::TTL_MS, text.as_bytes()));
         let others = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_ref()));
-        // Allocates nothing where there are none.
+        // Allocates nothing if there are none.
         let headers: Vec<(&str, &[u8])> = others.chain(ttl).collect();
         Batch::single(stamp, self.timestamp_ms, Some(self.key), value, &headers)
             .map_err(|error| refused(error.code(), error.to_string()))

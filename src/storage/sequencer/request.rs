@@ -1,26 +1,27 @@
-//! What is asked of the sequencer, and what it says.
+//! Requests to the sequencer, and its verdicts.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prkdb_types::{
-    Batch, BatchHeader, DecompressLimit, ErrorCode, ProducerStamp, ShardCommand,
-    command::{ShardChange, Trim},
-    headers::{self, Operation, Ttl},
+    ErrorCode, ProducerStamp, ShardCommand,
+    batch::CheckedBatch,
+    command::{PreferredLeader, ShardChange, Trim},
+    headers::{Operation, Ttl},
 };
 
 use super::transaction::Transaction;
 use crate::stream::TrimPoint;
 
-/// What a write demands of the key it writes.
+/// The condition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     /// Nothing.
     #[default]
     None,
-    /// That it has no value.
+    /// It has no value.
     IfAbsent,
-    /// That its latest record has this offset.
+    /// Its latest record has this offset.
     IfVersion(u64),
 }
 
@@ -41,7 +42,7 @@ pub enum WriteRequest {
         timestamp_ms: i64,
         /// Makes a repeat recognisable.
         producer: Option<ProducerStamp>,
-        /// What must hold.
+        /// The condition.
         condition: Condition,
         /// How long it lasts from its append on.
         ttl: Option<Ttl>,
@@ -60,7 +61,7 @@ pub enum WriteRequest {
         timestamp_ms: i64,
         /// Makes a repeat recognisable.
         producer: Option<ProducerStamp>,
-        /// What must hold.
+        /// The condition.
         condition: Condition,
     },
     /// A batch as a client encoded it.
@@ -92,6 +93,20 @@ pub enum WriteRequest {
         /// The proposer's time.
         timestamp_ms: i64,
     },
+    /// Encoded metadata records for the metadata shard, applied as one.
+    Catalog {
+        /// The records.
+        records: Vec<Bytes>,
+        /// The proposer's time.
+        timestamp_ms: i64,
+    },
+    /// Preferred leaders; for the metadata shard.
+    Leaders {
+        /// Those that change.
+        leaders: Vec<PreferredLeader>,
+        /// The proposer's time.
+        timestamp_ms: i64,
+    },
 }
 
 impl WriteRequest {
@@ -105,7 +120,10 @@ impl WriteRequest {
             Self::Transaction(transaction) => {
                 transaction.producers.values().next().map(|stamp| stamp.id)
             }
-            Self::Sweep { .. } | Self::Control { .. } => None,
+            Self::Sweep { .. }
+            | Self::Control { .. }
+            | Self::Catalog { .. }
+            | Self::Leaders { .. } => None,
         }
     }
 
@@ -120,11 +138,11 @@ impl WriteRequest {
                 let changes = transaction.changes.iter();
                 changes.map(|change| (change.collection, change.partition)).collect()
             }
-            Self::Control { .. } => Vec::new(),
+            Self::Control { .. } | Self::Catalog { .. } | Self::Leaders { .. } => Vec::new(),
         }
     }
 
-    /// Lets a partition begin later.
+    /// Removes the oldest records of a partition.
     pub fn trim(partition: u32, point: TrimPoint, timestamp_ms: i64) -> Self {
         let TrimPoint { log_start, bytes } = point;
         let change = Some(ShardChange::Trim(Trim { partition, log_start, bytes }));
@@ -133,7 +151,7 @@ impl WriteRequest {
     }
 }
 
-/// What the sequencer says.
+/// The sequencer's decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It will be frame `frame` of the sequencer's entry `sequence`, the one being gathered.
@@ -151,7 +169,7 @@ pub enum Verdict {
     WaitFor(u64),
     /// Nothing is appended. The answer is to be sent when entry `rests_on` is applied.
     Answered {
-        /// `None`: it rests on what is applied already.
+        /// `None`: it depends on what is applied already.
         rests_on: Option<u64>,
         /// The answer.
         answer: Answer,
@@ -167,7 +185,7 @@ pub enum Answer {
         partition: u32,
         /// The offset it got then.
         base_offset: u64,
-        /// The entry that holds it; `None`: the one the answer rests on.
+        /// The entry that holds it; `None`: the one the answer depends on.
         revision: Option<u64>,
         /// When it was accepted.
         append_time_ms: i64,
@@ -191,7 +209,7 @@ pub struct Refusal {
     pub message: String,
     /// For a version that does not match: the one the key has.
     pub current_version: Option<u64>,
-    /// For a transaction that conflicts: with what.
+    /// The key on which a transaction conflicts.
     pub conflict: Option<Conflict>,
 }
 
@@ -209,11 +227,11 @@ pub struct Conflict {
     pub collection: u32,
     /// The key.
     pub key: Bytes,
-    /// What the transaction has to do with it.
+    /// How the transaction used the key.
     pub kind: ConflictKind,
 }
 
-/// What a transaction has to do with a key that changed.
+/// How a transaction used a key that changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConflictKind {
     /// It writes the key.
@@ -222,143 +240,4 @@ pub enum ConflictKind {
     Read,
     /// It read a range that the key lies in.
     Range,
-}
-
-/// What the records of a partition with a key index must keep to.
-pub struct KeyRules<'a> {
-    /// Longest key in bytes.
-    pub bytes_max: usize,
-    /// Longest value in bytes.
-    pub value_bytes_max: usize,
-    /// Most records of a batch.
-    pub records_max: u32,
-    /// Most bytes of a batch when decompressed.
-    pub decompressed_bytes_max: usize,
-    /// The partition's number in its collection.
-    pub number: u32,
-    /// The number of the partition that a key belongs to.
-    pub partition_of: &'a dyn Fn(&[u8]) -> u32,
-    /// What becomes of a record without a key.
-    pub keyless: Keyless,
-}
-
-/// What becomes of a record without a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keyless {
-    /// It is refused.
-    Refused,
-    /// It is an event that no index knows.
-    Allowed,
-}
-
-/// A batch whose checksum and records were checked.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckedBatch {
-    pub(super) batch: Batch,
-    pub(super) header: BatchHeader,
-}
-
-impl CheckedBatch {
-    /// Checks a batch as it came from a client. Without rules for keys its records are not looked at.
-    ///
-    /// # Errors
-    /// A [`Refusal`] that names the record where there is one to blame.
-    pub fn check(bytes: Bytes, keys: Option<&KeyRules<'_>>) -> Result<Self, Refusal> {
-        let refuse =
-            |error: &prkdb_types::BatchError| Refusal::new(error.code(), error.to_string());
-        let batch = Batch::parse(bytes).map_err(|error| refuse(&error))?;
-        let header = batch.header();
-        batch.verify_crc().map_err(|error| refuse(&error))?;
-        header.check_produced().map_err(|error| refuse(&error))?;
-        if let Some(rules) = keys {
-            rules.check(&batch, &header)?;
-        }
-        Ok(Self { batch, header })
-    }
-
-    /// Returns its producer, if it has one: a repeat of it is known then.
-    pub fn producer(&self) -> Option<i64> {
-        self.header.has_producer().then_some(self.header.producer_id)
-    }
-
-    /// Returns the size of the batch.
-    pub fn len_bytes(&self) -> usize {
-        self.batch.len()
-    }
-
-    /// Returns how many records it has.
-    pub fn record_count(&self) -> u32 {
-        self.header.record_count()
-    }
-}
-
-impl KeyRules<'_> {
-    fn check(&self, batch: &Batch, header: &BatchHeader) -> Result<(), Refusal> {
-        let refuse =
-            |error: &prkdb_types::BatchError| Refusal::new(error.code(), error.to_string());
-        if header.record_count() > self.records_max {
-            let message = format!(
-                "batch has {} records, limit {} with a key index",
-                header.record_count(),
-                self.records_max
-            );
-            return Err(Refusal::new(ErrorCode::BatchInvalid, message));
-        }
-        let limit = DecompressLimit::new(self.decompressed_bytes_max);
-        let records = batch.records(limit).map_err(|error| refuse(&error))?;
-        for (number, record) in records.iter().enumerate() {
-            let record = record.map_err(|error| refuse(&error))?;
-            let checked = self.check_record(record.key, record.value);
-            if let Err(Refusal { code, message, .. }) = checked {
-                return Err(Refusal::new(code, format!("record {number}: {message}")));
-            }
-            if let Err(error) = headers::ttl(&record) {
-                let message = format!("record {number}: {error}");
-                return Err(Refusal::new(ErrorCode::BatchInvalid, message));
-            }
-        }
-        Ok(())
-    }
-
-    fn check_record(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), Refusal> {
-        check_value(value.unwrap_or_default(), self.value_bytes_max)?;
-        if key.is_none() && self.keyless == Keyless::Allowed {
-            return Ok(());
-        }
-        let key = key.unwrap_or_default();
-        check_key(key, self.bytes_max)?;
-        let partition = (self.partition_of)(key);
-        if partition != self.number {
-            let message = format!("its key belongs to partition {partition}, not {}", self.number);
-            return Err(Refusal::new(ErrorCode::WrongPartition, message));
-        }
-        Ok(())
-    }
-}
-
-/// Checks the length of a key.
-///
-/// # Errors
-/// A [`Refusal`] with length and limit.
-pub fn check_key(key: &[u8], bytes_max: usize) -> Result<(), Refusal> {
-    if key.is_empty() {
-        return Err(Refusal::new(ErrorCode::KeyEmpty, "a key must have at least one byte"));
-    }
-    if key.len() > bytes_max {
-        let message = format!("key is {} bytes, limit {bytes_max} bytes", key.len());
-        return Err(Refusal::new(ErrorCode::KeyTooLarge, message));
-    }
-    Ok(())
-}
-
-/// Checks the length of a value.
-///
-/// # Errors
-/// A [`Refusal`] with length and limit.
-pub fn check_value(value: &[u8], bytes_max: usize) -> Result<(), Refusal> {
-    if value.len() > bytes_max {
-        let message = format!("value is {} bytes, limit {bytes_max} bytes", value.len());
-        return Err(Refusal::new(ErrorCode::ValueTooLarge, message));
-    }
-    Ok(())
 }

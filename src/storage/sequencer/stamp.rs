@@ -1,14 +1,14 @@
-//! The time that entries are stamped with: the clock on the wall, held to the pace of time.
+//! The time that entries are stamped with. It goes at the pace of real time, whatever happens to the machine's clock.
 //!
-//! The log's time decides what is expired, so a clock that is set forward must not carry it along at
-//! once, and one that is set back must not hold it. The first stamp after a start believes the clock;
-//! from then on the time rises with the monotonic clock: twice as fast at most, however often it is asked
-//! for, and by a second more at most, however seldom.
+//! The log's time decides what has expired, so a time to live lasts as long as was asked for only if this time neither
+//! jumps nor stands still. The first time after a start is the clock's, less the offset that the last run saved
+//! ([`DataDir::clock_offset_ms`](crate::dir::DataDir::clock_offset_ms)). From then on the log follows the clock by one
+//! part in a thousand: enough for the small corrections of NTP.
 
 use std::time::Duration;
 
-/// What one time may be ahead of the pace of time.
-const AHEAD: Duration = Duration::from_secs(1);
+/// The log's time may go faster or slower than real time by one part in this many.
+const SLEW: u32 = 1000;
 
 /// In a millisecond.
 const NANOS: i128 = 1_000_000;
@@ -25,8 +25,8 @@ pub struct LogClock {
 pub struct LogTime {
     /// Milliseconds since 1970.
     pub ms: i64,
-    /// How far the wall clock is ahead of it, where it was not followed.
-    pub held_back_ms: i64,
+    /// How far the machine's clock is ahead of it; negative if the clock is behind.
+    pub clock_offset_ms: i64,
 }
 
 impl LogClock {
@@ -37,19 +37,25 @@ impl LogClock {
             None => wall,
             Some((last, then)) => {
                 let passed = monotonic.saturating_sub(then);
-                let fastest = passed.saturating_add(passed.min(AHEAD)).as_nanos();
-                let fastest = last.saturating_add(i128::try_from(fastest).unwrap_or(i128::MAX));
-                wall.min(fastest).max(last)
+                let slew = passed / SLEW;
+                let after = |span: Duration| {
+                    last.saturating_add(i128::try_from(span.as_nanos()).unwrap_or(i128::MAX))
+                };
+                wall.clamp(after(passed.saturating_sub(slew)), after(passed.saturating_add(slew)))
             }
         };
         self.last = Some((now, monotonic));
         // It is a time of the wall, or between two.
         let ms = i64::try_from(now.div_euclid(NANOS)).unwrap_or(wall_ms);
-        LogTime { ms, held_back_ms: wall_ms.saturating_sub(ms).max(0) }
+        LogTime { ms, clock_offset_ms: wall_ms.saturating_sub(ms) }
     }
 
-    /// Takes in a time that another replica gave, just now: the next one goes on from there. One that is before what
-    /// is known says nothing.
+    /// Jumps to a time: nothing that the log has depends on how much time has passed.
+    pub fn set(&mut self, wall_ms: i64, monotonic: Duration) {
+        self.last = Some((i128::from(wall_ms) * NANOS, monotonic));
+    }
+
+    /// Advances to a time that another replica just assigned. Earlier times are ignored.
     pub fn observe(&mut self, ms: i64, monotonic: Duration) {
         let seen = i128::from(ms) * NANOS;
         if self.last.is_none_or(|(last, _)| last < seen) {
@@ -62,41 +68,37 @@ impl LogClock {
 mod tests {
     use super::*;
 
+    const HOUR: i64 = 3_600_000;
+
     fn at(ms: u64) -> Duration {
         Duration::from_millis(ms)
     }
 
     #[test]
-    fn a_clock_that_runs_is_followed() {
+    fn small_corrections_of_the_clock_are_followed() {
         let mut clock = LogClock::default();
-        for step in 0..10 {
-            let time = clock.now(5000 + step, at(step.unsigned_abs()));
-            assert_eq!(time, LogTime { ms: 5000 + step, held_back_ms: 0 });
-        }
+        assert_eq!(clock.now(1000, at(0)).ms, 1000);
+        assert_eq!(clock.now(101_050, at(100_000)), LogTime { ms: 101_050, clock_offset_ms: 0 });
+        assert_eq!(clock.now(200_990, at(200_000)), LogTime { ms: 200_990, clock_offset_ms: 0 });
     }
 
     #[test]
-    fn a_clock_that_is_set_forward_is_followed_a_second_at_a_time() {
-        let mut clock = LogClock::default();
-        clock.now(0, at(0));
-        let hour = 3_600_000;
-        let time = clock.now(hour + 2000, at(2000));
-        assert_eq!(time, LogTime { ms: 3000, held_back_ms: hour - 1000 });
-        assert_eq!(clock.now(hour + 2500, at(2500)).ms, 4000);
-        assert_eq!(clock.now(hour + 60_000, at(60_000)).ms, 62_500);
-    }
-
-    #[test]
-    fn asking_often_brings_no_time_forward() {
-        let mut clock = LogClock::default();
-        clock.now(0, at(0));
-        let day = 86_400_000;
-        // A write each 20 microseconds, for ten seconds.
-        for micros in (0..10_000_000).step_by(20) {
-            let time = clock.now(day, Duration::from_micros(micros));
-            assert!(time.ms <= 20_000, "{time:?} after {micros} us");
+    fn a_clock_that_jumps_changes_the_pace_by_a_thousandth_at_most() {
+        for jump in [20 * 24 * HOUR, -HOUR] {
+            let mut clock = LogClock::default();
+            clock.now(0, at(0));
+            // However often it is asked for the time.
+            for ms in 1..=10_000 {
+                let time = clock.now(jump + i64::try_from(ms).unwrap(), at(ms));
+                assert!(
+                    time.ms.abs_diff(i64::try_from(ms).unwrap()) <= 11,
+                    "{time:?} after {ms} ms"
+                );
+            }
+            let time = clock.now(jump + HOUR, at(HOUR.unsigned_abs()));
+            assert!(time.ms.abs_diff(HOUR) <= 3_601, "{time:?} after an hour");
+            assert_eq!(time.clock_offset_ms, jump + HOUR - time.ms);
         }
-        assert!(clock.now(day, at(10_000)).ms > 19_990, "and it goes on");
     }
 
     #[test]
@@ -105,22 +107,18 @@ mod tests {
         clock.now(0, at(0));
         let mut last = 0;
         for step in 1..=1000 {
-            last = clock.now(86_400_000, Duration::from_micros(step * 900)).ms;
+            last = clock.now(24 * HOUR, Duration::from_micros(step * 900)).ms;
         }
-        assert!((1799..=1800).contains(&last), "{last} ms after 900");
+        assert!((900..=901).contains(&last), "{last} ms after 900");
     }
 
     #[test]
-    fn a_clock_that_is_set_back_holds_the_time_until_it_is_there_again() {
+    fn a_time_of_another_replica_is_gone_on_from() {
         let mut clock = LogClock::default();
-        clock.now(10_000, at(0));
-        assert_eq!(clock.now(2_000, at(100)), LogTime { ms: 10_000, held_back_ms: 0 });
-        assert_eq!(clock.now(9_999, at(8_000)).ms, 10_000);
-        assert_eq!(clock.now(10_050, at(8_060)).ms, 10_050);
-    }
-
-    #[test]
-    fn the_first_time_after_a_start_is_the_walls() {
-        assert_eq!(LogClock::default().now(7_000_000, at(3)).ms, 7_000_000);
+        clock.now(5 * HOUR, at(0));
+        clock.observe(4 * HOUR, at(10));
+        assert_eq!(clock.now(5 * HOUR + 10, at(10)).ms, 5 * HOUR + 10);
+        clock.observe(6 * HOUR, at(20));
+        assert_eq!(clock.now(5 * HOUR + 20, at(20)).ms, 6 * HOUR);
     }
 }

@@ -29,7 +29,7 @@ impl Sequencer {
         let mut passed_over = None;
         for (key, version) in keys {
             let is_over = |leaf: Leaf| {
-                leaf.version == *version
+                (leaf.partition, leaf.version) == (partition, *version)
                     && (reason == Operation::Trimmed
                         || leaf.is_expired(self.now_ms)
                         || bug!(SweptUnexpired))
@@ -39,7 +39,7 @@ impl Sequencer {
             }
             let under_way = match self.overlay.writes_key(partition, collection, key) {
                 _ if bug!(SweptUnseen) => KeyUnderWay::No,
-                // Passed over, its record might go and the key stay.
+                // If the key were skipped, a trim could remove its record and leave it in the index.
                 KeyUnderWay::Maybe(entry) if bug!(SweepPassesOver) => KeyUnderWay::Yes(entry),
                 seen => seen,
             };

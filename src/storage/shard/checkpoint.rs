@@ -21,7 +21,7 @@ use crate::{
     stream::StreamIndex,
 };
 
-/// What is known of a shard's checkpoints.
+/// The state of a shard's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     /// The least growth of the log from one to the next.
@@ -30,6 +30,8 @@ pub(super) struct Checkpoints {
     grown_bytes: u64,
     /// How far it had grown when the last one was tried, if that failed.
     failed_at: Option<u64>,
+    /// How many bytes the last one that was tried could have given back.
+    tried_garbage_bytes: u64,
     /// The last one's size.
     pub(super) bytes: u64,
     /// Where it was taken.
@@ -50,7 +52,7 @@ pub(super) struct Checkpoints {
     pub(super) installing: Weak<()>,
     /// Counts those that were.
     pub(super) installs: u64,
-    /// Snapshots that somebody may hold.
+    /// Snapshots that may be in use.
     pub(super) copied: Vec<Weak<SnapshotVersion>>,
     pub(super) is_under_way: bool,
     /// Segments that cannot be cleaned because they cannot be read.
@@ -79,6 +81,16 @@ impl Checkpoints {
         self.generation + 1
     }
 
+    /// Returns whether one is tried that gives room back. After a failure the log must have grown, or there must be more to
+    /// give back: on a full disk nothing grows, and a collection that was dropped is what helps.
+    fn may_try_again(&self, grown_bytes: u64, garbage_bytes: u64) -> bool {
+        let pause = self.every_bytes / 16;
+        self.failed_at.is_none_or(|at| {
+            grown_bytes.saturating_sub(at) >= pause
+                || garbage_bytes >= self.tried_garbage_bytes.saturating_add(pause)
+        })
+    }
+
     /// Returns why none is begun.
     fn refuses(&self) -> Option<&'static str> {
         match (self.is_broken, self.is_installing()) {
@@ -88,7 +100,7 @@ impl Checkpoints {
         }
     }
 
-    /// Hears that a snapshot of another replica has taken the place of everything.
+    /// Records that a snapshot of another replica has taken the place of everything.
     pub(super) fn installed(&mut self, grown_bytes: u64, gone: &[Arc<Segment>]) {
         (self.grown_bytes, self.failed_at) = (grown_bytes, None);
         self.is_cleaned = true;
@@ -99,12 +111,12 @@ impl Checkpoints {
 
 impl Shard {
     pub(super) fn checkpoints(&self) -> MutexGuard<'_, Checkpoints> {
-        // A panic ends the process; until it has, what the lock guards is whole.
+        // A panic ends the process, and the guarded data stays consistent until then.
         self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns work on a checkpoint, if one is due and none is under way: when the log has grown by the
-    /// shard's interval, and by the size of the last checkpoint.
+    /// Returns work on a checkpoint, if one is due and none is in progress: when the log has grown
+    /// by the shard's interval, and by the size of the last checkpoint.
     pub fn next_checkpoint(&self) -> Option<CheckpointJob> {
         let relocation = match self.relocation.try_lock() {
             Err(TryLockError::WouldBlock) if !bug!(CheckpointInRelocation) => return None,
@@ -113,27 +125,28 @@ impl Shard {
         let mut known = self.checkpoints();
         let grown_bytes = self.log().grown_bytes();
         let due = known.every_bytes.max(known.bytes);
-        let gives_back = grown_bytes.saturating_sub(known.grown_bytes) < due;
-        if gives_back && !self.gives_back(&known, grown_bytes) {
+        let is_due = grown_bytes.saturating_sub(known.grown_bytes) >= due;
+        let (retired, replaced) = self.garbage(&known);
+        let garbage_bytes = retired + replaced;
+        // A checkpoint pays off if it frees at least its own size.
+        let gives_back = (retired > 0 && retired >= known.bytes.min(known.every_bytes))
+            || replaced >= known.bytes.max(known.every_bytes / 4);
+        let is_worth_it = gives_back && known.may_try_again(grown_bytes, garbage_bytes);
+        if !is_due && !is_worth_it {
             return None;
         }
         let job = self.capture(&mut known, grown_bytes, gives_back);
+        if job.is_some() {
+            known.tried_garbage_bytes = garbage_bytes;
+        }
         drop((known, relocation));
         job
     }
 
-    /// A checkpoint is also what gives room back: worth it where that is as much as it takes. Files of
-    /// segments that were replaced can go then, and segments above the last one can be cleaned.
-    fn gives_back(&self, known: &Checkpoints, grown_bytes: u64) -> bool {
-        // One that failed is not tried again at once.
-        let pause = known.every_bytes / 16;
-        if known.failed_at.is_some_and(|at| grown_bytes.saturating_sub(at) < pause) {
-            return false;
-        }
+    /// Returns how many bytes a checkpoint gives back: of segments that were replaced, whose files can go then, and of
+    /// segments above the last one, which can be cleaned.
+    fn garbage(&self, known: &Checkpoints) -> (u64, u64) {
         let retired: u64 = known.retired.iter().filter_map(|segment| segment.sealed_len()).sum();
-        if retired > 0 && retired >= known.bytes.min(known.every_bytes) {
-            return true;
-        }
         let log = self.log();
         let last = known.applied.and_then(|applied| log.segment_of(applied.index));
         drop(log);
@@ -144,11 +157,12 @@ impl Shard {
         let replaced = above.filter_map(|(number, bytes)| {
             stream.usage_of(*number).map(|usage| usage.garbage_bytes(*bytes, false))
         });
-        replaced.sum::<u64>() >= known.bytes.max(known.every_bytes / 4)
+        (retired, replaced.sum())
     }
 
-    /// Returns work on a checkpoint, whether one is due or not; `None` where the last one has everything
-    /// that is applied and synced, or one is under way. Waits for keys that are being pointed elsewhere.
+    /// Returns work on a checkpoint, whether one is due or not; `None` if the last one has
+    /// everything that is applied and synced, or one is in progress. Waits for keys that are being
+    /// pointed elsewhere.
     pub fn checkpoint_now(&self) -> Option<CheckpointJob> {
         let relocation = (!bug!(CheckpointInRelocation)).then(|| self.relocation());
         let mut known = self.checkpoints();
@@ -216,7 +230,7 @@ impl Shard {
         })
     }
 
-    /// Hears how work on a checkpoint ended. One that failed is due again when the log has grown as much
+    /// Records how work on a checkpoint ended. One that failed is due again when the log has grown as much
     /// once more.
     pub fn checkpointed(&self, finished: CheckpointFinished, result: &CheckpointResult) {
         let mut known = self.checkpoints();

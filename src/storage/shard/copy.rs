@@ -1,8 +1,8 @@
 //! A shard as files, as it was at one entry: a snapshot, and what a backup is made of.
 //!
-//! The files are those of its checkpoint: the manifest, the checkpoint, and the segments up to the entry.
-//! None of them changes any more. Whoever holds a copy pins them: a handle stays valid, and the room taken,
-//! when a later checkpoint or a cleaning removes the name.
+//! The files are those of its checkpoint: the manifest, the checkpoint, and the segments up to the
+//! entry. None of them changes any more. A copy pins them: a handle stays valid, and the room
+//! taken, when a later checkpoint or a cleaning removes the name.
 
 use std::{
     io::IoSlice,
@@ -23,7 +23,7 @@ use crate::{
 /// Files that together are a shard.
 #[derive(Debug)]
 pub struct ShardCopy {
-    /// Which snapshot it is. As long as somebody holds this, the shard knows that it is read.
+    /// Identifies the snapshot, and marks it as in use until it is dropped.
     pub version: Arc<SnapshotVersion>,
     /// The files.
     pub parts: Vec<CopyPart>,
@@ -43,7 +43,7 @@ pub struct CopyPart {
 #[derive(Debug)]
 enum Source {
     File(Arc<dyn DiskFile>),
-    /// A segment that goes on behind the copy, and the page it has there.
+    /// A segment that continues after the copy, and the page it has there.
     Shortened(Arc<dyn DiskFile>, Bytes),
     /// The manifest: its name is that of the next one, too.
     Memory(Bytes),
@@ -61,7 +61,7 @@ impl CopyPart {
     /// Reads bytes of it, fewer at its end.
     ///
     /// # Errors
-    /// [`StorageError::Io`], and [`StorageError::Corrupt`] where the file is shorter than it was.
+    /// [`StorageError::Io`], and [`StorageError::Corrupt`] if the file is shorter than it was.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, StorageError> {
         let left = usize::try_from(self.len.saturating_sub(position)).unwrap_or(usize::MAX);
         let file = match &self.source {
@@ -111,7 +111,7 @@ fn shortened_page(
 }
 
 impl ShardCopy {
-    /// Opens the copy of a shard that was made in a directory; `None` where there is no manifest.
+    /// Opens the copy of a shard that was made in a directory; `None` if there is no manifest.
     ///
     /// # Errors
     /// As [`Shard::copy`], and [`StorageError::Foreign`].
@@ -137,7 +137,7 @@ impl ShardCopy {
 }
 
 impl Shard {
-    /// Returns the shard as its last checkpoint has it; `None` where there is none.
+    /// Returns the shard as its last checkpoint has it; `None` if there is none.
     ///
     /// # Errors
     /// [`StorageError::Io`], and [`StorageError::Corrupt`] for a manifest or checkpoint that is damaged.
@@ -154,7 +154,7 @@ impl Shard {
         Ok(copy)
     }
 
-    /// Returns a segment's file, which is open: a log has many, and a process may open so many.
+    /// Returns a segment's file, which is open: a log has many, and a process may open only a limited number.
     fn opened(&self, name: &str, path: &Path) -> Option<Arc<dyn DiskFile>> {
         let (_, number) = segment::parse_any_file_name(name)?;
         let segment = self.segments.get(number)?;
@@ -183,7 +183,7 @@ impl Shard {
         Ok(found)
     }
 
-    /// Reads what the last manifest names; again where a later checkpoint has removed it meanwhile.
+    /// Reads what the last manifest names; again if a later checkpoint has removed it meanwhile.
     fn of_manifest<T>(
         &self,
         read: impl Fn(&dyn Disk, &Path, &Manifest, Vec<u8>) -> Result<T, StorageError>,
@@ -247,8 +247,8 @@ fn copy_of(
     Ok(ShardCopy { version: Arc::new(version), parts })
 }
 
-/// Makes a copy's file one of another cluster, where it says whose it is: a segment in its first page,
-/// and the manifest. Every other file is left as it is.
+/// Rewrites the cluster id in a copied segment's first page, or in the manifest. Other files stay
+/// unchanged.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`], [`StorageError::Io`].

@@ -9,7 +9,7 @@ use std::{
 use super::{JudgedShard, Shard};
 use crate::log::{Damaged, EndsWith, Log, Pace, Segment, read_for_damage};
 
-/// What was read of a log.
+/// Counts of a scrub of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogRead {
     /// Segments.
@@ -23,8 +23,9 @@ pub struct LogRead {
 }
 
 impl Shard {
-    /// Reads the log as far as it is written, and tells each damaged place with its file. `pace` hears how many bytes
-    /// were read since it was called last, and may wait; `None` where it gave the reading up.
+    /// Reads the log as far as it is written, and reports each damaged place with its file. `pace`
+    /// learns how many bytes were read since it was called last, and may wait; `None` if it gave
+    /// the reading up.
     pub fn read_for_damage(
         &self,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,

@@ -6,8 +6,8 @@
 //! 2. *Install*, in one short step: a manifest names the history segments, and from where on the own log is
 //!    read. Its rename commits, as that of a cleaning does. Then the state is exchanged.
 //!
-//! Nothing of the own log is touched: not the vote, and not what stands behind the snapshot. What the manifest
-//! does not name any more is removed, and stays readable for whoever holds it.
+//! The local log keeps its vote and its entries after the snapshot. Files that the manifest no
+//! longer names are removed, and stay readable through open handles.
 
 mod reseed;
 
@@ -45,13 +45,13 @@ pub struct PreparedSnapshot {
     contents: Contents,
     segments: Vec<Arc<Segment>>,
     files: Files,
-    /// What the other replica remembers; none of it is taken.
+    /// The other replica's hard state, which is not adopted.
     other: HardState,
     /// No checkpoint and no cleaning is begun as long as this is there.
     _alone: Arc<()>,
 }
 
-/// What a shard has in memory beside its log.
+/// A shard's state in memory, besides its log.
 #[derive(Debug)]
 struct Contents {
     state: State,
@@ -68,7 +68,7 @@ struct Files {
 impl Drop for Files {
     fn drop(&mut self) {
         for path in &self.paths {
-            // What stays is removed by a later start.
+            // A later start removes leftover files.
             let _removed = self.disk.remove(path);
         }
     }
@@ -77,13 +77,13 @@ impl Drop for Files {
 /// How an installation ended.
 #[derive(Debug)]
 pub enum Install {
-    /// The shard is what the snapshot says.
+    /// The snapshot is installed.
     Done(Box<Installed>),
-    /// Something was appended behind the mark: nothing was changed. Mark again.
+    /// Something was appended after the mark: nothing was changed. Mark again.
     NotYet(Box<PreparedSnapshot>),
 }
 
-/// What an installation leaves behind.
+/// The leftovers of an installation.
 #[derive(Debug)]
 pub struct Installed {
     gone: Vec<Arc<Segment>>,
@@ -124,8 +124,9 @@ impl PreparedSnapshot {
 }
 
 impl Shard {
-    /// Verifies the copy of another replica of this shard and makes it ready to be installed. `pace` hears how
-    /// many bytes were read since it was called last, may wait, and may give it up.
+    /// Verifies the copy of another replica of this shard and makes it ready to be installed.
+    /// `pace` learns how many bytes were read since it was called last, may wait, and may give it
+    /// up.
     ///
     /// # Errors
     /// [`StorageError::Snapshot`] for one that does not fit this shard, [`StorageError::Foreign`] for one of
@@ -234,8 +235,8 @@ impl Shard {
         Ok((alone, known.next_generation()))
     }
 
-    /// Appends what the log is read from behind, if the snapshot to be installed ends in an entry that it
-    /// does not have. To be synced before [`Shard::install`] is called.
+    /// Appends an entry after which reading starts, if the snapshot to be installed ends in an
+    /// entry that it does not have. To be synced before [`Shard::install`] is called.
     ///
     /// # Errors
     /// [`StorageError::Failed`].
@@ -243,13 +244,13 @@ impl Shard {
         self.log().mark()
     }
 
-    /// Makes this shard what a snapshot says. Takes a [`Shard::mark`] that is synced. Not to be called while
-    /// entries are applied.
+    /// Replaces this shard's state with a snapshot. Takes a [`Shard::mark`] that is synced. Not to
+    /// be called while entries are applied.
     ///
     /// # Errors
-    /// [`StorageError::Snapshot`] where the shard contradicts it, and then nothing was changed.
-    /// [`StorageError::Io`]: if the log has failed with it, nobody knows whether it is installed, and the
-    /// process must end.
+    /// [`StorageError::Snapshot`] if the shard contradicts it, and then nothing was changed.
+    /// [`StorageError::Io`]: if the log has failed with it, the snapshot may or may not be
+    /// installed, and the process must end.
     pub fn install(
         &self,
         mut prepared: PreparedSnapshot,
@@ -303,7 +304,7 @@ impl Shard {
         Ok(Install::Done(Box::new(Installed { gone, checkpoint, _before: before })))
     }
 
-    /// Removes the files that an installation has made needless. What cannot be removed is, by the next start.
+    /// Removes the files that an installation has made needless. The next start retries failed removals.
     pub fn clear_away(&self, installed: Installed) {
         let Installed { gone, checkpoint, .. } = installed;
         self.remove_files(&gone);

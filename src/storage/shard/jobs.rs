@@ -1,4 +1,4 @@
-//! What a shard's log is told and asked, each call under the log's lock.
+//! Calls to a shard's log, each under the log's lock.
 
 use std::{io, ops::Range};
 
@@ -16,7 +16,7 @@ impl Shard {
     /// As [`Log::append`](crate::log::Log::append).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn append(&self, entries: Vec<Entry>) -> Result<Lsn, StorageError> {
         self.log().append(entries)
     }
@@ -24,7 +24,7 @@ impl Shard {
     /// As [`Log::save_vote`](crate::log::Log::save_vote).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn save_vote(&self, vote: Vote) -> Result<Lsn, StorageError> {
         self.log().save_vote(vote)
     }
@@ -32,7 +32,7 @@ impl Shard {
     /// As [`Log::truncate_after`](crate::log::Log::truncate_after).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn truncate_after(&self, kept: Option<LogId>) -> Result<Lsn, StorageError> {
         self.log().truncate_after(kept)
     }
@@ -40,12 +40,12 @@ impl Shard {
     /// As [`Log::purge`](crate::log::Log::purge).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn purge(&self, up_to: LogId) -> Result<Lsn, StorageError> {
         self.log().purge(up_to)
     }
 
-    /// Returns how many bytes of the log come behind an entry, about; `None` where that was purged.
+    /// Returns how many bytes of the log come after an entry, about; `None` if that was purged.
     pub fn bytes_after(&self, index: u64) -> Option<u64> {
         let log = self.log();
         let state = log.state();
@@ -108,7 +108,7 @@ impl Shard {
     /// As [`Log::flushed`](crate::log::Log::flushed).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn flushed(&self, job: FlushJob, result: io::Result<()>) -> Result<Lsn, StorageError> {
         self.log().flushed(job, result)
     }
@@ -116,7 +116,7 @@ impl Shard {
     /// As [`Log::written`](crate::log::Log::written).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn written(&self, job: FlushJob, result: io::Result<()>) -> Result<Lsn, StorageError> {
         self.log().written(job, result)
     }
@@ -134,7 +134,7 @@ impl Shard {
     /// As [`Log::synced`](crate::log::Log::synced).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn synced(&self, job: SyncJob, result: io::Result<()>) -> Result<Lsn, StorageError> {
         self.log().synced(job, result)
     }
@@ -149,10 +149,15 @@ impl Shard {
         self.log().must_prepare()
     }
 
+    /// As [`Log::is_short_of_room`](crate::log::Log::is_short_of_room).
+    pub fn is_short_of_room(&self) -> bool {
+        self.log().is_short_of_room()
+    }
+
     /// As [`Log::prepared`](crate::log::Log::prepared).
     ///
     /// # Errors
-    /// As there.
+    /// The same errors.
     pub fn prepared(
         &self,
         job: PrepareJob,

@@ -1,4 +1,4 @@
-//! What readers see of a shard's keys: the newest root, and the records its leaves point at.
+//! Reads a shard's keys: the newest root, and the records its leaves point at.
 
 use std::{
     ops::Bound,
@@ -22,7 +22,7 @@ use crate::{
     values::{self, ValueReader},
 };
 
-/// After a read, so many groups of entries are shown to readers without their asking.
+/// Number of groups that are published automatically after a read.
 const GROUPS_WITH_READERS: u32 = 256;
 
 /// A key's latest record.
@@ -50,7 +50,7 @@ pub struct Snapshot {
     /// The log's time there.
     pub log_time_ms: i64,
     has_expired: bool,
-    /// What the keys point at stays there while somebody may ask for it.
+    /// Pins the segments that the keys point at.
     segments: PinnedSegments,
 }
 
@@ -65,7 +65,7 @@ impl Snapshot {
         }
     }
 
-    /// Returns a reader of what its keys point at.
+    /// Returns a reader of its values.
     pub fn values(&self) -> ValueReader {
         ValueReader::new(&self.segments)
     }
@@ -95,15 +95,15 @@ impl<const N: usize> Newest<N> {
         root.and_then(|root| root.as_ref()).map_or(0, |root| root.number())
     }
 
-    /// Returns where the latest record of a key stands, unless it is expired. Collections are numbered as they were
-    /// asked for.
+    /// Returns where the latest record of a key is, unless it is expired. Collections are numbered
+    /// as they were asked for.
     pub fn leaf(&self, collection: usize, key: &[u8]) -> Option<Leaf> {
         let root = self.roots.get(collection)?.as_ref()?;
         let leaf = root.as_ref()?.get(key)?;
         (!leaf.is_expired(self.log_time_ms) || bug!(ExpiryNotRead)).then_some(leaf)
     }
 
-    /// Looks at the latest value of a key, without a copy of it. Returns `None` if it has none.
+    /// Examines the latest value of a key, without a copy of it. Returns `None` if it has none.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -116,7 +116,7 @@ impl<const N: usize> Newest<N> {
         self.leaf(collection, key).map(|leaf| self.look_at(leaf, look)).transpose()
     }
 
-    /// Looks at the value of the record at a leaf.
+    /// Examines the value of the record at a leaf.
     ///
     /// # Errors
     /// As [`Newest::look`].
@@ -131,7 +131,7 @@ impl Shard {
         // The time first: a value that was put in the place of an expired one is then seen.
         let log_time_ms = self.log_time_ms();
         let roots = collections.map(|collection| self.root(collection));
-        // The segments last: what the keys point at is among them.
+        // Load the segments last, so that they include all that the keys point at.
         Newest { roots, segments: self.segments.borrowed(), log_time_ms }
     }
 
@@ -145,7 +145,7 @@ impl Shard {
         values::read(newest.segments.get(leaf.segment.into()), leaf).map(Some)
     }
 
-    /// Looks at the latest value of a key, without a copy of it. Returns `None` if it has none.
+    /// Examines the latest value of a key, without a copy of it. Returns `None` if it has none.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -158,7 +158,7 @@ impl Shard {
         self.newest([collection]).look(0, key, look)
     }
 
-    /// Returns where the latest record of a key stands, unless it is expired.
+    /// Returns where the latest record of a key is, unless it is expired.
     pub fn leaf(&self, collection: u32, key: &[u8]) -> Option<Leaf> {
         // The time first: a value that was put in the place of an expired one is then seen.
         let log_time_ms = self.log_time_ms();
@@ -192,7 +192,7 @@ impl Shard {
         if published.is_some() {
             return Some(published);
         }
-        // Nobody had read for long. What was acknowledged is applied, so it is in this one.
+        // No root was published for lack of readers. This new one has every acknowledged write.
         self.state().show(collection).map(|root| Guard::from_inner(Some(root)))
     }
 

@@ -1,4 +1,4 @@
-//! Another time to live for a value that is there.
+//! Changes the time to live of an existing value.
 
 use bytes::Bytes;
 use prkdb_types::headers::{self, Ttl};
@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Shard {
-    /// Returns what gives a key's value another time to live: its record once more as it is but for that, or
-    /// a tombstone where the time is nothing; either if nothing was written to the key meanwhile.
+    /// Returns a write that sets a key's time to live: a copy of its record, or a tombstone for
+    /// zero. It is conditional on the key's version.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].

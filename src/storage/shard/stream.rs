@@ -1,7 +1,8 @@
 //! The stream view of a shard: the batches of a partition from an offset on.
 //!
-//! What is sealed is handed out as slices of its map, what is newest as slices of the tail cache; the
-//! rest is read. Nothing is decoded but the head of each batch, to see that it is the one meant.
+//! Sealed segments are returned as slices of their maps, the newest batches as slices of the tail
+//! cache; the rest is read. Nothing is decoded but the head of each batch, to see that it is the
+//! one meant.
 
 use std::{
     io,
@@ -34,15 +35,15 @@ pub struct Fetched {
     pub parts: Vec<Bytes>,
     /// How many bytes they have.
     pub bytes: usize,
-    /// The offset to go on from.
+    /// The offset to continue from.
     pub next_offset: u64,
-    /// What could be read of the partition when this was.
+    /// The readable offsets at the time of the fetch.
     pub bounds: Bounds,
 }
 
 impl Shard {
     pub(super) fn stream(&self) -> MutexGuard<'_, StreamIndex> {
-        // A panic ends the process; until it has, what the lock guards is whole.
+        // A panic ends the process, and the guarded data stays consistent until then.
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,9 +62,9 @@ impl Shard {
         self.stream().memory_bytes()
     }
 
-    /// Reads batches of a partition from the one with offset `from` on, about `bytes_max` bytes but at
-    /// least one batch if there is one. The first batch may begin before `from`. What is asked for
-    /// beyond the bounds is empty.
+    /// Reads batches of a partition from the one with offset `from` on, about `bytes_max` bytes but
+    /// at least one batch if there is one. The first batch may begin before `from`. Outside the
+    /// bounds the result is empty.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -96,12 +97,12 @@ impl Shard {
         }
         let is_next = first <= Some(from) || from < cleaned_end;
         if first.is_none() || !is_next {
-            // Only cleaning takes something out of a log: what the index does not know, it has lost.
+            // Only cleaning removes records, so any other gap means that the index has lost frames.
             let reason = format!("the index of partition {partition} has lost offset {from}");
             return Err(StorageError::Discontinuous { index: from, reason });
         }
         let segment = self.segment(&frames)?;
-        // What stands before a damaged batch is handed out: the reader meets the damage when it comes there.
+        // Return the batches before a damaged one; the next fetch reports the damage.
         let sound = segment.count_sound(frames.frames.iter().map(|frame| frame.position))?;
         frames.frames.truncate(sound);
         let next_offset = frames.frames.last().map_or(from, FrameRef::next_offset);
@@ -113,7 +114,7 @@ impl Shard {
         Ok(Fetched { parts, bytes, next_offset, bounds })
     }
 
-    /// Returns the offset behind the batch of a partition that one lies in.
+    /// Returns the offset after the batch of a partition that one lies in.
     pub fn offset_behind(&self, partition: u32, offset: u64) -> u64 {
         let frames = self.stream().frames_from(partition, offset, 1);
         frames.frames.first().map_or(offset, FrameRef::next_offset)
@@ -140,7 +141,7 @@ impl Shard {
         }
     }
 
-    /// Returns the first record of some frames that reaches a time, and stands at an offset or behind it.
+    /// Returns the first record of some frames that reaches a time, and is at an offset or after it.
     fn first_near(
         &self,
         frames: &Frames,
@@ -271,8 +272,8 @@ fn check_head(segment: &Segment, frame: &FrameRef, bytes: &[u8]) -> Result<(), S
     if (offset, len, count) == expected { Ok(()) } else { wrong("another") }
 }
 
-/// Returns the first record that reaches a time. What does not open is not refused here: its consumer
-/// is told; it begins with the batch.
+/// Returns the first record that reaches a time. For a batch that cannot be decoded, returns its
+/// start: the consumer then gets the error.
 fn first_at_time(batch: &Batch, time_ms: i64, from: u64) -> Option<(u64, i64)> {
     let header = batch.header();
     let whole = Some((batch.base_offset().max(from), header.max_timestamp));
@@ -287,7 +288,7 @@ fn first_at_time(batch: &Batch, time_ms: i64, from: u64) -> Option<(u64, i64)> {
     None
 }
 
-/// Gathers what is handed out.
+/// Collects the slices of a result.
 #[derive(Default)]
 struct Parts {
     parts: Vec<Bytes>,

@@ -1,4 +1,4 @@
-//! What trimming, dropping and cleaning change of the index of streams.
+//! Updates the index of streams after trimming, dropping and cleaning.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::kv::state::{Effects, PartitionStats};
 
-/// What a cleaning made of neighbouring segments.
+/// The result of cleaning neighbouring segments.
 #[derive(Debug)]
 pub(crate) struct Replacement {
     /// The segments it replaces.
@@ -24,7 +24,7 @@ pub(crate) struct Replacement {
 }
 
 impl StreamIndex {
-    /// Hears what became of records.
+    /// Applies the effects of writes on earlier records.
     pub(crate) fn take_effects(
         &mut self,
         effects: Effects,
@@ -35,7 +35,7 @@ impl StreamIndex {
             self.mark(partition, is_marked, log_time_ms, stats(partition).unwrap_or_default());
         }
         for (segment, records) in effects.replaced {
-            // A segment that was replaced meanwhile has none: who replaced it counted.
+            // A replaced segment has no usage: the cleaning has counted its records.
             if let Some(usage) = self.usage.get_mut(&segment.into()) {
                 usage.kill(records);
             }
@@ -44,6 +44,9 @@ impl StreamIndex {
             if let Some(usage) = self.usage.get_mut(&segment.into()) {
                 usage.tombstones += records;
             }
+        }
+        for partition in effects.compacted {
+            self.recount(partition);
         }
         for (partition, log_start) in effects.trimmed {
             self.trim(partition, log_start);
@@ -54,7 +57,7 @@ impl StreamIndex {
         }
     }
 
-    /// Begins or ends to remember when what of a partition was appended.
+    /// Starts or stops recording the append times of a partition.
     fn mark(&mut self, number: u32, is_marked: bool, log_time_ms: i64, stats: PartitionStats) {
         let partition = self.partitions.entry(number).or_default();
         if !is_marked {
@@ -62,24 +65,31 @@ impl StreamIndex {
         } else if partition.marks.is_none() {
             let mut marks = Marks::default();
             if stats.next_offset > stats.log_start {
-                // What is there was appended by now.
+                // Existing records were appended no later than now.
                 marks.push(log_time_ms, stats.log_start, stats.size_bytes);
             }
             partition.marks = Some(marks);
         }
     }
 
+    /// Counts all records of a partition as replaced: which ones are was not counted before the partition was compacted.
+    /// Segments with many of them are then cleaned once, and cleaning counts what remains.
+    fn recount(&mut self, number: u32) {
+        let Some(partition) = self.partitions.get(&number) else { return };
+        for (segment, records) in partition.records_before(u64::MAX) {
+            if let Some(usage) = self.usage.get_mut(&segment) {
+                usage.kill(records);
+            }
+        }
+    }
+
     /// A partition begins at `log_start`.
     fn trim(&mut self, number: u32, log_start: u64) {
         let Some(partition) = self.partitions.get_mut(&number) else { return };
-        let old_start = partition.bounds.log_start;
         let end = partition.bounds.high_watermark;
-        let firsts: Vec<(u64, u64)> = partition.segments.clone();
-        let nexts = firsts.iter().skip(1).map(|(_, first)| *first).chain([end]);
-        for ((segment, first), next) in firsts.iter().zip(nexts) {
-            let gone = next.min(log_start).saturating_sub((*first).max(old_start));
-            if let Some(usage) = self.usage.get_mut(segment) {
-                usage.kill(gone);
+        for (segment, records) in partition.records_before(log_start) {
+            if let Some(usage) = self.usage.get_mut(&segment) {
+                usage.kill(records);
             }
         }
         let gone = partition.segments.iter().skip(1).take_while(|(_, first)| *first <= log_start);

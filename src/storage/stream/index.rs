@@ -28,7 +28,7 @@ use crate::{
 pub struct Bounds {
     /// The first there is.
     pub log_start: u64,
-    /// The one that the next record gets: behind the last record that is durable and applied.
+    /// The one that the next record gets: after the last record that is durable and applied.
     pub high_watermark: u64,
 }
 
@@ -60,8 +60,21 @@ pub(super) struct Partition {
     pub(super) segments: Vec<(u64, u64)>,
     /// Below this offset some may be missing: they were cleaned away.
     pub(super) cleaned_end: u64,
-    /// When what was appended, where that matters.
+    /// Append times, if retention needs them.
     pub(super) marks: Option<Marks>,
+}
+
+impl Partition {
+    /// Returns how many records before an offset each segment has.
+    pub(super) fn records_before(&self, offset: u64) -> Vec<(u64, u64)> {
+        let nexts = self.segments.iter().skip(1).map(|(_, first)| *first);
+        let ends = nexts.chain([self.bounds.high_watermark]);
+        let count = |((segment, first), end): (&(u64, u64), u64)| {
+            let first = (*first).max(self.bounds.log_start);
+            (*segment, end.min(offset).saturating_sub(first))
+        };
+        self.segments.iter().zip(ends).map(count).collect()
+    }
 }
 
 /// Frames of one segment that are to be read.
@@ -148,7 +161,7 @@ impl StreamIndex {
         self.has_failed = false;
     }
 
-    /// Returns what of a partition can be read. One from which nothing was applied is empty.
+    /// Returns the readable offsets of a partition. One from which nothing was applied is empty.
     pub(crate) fn bounds(&self, partition: u32) -> Bounds {
         self.partitions.get(&partition).map(|partition| partition.bounds).unwrap_or_default()
     }
@@ -159,7 +172,7 @@ impl StreamIndex {
         let Some(known) = self.partitions.get(&partition) else { return Frames::default() };
         let mut at = known.segments.partition_point(|(_, first)| *first <= offset);
         at = at.saturating_sub(1);
-        // Two at most: behind a gap the offset may be in the next segment.
+        // Two at most: after a gap the offset may be in the next segment.
         for (segment, _) in known.segments.iter().skip(at) {
             let frames = self.view(*segment, partition, |view| {
                 let mut bytes = 0;
@@ -177,8 +190,8 @@ impl StreamIndex {
         Frames::default()
     }
 
-    /// Returns some frames that end behind an offset, in order, so that no earlier one that does has a
-    /// record of this time or a later one. None if no record is so late.
+    /// Returns some frames that end after an offset, in order, so that no earlier one that does has
+    /// a record of this time or a later one. None if no record is so late.
     pub(crate) fn frames_near(&self, partition: u32, time_ms: i64, from: u64) -> Frames {
         let segments = self.partitions.get(&partition).map(|known| known.segments.as_slice());
         for (segment, _) in segments.unwrap_or_default() {
@@ -222,7 +235,7 @@ impl StreamIndex {
         current as u64 + finished
     }
 
-    /// Returns work on a sidecar, if there is any and none is under way.
+    /// Returns work on a sidecar, if there is any and none is in progress.
     pub(crate) fn next_sidecar(&mut self) -> Option<SidecarJob> {
         if self.is_under_way || self.has_failed {
             return None;
@@ -238,12 +251,12 @@ impl StreamIndex {
         })
     }
 
-    /// Lets one that could not be written be tried again.
+    /// Schedules a failed sidecar for another attempt.
     pub(crate) fn retry_sidecars(&mut self) {
         self.has_failed = false;
     }
 
-    /// Hears how work on a sidecar ended. One that failed is tried again with the next one, or when that is
+    /// Records how work on a sidecar ended. One that failed is tried again with the next one, or when that is
     /// asked for.
     pub(crate) fn sidecar_done(&mut self, job: &SidecarJob, result: std::io::Result<SidecarDone>) {
         self.is_under_way = false;

@@ -1,4 +1,4 @@
-//! When what of a partition was appended, coarsely: so that retention finds where to cut.
+//! Coarse append times of a partition, from which retention finds where to cut.
 //!
 //! A mark says that everything before its offset was appended at its time or earlier, and how many bytes
 //! that was. There are at most 128; when they are more, every second one goes.
@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
 
-/// Most marks of a partition.
+/// Maximum number of marks of a partition.
 const MARKS_MAX: u8 = 128;
 
 /// The marks of one partition.
@@ -62,8 +62,8 @@ impl Marks {
         self.bytes += bytes;
     }
 
-    /// Returns where to cut so that nothing is left that was appended before `cutoff_ms`, as far as the
-    /// marks tell, nor more than `bytes_max`; `None` where there is nothing to cut.
+    /// Returns where to cut so that nothing is left that was appended before `cutoff_ms`, as far as
+    /// the marks tell, nor more than `bytes_max`; `None` if there is nothing to cut.
     pub(super) fn past_retention(
         &self,
         cutoff_ms: Option<i64>,
@@ -76,7 +76,7 @@ impl Marks {
         let by_bytes = bytes_max.and_then(|bytes_max| {
             let is_over = |mark: &&Mark| self.bytes.saturating_sub(mark.bytes) > bytes_max;
             let over = self.marks.iter().take_while(is_over).count();
-            // The one behind the last that is over; what is newest stays, whatever its size.
+            // The one after the last that is over; what is newest stays, whatever its size.
             self.marks.get(over.min(self.marks.len() - 1))
         });
         let mark = [by_time, by_bytes].into_iter().flatten().max_by_key(|mark| mark.offset)?;
@@ -86,7 +86,7 @@ impl Marks {
         })
     }
 
-    /// Hears that a partition begins at `log_start`.
+    /// Records that a partition begins at `log_start`.
     pub(super) fn trimmed(&mut self, log_start: u64) {
         while self.marks.get(1).is_some_and(|next| next.offset <= log_start) {
             self.marks.pop_front();

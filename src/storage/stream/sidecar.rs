@@ -96,7 +96,7 @@ impl SidecarJob {
     /// Takes the sidecar that is there if it is the right one, or writes it, and maps it.
     ///
     /// # Errors
-    /// What the disk says. The index stays in memory then, and is as right.
+    /// Errors of the disk. The index then stays in memory, and remains correct.
     pub fn run(&self) -> io::Result<SidecarDone> {
         let SegmentTracks::Memory(tracks) = self.tracks.as_ref() else {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -132,7 +132,7 @@ impl SidecarJob {
     }
 }
 
-/// Returns the sidecar of a segment that is not read itself; `None` where there is none that verifies.
+/// Returns the sidecar of a segment that is not read itself; `None` if there is none that verifies.
 pub(super) fn read(disk: &dyn Disk, path: &Path, log_id: u64, number: u64) -> Option<Bytes> {
     let file = disk.open(path, Access::Read).ok()?;
     let found = content(file.as_ref()).ok()?;

@@ -18,7 +18,7 @@ mod saved;
 
 use crate::log::header::array_at;
 
-/// Most frames from one point to the next.
+/// Maximum number of frames from one point to the next.
 pub(super) const RUN_FRAMES: usize = 32;
 /// Size of a point.
 const POINT_BYTES: usize = 24;
@@ -37,20 +37,20 @@ pub(crate) struct FrameRef {
 }
 
 impl FrameRef {
-    /// Returns the offset behind its last record.
+    /// Returns the offset after its last record.
     pub(crate) fn next_offset(&self) -> u64 {
         self.base_offset + u64::from(self.offset_count)
     }
 }
 
-/// What the frames of a track add up to.
+/// The totals of a track's frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Summary {
     /// How many.
     pub(super) frames: u32,
     /// Offset of the first record.
     pub(super) first_offset: u64,
-    /// Offset behind the last record.
+    /// Offset after the last record.
     pub(super) next_offset: u64,
     /// The largest timestamp.
     pub(super) max_timestamp_ms: i64,
@@ -80,7 +80,7 @@ impl Track {
     /// Adds the next frame.
     pub(super) fn push(&mut self, frame: &FrameRef, max_timestamp_ms: i64) {
         let is_first = self.summary.frames == 0;
-        // Behind a gap of offsets a run begins: it counts them from its point.
+        // After a gap of offsets a run begins: it counts them from its point.
         if is_first || self.run == RUN_FRAMES || frame.base_offset != self.summary.next_offset {
             self.points.extend_from_slice(&frame.base_offset.to_le_bytes());
             self.points.extend_from_slice(&self.summary.max_timestamp_ms.to_le_bytes());
@@ -108,7 +108,7 @@ impl Track {
         self.summary.first_offset
     }
 
-    /// Returns the offset behind its last record.
+    /// Returns the offset after its last record.
     pub(crate) fn next_offset(&self) -> u64 {
         self.summary.next_offset
     }
@@ -133,7 +133,7 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// Returns the frames from the one with `offset` on, or from the first behind it.
+    /// Returns the frames from the one with `offset` on, or from the first after it.
     pub(super) fn starting_at(self, offset: u64) -> impl Iterator<Item = FrameRef> + 'a {
         let run = self.last_point(|point| point.base_offset <= offset);
         self.run(run).skip_while(move |frame| frame.next_offset() <= offset)

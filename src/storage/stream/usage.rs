@@ -1,4 +1,4 @@
-//! How much of a segment is still needed: what cleaning goes by.
+//! Counts the live records of a segment, for cleaning.
 
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
 
@@ -7,7 +7,7 @@ use crate::checkpoint::codec::{Malformed, Put as _, Take};
 pub(crate) struct Usage {
     /// How many there are.
     pub(crate) records: u64,
-    /// How many of them nobody can need any more.
+    /// Number of records that are garbage.
     pub(crate) superseded: u64,
     /// How many are tombstones that go when they are old.
     pub(crate) tombstones: u64,

@@ -1,11 +1,26 @@
-//! What a filter on a field allows an index to do.
+//! Turns a filter on a field into ranges of an index.
 
 use std::{collections::BTreeSet, ops::Bound};
+
+use prkdb_types::record::ValueKind;
 
 use super::super::{
     Collection,
     lookup::{ValueRange, exactly, prefix_range},
 };
+
+/// Returns each field of an index, or of the key, with the kind of its values.
+pub(super) fn kinds_of(
+    fields: &'static [&'static str],
+    kind: ValueKind,
+) -> impl Iterator<Item = (&'static str, ValueKind)> {
+    let of_one = std::iter::once(kind).take(usize::from(fields.len() == 1));
+    let of_several = match kind {
+        ValueKind::Tuple(kinds) if fields.len() > 1 => kinds,
+        _ => &[],
+    };
+    fields.iter().copied().zip(of_one.chain(of_several.iter().copied()))
+}
 
 /// How a field compares with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,10 +102,13 @@ impl Condition {
         Self { field, ranges, is_exact: true, may_be_missing }
     }
 
-    /// Returns the condition of texts that start with a prefix; `None` if no index has the field alone.
+    /// Returns the condition of texts that start with a prefix; `None` if the field is neither in an index nor in the key.
     pub(super) fn starting_with<T: Collection>(field: &'static str, prefix: &str) -> Option<Self> {
-        let index = T::DESCRIPTOR.indexes.iter().find(|index| index.fields == [field])?;
-        let ranges = vec![prefix_range(index, prefix)?];
+        let key = (T::KEY_FIELDS, T::DESCRIPTOR.key_kind);
+        let indexes = T::DESCRIPTOR.indexes.iter().map(|index| (index.fields, index.kind));
+        let kind = |(fields, kind)| kinds_of(fields, kind).find(|(known, _)| *known == field);
+        let (_, kind) = indexes.chain([key]).find_map(kind)?;
+        let ranges = vec![prefix_range(kind, prefix)?];
         Some(Self { field, ranges, is_exact: false, may_be_missing: false })
     }
 }

@@ -12,7 +12,7 @@ use crate::{db::DbError, typed::Collection};
 /// Its text can be handed to the caller of a web service, and parsed when it comes back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// Tells the query that it came from.
+    /// Identifies the query that it came from.
     query: u32,
     /// The results of the pages so far.
     pub(super) given: u32,
@@ -27,8 +27,8 @@ impl Cursor {
 }
 
 impl<T: Collection> Query<'_, T> {
-    /// Returns a number that other conditions and other orders change. What closures do is not in it, only how many
-    /// there are.
+    /// Returns a fingerprint of the conditions and the order. Of closures it includes only their
+    /// number.
     pub(super) fn number(&self) -> u32 {
         let mut about = T::DESCRIPTOR.name.as_bytes().to_vec();
         for condition in &self.conditions {

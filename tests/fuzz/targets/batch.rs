@@ -1,10 +1,10 @@
 //! A record batch: its fixed fields, its records in every way they are read, and what a node checks.
 
 use bytes::Bytes;
-use prkdb::storage::sequencer::{CheckedBatch, KeyRules, Keyless};
 use prkdb_types::{
     Batch, BatchBuilder, BatchError, BatchHeader, Compression, DecompressLimit, ProducerStamp,
-    SharedRecord, batch::Records,
+    SharedRecord,
+    batch::{CheckedBatch, KeyRules, Keyless, Records},
 };
 
 use super::{seal, source::Source};
@@ -93,8 +93,8 @@ fn admit(bytes: &Bytes) {
             keyless,
         };
         if let Ok(checked) = CheckedBatch::check(bytes.clone(), Some(&rules)) {
-            assert_eq!(checked.len_bytes(), bytes.len());
-            assert!((1..=4096).contains(&checked.record_count()));
+            assert_eq!(checked.batch().len(), bytes.len());
+            assert!((1..=4096).contains(&checked.header().record_count()));
         }
     }
 }

@@ -30,6 +30,7 @@ mod batch;
 mod decompress;
 
 mod answers;
+mod kafka;
 mod services;
 
 mod archive;
@@ -52,6 +53,8 @@ const JSON: Memory = Memory { per_byte: 16, fixed: 64 << 10 };
 const TABLE: Memory = Memory { per_byte: 16, fixed: 4 << 20 };
 /// Up to a hundred times the input comes out of a codec, which has windows of 8 MiB.
 const CODEC: Memory = Memory { per_byte: 256, fixed: 24 << 20 };
+/// A tagged field of two bytes takes a node of a map.
+const KAFKA: Memory = Memory { per_byte: 256, fixed: 64 << 10 };
 /// A node with its caches.
 const NODE: Memory = Memory { per_byte: 256, fixed: 160 << 20 };
 /// The tree of all commands.
@@ -84,6 +87,7 @@ targets! {
     "service_kv" services::kv, services::kv_seeds, NODE;
     "service_stream" services::stream, services::stream_seeds, NODE;
     "service_control" services::control, services::control_seeds, NODE;
+    "kafka" kafka::run, kafka::seeds, KAFKA;
     "lines" lines::run, lines::seeds, Memory::DECODER;
     "table" table::run, table::seeds, TABLE;
     "json" json::run, json::seeds, JSON;

@@ -10,10 +10,11 @@ use prkdb::storage::{
     Shard,
     disk::sim::{Loss, SimDisk},
     log::entry::{Entry, LogId, Payload, Vote},
-    sequencer::{Answer, CheckedBatch, Condition, Sequencer, Verdict, WriteRequest},
+    sequencer::{Answer, Condition, Sequencer, Verdict, WriteRequest},
 };
 use prkdb_types::{
     BatchBuilder, Compression, ErrorCode, ProducerStamp, ShardCommand,
+    batch::CheckedBatch,
     command::{PartitionPut, ShardChange},
 };
 

@@ -1,7 +1,7 @@
 //! What became of each batch.
 
 use tokio::sync::mpsc;
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::DropGuard;
 
 use crate::error::ClientError;
 
@@ -70,12 +70,12 @@ pub enum BatchAnswer {
 #[derive(Debug)]
 pub struct BatchAnswers {
     answers: mpsc::Receiver<BatchAnswer>,
-    _driver: AbortOnDropHandle<()>,
+    _streams: DropGuard,
 }
 
 impl BatchAnswers {
-    pub(super) fn new(answers: mpsc::Receiver<BatchAnswer>, driver: AbortOnDropHandle<()>) -> Self {
-        Self { answers, _driver: driver }
+    pub(super) fn new(answers: mpsc::Receiver<BatchAnswer>, streams: DropGuard) -> Self {
+        Self { answers, _streams: streams }
     }
 
     /// Returns the next answer; `None` once the writer is finished and every batch is answered.

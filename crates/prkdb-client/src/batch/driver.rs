@@ -5,7 +5,13 @@
 //! sequences, in order per partition, and the server tells repeats from news. A failure that passes by
 //! itself is handled as a break.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use prkdb_proto::v1::{
     Limits, ProduceReply, ProduceRequest,
@@ -15,12 +21,11 @@ use prkdb_proto::v1::{
 use prkdb_types::Retry;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use crate::{
     attempts::{Attempts, Effect, Fault, Next},
-    batch::{BatchAnswer, BatchAnswers, Purpose, window::Windows, writer::Core},
+    batch::{BatchAnswer, Purpose, streams::ask_for_leaders, window::Windows, writer::Core},
     client::Client,
     detail,
     error::{ClientError, Outcome},
@@ -29,8 +34,6 @@ use crate::{
 
 /// How many batches lie ready for the transport; the windows hold the rest.
 const QUEUE_MAX: usize = 4;
-/// How many answers lie ready for the caller before the driver waits for it.
-const ANSWERS_MAX: usize = 1024;
 /// How long the end of the stream is waited for once everything is answered.
 const GOODBYE: Duration = Duration::from_secs(1);
 /// What a message has around its batch, at most: three tags, two numbers and two lengths.
@@ -41,9 +44,11 @@ const ENVELOPE_BYTES: u64 = 48;
 pub(super) struct Driver {
     client: Client,
     core: Arc<Core>,
-    /// The collection that the first stream was of; 0 before it.
-    collection_id: u32,
+    /// Where the next stream is opened first; empty: wherever the client sends its calls.
+    address: String,
     stream: Option<Stream>,
+    /// The leaders were asked for a moment ago.
+    is_asked: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
@@ -61,54 +66,41 @@ enum End {
     Fault { fault: Fault, progress: bool },
 }
 
-/// Runs a driver until it is done; it is stopped when the answers are dropped.
-pub(super) fn spawn(driver: Driver) -> BatchAnswers {
-    let (sender, receiver) = mpsc::channel(ANSWERS_MAX);
-    let task = tokio::spawn(driver.run(sender));
-    BatchAnswers::new(receiver, AbortOnDropHandle::new(task))
-}
-
 impl Driver {
+    /// Returns the driver of a stream that is opened when it runs.
+    pub(super) fn at(client: &Client, core: Arc<Core>, address: String) -> Self {
+        Self { client: client.clone(), core, address, stream: None, is_asked: Arc::default() }
+    }
+
     /// Opens the first stream.
     pub(super) async fn open(
         client: &Client,
         core: Arc<Core>,
+        address: String,
     ) -> Result<(Self, Limits), ClientError> {
-        let mut driver = Self { client: client.clone(), core, collection_id: 0, stream: None };
+        let mut driver = Self::at(client, core, address);
         let mut attempts = driver.attempts();
-        let mut address = String::new();
-        loop {
-            let fault = match driver.begin(&address, &attempts).await {
-                Ok(limits) => return Ok((driver, limits)),
-                Err(fault) => fault,
-            };
-            address = leader(attempts.next(fault).await?);
-        }
+        let limits = driver.begin_somewhere(&mut attempts).await?;
+        Ok((driver, limits))
     }
 
-    async fn run(mut self, answers: mpsc::Sender<BatchAnswer>) {
+    /// Returns what it shares with the caller's side.
+    pub(super) fn core(&self) -> Arc<Core> {
+        Arc::clone(&self.core)
+    }
+
+    /// Sends batches until everything is answered and nothing more will come.
+    ///
+    /// # Errors
+    /// What ended it before.
+    pub(super) async fn run(
+        mut self,
+        answers: mpsc::Sender<BatchAnswer>,
+    ) -> Result<(), ClientError> {
         // Also where the task is stopped: those who wait for a turn must not wait for ever.
         let closing = Closing(Arc::clone(&self.core));
-        let mut attempts = self.attempts();
-        let error = loop {
-            let fault = match self.stream.take() {
-                None => Fault::Final(ClientError::Closed),
-                Some(stream) => match self.serve(stream, &answers).await {
-                    End::Done => break ClientError::Closed,
-                    End::Fault { fault, progress } => {
-                        if progress || !self.core.with(|windows| windows.is_waiting()) {
-                            attempts = self.attempts();
-                        } else {
-                            attempts.set_deadline(self.client.deadline());
-                        }
-                        fault
-                    }
-                },
-            };
-            if let Err(error) = self.reopen(&mut attempts, fault).await {
-                break error;
-            }
-        };
+        let ended = self.serve_all(&answers).await;
+        let error = ended.clone().err().unwrap_or(ClientError::Closed);
         let operation = self.core.purpose.operation();
         let last = self.core.with(|windows| windows.end(operation, &error));
         self.core.room.notify_waiters();
@@ -118,26 +110,55 @@ impl Driver {
             }
         }
         drop(closing);
+        ended
     }
 
-    /// Opens another stream after a fault.
-    async fn reopen(&mut self, attempts: &mut Attempts, fault: Fault) -> Result<(), ClientError> {
-        let mut address = leader(attempts.next(fault).await?);
-        while let Err(fault) = self.begin(&address, attempts).await {
-            address = leader(attempts.next(fault).await?);
+    async fn serve_all(&mut self, answers: &mpsc::Sender<BatchAnswer>) -> Result<(), ClientError> {
+        let mut attempts = self.attempts();
+        loop {
+            let Some(stream) = self.stream.take() else {
+                self.begin_somewhere(&mut attempts).await?;
+                continue;
+            };
+            match self.serve(stream, answers).await {
+                End::Done => return Ok(()),
+                End::Fault { fault, progress } => {
+                    if progress || !self.core.with(|windows| windows.is_waiting()) {
+                        attempts = self.attempts();
+                    } else {
+                        attempts.set_deadline(self.client.deadline());
+                    }
+                    self.ask_for_leaders();
+                    self.address = leader(attempts.next(fault).await?);
+                }
+            }
         }
-        Ok(())
+    }
+
+    fn ask_for_leaders(&self) {
+        ask_for_leaders(&self.client, &self.core.collection, &self.is_asked);
+    }
+
+    /// Opens a stream at the address, or where the next attempt leads.
+    async fn begin_somewhere(&mut self, attempts: &mut Attempts) -> Result<Limits, ClientError> {
+        loop {
+            let address = std::mem::take(&mut self.address);
+            match self.begin(&address, attempts).await {
+                Ok(limits) => return Ok(limits),
+                Err(fault) => self.address = leader(attempts.next(fault).await?),
+            }
+        }
     }
 
     /// Opens a stream and waits for the server's word.
     async fn begin(&mut self, address: &str, attempts: &Attempts) -> Result<Limits, Fault> {
         let pool = &self.client.shared().pool;
         let opening = async {
-            let link = pool.at(address).await?;
+            let link = pool.for_operations(address).await?;
             let (requests, queue) = mpsc::channel(QUEUE_MAX);
             let open = produce_request::Open {
                 collection: self.core.collection.clone(),
-                collection_id: self.collection_id,
+                collection_id: self.core.collection_id.load(Ordering::Relaxed),
             };
             let open = produce_request::Message::Open(open);
             let first = ProduceRequest { message: Some(open) };
@@ -164,7 +185,7 @@ impl Driver {
         let limits = limits(&stream.link, &opened);
         let batch_bytes_max = limits.max_message_bytes.saturating_sub(ENVELOPE_BYTES);
         // What goes out again must not go into another collection that has the name by now.
-        self.collection_id = opened.collection_id;
+        self.core.collection_id.store(opened.collection_id, Ordering::Relaxed);
         self.core.with(|windows| windows.begin_stream(opened.credit_bytes, batch_bytes_max));
         self.core.room.notify_waiters();
         self.stream = Some(stream);
@@ -226,6 +247,9 @@ impl Driver {
     fn take(&self, link: &Link, reply: ProduceReply) -> Result<Vec<BatchAnswer>, Fault> {
         match reply.message {
             Some(produce_reply::Message::Ack(ack)) => {
+                if ack.handed_on {
+                    self.ask_for_leaders();
+                }
                 Ok(self.core.with(|windows| windows.ack(ack)))
             }
             Some(produce_reply::Message::Failed(failed)) => self.failed(failed),

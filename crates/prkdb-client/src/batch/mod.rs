@@ -1,4 +1,4 @@
-//! Sending record batches over one stream, in order per partition, applied once.
+//! Sending record batches to the leaders of partitions, in order per partition, applied once.
 //!
 //! A [`BatchWriter`] hands out a [`Slot`] of a partition: the caller encodes its batch under the slot's
 //! producer and sequence and sends it. Answers come from [`BatchAnswers`], in order per partition.
@@ -7,6 +7,7 @@
 
 mod answer;
 mod driver;
+mod streams;
 mod window;
 mod writer;
 

@@ -1,4 +1,4 @@
-//! What a batch writer has sent and not heard of, per partition.
+//! The unanswered batches of a batch writer, per partition.
 //!
 //! Pure state: gives out slots, keeps batches until they are answered, says what to send next and turns
 //! the server's replies into answers. Knows no stream and waits for nothing.
@@ -39,7 +39,7 @@ pub(super) struct Windows {
 }
 
 #[derive(Debug, Default)]
-struct Window {
+pub(super) struct Window {
     next_sequence: u32,
     batches: VecDeque<Waiting>,
     /// A slot is out.
@@ -90,6 +90,27 @@ impl Windows {
         let partitions =
             sequences.into_iter().map(|(number, sequence)| (number, window(sequence))).collect();
         Self { partitions, ..Self::default() }
+    }
+
+    /// Returns empty windows for another stream, with what the server of this one allows until that one says more.
+    pub(super) fn beside(&self) -> Self {
+        let (credit_bytes, batch_bytes_max) = (self.credit_bytes, self.batch_bytes_max);
+        Self { credit_bytes, batch_bytes_max, ..Self::default() }
+    }
+
+    /// Takes a partition out, to go on at another stream; `None` while anything of it is under way.
+    pub(super) fn take_idle(&mut self, partition: u32) -> Option<Window> {
+        let is_idle =
+            |window: &Window| window.batches.is_empty() && !window.taken && !window.halted;
+        if self.ended.is_some() || self.partitions.get(&partition).is_some_and(|it| !is_idle(it)) {
+            return None;
+        }
+        Some(self.partitions.remove(&partition).unwrap_or_default())
+    }
+
+    /// Takes a partition over from another stream.
+    pub(super) fn adopt(&mut self, partition: u32, window: Window) {
+        self.partitions.insert(partition, window);
     }
 
     /// Gives out the turn of a partition, if it is free and the windows have room.
@@ -163,7 +184,7 @@ impl Windows {
         Ok(())
     }
 
-    /// Lets a halted partition go on.
+    /// Resumes a halted partition.
     pub(super) fn resume(&mut self, partition: u32) -> Result<(), ClientError> {
         self.check_open()?;
         if let Some(window) = self.partitions.get_mut(&partition) {
@@ -222,7 +243,7 @@ impl Windows {
         self.credit_bytes = self.credit_bytes.saturating_add(bytes);
     }
 
-    /// Takes an acknowledgement; returns what can be told now, in order.
+    /// Takes an acknowledgement; returns the answers that are ready, in order.
     pub(super) fn ack(&mut self, ack: Ack) -> Vec<BatchAnswer> {
         let Some(waiting) = self.find_mut(ack.partition, ack.id) else { return Vec::new() };
         if waiting.answer.is_some() {

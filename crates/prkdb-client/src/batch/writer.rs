@@ -2,24 +2,30 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicU32},
 };
 
 use bytes::Bytes;
 use prkdb_proto::v1;
 use prkdb_types::{ErrorCode, ProducerStamp};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     batch::{
         BatchAnswers,
-        driver::{self, Driver},
+        driver::Driver,
+        streams::Streams,
         window::{Turn, Windows},
     },
     client::Client,
     error::ClientError,
     lanes::draw_producer_id,
+    wire,
 };
+
+/// How many answers lie ready for the caller before the streams wait for it.
+const ANSWERS_MAX: usize = 1024;
 
 /// What a writer's batches are for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,10 +58,10 @@ pub struct WriterOptions {
     pub sequences: BTreeMap<u32, u32>,
 }
 
-/// Sends record batches over one stream. Clones share it.
+/// Sends record batches to the leaders of their partitions. Clones share it.
 ///
-/// A batch waits in memory until it is answered: at most 16 per partition, and together no more than the
-/// server's credit and one batch per partition. Read [`BatchAnswers`] at the same time, or a writer that
+/// A batch waits in memory until it is answered: at most 16 per partition, and together for each leader no more than its
+/// credit and one batch per partition. Read [`BatchAnswers`] at the same time, or a writer that
 /// waits for room waits for ever.
 ///
 /// Dropping the last clone and slot is [`Self::finish`].
@@ -64,20 +70,35 @@ pub struct BatchWriter {
     handle: Arc<Handle>,
 }
 
-/// What the caller's side and the driver share.
+/// What the caller's side and the driver of one stream share.
 #[derive(Debug)]
 pub(super) struct Core {
     pub(super) purpose: Purpose,
     pub(super) collection: String,
     pub(super) producer_id: i64,
+    /// The number of the collection that the first stream was of; 0 before it.
+    pub(super) collection_id: Arc<AtomicU32>,
     windows: Mutex<Windows>,
-    /// Wakes those who wait for a turn.
-    pub(super) room: Notify,
+    /// Wakes those who wait for a turn, at any stream of the writer.
+    pub(super) room: Arc<Notify>,
     /// Wakes the driver.
     pub(super) work: Notify,
 }
 
 impl Core {
+    /// Returns what another stream of the same producer shares.
+    pub(super) fn beside(&self) -> Self {
+        Self {
+            purpose: self.purpose,
+            collection: self.collection.clone(),
+            producer_id: self.producer_id,
+            collection_id: Arc::clone(&self.collection_id),
+            windows: Mutex::new(self.with(|windows| windows.beside())),
+            room: Arc::clone(&self.room),
+            work: Notify::new(),
+        }
+    }
+
     /// Works on the windows. Never held across an await.
     pub(super) fn with<T>(&self, work: impl FnOnce(&mut Windows) -> T) -> T {
         work(&mut self.windows.lock().unwrap_or_else(PoisonError::into_inner))
@@ -87,14 +108,15 @@ impl Core {
 /// Finishes the writer when its last clone and slot are dropped.
 #[derive(Debug)]
 struct Handle {
-    core: Arc<Core>,
+    streams: Arc<Streams>,
+    room: Arc<Notify>,
+    producer_id: i64,
     limits: v1::Limits,
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.core.with(Windows::finish);
-        self.core.work.notify_one();
+        self.streams.finish();
     }
 }
 
@@ -125,22 +147,30 @@ impl BatchWriter {
             purpose: options.purpose,
             collection: collection.to_owned(),
             producer_id,
+            collection_id: Arc::default(),
             windows: Mutex::new(Windows::new(options.sequences)),
-            room: Notify::new(),
+            room: Arc::default(),
             work: Notify::new(),
         });
-        let (driver, limits) = Driver::open(client, Arc::clone(&core)).await?;
-        let answers = driver::spawn(driver);
-        Ok((Self { handle: Arc::new(Handle { core, limits }) }, answers))
+        let room = Arc::clone(&core.room);
+        // Where that is not known, any node takes the batches and says more.
+        let known = client.shared().partitions(collection).await.ok();
+        let leader = known.map_or_else(String::new, |partitions| partitions.leader(0).to_owned());
+        let (driver, limits) = Driver::open(client, core, leader.clone()).await?;
+        let (sender, receiver) = mpsc::channel(ANSWERS_MAX);
+        let stop = CancellationToken::new();
+        let streams = Streams::run(client.clone(), (leader, driver), sender, stop.clone());
+        let answers = BatchAnswers::new(receiver, stop.drop_guard());
+        Ok((Self { handle: Arc::new(Handle { streams, room, producer_id, limits }) }, answers))
     }
 
     /// Returns the producer's id, for a checkpoint.
     pub fn producer_id(&self) -> u64 {
-        self.handle.core.producer_id.unsigned_abs()
+        self.handle.producer_id.unsigned_abs()
     }
 
     /// Returns the limits that the server named when the writer was opened.
-    pub fn limits(&self) -> v1::Limits {
+    pub fn limits(&self) -> wire::Limits {
         self.handle.limits
     }
 
@@ -153,19 +183,18 @@ impl BatchWriter {
     /// # Errors
     /// `Halted` after a batch of the partition failed; else the error that ended the writer.
     pub async fn slot(&self, partition: u32) -> Result<Slot, ClientError> {
-        let core = &self.handle.core;
         loop {
-            let mut room = std::pin::pin!(core.room.notified());
+            let mut room = std::pin::pin!(self.handle.room.notified());
             // Listening begins before looking, so that no change falls between.
             room.as_mut().enable();
-            if let Some(turn) = core.with(|windows| windows.try_turn(partition))? {
-                return Ok(Slot { handle: Arc::clone(&self.handle), turn: Some(turn) });
+            if let Some((core, turn)) = self.handle.streams.try_turn(partition)? {
+                return Ok(Slot { _handle: Arc::clone(&self.handle), core, turn: Some(turn) });
             }
             room.await;
         }
     }
 
-    /// Lets a halted partition go on with the sequence of the batch that failed.
+    /// Resumes a halted partition with the sequence of the batch that failed.
     ///
     /// Call it after the answers of everything sent to the partition have come, and send again what is to
     /// be sent again first: what goes out next takes the place of the batch that failed.
@@ -173,23 +202,23 @@ impl BatchWriter {
     /// # Errors
     /// The error that ended the writer.
     pub fn resume(&self, partition: u32) -> Result<(), ClientError> {
-        self.handle.core.with(|windows| windows.resume(partition))?;
-        self.handle.core.room.notify_waiters();
+        self.handle.streams.resume(partition)?;
+        self.handle.room.notify_waiters();
         Ok(())
     }
 
     /// Says that nothing more will be sent; [`BatchAnswers`] ends after the last answer.
     pub fn finish(&self) {
-        self.handle.core.with(Windows::finish);
-        self.handle.core.work.notify_one();
-        self.handle.core.room.notify_waiters();
+        self.handle.streams.finish();
     }
 }
 
 /// The right to send one batch to a partition. Dropping it unused gives the right back.
 #[derive(Debug)]
 pub struct Slot {
-    handle: Arc<Handle>,
+    /// Keeps the writer open.
+    _handle: Arc<Handle>,
+    core: Arc<Core>,
     turn: Option<Turn>,
 }
 
@@ -197,7 +226,7 @@ impl Slot {
     /// Returns the producer, epoch and base sequence to encode the batch with.
     pub fn stamp(&self) -> ProducerStamp {
         ProducerStamp {
-            id: self.handle.core.producer_id,
+            id: self.core.producer_id,
             epoch: 0,
             // Sequences have 31 bits.
             base_sequence: i32::try_from(self.base_sequence()).unwrap_or(0),
@@ -222,10 +251,10 @@ impl Slot {
     /// the error that ended the writer. The batch is not sent then and has no answer.
     pub fn send(mut self, batch: Bytes, records: u32, token: u64) -> Result<(), ClientError> {
         let Some(turn) = self.turn else { return Err(ClientError::Closed) };
-        self.handle.core.with(|windows| windows.push(turn, batch, records, token))?;
+        self.core.with(|windows| windows.push(turn, batch, records, token))?;
         self.turn = None;
-        self.handle.core.room.notify_waiters();
-        self.handle.core.work.notify_one();
+        self.core.room.notify_waiters();
+        self.core.work.notify_one();
         Ok(())
     }
 }
@@ -233,9 +262,9 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         if let Some(turn) = self.turn.take() {
-            self.handle.core.with(|windows| windows.give_back(turn));
-            self.handle.core.room.notify_waiters();
-            self.handle.core.work.notify_one();
+            self.core.with(|windows| windows.give_back(turn));
+            self.core.room.notify_waiters();
+            self.core.work.notify_one();
         }
     }
 }

@@ -8,8 +8,8 @@ use crate::{CollectionPartition, ConsumedRecord, FetchedBatch, consumer, error::
 /// Sets up a [`GroupConsumer`], as [`crate::ConsumerBuilder`].
 pub use crate::ConsumerBuilder;
 
-/// Reads for a consumer group, as [`crate::GroupConsumer`]: as an iterator, or by batch. Signs of life are sent by the
-/// client's thread, whatever this one does.
+/// Reads records for a consumer group, as [`crate::GroupConsumer`]: as an iterator, or by batch. The client's own
+/// thread sends the heartbeats.
 #[derive(Debug)]
 pub struct GroupConsumer {
     consumer: consumer::GroupConsumer,
@@ -17,7 +17,7 @@ pub struct GroupConsumer {
 }
 
 impl Consumer {
-    /// Begins to set up a member of a consumer group; [`GroupConsumer::join`] takes it.
+    /// Configures a member of a consumer group; pass it to [`GroupConsumer::join`].
     pub fn builder() -> ConsumerBuilder {
         crate::Consumer::builder()
     }
@@ -30,11 +30,10 @@ impl GroupConsumer {
     /// As [`crate::ConsumerBuilder::join`].
     pub fn join(client: &Client, builder: ConsumerBuilder) -> Result<Self, ClientError> {
         let consumer = client.thread.wait(builder.join(&client.client))?;
-        // The clone counts a reference.
         Ok(Self { consumer, thread: Arc::clone(&client.thread) })
     }
 
-    /// Returns the next batch of any partition that the member has.
+    /// Returns the next batch of any assigned partition.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::next_batch`].
@@ -42,7 +41,7 @@ impl GroupConsumer {
         self.thread.wait(self.consumer.next_batch())
     }
 
-    /// Counts everything that was handed out as done, and returns once it is committed.
+    /// Commits all records that were returned so far, and waits until that is done.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::commit`].
@@ -50,12 +49,12 @@ impl GroupConsumer {
         self.thread.wait(self.consumer.commit())
     }
 
-    /// Counts everything that was handed out as done: it is committed soon.
+    /// Marks all records that were returned so far as processed. They are committed soon.
     pub fn mark_done(&mut self) {
         self.consumer.mark_done();
     }
 
-    /// Commits what is done and leaves the group.
+    /// Commits processed records and leaves the group.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::leave`].
@@ -63,7 +62,7 @@ impl GroupConsumer {
         self.thread.wait(self.consumer.leave())
     }
 
-    /// Hands nothing more of a partition out until [`Self::resume`].
+    /// Pauses a partition until [`Self::resume`].
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::pause`].
@@ -71,7 +70,7 @@ impl GroupConsumer {
         self.consumer.pause(collection, partition)
     }
 
-    /// Goes on with a partition that was paused.
+    /// Continues a paused partition.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::pause`].
@@ -79,7 +78,7 @@ impl GroupConsumer {
         self.consumer.resume(collection, partition)
     }
 
-    /// Goes on at another offset of a partition, and lets the group go on there too.
+    /// Continues a partition at another offset, for the whole group.
     ///
     /// # Errors
     /// As [`crate::GroupConsumer::seek`].

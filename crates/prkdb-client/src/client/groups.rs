@@ -1,106 +1,99 @@
-//! What is asked about consumer groups. A member of one is a [`crate::GroupConsumer`].
+//! Operations on consumer groups. To read as a member of one, see [`crate::GroupConsumer`].
 
 use std::sync::Arc;
 
-use prkdb_proto::v1;
-
-use super::Client;
-use crate::{attempts::Effect, error::ClientError, link::Link};
+use super::{Client, latest::pinned};
+use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
     /// Lists the consumer groups, by name.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn list_groups(&self) -> Result<Vec<v1::Group>, ClientError> {
+    pub async fn list_groups(&self) -> Result<Vec<wire::Group>, ClientError> {
         let attempts = self.attempts("list groups", Effect::None);
-        let message = v1::ListGroupsRequest {};
+        let message = wire::ListGroupsRequest {};
         let call =
             |link: Arc<Link>, request| async move { link.groups().list_groups(request).await };
         Ok(self.shared.call(attempts, message, call).await?.groups)
     }
 
-    /// Describes consumer groups, partition by partition; all of them where none is named.
+    /// Describes consumer groups, by partition; without names, all groups.
     ///
     /// # Errors
-    /// `NotFound` where a group does not exist.
+    /// `NotFound` if a group does not exist.
     pub async fn describe_groups(
         &self,
         groups: Vec<String>,
-    ) -> Result<Vec<v1::GroupDescription>, ClientError> {
+    ) -> Result<Vec<wire::GroupDescription>, ClientError> {
         let attempts = self.attempts("describe groups", Effect::None);
-        let message = v1::DescribeGroupsRequest { groups };
+        let message = wire::DescribeGroupsRequest { groups };
         let call =
             |link: Arc<Link>, request| async move { link.groups().describe_groups(request).await };
         Ok(self.shared.call(attempts, message, call).await?.groups)
     }
 
-    /// Asks where a group goes on in a collection. One that never committed there has no offsets.
+    /// Returns the committed offsets of a group in a collection. A group that never committed there has none.
     ///
     /// # Errors
-    /// `NotFound` where the collection does not exist.
+    /// `NotFound` if the collection does not exist.
     pub async fn fetch_offsets(
         &self,
         group: &str,
         collection: &str,
-    ) -> Result<v1::FetchOffsetsReply, ClientError> {
-        let attempts = self.attempts("fetch offsets", Effect::None);
-        let (group, collection) = (group.to_owned(), collection.to_owned());
-        let message = v1::FetchOffsetsRequest { group, collection };
-        let call =
-            |link: Arc<Link>, request| async move { link.groups().fetch_offsets(request).await };
-        self.shared.call(attempts, message, call).await
+    ) -> Result<wire::FetchOffsetsReply, ClientError> {
+        Ok(pinned(&self.latest().fetch_offsets(group, collection).await?))
     }
 
-    /// Notes how far a group is.
+    /// Commits offsets of a group.
     ///
     /// # Errors
-    /// `NotFound` where the collection does not exist, or another one has its name.
+    /// `NotFound` if the collection does not exist, or was created again.
     pub async fn commit_offsets(
         &self,
-        request: v1::CommitOffsetsRequest,
+        request: wire::CommitOffsetsRequest,
     ) -> Result<(), ClientError> {
         let attempts = self.attempts("commit offsets", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.groups().commit_offsets(request).await };
-        self.shared.call(attempts, request, call).await.map(|_: v1::CommitOffsetsReply| ())
+        self.shared.call(attempts, request, call).await.map(|_: wire::CommitOffsetsReply| ())
     }
 
-    /// Removes a group without members, and its offsets.
+    /// Deletes a group without members, with its offsets.
     ///
     /// # Errors
-    /// `NotFound` where it does not exist, `Conflict` where it has members.
+    /// `NotFound` if it does not exist, `Conflict` if it has members.
     pub async fn delete_group(&self, group: &str) -> Result<(), ClientError> {
         let attempts = self.attempts("delete group", Effect::Once);
-        let message = v1::DeleteGroupRequest { group: group.to_owned() };
+        let message = wire::DeleteGroupRequest { group: group.to_owned() };
         let call =
             |link: Arc<Link>, request| async move { link.groups().delete_group(request).await };
-        self.shared.call(attempts, message, call).await.map(|_: v1::DeleteGroupReply| ())
+        self.shared.call(attempts, message, call).await.map(|_: wire::DeleteGroupReply| ())
     }
 
-    /// Asks what a reset of a group's offsets would do.
+    /// Plans a reset of the offsets of a group, without changing anything.
     ///
     /// # Errors
-    /// `NotFound` where the group, a collection or a partition does not exist; `Conflict` where the offsets cannot
-    /// be reset like that.
+    /// `NotFound` if the group, a collection or a partition does not exist; `Conflict` if the offsets cannot be reset
+    /// like that.
     pub async fn plan_offset_reset(
         &self,
-        request: v1::PlanOffsetResetRequest,
-    ) -> Result<v1::PlanOffsetResetReply, ClientError> {
+        request: wire::PlanOffsetResetRequest,
+    ) -> Result<wire::PlanOffsetResetReply, ClientError> {
         let attempts = self.attempts("plan a reset", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.admin().plan_offset_reset(request).await };
         self.shared.call(attempts, request, call).await
     }
 
-    /// Carries out a planned reset: all of it, or nothing.
+    /// Carries out a planned reset completely, or not at all.
     ///
     /// # Errors
-    /// `Conflict` where the group or an offset is not what the plan was made of.
+    /// `Conflict` if the group or an offset has changed since the plan.
     pub async fn reset_consumer_offset(
         &self,
-        request: v1::ResetConsumerOffsetRequest,
-    ) -> Result<v1::ResetConsumerOffsetReply, ClientError> {
+        request: wire::ResetConsumerOffsetRequest,
+    ) -> Result<wire::ResetConsumerOffsetReply, ClientError> {
         let attempts = self.attempts("reset offsets", Effect::Once);
         let call = |link: Arc<Link>, request| async move {
             link.admin().reset_consumer_offset(request).await
@@ -108,11 +101,11 @@ impl Client {
         self.shared.call(attempts, request, call).await
     }
 
-    /// Takes commits of a group without members away; returns the partitions that had one. Without `partitions`, all of
-    /// the collection.
+    /// Deletes committed offsets of a group without members, and returns the partitions that had one. Without
+    /// `partitions`, it deletes those of the whole collection.
     ///
     /// # Errors
-    /// `NotFound` where the group, the collection or a partition does not exist, `Conflict` where it has members.
+    /// `NotFound` if the group, the collection or a partition does not exist, `Conflict` if the group has members.
     pub async fn delete_offsets(
         &self,
         group: &str,
@@ -121,19 +114,37 @@ impl Client {
     ) -> Result<Vec<u32>, ClientError> {
         let attempts = self.attempts("delete offsets", Effect::Repeatable);
         let (group, collection) = (group.to_owned(), collection.to_owned());
-        let message = v1::DeleteOffsetsRequest { group, collection, partitions };
+        let message = wire::DeleteOffsetsRequest { group, collection, partitions };
         let call =
             |link: Arc<Link>, request| async move { link.groups().delete_offsets(request).await };
         Ok(self.shared.call(attempts, message, call).await?.partitions)
     }
 
-    /// Lists the last resets of a group's offsets, the oldest first.
+    /// Removes a member from a group, by its id or instance id, and returns its id. A member that still runs joins
+    /// again.
     ///
     /// # Errors
-    /// `NotFound` where the group does not exist.
-    pub async fn list_resets(&self, group: &str) -> Result<Vec<v1::OffsetReset>, ClientError> {
+    /// `NotFound` if the group or the member does not exist.
+    pub async fn remove_group_member(
+        &self,
+        group: &str,
+        member: &str,
+    ) -> Result<String, ClientError> {
+        let attempts = self.attempts("remove member", Effect::Once);
+        let (group, member) = (group.to_owned(), member.to_owned());
+        let message = wire::RemoveGroupMemberRequest { group, member };
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().remove_member(request).await };
+        Ok(self.shared.call(attempts, message, call).await?.member)
+    }
+
+    /// Lists the latest resets of a group, oldest first.
+    ///
+    /// # Errors
+    /// `NotFound` if the group does not exist.
+    pub async fn list_resets(&self, group: &str) -> Result<Vec<wire::OffsetReset>, ClientError> {
         let attempts = self.attempts("list resets", Effect::None);
-        let message = v1::ListResetsRequest { group: group.to_owned() };
+        let message = wire::ListResetsRequest { group: group.to_owned() };
         let call =
             |link: Arc<Link>, request| async move { link.groups().list_resets(request).await };
         Ok(self.shared.call(attempts, message, call).await?.resets)

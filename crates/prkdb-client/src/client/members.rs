@@ -2,88 +2,89 @@
 
 use std::sync::Arc;
 
-use prkdb_proto::v1;
-
 use super::Client;
-use crate::{attempts::Effect, error::ClientError, link::Link};
+use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
     /// Lists the nodes of the cluster, by id.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn list_members(&self) -> Result<Vec<v1::ClusterMember>, ClientError> {
+    pub async fn list_members(&self) -> Result<Vec<wire::ClusterMember>, ClientError> {
         let attempts = self.attempts("list members", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.members().list_members(request).await };
-        let message = v1::ListMembersRequest {};
+        let message = wire::ListMembersRequest {};
         Ok(self.shared.call(attempts, message, call).await?.members)
     }
 
-    /// Makes a node that waits for it a member.
+    /// Adds a node that waits for a cluster.
     ///
     /// # Errors
-    /// `Unavailable` where it does not answer, `Conflict` where it does not wait for a cluster.
+    /// `Unavailable` if it does not answer, `Conflict` if it does not wait for a cluster.
     pub async fn add_member(
         &self,
-        message: v1::AddMemberRequest,
-    ) -> Result<v1::AddMemberReply, ClientError> {
+        message: wire::AddMemberRequest,
+    ) -> Result<wire::AddMemberReply, ClientError> {
         let attempts = self.attempts("add member", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.members().add_member(request).await };
         self.shared.call(attempts, message, call).await
     }
 
-    /// Lets a node vote that only follows. With `dry_run` only checks; returns who votes before and after.
+    /// Gives a vote to a node that only follows. With `dry_run`, only checks. Returns the voters before and after.
     ///
     /// # Errors
-    /// `NotFound` where it is no member, `Conflict` where it is behind, or as many nodes vote as can.
+    /// `NotFound` if it is not a member, `Conflict` if it lags behind, or the cluster has the largest number of voters.
     pub async fn promote_member(
         &self,
         node: u64,
         dry_run: bool,
-    ) -> Result<v1::Voters, ClientError> {
+    ) -> Result<wire::Voters, ClientError> {
         let attempts = self.attempts("promote member", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.members().promote_member(request).await };
-        let message = v1::PromoteMemberRequest { node, dry_run };
-        let reply: v1::PromoteMemberReply = self.shared.call(attempts, message, call).await?;
+        let message = wire::PromoteMemberRequest { node, dry_run };
+        let reply: wire::PromoteMemberReply = self.shared.call(attempts, message, call).await?;
         Ok(reply.voters.unwrap_or_default())
     }
 
-    /// Takes a node out of the cluster. With `dry_run` only checks; returns who votes before and after.
+    /// Removes a node from the cluster. With `dry_run`, only checks. Returns the voters before and after.
     ///
     /// # Errors
-    /// `NotFound` where it is no member, `Conflict` where too few nodes would be left.
-    pub async fn remove_member(&self, node: u64, dry_run: bool) -> Result<v1::Voters, ClientError> {
+    /// `NotFound` if it is not a member, `Conflict` if too few nodes would remain.
+    pub async fn remove_member(
+        &self,
+        node: u64,
+        dry_run: bool,
+    ) -> Result<wire::Voters, ClientError> {
         let attempts = self.attempts("remove member", Effect::Once);
         let call =
             |link: Arc<Link>, request| async move { link.members().remove_member(request).await };
-        let message = v1::RemoveMemberRequest { node, dry_run };
-        let reply: v1::RemoveMemberReply = self.shared.call(attempts, message, call).await?;
+        let message = wire::RemoveMemberRequest { node, dry_run };
+        let reply: wire::RemoveMemberReply = self.shared.call(attempts, message, call).await?;
         Ok(reply.voters.unwrap_or_default())
     }
 
-    /// Takes a node that is down out of the cluster, so that it can join again with an empty directory. With `dry_run`
-    /// only checks; returns who votes before and after.
+    /// Removes a node that is down, so that it can join again with an empty directory. With `dry_run`, only checks.
+    /// Returns the voters before and after.
     ///
     /// # Errors
-    /// `NotFound` where it is no member, `Conflict` where it runs, or too few nodes would be left.
+    /// `NotFound` if it is not a member, `Conflict` if it runs, or too few nodes would remain.
     pub async fn replace_member(
         &self,
         node: u64,
         dry_run: bool,
-    ) -> Result<v1::Voters, ClientError> {
+    ) -> Result<wire::Voters, ClientError> {
         let attempts = self.attempts("replace member", Effect::Once);
         let call =
             |link: Arc<Link>, request| async move { link.members().replace_member(request).await };
-        let message = v1::ReplaceMemberRequest { node, dry_run };
-        let reply: v1::ReplaceMemberReply = self.shared.call(attempts, message, call).await?;
+        let message = wire::ReplaceMemberRequest { node, dry_run };
+        let reply: wire::ReplaceMemberReply = self.shared.call(attempts, message, call).await?;
         Ok(reply.voters.unwrap_or_default())
     }
 
-    /// Lets a node that was started as a standby follow every shard, without a vote. Returns its id, and whether it
-    /// did not follow already.
+    /// Adds a standby: a node that follows every shard without a vote. Returns its id, and whether it is new.
     ///
     /// # Errors
     /// As [`Client::add_member`].
@@ -91,59 +92,72 @@ impl Client {
         &self,
         target: &str,
         dry_run: bool,
-    ) -> Result<v1::StartReplicationReply, ClientError> {
+    ) -> Result<wire::StartReplicationReply, ClientError> {
         let attempts = self.attempts("start replication", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.admin().start_replication(request).await };
-        let message = v1::StartReplicationRequest { target: target.to_owned(), dry_run };
+        let message = wire::StartReplicationRequest { target: target.to_owned(), dry_run };
         self.shared.call(attempts, message, call).await
     }
 
-    /// Lets a standby follow no longer: its id, or its address. Returns its id.
+    /// Removes a standby, by its id or address. Returns its id.
     ///
     /// # Errors
-    /// `NotFound` where there is no such standby.
+    /// `NotFound` if there is no such standby.
     pub async fn stop_replication(&self, target: &str) -> Result<u64, ClientError> {
         let attempts = self.attempts("stop replication", Effect::Once);
         let call =
             |link: Arc<Link>, request| async move { link.admin().stop_replication(request).await };
-        let message = v1::StopReplicationRequest { target: target.to_owned() };
-        let reply: v1::StopReplicationReply = self.shared.call(attempts, message, call).await?;
+        let message = wire::StopReplicationRequest { target: target.to_owned() };
+        let reply: wire::StopReplicationReply = self.shared.call(attempts, message, call).await?;
         Ok(reply.node)
     }
 
-    /// Lets another node lead: this one, or the one that is furthest. Returns which one does.
+    /// Transfers the leadership to this node, or to the most current one. Returns the new leader.
     ///
     /// # Errors
-    /// `NotFound` where it is no member, `Conflict` where it does not take over.
+    /// `NotFound` if it is not a member, `Conflict` if it does not take over.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, ClientError> {
         let attempts = self.attempts("transfer leader", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.members().transfer_leader(request).await };
-        let message = v1::TransferLeaderRequest { to: to.unwrap_or_default() };
+        let message = wire::TransferLeaderRequest { to: to.unwrap_or_default() };
         Ok(self.shared.call(attempts, message, call).await?.leader)
+    }
+
+    /// Spreads the leaderships of the shards evenly over the nodes, from now on. Returns the shards that get another
+    /// leader. With `is_dry_run`, it changes nothing.
+    ///
+    /// # Errors
+    /// `MemberRefused` if a node does not answer, or runs an older release. See [`ClientError`].
+    pub async fn rebalance(&self, is_dry_run: bool) -> Result<Vec<wire::LeaderMove>, ClientError> {
+        let attempts = self.attempts("rebalance", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.members().rebalance(request).await };
+        let message = wire::RebalanceRequest { dry_run: is_dry_run };
+        Ok(self.shared.call(attempts, message, call).await?.moves)
     }
 
     /// Lists the shards, as their leader knows them.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn list_shards(&self) -> Result<Vec<v1::ClusterShard>, ClientError> {
+    pub async fn list_shards(&self) -> Result<Vec<wire::ClusterShard>, ClientError> {
         let attempts = self.attempts("list shards", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.members().list_shards(request).await };
-        let message = v1::ListShardsRequest {};
+        let message = wire::ListShardsRequest {};
         Ok(self.shared.call(attempts, message, call).await?.shards)
     }
 
-    /// Lets the node that this client is connected to lead nothing until it starts again; with `undo` it may lead again.
+    /// Moves all leaderships away from the node that this client is connected to, until it restarts. `undo` ends that.
     ///
     /// # Errors
-    /// `Conflict` where no other node takes over.
+    /// `Conflict` if no other node takes over.
     pub async fn drain(&self, undo: bool) -> Result<(), ClientError> {
         let attempts = self.attempts("drain", Effect::Repeatable);
         let call = |link: Arc<Link>, request| async move { link.members().drain(request).await };
-        let message = v1::DrainRequest { undo };
-        self.shared.call(attempts, message, call).await.map(|_: v1::DrainReply| ())
+        let message = wire::DrainRequest { undo };
+        self.shared.call(attempts, message, call).await.map(|_: wire::DrainReply| ())
     }
 }

@@ -1,26 +1,22 @@
-//! What is asked of a server: how it is, its metrics, snapshots and backups.
+//! Operations on one server: health, metrics, snapshots and backups.
 
 use std::sync::Arc;
 
-use prkdb_proto::v1;
 use prkdb_types::ErrorKind;
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use super::{Client, Health};
-use crate::{attempts::Effect, backup::BackupStream, error::ClientError, link::Link};
+use super::{Client, Health, latest::pinned};
+use crate::{attempts::Effect, backup::BackupStream, error::ClientError, link::Link, wire};
 
 impl Client {
-    /// Asks the server how it is.
+    /// Returns the status of the server.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn status(&self) -> Result<v1::StatusReply, ClientError> {
-        let attempts = self.attempts("status", Effect::None);
-        let message = v1::StatusRequest {};
-        let call = |link: Arc<Link>, request| async move { link.admin().status(request).await };
-        self.shared.call(attempts, message, call).await
+    pub async fn status(&self) -> Result<wire::StatusReply, ClientError> {
+        Ok(pinned(&self.latest().status().await?))
     }
 
     /// Returns the server's metrics as `OpenMetrics` text.
@@ -29,32 +25,32 @@ impl Client {
     /// See [`ClientError`].
     pub async fn metrics(&self) -> Result<String, ClientError> {
         let attempts = self.attempts("metrics", Effect::None);
-        let message = v1::MetricsRequest {};
+        let message = wire::MetricsRequest {};
         let call = |link: Arc<Link>, request| async move { link.admin().metrics(request).await };
         Ok(self.shared.call(attempts, message, call).await?.exposition)
     }
 
-    /// Asks for the server's version.
+    /// Returns the version of the server.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn version(&self) -> Result<v1::VersionReply, ClientError> {
+    pub async fn version(&self) -> Result<wire::VersionReply, ClientError> {
         let attempts = self.attempts("version", Effect::None);
-        let message = v1::VersionRequest {};
+        let message = wire::VersionRequest {};
         let call = |link: Arc<Link>, request| async move { link.admin().version(request).await };
         self.shared.call(attempts, message, call).await
     }
 
-    /// Takes a snapshot of every shard of a node; of the one that is asked for `None`.
+    /// Takes a snapshot of every shard of a node; `None` means the node that is asked.
     ///
     /// # Errors
-    /// `NotFound` where the server is another node.
+    /// `NotFound` if the server is another node.
     pub async fn create_snapshot(
         &self,
         node: Option<u64>,
-    ) -> Result<v1::CreateSnapshotReply, ClientError> {
+    ) -> Result<wire::CreateSnapshotReply, ClientError> {
         let attempts = self.attempts("create snapshot", Effect::Repeatable);
-        let message = v1::CreateSnapshotRequest { node };
+        let message = wire::CreateSnapshotRequest { node };
         let call =
             |link: Arc<Link>, request| async move { link.admin().create_snapshot(request).await };
         self.shared.call(attempts, message, call).await
@@ -64,24 +60,34 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn list_snapshots(&self) -> Result<v1::ListSnapshotsReply, ClientError> {
+    pub async fn list_snapshots(&self) -> Result<wire::ListSnapshotsReply, ClientError> {
         let attempts = self.attempts("list snapshots", Effect::None);
-        let message = v1::ListSnapshotsRequest {};
+        let message = wire::ListSnapshotsRequest {};
         let call =
             |link: Arc<Link>, request| async move { link.admin().list_snapshots(request).await };
         self.shared.call(attempts, message, call).await
     }
 
-    /// Asks for a backup of the server: every shard as it is at one entry, as files.
+    /// Starts a backup of the server: the files of every shard, each as of one entry.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupStream, ClientError> {
         let attempts = self.attempts("backup", Effect::None);
-        BackupStream::open(&self.shared, attempts).await
+        BackupStream::open(&self.shared, attempts, false).await
     }
 
-    /// Asks whether a service answers requests; an empty name means the server as a whole.
+    /// As [`Client::backup`], with the data of the node that is asked, for a cluster without a majority. Writes that
+    /// this node has not received are missing.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn backup_stale(&self) -> Result<BackupStream, ClientError> {
+        let attempts = self.attempts("backup", Effect::None);
+        BackupStream::open(&self.shared, attempts, true).await
+    }
+
+    /// Returns whether a service accepts requests; an empty name means the whole server.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -93,7 +99,7 @@ impl Client {
         };
         let reply = match self.shared.call(attempts, message, call).await {
             Ok(reply) => reply,
-            // The health protocol's word for a service that the server does not know.
+            // In the health protocol, this means that the server does not know the service.
             Err(ClientError::Refused(refusal))
                 if !refusal.detailed && refusal.code.kind() == ErrorKind::NotFound =>
             {

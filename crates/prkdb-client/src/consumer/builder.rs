@@ -1,4 +1,4 @@
-//! How a member of a consumer group is set up.
+//! Options of a consumer group member.
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
@@ -11,15 +11,15 @@ use super::{
 };
 use crate::{client::Client, error::ClientError};
 
-/// How often what is done is committed, where nothing else is said.
+/// Default interval of commits.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a member may be silent.
+/// Default session timeout.
 const SESSION: Duration = Duration::from_secs(45);
-/// How long what was handed out may take.
+/// Default processing timeout.
 const PROCESSING: Duration = Duration::from_mins(5);
 
-/// Hears of partitions that come or go.
-pub(super) type Hears = Box<dyn FnMut(&[CollectionPartition]) + Send>;
+/// Called with partitions that are assigned or revoked.
+pub(super) type OnPartitions = Box<dyn FnMut(&[CollectionPartition]) + Send>;
 
 /// Sets up a [`GroupConsumer`]: see [`Consumer::builder`].
 #[must_use = "a builder does nothing until it joins"]
@@ -31,10 +31,13 @@ pub struct ConsumerBuilder {
     processing: Duration,
     pub(super) start: StartAt,
     pub(super) until: BTreeMap<CollectionPartition, u64>,
+    /// Number of partitions of each collection when the member joined; empty without `until`.
+    pub(super) partitions_at_join: BTreeMap<String, u32>,
     pub(super) commit_interval: Duration,
     pub(super) is_manual: bool,
-    pub(super) on_assigned: Option<Hears>,
-    pub(super) on_revoked: Option<Hears>,
+    pub(super) skips_trimmed: bool,
+    pub(super) on_assigned: Option<OnPartitions>,
+    pub(super) on_revoked: Option<OnPartitions>,
 }
 
 impl fmt::Debug for ConsumerBuilder {
@@ -47,8 +50,8 @@ impl fmt::Debug for ConsumerBuilder {
 }
 
 impl Consumer {
-    /// Begins to set up a member of a consumer group, which shares partitions with its other members and goes on where
-    /// the group is.
+    /// Configures a member of a consumer group. Members share the partitions, and continue after the committed
+    /// offsets of the group.
     ///
     /// ```no_run
     /// use prkdb_client::{Client, ClientOptions, Consumer};
@@ -72,8 +75,10 @@ impl Consumer {
             processing: PROCESSING,
             start: StartAt::Earliest,
             until: BTreeMap::new(),
+            partitions_at_join: BTreeMap::new(),
             commit_interval: COMMIT_INTERVAL,
             is_manual: false,
+            skips_trimmed: false,
             on_assigned: None,
             on_revoked: None,
         }
@@ -81,94 +86,104 @@ impl Consumer {
 }
 
 impl ConsumerBuilder {
-    /// Names the group. It is made when its first member joins.
+    /// Name of the group. Its first member creates it.
     pub fn group(mut self, group: impl Into<String>) -> Self {
         self.group = group.into();
         self
     }
 
-    /// Names the collections to read.
+    /// Collections to read.
     pub fn topics<T: Into<String>>(mut self, topics: impl IntoIterator<Item = T>) -> Self {
         self.topics = topics.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Says where to begin in partitions where the group has no commit. Default: at the first record.
+    /// Where to start in partitions without a committed offset. Default: at the first record.
     pub fn start(mut self, start: StartAt) -> Self {
         self.start = start;
         self
     }
 
-    /// Ends partitions before an offset. Once all that the member has are read so far and no others are on their way to
-    /// it, it returns `None`. Default: they are followed.
+    /// Offsets before which to stop. Once all assigned partitions have reached them, and no more are about to be
+    /// assigned, the consumer returns `None`. Default: follow all partitions. If you set an end, partitions that are
+    /// added after the member joined are left to later members.
     pub fn until(mut self, until: impl IntoIterator<Item = (CollectionPartition, u64)>) -> Self {
         self.until = until.into_iter().collect();
         self
     }
 
-    /// Says how often what is done is committed. Default: every second.
+    /// Interval of commits. Default: 1 s.
     pub fn commit_interval(mut self, interval: Duration) -> Self {
         self.commit_interval = interval.max(Duration::from_millis(1));
         self
     }
 
-    /// Counts records as done only when [`GroupConsumer::commit`] or [`GroupConsumer::mark_done`] is called. Default: a
-    /// record is done when the next one is asked for.
+    /// Counts records as processed only when you call [`GroupConsumer::commit`] or [`GroupConsumer::mark_done`].
+    /// Default: a record counts as processed when you ask for the next one.
     pub fn manual_commit(mut self) -> Self {
         self.is_manual = true;
         self
     }
 
-    /// Says after how long without a sign of life others get the member's partitions: 1 s to 30 min. Default: 45 s. One
-    /// whose process ends is out within 3 s.
+    /// If records are removed before the group reads them, continues with the first one that is left. Default: the
+    /// member ends with `offset_out_of_range`.
+    pub fn skip_trimmed(mut self) -> Self {
+        self.skips_trimmed = true;
+        self
+    }
+
+    /// Session timeout: without a heartbeat for so long, the member loses its partitions. 1 s to 30 min; default: 45
+    /// s. A member whose process ends loses them within 3 s.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session = timeout;
         self
     }
 
-    /// Says how long the work on what was handed out may take until others get the member's partitions. Default: 5 min.
+    /// Processing timeout: if the caller does not ask for more records for so long, the member loses its partitions.
+    /// Default: 5 min.
     pub fn processing_timeout(mut self, timeout: Duration) -> Self {
         self.processing = timeout;
         self
     }
 
-    /// Gives the member a name of its own: after a restart within the session timeout it has the same partitions, and
-    /// nobody else's move. Only one at a time may have the name.
+    /// Instance id: after a restart within the session timeout the member gets the same partitions, and no other
+    /// member's partitions move. Only one member at a time can use an id.
     pub fn instance_id(mut self, id: impl Into<String>) -> Self {
         self.instance_id = id.into();
         self
     }
 
-    /// Calls `hears` with partitions before the first record of them is handed out.
+    /// Calls `callback` with newly assigned partitions, before their first record is returned.
     pub fn on_assigned(
         mut self,
-        hears: impl FnMut(&[CollectionPartition]) + Send + 'static,
+        callback: impl FnMut(&[CollectionPartition]) + Send + 'static,
     ) -> Self {
-        self.on_assigned = Some(Box::new(hears));
+        self.on_assigned = Some(Box::new(callback));
         self
     }
 
-    /// Calls `hears` with partitions of which no more records are handed out: others get them.
+    /// Calls `callback` with partitions that the member loses, after their last record was returned.
     pub fn on_revoked(
         mut self,
-        hears: impl FnMut(&[CollectionPartition]) + Send + 'static,
+        callback: impl FnMut(&[CollectionPartition]) + Send + 'static,
     ) -> Self {
-        self.on_revoked = Some(Box::new(hears));
+        self.on_revoked = Some(Box::new(callback));
         self
     }
 
-    /// Joins the group. Needs a tokio runtime around it.
+    /// Joins the group. Needs a tokio runtime.
     ///
     /// # Errors
-    /// `Invalid` without a group or a collection; `NotFound` where a collection does not exist; else see
+    /// `Invalid` without a group or a collection; `NotFound` if a collection does not exist; else see
     /// [`ClientError`].
-    pub async fn join(self, client: &Client) -> Result<GroupConsumer, ClientError> {
+    pub async fn join(mut self, client: &Client) -> Result<GroupConsumer, ClientError> {
         if self.group.is_empty() || self.topics.is_empty() {
             return Err(ClientError::Request {
                 code: ErrorCode::InvalidArgument,
                 message: "a member needs a group and topics to read".to_owned(),
             });
         }
+        self.name_as_created(client).await?;
         let begin = Begin {
             // The clones are of short names.
             group: self.group.clone(),
@@ -186,7 +201,29 @@ impl ConsumerBuilder {
     }
 }
 
-/// Returns what operators find this process by.
+impl ConsumerBuilder {
+    /// Replaces each name by the spelling that the collection was created with, which is how the server calls it.
+    async fn name_as_created(&mut self, client: &Client) -> Result<(), ClientError> {
+        for topic in &mut self.topics {
+            let known = client.partitions(topic).await?;
+            // The clones are of short names.
+            topic.clone_from(&known.collection().name);
+            self.partitions_at_join.insert(topic.clone(), known.count());
+        }
+        if self.until.is_empty() {
+            self.partitions_at_join.clear();
+        }
+        let as_created = |(of, end): (CollectionPartition, u64)| {
+            let topic = self.topics.iter().find(|topic| topic.eq_ignore_ascii_case(&of.collection));
+            let collection = topic.map_or(of.collection, |topic| Arc::from(topic.as_str()));
+            (CollectionPartition { collection, ..of }, end)
+        };
+        self.until = std::mem::take(&mut self.until).into_iter().map(as_created).collect();
+        Ok(())
+    }
+}
+
+/// Returns host name and process id, by which operators can find this process.
 fn own_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}/{}", host.trim_end(), std::process::id())

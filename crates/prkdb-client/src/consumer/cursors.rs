@@ -1,7 +1,7 @@
-//! How far each partition is read.
+//! The cursors of a consumer: pure state.
 //!
-//! Pure state: where to go on, where to end, and what may come next. A cursor moves when a batch is handed
-//! out, never before, so that a new stream opened from it gives every record once.
+//! A cursor moves when a batch is returned to the caller, never before. New streams that start at the cursors
+//! therefore deliver every record exactly once.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::consumer::StartAt;
 #[derive(Debug, Default)]
 pub(super) struct Cursors {
     cursors: BTreeMap<u32, Cursor>,
-    /// How many have not reached their end.
+    /// Number of partitions that have not reached their end.
     live: usize,
 }
 
-/// How far one partition is read.
+/// The position in one partition.
 #[derive(Debug)]
 pub(super) struct Cursor {
-    /// What to ask for, as long as nothing was heard of the partition.
+    /// Where to start, until the first reply about the partition.
     start: Option<StartAt>,
     next: u64,
-    /// The offset to end before; the largest number = never.
+    /// Stop before this offset; `u64::MAX`: never.
     until: u64,
     high_watermark: u64,
     /// The next batch is the first of its stream, which may begin before the cursor.
@@ -34,15 +34,14 @@ pub(super) struct Cursor {
 /// What to do with a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// Hand out its records from one offset to before the other.
+    /// Return its records in this range of offsets.
     Range { from: u64, until: u64 },
-    /// Drop it: the partition has ended.
+    /// Drop it: it is behind the end.
     Behind,
 }
 
 impl Cursors {
-    /// Adds a partition: `next` is where it is read from as far as known, `start` what the server is asked
-    /// for at first.
+    /// Adds a partition. `start` is sent to the server; `next` is the offset that this means, as far as known.
     pub(super) fn insert(
         &mut self,
         partition: u32,
@@ -56,7 +55,7 @@ impl Cursors {
         self.cursors.insert(partition, cursor);
     }
 
-    /// Forgets a partition.
+    /// Removes a partition.
     pub(super) fn remove(&mut self, partition: u32) {
         if self.cursors.remove(&partition).is_some_and(|cursor| !cursor.has_ended()) {
             self.live -= 1;
@@ -76,12 +75,17 @@ impl Cursors {
         self.live == 0
     }
 
-    /// Returns whether there is anything more to read in a partition.
+    /// Returns whether some partition is read without an end.
+    pub(super) fn are_followed(&self) -> bool {
+        self.cursors.values().any(|cursor| cursor.until == u64::MAX)
+    }
+
+    /// Returns whether a partition has not reached its end.
     pub(super) fn is_live(&self, partition: u32) -> bool {
         self.get(partition).is_some_and(|cursor| !cursor.has_ended())
     }
 
-    /// Returns where a new stream begins in a partition, and expects its first batch.
+    /// Returns the position for a new stream, and expects the first batch of that.
     pub(super) fn start(&mut self, partition: u32) -> Option<Start> {
         let cursor = self.cursors.get_mut(&partition).filter(|cursor| !cursor.has_ended())?;
         cursor.is_first = true;
@@ -89,17 +93,17 @@ impl Cursors {
         Some(Start { partition, from: Some(start.position()) })
     }
 
-    /// Takes what a reply says of its partition.
+    /// Stores the end of a partition from a reply.
     pub(super) fn hear(&mut self, partition: u32, high_watermark: u64) {
         if let Some(cursor) = self.cursors.get_mut(&partition) {
             cursor.high_watermark = cursor.high_watermark.max(high_watermark);
         }
     }
 
-    /// Decides on the next batch of a partition.
+    /// Decides what to do with the next batch of a partition.
     ///
     /// # Errors
-    /// Says what is wrong with a batch that does not lie behind what was read.
+    /// The reason why the batch cannot follow the previous one.
     pub(super) fn admit(&self, partition: u32, batch: &Batch) -> Result<Admission, String> {
         let Some(cursor) = self.get(partition) else { return Ok(Admission::Behind) };
         let (base, next) = (batch.base_offset(), batch.next_offset());
@@ -115,7 +119,7 @@ impl Cursors {
         Ok(Admission::Range { from: cursor.next, until: cursor.until })
     }
 
-    /// Moves a partition's cursor behind a batch.
+    /// Moves the cursor of a partition behind a batch.
     pub(super) fn pass(&mut self, partition: u32, batch: &Batch) {
         if let Some(cursor) = self.cursors.get_mut(&partition) {
             cursor.is_first = false;
@@ -123,13 +127,13 @@ impl Cursors {
         self.advance(partition, batch.next_offset());
     }
 
-    /// Moves a partition's cursor on to what a reply says, over offsets that have no record.
+    /// Moves the cursor of a partition forward, over offsets without records.
     pub(super) fn advance(&mut self, partition: u32, next: u64) {
         let Some(cursor) = self.cursors.get_mut(&partition).filter(|cursor| !cursor.has_ended())
         else {
             return;
         };
-        // The first word about a partition settles where it begins.
+        // The first reply about a partition settles where it starts.
         cursor.start = None;
         cursor.next = next.min(cursor.until).max(cursor.next);
         if cursor.has_ended() {
@@ -139,7 +143,7 @@ impl Cursors {
 }
 
 impl Cursor {
-    /// Returns the offset to go on from.
+    /// Returns the next offset to read.
     pub(super) fn next(&self) -> u64 {
         self.next
     }

@@ -1,4 +1,4 @@
-//! Where a group goes on in partitions that a member got.
+//! Looks up where a member starts to read its partitions, and commits offsets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,28 +14,37 @@ use crate::{
     error::{ClientError, Refusal},
 };
 
-/// Who asks, and for which group.
+/// The member that asks.
 #[derive(Clone, Debug)]
 pub(super) struct Asker {
     pub(super) client: Client,
     pub(super) group: String,
-    /// The member's name.
+    /// Id of the member.
     pub(super) member: String,
-    /// Counts the member's commits.
+    /// Sequence number of the commit, counted by the member.
     pub(super) sequence: u64,
+    /// If the next records of the group were removed, continue with the first one that is left.
+    pub(super) skips_trimmed: bool,
 }
 
-/// Where partitions of one collection begin.
+/// Start of partitions of one collection.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) collection: Arc<str>,
     pub(super) collection_id: u32,
     pub(super) offsets: Vec<(u32, u64)>,
+    /// Number of offsets that were skipped because their records were removed.
+    pub(super) skipped: u64,
+}
+
+/// Returns whether a partition was added after the group began to read the collection.
+fn is_added(known: &v1::FetchOffsetsReply, partition: u32) -> bool {
+    (1..=partition).contains(&known.partitions_at_start)
 }
 
 impl Asker {
-    /// Finds out where partitions begin. Without a commit that is at `from`, which is committed before anything is read:
-    /// what comes between two runs is not left out.
+    /// Looks up where partitions start. A partition without a committed offset starts at `from`; this is committed
+    /// before any record is read, so records that are appended between two runs are not missed.
     pub(super) async fn find(
         self,
         partitions: BTreeSet<CollectionPartition>,
@@ -58,7 +67,7 @@ impl Asker {
         partitions: &BTreeSet<u32>,
         from: StartAt,
     ) -> Result<Found, ClientError> {
-        let known = self.client.fetch_offsets(&self.group, &collection).await?;
+        let known = self.client.latest().fetch_offsets(&self.group, &collection).await?;
         let committed: BTreeMap<u32, u64> = known
             .offsets
             .iter()
@@ -68,27 +77,34 @@ impl Asker {
         let ask = |partition: &u32| {
             let place = match committed.get(partition) {
                 Some(offset) => StartAt::Offset(*offset),
+                // All its records were appended after the group began to read.
+                None if is_added(&known, *partition) => StartAt::Earliest,
                 None => from,
             };
             let position = Some(place.position());
             list_offsets_request::Item { partition: *partition, position }
         };
         let items = partitions.iter().map(ask).collect();
-        let bounds = self.client.list_offsets(&collection, items).await?;
-        for bound in &bounds {
+        let mut bounds = self.client.list_offsets(&collection, items).await?;
+        let mut skipped = 0;
+        for bound in &mut bounds {
+            if self.skips_trimmed && bound.offset < bound.log_start {
+                skipped += bound.log_start - bound.offset;
+                bound.offset = bound.log_start;
+            }
             self.check(&collection, bound, committed.contains_key(&bound.partition))?;
         }
         let offsets: Vec<(u32, u64)> =
             bounds.iter().map(|bound| (bound.partition, bound.offset)).collect();
-        let is_new = |(partition, _): &&(u32, u64)| !committed.contains_key(partition);
+        let is_new = |(partition, offset): &&(u32, u64)| committed.get(partition) != Some(offset);
         let new: Vec<(u32, u64)> = offsets.iter().filter(is_new).copied().collect();
         if !new.is_empty() {
             self.commit_in(&collection, known.collection_id, &new).await?;
         }
-        Ok(Found { collection, collection_id: known.collection_id, offsets })
+        Ok(Found { collection, collection_id: known.collection_id, offsets, skipped })
     }
 
-    /// Refuses an offset that the partition does not have: nothing is jumped over.
+    /// Refuses an offset that does not exist, instead of skipping records.
     fn check(
         &self,
         collection: &str,
@@ -119,7 +135,7 @@ impl Asker {
         })))
     }
 
-    /// Commits what is done; returns what is committed, and why not all of it is.
+    /// Commits offsets; returns those that are committed, and the error of the first that is not.
     pub(super) async fn commit(
         self,
         commits: Commits,

@@ -1,26 +1,26 @@
-//! What a consumer is told when it is opened.
+//! Options of a consumer.
 
 use std::collections::BTreeMap;
 
 use prkdb_proto::v1::{Position, position::Place};
 
-/// Where to begin in a partition.
+/// Where to start in a partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartAt {
-    /// At the first record there is.
+    /// At the first record that exists.
     #[default]
     Earliest,
-    /// Behind the last record there is when the consumer is opened.
+    /// At the end: after the last record that exists when the consumer is opened.
     Latest,
     /// At this offset.
     Offset(u64),
-    /// At the first record with this timestamp or a later one, in milliseconds since 1970, and from there
-    /// on at every record, whatever its timestamp; behind the last record if none has reached it.
+    /// At the first record with this timestamp or a later one, in milliseconds since 1970. All records after it are
+    /// read, whatever their timestamps. If there is no such record, at the end.
     TimestampMs(i64),
 }
 
 impl StartAt {
-    /// Returns the place as the wire names it.
+    /// Returns the position as it is sent to a server.
     pub(super) fn position(self) -> Position {
         let place = match self {
             Self::Earliest => Place::Earliest(true),
@@ -35,12 +35,13 @@ impl StartAt {
 /// What a [`crate::Consumer`] reads.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerOptions {
-    /// Where to begin in partitions that `partitions` does not name. Default: at the first record.
+    /// Where to start in partitions that `partitions` does not contain. Default: at the first record.
     pub start: StartAt,
-    /// The partitions to read, by number, and where to begin in each. Default: empty, which means all that
-    /// the collection has when the consumer is opened, each from `start`.
+    /// Numbers of the partitions to read, and where to start in each. Default: empty, which means all partitions.
+    /// Those that exist when the consumer is opened are read from `start`, and those that are added later from their
+    /// first record.
     pub partitions: BTreeMap<u32, StartAt>,
-    /// Before which offset to end in a partition. Partitions it does not name are followed for ever, names
-    /// of partitions that are not read mean nothing. Default: empty.
+    /// Offset before which to stop in a partition. Other partitions are followed without an end; partitions that are
+    /// not read are ignored. Default: empty.
     pub until: BTreeMap<u32, u64>,
 }

@@ -1,42 +1,53 @@
-//! How far a member is in the partitions that it has: pure state.
+//! Progress of a group member in its partitions: pure state.
 //!
-//! A partition is handed out up to one offset, done up to another, and committed up to a third. It may be let go once all
-//! three are the same, or once nobody waits for what is missing any more.
+//! Each partition has three offsets: records before them were returned, processed and committed. A partition can be
+//! released once all three are equal, or after a time limit.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
 use super::CollectionPartition;
 
-/// How long a partition that others are to get waits until what was handed out of it is done.
+/// Time for the caller to process the last records of a partition before it is released.
 const UNDONE: Duration = Duration::from_secs(10);
 
-/// How far the partitions are.
+/// Progress in all partitions. The sets make frequent questions cheap with many partitions.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     partitions: BTreeMap<CollectionPartition, PartitionProgress>,
+    /// Partitions with records that were returned and not processed.
+    undone: BTreeSet<CollectionPartition>,
+    /// Partitions with records that were processed and not committed.
+    uncommitted: BTreeSet<CollectionPartition>,
+    /// Number of partitions that others are to get.
+    revoked: usize,
 }
 
-/// How far one is.
+/// Progress in one partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PartitionProgress {
-    /// The next offset to be handed out.
+    /// The next offset to return.
     pub(super) next: u64,
-    /// What is before this is done.
+    /// Records before this offset were processed.
     done: u64,
     committed: u64,
     pub(super) is_paused: bool,
-    /// Since when others are to get it.
+    /// Since when another member waits for it.
     revoked: Option<Instant>,
 }
 
-/// What is to be committed in one collection.
+/// Offsets to commit, by collection.
 pub(super) type Commits = BTreeMap<Arc<str>, Vec<(u32, u64)>>;
 
 impl Progress {
-    /// Begins a partition at the offset that is committed.
+    /// Adds a partition, at its committed offset.
     pub(super) fn begin(&mut self, partition: CollectionPartition, offset: u64) {
+        self.remove(&partition);
         let progress = PartitionProgress {
             next: offset,
             done: offset,
@@ -51,52 +62,62 @@ impl Progress {
         self.partitions.get(partition)
     }
 
-    pub(super) fn get_mut(
-        &mut self,
-        partition: &CollectionPartition,
-    ) -> Option<&mut PartitionProgress> {
-        self.partitions.get_mut(partition)
+    /// Pauses or continues a partition; returns whether that changes anything.
+    pub(super) fn pause(&mut self, partition: &CollectionPartition, is_paused: bool) -> bool {
+        let progress = self.partitions.get_mut(partition);
+        progress.is_some_and(|it| std::mem::replace(&mut it.is_paused, is_paused) != is_paused)
     }
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = &CollectionPartition> {
         self.partitions.keys()
     }
 
-    /// Notes that everything before `next` was handed out.
+    /// Records that everything before `next` was returned.
     pub(super) fn hand_out(&mut self, partition: &CollectionPartition, next: u64) {
         if let Some(progress) = self.partitions.get_mut(partition) {
             progress.next = next;
+            if progress.done != next {
+                // The clone counts a reference.
+                self.undone.insert(partition.clone());
+            }
         }
     }
 
-    /// Notes that what was handed out is done.
+    /// Records that all returned records were processed.
     pub(super) fn finish(&mut self) {
-        for progress in self.partitions.values_mut() {
-            progress.done = progress.next;
+        for partition in std::mem::take(&mut self.undone) {
+            if let Some(progress) = self.partitions.get_mut(&partition) {
+                progress.done = progress.next;
+                self.uncommitted.insert(partition);
+            }
         }
     }
 
-    /// Goes on at another offset, and lets the group go on there too.
+    /// Continues at another offset, which is committed next.
     pub(super) fn seek(&mut self, partition: &CollectionPartition, offset: u64) {
         if let Some(progress) = self.partitions.get_mut(partition) {
             (progress.next, progress.done) = (offset, offset);
+            self.undone.remove(partition);
+            // The clone counts a reference.
+            self.uncommitted.insert(partition.clone());
         }
     }
 
-    /// Returns what is done and not committed.
+    /// Returns offsets that are processed and not committed.
     pub(super) fn commits(&self) -> Commits {
         let mut commits = Commits::new();
-        for (of, progress) in
-            self.partitions.iter().filter(|(_, progress)| progress.done != progress.committed)
-        {
-            // The clone counts a reference.
-            let offsets = commits.entry(Arc::clone(&of.collection)).or_default();
-            offsets.push((of.partition, progress.done));
+        for of in &self.uncommitted {
+            let progress = self.partitions.get(of).filter(|it| it.done != it.committed);
+            if let Some(progress) = progress {
+                // The clone counts a reference.
+                let offsets = commits.entry(Arc::clone(&of.collection)).or_default();
+                offsets.push((of.partition, progress.done));
+            }
         }
         commits
     }
 
-    /// Notes what is committed.
+    /// Records what was committed.
     pub(super) fn commit(&mut self, collection: &Arc<str>, offsets: &[(u32, u64)]) {
         for (partition, offset) in offsets {
             // The clone counts a reference.
@@ -104,11 +125,14 @@ impl Progress {
                 CollectionPartition { collection: Arc::clone(collection), partition: *partition };
             if let Some(progress) = self.partitions.get_mut(&of) {
                 progress.committed = *offset;
+                if progress.done == *offset {
+                    self.uncommitted.remove(&of);
+                }
             }
         }
     }
 
-    /// Notes that others are to get a partition, or no longer; returns whether that is news.
+    /// Records since when another member waits for a partition, or `None`; returns whether that changes anything.
     pub(super) fn revoke(
         &mut self,
         partition: &CollectionPartition,
@@ -117,18 +141,22 @@ impl Progress {
         match self.partitions.get_mut(partition) {
             Some(progress) if progress.revoked.is_some() != since.is_some() => {
                 progress.revoked = since;
+                self.revoked = match since {
+                    Some(_) => self.revoked + 1,
+                    None => self.revoked - 1,
+                };
                 true
             }
             _ => false,
         }
     }
 
-    /// Returns whether some partition waits to be let go.
+    /// Returns whether some partition has to be released.
     pub(super) fn has_revoked(&self) -> bool {
-        self.partitions.values().any(|progress| progress.revoked.is_some())
+        self.revoked > 0
     }
 
-    /// Takes out what may be let go.
+    /// Removes and returns the partitions that can be released.
     pub(super) fn take_finished(&mut self, now: Instant) -> Vec<CollectionPartition> {
         let is_finished = |progress: &PartitionProgress| {
             progress.revoked.is_some_and(|since| {
@@ -140,14 +168,18 @@ impl Progress {
         let finished = self.partitions.iter().filter(|(_, progress)| is_finished(progress));
         let finished: Vec<CollectionPartition> = finished.map(|(of, _)| of.clone()).collect();
         for partition in &finished {
-            self.partitions.remove(partition);
+            self.remove(partition);
         }
         finished
     }
 
-    /// Forgets a partition; returns whether it was there.
-    pub(super) fn remove(&mut self, partition: &CollectionPartition) -> bool {
-        self.partitions.remove(partition).is_some()
+    /// Removes a partition.
+    pub(super) fn remove(&mut self, partition: &CollectionPartition) {
+        if let Some(removed) = self.partitions.remove(partition) {
+            self.revoked -= usize::from(removed.revoked.is_some());
+            self.undone.remove(partition);
+            self.uncommitted.remove(partition);
+        }
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) struct Fate {
 }
 
 impl Fate {
-    /// Tells the batch's fate, where it was not told before. `outcome` is that of its first record.
+    /// Sets the batch's outcome, unless it has one. `outcome` is that of its first record.
     pub(super) fn settle(&self, outcome: Result<Delivered, ClientError>) {
         if self.outcome.set(outcome).is_err() {
             return;
@@ -88,7 +88,7 @@ impl Future for Delivery {
         // The reference is counted once per wait, not per record.
         let fate = Arc::clone(&self.fate);
         let mut wakers = fate.lock();
-        // It may have been told since; whoever tells it takes the wakers after.
+        // Check again: the outcome is set before the wakers are taken.
         if let Some(outcome) = self.outcome() {
             return Poll::Ready(outcome);
         }

@@ -103,10 +103,7 @@ impl Producer {
     ) -> Result<Self, ClientError> {
         let shared = client.shared();
         // Partitions may have been added since they were last asked for.
-        if let Some(known) = shared.routes.known(collection) {
-            shared.routes.forget(&known);
-        }
-        let partitions = client.partitions(collection).await?;
+        let partitions = client.partitions_to_write(collection).await?;
         let writer_options = WriterOptions {
             purpose: Purpose::Events,
             producer_id: options.producer_id,
@@ -132,6 +129,9 @@ impl Producer {
 
     /// Puts a record into the batch of its partition, and waits for room where too many bytes wait for
     /// their answer. The delivery says what became of it.
+    ///
+    /// The record is stored once its delivery says so. A producer that is dropped before [`Self::flush`] or [`Self::close`]
+    /// gives up what is not acknowledged yet, and writes a warning to the log.
     ///
     /// Cancel safety: a record whose call was dropped before it returned is not sent.
     ///
@@ -221,7 +221,7 @@ impl Producer {
         self.handle.core.with(|outbox| outbox.failure(partition).cloned())
     }
 
-    /// Lets a halted partition take records again, once everything sent to it is answered.
+    /// Resumes a halted partition, once everything sent to it is answered.
     ///
     /// Nothing is sent again by itself: what failed and is to be sent goes first. The next batch takes the
     /// sequence of the one that failed; if that one was applied after all (its outcome was unknown), the
@@ -275,6 +275,13 @@ impl Core {
 
 impl Drop for Handle {
     fn drop(&mut self) {
+        let bytes = self.core.with(|outbox| outbox.unanswered_bytes());
+        if bytes > 0 {
+            tracing::warn!(
+                bytes,
+                "a producer was dropped with records that are not acknowledged: call close() first"
+            );
+        }
         self.core.end(&ClientError::Closed);
     }
 }

@@ -1,4 +1,4 @@
-//! What a producer is told when it is opened.
+//! The options of a producer.
 
 use std::time::Duration;
 

@@ -140,6 +140,11 @@ impl Outbox {
         Ok(Added::Into { delivery, is_news })
     }
 
+    /// Returns the bytes of the records that are neither acknowledged nor refused.
+    pub(super) fn unanswered_bytes(&self) -> usize {
+        if self.ended.is_some() { 0 } else { self.buffered_bytes }
+    }
+
     /// Says what the sender does next.
     pub(super) fn turn(&mut self, now: Instant) -> Turn {
         if self.ended.is_some() {
@@ -264,7 +269,7 @@ impl Outbox {
         self.queues.get(&partition).is_none_or(|queue| queue.under_way == 0)
     }
 
-    /// Lets a partition take records again.
+    /// Resumes a halted partition.
     pub(super) fn resume(&mut self, partition: u32) {
         if let Some(queue) = self.queues.get_mut(&partition) {
             queue.failed = None;
@@ -289,7 +294,7 @@ impl Outbox {
         self.is_closed = true;
     }
 
-    /// Lets every batch go out as soon as it may; returns those that are not answered, as deliveries.
+    /// Sends every batch as soon as possible; returns the deliveries of the unanswered ones.
     pub(super) fn flush(&mut self) -> Vec<Delivery> {
         let mut waiting: Vec<Delivery> = Vec::new();
         let under_way = self.under_way.values().map(|batch| &batch.fate);
@@ -302,7 +307,7 @@ impl Outbox {
         waiting
     }
 
-    /// Lets no batch wait for more records.
+    /// Stops batches from waiting for more records.
     fn urge(&mut self) {
         for partition in self.queues.keys().copied().collect::<Vec<u32>>() {
             if let Some(filling) = self.filling_mut(partition) {

@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use prkdb_proto::v1::{KeyIndex, Limits};
-use prkdb_types::{Compression, ErrorCode, limits};
+use prkdb_types::{
+    Compression, ErrorCode,
+    batch::{InputError, check_key, check_partition, check_value},
+    limits,
+};
 
 use crate::{
     error::ClientError,
@@ -76,44 +80,27 @@ impl Settings {
             return Err(refuse(ErrorCode::PartitionNotFound, message));
         }
         let bytes_max = record.bytes_max();
-        below(ErrorCode::MessageTooLarge, "a record", bytes_max, self.record_bytes_max)?;
-        // Batches for a collection without key index are never opened by the server.
+        if bytes_max > self.record_bytes_max {
+            let limit = self.record_bytes_max;
+            let message = format!("record is {bytes_max} bytes, limit {limit} bytes");
+            return Err(refuse(ErrorCode::MessageTooLarge, message));
+        }
+        // Without a key index keys and values have no limit of their own.
         if self.is_keyed {
             self.check_keyed(record)?;
         }
         Ok(bytes_max)
     }
 
-    fn check_keyed(&self, record: &Record<'_>) -> Result<(), ClientError> {
+    fn check_keyed(&self, record: &Record<'_>) -> Result<(), InputError> {
         if let Some(key) = record.key {
-            if key.is_empty() {
-                let message = ErrorCode::KeyEmpty.summary().to_owned();
-                return Err(refuse(ErrorCode::KeyEmpty, message));
+            check_key(key, self.key_bytes_max)?;
+            if let Some(partition) = record.partition {
+                check_partition(partition, self.partitions.of(key))?;
             }
-            below(ErrorCode::KeyTooLarge, "a key", key.len(), self.key_bytes_max)?;
-            self.check_partition(key, record.partition)?;
         }
-        let value_len = record.value.map_or(0, <[u8]>::len);
-        below(ErrorCode::ValueTooLarge, "a value", value_len, self.value_bytes_max)
+        check_value(record.value.map_or(0, <[u8]>::len), self.value_bytes_max)
     }
-
-    fn check_partition(&self, key: &[u8], asked: Option<u32>) -> Result<(), ClientError> {
-        let Some(asked) = asked else { return Ok(()) };
-        let own = self.partitions.of(key);
-        if own == asked {
-            return Ok(());
-        }
-        let message = format!("the key belongs to partition {own}, not {asked}");
-        Err(refuse(ErrorCode::WrongPartition, message))
-    }
-}
-
-fn below(code: ErrorCode, what: &str, found: usize, limit: usize) -> Result<(), ClientError> {
-    if found <= limit {
-        return Ok(());
-    }
-    let message = format!("{what} of {found} bytes is above the server's limit of {limit}");
-    Err(refuse(code, message))
 }
 
 fn refuse(code: ErrorCode, message: String) -> ClientError {

@@ -99,7 +99,7 @@ impl Shared {
         if !attempts.is_in_doubt() || course.counts.is_empty() {
             self.place_commit(course, attempts).await?;
         }
-        let link = attempts.within(false, self.pool.at(&course.address)).await?;
+        let link = attempts.within(false, self.pool.for_operations(&course.address)).await?;
         let (bytes, limit) = (course.request.encoded_len(), link.message_bytes_max());
         if u64::try_from(bytes).is_ok_and(|bytes| bytes > limit) {
             let message =

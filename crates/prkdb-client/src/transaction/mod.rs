@@ -5,6 +5,7 @@
 //! here until the commit, and reads see it.
 
 mod commit;
+mod run;
 
 use std::{ops::Bound, sync::Arc};
 
@@ -21,6 +22,8 @@ use crate::{
     error::ClientError,
     link::Link,
 };
+
+pub use run::TransactionHandle;
 
 /// Most rows that are asked for at once.
 const PAGE_ROWS: usize = 1000;
@@ -230,7 +233,7 @@ impl Transaction {
     /// Ends it: nothing of it is applied, and its snapshot is let go.
     ///
     /// # Errors
-    /// That the server could not be told, which changes nothing.
+    /// The request to the server failed, which changes nothing.
     pub async fn rollback(self) -> Result<(), ClientError> {
         let Some(kept) = &self.kept else { return Ok(()) };
         let message = v1::RollbackTxnRequest { snapshot: kept.id };

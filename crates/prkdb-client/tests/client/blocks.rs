@@ -96,3 +96,27 @@ async fn a_runtime_is_not_blocked_and_nothing_panics_in_it() {
     drop((client, producer, consumer));
     assert!(delivery.await.is_err());
 }
+
+#[expect(clippy::disallowed_methods, reason = "programs may block like this")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thread_for_blocking_calls_is_no_runtime() {
+    let fake = Fake::start().await;
+    let options = fake.options();
+    let put_and_get = |client: &blocking::Client| {
+        client.put(Put::new("default", "a", "1"))?;
+        client.get(Get::new("default", "a"))
+    };
+    let spawned = tokio::task::spawn_blocking(move || {
+        let client = blocking::Client::connect(options)?;
+        put_and_get(&client).map(|read| (read, client))
+    });
+    let (read, client) = spawned.await.unwrap().unwrap();
+    assert_eq!(read.value.unwrap().value.as_ref(), b"1");
+    // The steps that the look takes are given back: it may be repeated as often as one likes.
+    for _ in 0..1_000 {
+        let refused = put_and_get(&client).unwrap_err();
+        assert!(matches!(refused, ClientError::InsideRuntime), "{refused}");
+    }
+    let in_place = tokio::task::block_in_place(|| put_and_get(&client));
+    assert!(in_place.unwrap().value.is_some());
+}

@@ -1,11 +1,13 @@
 //! A consumer gives every record once, in order per partition, whatever happens to its streams.
 
+mod faults;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use prkdb_client::{
     Client, ClientError, ClientOptions, ConsumedRecord, Consumer, ConsumerOptions, ErrorCode,
-    ErrorKind, Put, StartAt,
+    ErrorKind, Get, Put, StartAt,
 };
 use prkdb_proto::v1::{self, position::Place};
 use prkdb_types::{Batch, BatchBuilder, Compression, ProducerStamp};
@@ -101,6 +103,39 @@ async fn every_record_comes_once_and_in_order_however_the_replies_are_cut() {
 }
 
 #[tokio::test]
+async fn partitions_that_are_added_are_read_from_their_first_record() {
+    for (options, is_read) in [
+        (ConsumerOptions { start: StartAt::Latest, ..ConsumerOptions::default() }, true),
+        // Those that are named are all that is wanted.
+        (
+            ConsumerOptions {
+                partitions: BTreeMap::from([(0, StartAt::Latest)]),
+                ..ConsumerOptions::default()
+            },
+            false,
+        ),
+    ] {
+        let fake = fake_with(2, 1).await;
+        let mut consumer = open(&fake, options).await;
+        fake.state().partitions = 3;
+        fake.state().stream.partitions = 3;
+        append(&fake, 2, batch(0, 5, Compression::None));
+        append(&fake, 0, batch(5, 5, Compression::None));
+        let mut read: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+        for _ in 0..if is_read { 10 } else { 5 } {
+            let record = timeout(Duration::from_secs(30), consumer.next()).await.unwrap();
+            let record = record.unwrap().unwrap();
+            read.entry(record.partition).or_default().push(record.offset);
+        }
+        let mut expected = BTreeMap::from([(0, offsets(5..10))]);
+        if is_read {
+            expected.insert(2, offsets(0..5));
+        }
+        assert_eq!(read, expected);
+    }
+}
+
+#[tokio::test]
 async fn batches_come_without_the_records_before_the_start_and_from_the_end_on() {
     let fake = fake_with(2, 4).await;
     let options = ConsumerOptions {
@@ -153,41 +188,6 @@ async fn starts_are_settled_when_the_consumer_is_opened() {
     let last = fetches.last().unwrap().starts.iter().map(|start| start.from.unwrap().place);
     let asked = [Place::Earliest(true), Place::Offset(20), Place::Offset(13), Place::Offset(20)];
     assert!(last.eq(asked.map(Some)), "{fetches:?}");
-}
-
-#[tokio::test]
-async fn nothing_comes_twice_or_is_lost_when_streams_are_cut() {
-    let mut rounds = JoinSet::new();
-    for replies in 0..8 {
-        rounds.spawn(async move {
-            let fake = fake_with(2, 10).await;
-            let cuts = [0, replies, replies / 2, 0, replies].map(FetchStep::CutAfter);
-            fake.state().stream.fetch_script.extend(cuts);
-            let options = ClientOptions { retries: 10, ..fake.options() };
-            let client = Client::connect(options).await.unwrap();
-            let ends = until(&[(0, 50), (1, 50)]);
-            let mut consumer = Consumer::open(&client, "events", ends).await.unwrap();
-            let read = read(&mut consumer).await;
-            assert_eq!(read, BTreeMap::from([(0, offsets(0..50)), (1, offsets(0..50))]));
-        });
-    }
-    rounds.join_all().await;
-}
-
-#[tokio::test]
-async fn a_connection_that_was_cut_is_made_again() {
-    let fake = fake_with(1, 4).await;
-    let proxy = crate::proxy::Proxy::start(&fake.address).await;
-    fake.state().leader = proxy.endpoint.to_string();
-    let options = ClientOptions { servers: vec![proxy.endpoint.clone()], ..fake.options() };
-    let client = Client::connect(options).await.unwrap();
-    let mut consumer = Consumer::open(&client, "events", until(&[(0, 25)])).await.unwrap();
-    for offset in 0..20 {
-        assert_eq!(consumer.next().await.unwrap().unwrap().offset, offset);
-    }
-    proxy.cut();
-    append(&fake, 0, batch(20, 5, Compression::None));
-    assert_eq!(read(&mut consumer).await[&0], offsets(20..25));
 }
 
 #[tokio::test]
@@ -255,6 +255,21 @@ async fn a_consumer_that_is_not_read_holds_up_nobody_else() {
 }
 
 #[tokio::test]
+async fn a_consumer_shares_its_connection_with_calls_and_not_with_operations() {
+    let fake = fake_with(1, 4).await;
+    let client = fake.client().await;
+    let consumer = Consumer::open(&client, "events", ConsumerOptions::default()).await.unwrap();
+    client.list_offsets("events", Vec::new()).await.unwrap();
+    // Each connection begins with a call of its own; another one asked where the partitions are.
+    assert_eq!(fake.state().metadata_calls, 2);
+    client.get(Get::new("default", "a")).await.unwrap();
+    assert_eq!(fake.state().metadata_calls, 3);
+    drop(consumer);
+    let _own = Consumer::open(&client, "events", ConsumerOptions::default()).await.unwrap();
+    assert_eq!(fake.state().metadata_calls, 4, "operations have the shared connection by now");
+}
+
+#[tokio::test]
 async fn a_partition_that_has_ended_gives_nothing_more_while_others_go_on() {
     let fake = fake_with(3, 10).await;
     let mut consumer = open(&fake, until(&[(0, 7), (1, 50), (2, 0)])).await;
@@ -273,69 +288,6 @@ async fn gaps_are_accepted_and_an_end_inside_of_one_is_reached() {
     let mut consumer = open(&fake, until(&[(0, 20)])).await;
     assert_eq!(read(&mut consumer).await[&0], [offsets(0..5), offsets(10..15)].concat());
     assert_eq!(consumer.position(0), Some(20));
-}
-
-#[tokio::test]
-async fn a_damaged_batch_is_named_and_is_the_last_word() {
-    let fake = fake_with(1, 2).await;
-    let whole = batch(10, 5, Compression::None);
-    let mut tail = whole.tail().to_vec();
-    *tail.last_mut().unwrap() ^= 1;
-    append(&fake, 0, Batch::from_parts(*whole.head(), Bytes::from(tail)).unwrap());
-    let mut consumer = open(&fake, ConsumerOptions::default()).await;
-    for _ in 0..2 {
-        consumer.next_batch().await.unwrap().unwrap();
-    }
-    let error = consumer.next_batch().await.unwrap_err();
-    let ClientError::Corrupt { collection, partition, offset, .. } = &error else {
-        panic!("{error}")
-    };
-    assert_eq!((collection.as_ref(), *partition, *offset), ("events", 0, 10));
-    assert_eq!((error.kind(), error.exit_code()), (ErrorKind::Corrupt, 12));
-    assert_eq!(
-        error.to_string(),
-        "collection 'events', partition 0: the batch at offset 10 is damaged"
-    );
-    assert!(consumer.next_batch().await.is_err());
-    assert!(consumer.next().await.is_none(), "a stream ends with it");
-    assert_eq!(consumer.position(0), Some(10));
-}
-
-#[tokio::test]
-async fn batches_that_go_back_are_refused() {
-    let fake = fake_with(1, 2).await;
-    append(&fake, 0, batch(8, 5, Compression::None));
-    let mut consumer = open(&fake, ConsumerOptions::default()).await;
-    for _ in 0..2 {
-        consumer.next_batch().await.unwrap().unwrap();
-    }
-    let error = consumer.next_batch().await.unwrap_err();
-    assert!(matches!(error, ClientError::Protocol { .. }), "{error}");
-    assert!(error.to_string().contains("from offset 10 to a batch at 8"), "{error}");
-}
-
-#[tokio::test]
-async fn an_offset_that_is_not_there_is_final_and_keeps_the_servers_words() {
-    let fake = fake_with(1, 2).await;
-    fake.state().stream.log_start = 5;
-    let options = ConsumerOptions { start: StartAt::Offset(3), ..ConsumerOptions::default() };
-    let mut consumer = open(&fake, options).await;
-    let error = consumer.next_batch().await.unwrap_err();
-    assert_eq!((error.code(), error.kind()), (ErrorCode::OffsetOutOfRange, ErrorKind::Invalid));
-    assert_eq!(error.to_string(), "scripted offset_out_of_range");
-    assert_eq!(fake.state().stream.fetches.len(), 1, "it is not tried again");
-}
-
-#[tokio::test]
-async fn a_partition_that_does_not_exist_is_named() {
-    let fake = fake_with(2, 1).await;
-    let options = ConsumerOptions {
-        partitions: BTreeMap::from([(2, StartAt::Earliest)]),
-        ..ConsumerOptions::default()
-    };
-    let error = Consumer::open(&fake.client().await, "events", options).await.unwrap_err();
-    assert_eq!(error.code(), ErrorCode::PartitionNotFound);
-    assert_eq!(error.to_string(), "collection 'events' has no partition 2, but 2");
 }
 
 #[tokio::test]
@@ -364,38 +316,4 @@ async fn partitions_are_read_where_they_are_led() {
     };
     assert_eq!(asked(&first), [[0, 2]]);
     assert_eq!(asked(&second), [[1]]);
-}
-
-#[tokio::test]
-async fn a_leader_that_moved_is_followed() {
-    let old = fake_with(1, 4).await;
-    let new = fake_with(1, 4).await;
-    let mut detail = refusal(ErrorCode::NotLeader, v1::Outcome::Unspecified);
-    detail.leader_address.clone_from(&new.address);
-    let status = status_with(Code::Unavailable, &detail);
-    old.state().stream.fetch_script.extend([FetchStep::CutAfter(2), FetchStep::Refuse(status)]);
-    let mut consumer = open(&old, until(&[(0, 20)])).await;
-    assert_eq!(read(&mut consumer).await[&0], offsets(0..20));
-    assert_eq!(new.state().stream.fetches.len(), 1);
-    // From then on another collection of that name is not what is asked for.
-    let asked = |fake: &Fake| fake.state().stream.fetches.last().unwrap().collection_id;
-    assert_eq!(old.state().stream.fetches[0].collection_id, 0);
-    assert_eq!((asked(&old), asked(&new)), (COLLECTION_ID, COLLECTION_ID));
-}
-
-#[tokio::test]
-async fn retries_run_out_and_the_next_call_goes_on_from_the_same_place() {
-    let fake = fake_with(1, 4).await;
-    let client = Client::connect(ClientOptions { retries: 1, ..fake.options() }).await.unwrap();
-    let gone = FetchStep::Refuse(Status::unavailable("gone"));
-    let script = [FetchStep::CutAfter(2), gone.clone(), gone];
-    fake.state().stream.fetch_script.extend(script);
-    let mut consumer = Consumer::open(&client, "events", until(&[(0, 20)])).await.unwrap();
-    for _ in 0..2 {
-        consumer.next_batch().await.unwrap().unwrap();
-    }
-    let error = consumer.next_batch().await.unwrap_err();
-    assert!(matches!(error, ClientError::Broken { .. }), "{error}");
-    assert_eq!((error.exit_code(), error.is_retryable()), (4, true));
-    assert_eq!(read(&mut consumer).await[&0], offsets(10..20));
 }

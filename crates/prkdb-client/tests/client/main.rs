@@ -16,4 +16,5 @@ mod consumes;
 mod errors;
 mod produces;
 mod reads;
+mod released;
 mod writes;

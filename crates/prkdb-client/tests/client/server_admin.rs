@@ -66,6 +66,7 @@ impl admin_server::Admin for Fake {
                 v1::PartitionPlace { number, shard: 1, leader_address }
             };
             v1::Collection {
+                client_partitioner: false,
                 id: 7,
                 name,
                 settings: Some(settings),

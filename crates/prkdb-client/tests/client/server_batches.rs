@@ -25,7 +25,9 @@ fn answer(
         Ok((base_offset, duplicate)) => {
             let append_time_ms = 1_000;
             let revision = 1;
-            let ack = Ack { id, partition, base_offset, revision, append_time_ms, duplicate };
+            let handed_on = false;
+            let ack =
+                Ack { id, partition, base_offset, revision, append_time_ms, duplicate, handed_on };
             Message::Ack(ack)
         }
         Err(detail) => Message::Failed(Failed { id, partition, detail: Some(detail) }),

@@ -73,6 +73,13 @@ impl collections_server::Collections for Fake {
         Err(Status::unimplemented("alter"))
     }
 
+    async fn rename(
+        &self,
+        _: Request<v1::RenameCollectionRequest>,
+    ) -> Result<Response<v1::RenameCollectionReply>, Status> {
+        Err(Status::unimplemented("not here"))
+    }
+
     async fn truncate(
         &self,
         _: Request<v1::TruncateCollectionRequest>,

@@ -35,6 +35,8 @@ pub(crate) enum Layout {
 pub(crate) enum FetchStep {
     /// Ends the stream with an error after so many replies.
     CutAfter(usize),
+    /// Says that nobody leads this partition, and serves the others.
+    WithoutLeader(u32),
     /// Answers with this.
     Refuse(Status),
     /// Does what it should.
@@ -44,6 +46,8 @@ pub(crate) enum FetchStep {
 /// The logs and how they are read.
 #[derive(Debug)]
 pub(crate) struct StreamState {
+    /// How many partitions it says there are; 0 = it does not say.
+    pub(crate) partitions: u32,
     pub(crate) log: BTreeMap<u32, Vec<Batch>>,
     pub(crate) log_start: u64,
     pub(crate) partitioner: v1::Partitioner,
@@ -62,6 +66,7 @@ pub(crate) struct StreamState {
 impl Default for StreamState {
     fn default() -> Self {
         Self {
+            partitions: 0,
             log: BTreeMap::new(),
             log_start: 0,
             partitioner: v1::Partitioner::Ring,
@@ -124,6 +129,8 @@ impl StreamState {
             batches: parts,
             next_offset,
             collection_id: COLLECTION_ID,
+            partitions: self.partitions,
+            error: None,
         }
     }
 
@@ -175,6 +182,7 @@ impl Fake {
         self,
         request: v1::FetchRequest,
         cut_after: Option<usize>,
+        leaderless: Option<u32>,
         replies: mpsc::Sender<Result<v1::FetchReply, Status>>,
     ) {
         let mut appended = self.state().stream.appended.subscribe();
@@ -184,6 +192,15 @@ impl Fake {
             let mut ready = Vec::new();
             for start in request.starts {
                 let number = start.partition;
+                if leaderless == Some(number) {
+                    let error = Some(refusal(ErrorCode::NoLeader, v1::Outcome::Unspecified));
+                    ready.push(Ok(v1::FetchReply {
+                        partition: number,
+                        error,
+                        ..Default::default()
+                    }));
+                    continue;
+                }
                 let offset = stream.find(number, start.from.and_then(|from| from.place));
                 places.insert(number, offset);
                 if offset < stream.log_start || offset > stream.end(number) {
@@ -245,13 +262,14 @@ impl stream_server::Stream for Fake {
             stream.fetches.push(request.clone());
             stream.fetch_script.pop_front().unwrap_or(FetchStep::Serve)
         };
-        let cut_after = match step {
+        let (cut_after, leaderless) = match step {
             FetchStep::Refuse(status) => return Err(status),
-            FetchStep::CutAfter(replies) => Some(replies),
-            FetchStep::Serve => None,
+            FetchStep::CutAfter(replies) => (Some(replies), None),
+            FetchStep::WithoutLeader(partition) => (None, Some(partition)),
+            FetchStep::Serve => (None, None),
         };
         let (replies, receiver) = mpsc::channel(1);
-        tokio::spawn(self.clone().follow(request, cut_after, replies));
+        tokio::spawn(self.clone().follow(request, cut_after, leaderless, replies));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 

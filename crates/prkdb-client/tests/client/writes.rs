@@ -17,6 +17,17 @@ fn put(key: &'static str) -> Put {
     Put::new("default", key, "value")
 }
 
+/// Asserts that a write was sent twice with the same producer, sequence, partition, time and bytes. Only the first attempt
+/// says that it is the first.
+fn assert_repeated(writes: &[Operation]) {
+    let [Operation::Put(first), Operation::Put(again)] = writes else { panic!("{writes:?}") };
+    let producer = first.producer.map(|producer| {
+        assert!(producer.is_first_attempt);
+        v1::Producer { is_first_attempt: false, ..producer }
+    });
+    assert_eq!(*again, v1::PutRequest { producer, ..first.clone() });
+}
+
 #[tokio::test]
 async fn a_write_whose_answer_was_lost_is_sent_again_as_it_was() {
     let fake = Fake::start().await;
@@ -26,8 +37,7 @@ async fn a_write_whose_answer_was_lost_is_sent_again_as_it_was() {
     assert!(written.duplicate);
     assert_eq!(written.offset, 1);
     let writes = fake.state().writes.clone();
-    assert_eq!(writes.len(), 2);
-    assert_eq!(writes[0], writes[1], "producer, sequence, partition, time and bytes");
+    assert_repeated(&writes);
 }
 
 #[tokio::test]
@@ -46,7 +56,7 @@ async fn a_connection_that_was_cut_is_made_again_and_the_write_applied_once() {
     let (written, ()) = tokio::join!(client.put(put("k")), cut);
     assert!(written.unwrap().duplicate);
     let writes = fake.state().writes.clone();
-    assert_eq!((writes.len(), &writes[0]), (2, &writes[1]));
+    assert_repeated(&writes);
 }
 
 #[tokio::test]
@@ -246,8 +256,7 @@ async fn unary_calls_follow_the_same_rules() {
     fake.script([Step::ApplyAndCut]);
     assert!(client.put(put("k")).await.unwrap().duplicate);
     let writes = fake.state().writes.clone();
-    assert_eq!(writes[0], writes[1]);
-    assert!(matches!(writes[0], Operation::Put(_)));
+    assert_repeated(&writes);
     let read = client.get(Get::new("default", "k")).await.unwrap();
     assert_eq!(read.value.unwrap().value, "value");
     fake.script([Step::Refuse(refusal(ErrorCode::VersionMismatch, v1::Outcome::NotApplied))]);

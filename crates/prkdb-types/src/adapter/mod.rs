@@ -288,7 +288,7 @@ pub trait StorageAdapter: Send + Sync + fmt::Debug + 'static {
     /// [`AdapterError::Compacted`], [`AdapterError::Unsupported`], [`AdapterError::Failed`].
     fn log(&self, from: Revision, limit: LogLimit) -> Result<Vec<Commit>, AdapterError>;
 
-    /// Lets commits before a revision go, all or some of them. Keys are not changed. Tier `trim`.
+    /// Removes some or all commits before a revision. Keys are not changed. Tier `trim`.
     ///
     /// # Errors
     /// [`AdapterError::Unsupported`], [`AdapterError::Failed`].

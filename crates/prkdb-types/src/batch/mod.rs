@@ -17,11 +17,17 @@ mod record;
 
 mod cursor;
 
+mod batches;
 mod builder;
+mod check;
 mod compress;
 mod retain;
 
+pub use batches::Batches;
 pub use builder::{BatchBuilder, ProducerStamp, sequence_after};
+pub use check::{
+    CheckedBatch, InputError, KeyRules, Keyless, check_key, check_partition, check_value,
+};
 pub use compress::{Compression, DecompressLimit};
 pub use cursor::{RecordCursor, SharedHeaders, SharedRecord};
 pub use error::{BatchError, RecordProblem};

@@ -103,6 +103,13 @@ impl Records {
         RecordIter { records: self, walk: Walk::default() }
     }
 
+    /// Returns the error that [`Records::iter`] would end with, in less time.
+    pub(super) fn check(&self) -> Result<(), BatchError> {
+        let mut walk = Walk::default();
+        while walk.step(self)?.is_some() {}
+        Ok(())
+    }
+
     /// Returns the record at this place, from 0; `None` at or behind the end.
     ///
     /// Walks over the records before it by their lengths and does not check them.
@@ -138,6 +145,8 @@ impl Records {
 }
 
 /// Reads the next record, and gives its offset delta as well.
+#[expect(clippy::inline_always, reason = "`Records::check` then builds no views")]
+#[inline(always)]
 fn decode<'a>(
     base: Base,
     payload: Option<&'a Bytes>,
@@ -158,7 +167,10 @@ fn decode<'a>(
     let header_count = fields.length()?;
     let headers = fields.0;
     for _ in 0..header_count {
-        decode_header(&mut fields)?;
+        // On a copy, so that `fields` can stay in registers.
+        let mut header = fields;
+        decode_header(&mut header)?;
+        fields = header;
     }
     if !fields.0.is_empty() {
         return Err(RecordProblem::TrailingBytes(fields.0.len()));
@@ -234,6 +246,8 @@ impl Walk {
         step
     }
 
+    #[expect(clippy::inline_always, reason = "`Records::check` then builds no views")]
+    #[inline(always)]
     fn step<'a>(&mut self, records: &'a Records) -> Result<Option<RecordView<'a>>, BatchError> {
         let index = self.index;
         let mut rest = Cursor(records.payload.get(self.position..).unwrap_or_default());

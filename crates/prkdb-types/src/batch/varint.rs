@@ -42,14 +42,17 @@ fn zigzag(value: i64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor<'a>(pub(super) &'a [u8]);
 
+#[expect(clippy::inline_always, reason = "a call for each field takes longer than its decoding")]
 impl<'a> Cursor<'a> {
     /// Takes the next `count` bytes.
+    #[inline(always)]
     pub(super) fn take(&mut self, count: usize) -> Result<&'a [u8], RecordProblem> {
         let (taken, rest) = self.0.split_at_checked(count).ok_or(RecordProblem::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
+    #[inline(always)]
     pub(super) fn byte(&mut self) -> Result<u8, RecordProblem> {
         let (byte, rest) = self.0.split_first().ok_or(RecordProblem::Truncated)?;
         self.0 = rest;
@@ -58,22 +61,29 @@ impl<'a> Cursor<'a> {
 
     /// Takes a number of 32 bits. More bits than that are refused, longer forms of a small number
     /// are not: other writers may pad.
+    #[inline(always)]
     pub(super) fn varint(&mut self) -> Result<i32, RecordProblem> {
         let raw = u32::try_from(self.unsigned(5)?).map_err(|_| RecordProblem::Varint)?;
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
     /// Takes a number of 64 bits.
+    #[inline(always)]
     pub(super) fn varlong(&mut self) -> Result<i64, RecordProblem> {
         let raw = self.unsigned(10)?;
         Ok((raw >> 1).cast_signed() ^ -((raw & 1).cast_signed()))
     }
 
+    #[inline(always)]
     fn unsigned(&mut self, bytes_max: u32) -> Result<u64, RecordProblem> {
         // Most are small.
         if let [byte @ 0..0x80, rest @ ..] = self.0 {
             self.0 = rest;
             return Ok(u64::from(*byte));
+        }
+        if let [low, high @ 0..0x80, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(u64::from(*low & 0x7f) | u64::from(*high) << 7);
         }
         let mut value = 0_u64;
         for index in 0..bytes_max {
@@ -93,12 +103,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// Takes a count or length that may not be negative.
+    #[inline(always)]
     pub(super) fn length(&mut self) -> Result<usize, RecordProblem> {
         let length = self.varint()?;
         usize::try_from(length).map_err(|_| RecordProblem::Length(length))
     }
 
     /// Takes a length and that many bytes; the length -1 means none.
+    #[inline(always)]
     pub(super) fn nullable(&mut self) -> Result<Option<&'a [u8]>, RecordProblem> {
         match self.varint()? {
             -1 => Ok(None),

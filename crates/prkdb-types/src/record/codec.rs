@@ -2,6 +2,8 @@
 //!
 //! `docs/internals/typed-format.md` has the table; stored keys have these bytes, so they do not change.
 
+use super::ValueKind;
+
 /// An integer as its sign and its magnitude; a negative one as the magnitude of `-1 - n`, which begins at 0.
 pub(super) type Integer = (bool, u128);
 
@@ -58,6 +60,41 @@ pub(super) fn put_last_bytes(bytes: &[u8], out: &mut Vec<u8>) {
         out.push(0);
     }
     out.extend_from_slice(bytes);
+}
+
+/// Returns the bytes that were escaped: up to the zero that ends them, or all where they are a beginning.
+pub(super) fn unescaped(escaped: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(escaped.len());
+    let mut bytes = escaped.iter().take_while(|byte| **byte != 0);
+    while let Some(byte) = bytes.next() {
+        out.push(if *byte == 1 { bytes.next().map_or(0, |next| next - 1) } else { *byte });
+    }
+    out
+}
+
+/// Returns the beginning of the keys of the records whose key has a value that begins with these bytes, and whether only one
+/// key has it. Keys differ from other values at their end: see [`put_last_bytes`].
+pub fn record_key_prefix(kind: ValueKind, value: &[u8]) -> (Vec<u8>, bool) {
+    match kind {
+        ValueKind::Text | ValueKind::Bytes => {
+            let (text, is_whole) = (unescaped(value), value.last() == Some(&0));
+            let mut key = Vec::with_capacity(text.len() + 1);
+            if is_whole || !text.is_empty() {
+                put_last_bytes(&text, &mut key);
+            }
+            (key, is_whole)
+        }
+        ValueKind::Tuple([first @ .., last]) => {
+            let rest = first.iter().try_fold(value, |rest, kind| kind.skip(rest));
+            let Some(rest) = rest.filter(|rest| !rest.is_empty()) else {
+                return (value.to_vec(), false);
+            };
+            let (end, is_whole) = record_key_prefix(*last, rest);
+            let begin = value.get(..value.len() - rest.len()).unwrap_or_default();
+            ([begin, &end].concat(), is_whole)
+        }
+        kind => (value.to_vec(), kind.skip(value).is_some_and(<[u8]>::is_empty)),
+    }
 }
 
 /// Returns the bytes that all texts with a common beginning begin with.

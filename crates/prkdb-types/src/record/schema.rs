@@ -31,6 +31,14 @@ pub struct StoredSchema {
     pub version: u32,
 }
 
+/// The key of a typed collection. It is a part of the same message as [`StoredSchema`], and stands behind that.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct StoredKey {
+    /// The fields, as the struct names them. Collections of the first release do not have them.
+    #[prost(string, repeated, tag = "6")]
+    pub fields: Vec<String>,
+}
+
 /// An index of a typed collection.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredIndex {
@@ -82,10 +90,28 @@ impl SchemaError {
     }
 }
 
+impl StoredKey {
+    /// Reads the key from the stored form of a schema.
+    ///
+    /// # Errors
+    /// [`SchemaError::Damaged`].
+    pub fn from_bytes(stored: &[u8]) -> Result<Self, SchemaError> {
+        Ok(Self::decode(stored)?)
+    }
+}
+
 impl StoredSchema {
-    /// Returns the stored form.
+    /// Returns the stored form, without a key.
     pub fn to_bytes(&self) -> Bytes {
         self.encode_to_vec().into()
+    }
+
+    /// Returns the stored form, with the fields of the key.
+    pub fn with_key(&self, fields: &[&str]) -> Bytes {
+        let mut out = self.encode_to_vec();
+        let fields = fields.iter().map(|field| (*field).to_owned()).collect();
+        out.extend(StoredKey { fields }.encode_to_vec());
+        out.into()
     }
 
     /// Reads the stored form.

@@ -1,4 +1,4 @@
-//! Producers: each sends the batches of a plan, and counts what is answered meanwhile.
+//! Producers that send the batches of a plan and record the acknowledgements.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,31 +19,31 @@ use crate::commands::{
     session,
 };
 
-/// What producers count together.
+/// Counters that all producers share.
 pub(super) struct Counted {
     next: Cell<u64>,
-    /// Batches that are acknowledged, also those that do not count.
+    /// Number of acknowledged batches, including the warm-up.
     pub(super) acknowledged: Cell<u64>,
     latencies: RefCell<Latencies>,
     records: Cell<u64>,
     bytes: Cell<u64>,
     pub(super) errors: Cell<u64>,
     first_error: RefCell<Option<Failure>>,
-    /// When the last batch that counts was answered.
+    /// Time of the last acknowledgement that counts.
     ended: Cell<Option<Instant>>,
 }
 
-/// A batch without an answer.
+/// An unacknowledged batch.
 struct Waiting {
     begun: Instant,
     bytes: u64,
 }
 
 impl Events<'_> {
-    /// Lets so many producers send a plan's batches, and returns what was seen.
+    /// Sends the batches of a plan with a number of producers; returns the result.
     ///
     /// # Errors
-    /// Where nothing could be measured.
+    /// If nothing could be measured.
     pub(super) async fn run(&self, plan: Plan, clients: u32) -> Result<Seen> {
         let counted = self.run_counted(plan, clients).await?;
         let ended = counted.ended.get().unwrap_or(plan.counts_from);
@@ -59,10 +59,10 @@ impl Events<'_> {
         })
     }
 
-    /// As [`Events::run`], with all that was counted.
+    /// Like [`Events::run`], but returns all counters.
     ///
     /// # Errors
-    /// Where a producer could not go on.
+    /// If a producer failed.
     pub(super) async fn run_counted(&self, plan: Plan, clients: u32) -> Result<Rc<Counted>> {
         let counted = Rc::new(Counted {
             next: Cell::new(0),
@@ -81,7 +81,7 @@ impl Events<'_> {
         Ok(counted)
     }
 
-    /// One producer: sends, and counts the answers meanwhile.
+    /// Runs one producer: sends batches, and records acknowledgements meanwhile.
     async fn producer(&self, plan: Plan, client: u32, counted: &Counted) -> Result {
         let options = WriterOptions { purpose: Purpose::Events, ..WriterOptions::default() };
         let (writer, answers) = BatchWriter::open(&self.client, &self.collection, options)
@@ -119,7 +119,7 @@ impl Events<'_> {
                 tokio::time::sleep_until(due).await;
             }
             let Ok(permit) = under_way.acquire().await else { break };
-            // Given back by its answer.
+            // The acknowledgement returns it.
             permit.forget();
             let slot = match writer.slot(partition).await {
                 Ok(slot) => slot,
@@ -199,7 +199,7 @@ impl Events<'_> {
             if let Some(failure) = error {
                 counted.errors.set(counted.errors.get() + 1);
                 counted.first_error.borrow_mut().get_or_insert(failure);
-                // Nothing more is sent to a partition that halted.
+                // A partition that has failed accepts no more batches.
                 under_way.close();
                 continue;
             }

@@ -1,4 +1,5 @@
-//! `key SEPARATOR value`, or a value alone, on each line. Bytes, not text: nothing is trimmed or unquoted.
+//! Reads lines with key, separator and value, or only a value. Bytes are taken unchanged: nothing is trimmed or
+//! unquoted.
 
 use std::io;
 
@@ -7,12 +8,12 @@ use memchr::memmem;
 use super::{Item, Reader, Record, Scanner, scanner::Terminator};
 use crate::commands::input::{unescape, unescape_before};
 
-/// Reads records of which the first separator ends the key.
+/// Reader of such lines.
 pub struct Delimited {
     scanner: Scanner,
-    /// Between key and value; empty where the whole line is the value.
+    /// Between key and value; empty if the whole line is the value.
     separator: Vec<u8>,
-    /// How the separator is shown in errors.
+    /// The separator as it appears in errors.
     shown: String,
     terminator: u8,
     is_escaped: bool,
@@ -35,19 +36,19 @@ impl Delimited {
         }
     }
 
-    /// Reads lines that are values without keys.
+    /// Reads lines that are values without a key.
     pub fn lines(scanner: Scanner, terminator: u8) -> Self {
         Self::new(scanner, Vec::new(), terminator)
     }
 
-    /// Resolves C escapes in keys and values.
+    /// Replaces C escapes in keys and values.
     #[must_use]
     pub fn escaped(mut self, is_escaped: bool) -> Self {
         self.is_escaped = is_escaped;
         self
     }
 
-    /// Passes over lines that begin with this, unless it is empty.
+    /// Skips lines with this prefix, unless it is empty.
     #[must_use]
     pub fn comment(mut self, prefix: Vec<u8>) -> Self {
         self.comment = prefix;
@@ -77,7 +78,7 @@ impl Delimited {
         Ok(Record::new(key, value))
     }
 
-    /// The first separator; with escapes, one behind a backslash belongs to the key.
+    /// Returns the position of the first separator; with escapes, one after a backslash belongs to the key.
     fn find_separator(&self, content: &[u8]) -> Option<usize> {
         if !self.is_escaped {
             return memmem::find(content, &self.separator);
@@ -126,7 +127,7 @@ impl Reader for Delimited {
     }
 }
 
-/// Why a record that is passed over is rejected.
+/// Returns the reason for rejecting a record that is too long.
 pub(super) fn too_long() -> String {
     format!("record is longer than {} bytes; not kept", super::RECORD_BYTES_MAX)
 }

@@ -11,18 +11,18 @@ use std::io;
 
 use super::{Item, Reader, Record, Scanner};
 
-/// Reads frames.
+/// Reader of this format.
 pub struct Frames {
     scanner: Scanner,
 }
 
 impl Frames {
-    /// Reads frames one after the other.
+    /// Creates a reader.
     pub fn new(scanner: Scanner) -> Self {
         Self { scanner }
     }
 
-    /// Reads a length and so many bytes; adds both to `raw`.
+    /// Reads a length and that number of bytes; appends both to `raw`.
     fn part(&mut self, raw: &mut Vec<u8>) -> io::Result<Part> {
         let got = self.scanner.take(4)?;
         raw.extend_from_slice(&self.scanner.raw);
@@ -66,7 +66,7 @@ impl Reader for Frames {
             (Part::TooLong, _) | (_, Part::TooLong) => Err(super::delimited::too_long()),
             _ => Err(format!("truncated frame at byte {}", start.offset)),
         };
-        // Lines mean nothing here: errors count records.
+        // There are no lines: errors contain the number of the record.
         self.scanner.place.record += 1;
         self.scanner.place.line = self.scanner.place.record;
         Ok(Some(Item { start, end: self.scanner.place, content, raw }))
@@ -77,7 +77,7 @@ impl Reader for Frames {
     }
 
     fn may_wait(&self) -> bool {
-        // A frame that has begun is rarely cut short.
+        // A record rarely arrives in parts.
         self.scanner.is_drained()
     }
 }

@@ -1,4 +1,4 @@
-//! One JSON object on each line: `{"key": .., "value": ..}`, as `scan -o ndjson` prints them.
+//! Reads keys and values from JSON lines, in the format of `scan -o ndjson`: `{"key": .., "value": ..}`.
 
 use std::io;
 
@@ -6,17 +6,18 @@ use prkdb_types::{
     headers::{TTL_MS, Ttl, TtlText},
     limits::MAX_TTL_MS,
 };
-use serde::{Deserialize, Deserializer, de::IgnoredAny};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use super::{
     Header, Item, Reader, Record, Scanner,
     delimited::too_long,
-    json::{base64, value_bytes, wrong},
+    json::{self, FROM_WINDOWS, present, wrong},
     scanner::Terminator,
 };
+use crate::commands::lenient::Integer;
 
-/// Reads JSON lines.
+/// Reader of such lines.
 pub struct JsonLines {
     lines: Lines,
 }
@@ -35,8 +36,8 @@ struct Line<'a> {
     #[serde(default)]
     op: Operation,
     #[serde(default)]
-    ttl_ms: Option<u64>,
-    // What `scan` prints too.
+    ttl_ms: Option<Integer<u64>>,
+    // `scan` prints it, too.
     #[serde(default, rename = "schema")]
     _schema: IgnoredAny,
     #[serde(default, rename = "version")]
@@ -55,13 +56,8 @@ enum Operation {
     Delete,
 }
 
-/// A value of `null` is there: it deletes the key.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(deserializer).map(Some)
-}
-
 impl JsonLines {
-    /// Reads lines; those that begin with `comment` are passed over, unless it is empty.
+    /// Reads lines, and skips those with the prefix `comment`, unless it is empty.
     pub fn new(scanner: Scanner, comment: Vec<u8>) -> Self {
         Self { lines: Lines::new(scanner, comment) }
     }
@@ -81,21 +77,21 @@ impl Reader for JsonLines {
     }
 }
 
-/// Lines that are not empty, of every format that has one record on each.
+/// Reads the lines of all formats with one record on each line, without empty ones.
 pub(super) struct Lines {
     scanner: Scanner,
     comment: Vec<u8>,
-    /// Empty lines and comments so far.
+    /// Number of skipped lines: empty ones and comments.
     pub(super) skipped: u64,
 }
 
 impl Lines {
-    /// Passes over lines that begin with `comment`, unless it is empty.
+    /// Skips lines with the prefix `comment`, unless it is empty.
     pub(super) fn new(scanner: Scanner, comment: Vec<u8>) -> Self {
         Self { scanner, comment, skipped: 0 }
     }
 
-    /// Returns the next line as `parse` reads it.
+    /// Returns the next line, parsed by `parse`.
     pub(super) fn next(
         &mut self,
         parse: impl FnOnce(&[u8]) -> Result<Record, String>,
@@ -111,17 +107,26 @@ impl Lines {
                 self.skipped += 1;
                 continue;
             }
-            let content = if self.scanner.is_too_long { Err(too_long()) } else { parse(line) };
+            let content = match std::str::from_utf8(line) {
+                _ if self.scanner.is_too_long => Err(too_long()),
+                // JSON must be UTF-8, but the parser does not check strings that it skips.
+                Err(error) => Err(not_text(error.valid_up_to())),
+                Ok(_) => parse(line),
+            };
             self.scanner.place.record += 1;
             let raw = std::mem::take(&mut self.scanner.raw);
             return Ok(Some(Item { start, end: self.scanner.place, content, raw }));
         }
     }
 
-    /// Returns whether the buffer holds no whole line.
+    /// Returns whether the buffer contains no complete line.
     pub(super) fn may_wait(&self) -> bool {
         self.scanner.may_wait(b'\n')
     }
+}
+
+fn not_text(valid: usize) -> String {
+    format!("not UTF-8 at column {}{FROM_WINDOWS}", valid + 1)
 }
 
 fn ttl_header(ttl_ms: u64) -> Result<Header, String> {
@@ -133,34 +138,21 @@ fn ttl_header(ttl_ms: u64) -> Result<Header, String> {
 
 fn parse(line: &[u8]) -> Result<Record, String> {
     let line: Line<'_> = serde_json::from_slice(line).map_err(|error| wrong(line, &error))?;
-    let key = match (line.key, line.key_b64) {
-        (Some(key), None) => key.into_bytes(),
-        (None, Some(key)) => base64("key_b64", &key)?,
-        (None, None) => return Err("no field 'key' or 'key_b64'".to_owned()),
-        (Some(_), Some(_)) => return Err("both 'key' and 'key_b64'".to_owned()),
+    let key = json::key(line.key, line.key_b64)?.ok_or("no field 'key' or 'key_b64'")?;
+    let ttl_ms = line.ttl_ms.map(|number| number.0);
+    let value = match line.op {
+        Operation::Put => json::value(line.value, line.value_b64)?,
+        Operation::Delete if ttl_ms.is_some() => {
+            return Err("'delete' takes no 'ttl_ms'".to_owned());
+        }
+        Operation::Delete if line.value.is_some() || line.value_b64.is_some() => {
+            return Err("'delete' takes no value".to_owned());
+        }
+        Operation::Delete => None,
     };
-    let value = match (line.value, line.value_b64) {
-        (Some(value), None) if value.get() == "null" && line.op == Operation::Put => {
-            if line.ttl_ms.is_some() {
-                return Err("a value of null deletes the key, and takes no 'ttl_ms'".to_owned());
-            }
-            return Ok(Record { key: Some(key), ..Record::default() });
-        }
-        (Some(value), None) => Some(value_bytes(value)?),
-        (None, Some(value)) => Some(base64("value_b64", &value)?),
-        (None, None) => None,
-        (Some(_), Some(_)) => return Err("both 'value' and 'value_b64'".to_owned()),
-    };
-    match (line.op, value) {
-        (Operation::Put, Some(value)) => {
-            let headers = line.ttl_ms.map(ttl_header).transpose()?.into_iter().collect();
-            Ok(Record { headers, ..Record::new(key, value) })
-        }
-        (Operation::Put, None) => Err("no field 'value' or 'value_b64'".to_owned()),
-        (Operation::Delete, _) if line.ttl_ms.is_some() => {
-            Err("'delete' takes no 'ttl_ms'".to_owned())
-        }
-        (Operation::Delete, None) => Ok(Record { key: Some(key), ..Record::default() }),
-        (Operation::Delete, Some(_)) => Err("'delete' takes no value".to_owned()),
+    if value.is_none() && ttl_ms.is_some() {
+        return Err("a value of null deletes the key, and takes no 'ttl_ms'".to_owned());
     }
+    let headers = ttl_ms.map(ttl_header).transpose()?.into_iter().collect();
+    Ok(Record { key: Some(key), value, headers, ..Record::default() })
 }

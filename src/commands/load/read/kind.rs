@@ -1,19 +1,19 @@
-//! Files that would be stored as something else: compressed ones, UTF-16, and lines that end with CR alone.
+//! Detects files that would be stored as something else: compressed files, UTF-16, and lines that end with CR alone.
 
 use std::io::{self, BufRead as _};
 
 use super::Input;
 
-/// What an input is that has no lines of text.
+/// An input that contains no lines of text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Foreign {
-    /// What it is.
+    /// Name of the format.
     pub(crate) what: &'static str,
-    /// The command that makes text of it, which a file's name follows; nothing where there is none.
+    /// Command that converts a file of this format to text, if there is one.
     pub(crate) convert: Option<&'static str>,
 }
 
-/// What files of other kinds begin with.
+/// First bytes of such files.
 const KINDS: [(&[u8], Foreign); 8] = [
     (b"\x1f\x8b\x08", compressed("zcat")),
     (b"\x28\xb5\x2f\xfd", compressed("zstdcat")),
@@ -32,16 +32,16 @@ const fn compressed(convert: &'static str) -> Foreign {
     Foreign { what: "it is compressed", convert: Some(convert) }
 }
 
-/// Looks at the beginning of an input whose records end with line breaks.
+/// Inspects the first bytes of an input with lines.
 ///
 /// # Errors
-/// Those of the input.
+/// Errors of the input.
 pub(crate) fn foreign(input: &mut Input) -> io::Result<Option<Foreign>> {
     let begin = input.fill_buf()?;
     if let Some((_, kind)) = KINDS.iter().find(|(magic, _)| begin.starts_with(magic)) {
         return Ok(Some(*kind));
     }
-    // One at the end may be the first half of a line break.
+    // The last byte may be the first half of a line break.
     let inside = begin.get(..begin.len().saturating_sub(1)).unwrap_or_default();
     let has_return = memchr::memchr(b'\r', inside).is_some();
     Ok((has_return && memchr::memchr(b'\n', begin).is_none()).then_some(RETURNS))

@@ -1,22 +1,21 @@
-//! Reading records from a file or a stream, one record at a time, in several formats.
+//! Reads records from a file or a stream, in several formats.
 //!
-//! A reader yields [`Item`]s: a record, or a record that cannot be used with the reason. It knows where
-//! each began, so that an error names its line and a resumed run finds its place. Memory is bounded:
-//! what is longer than [`RECORD_BYTES_MAX`] is passed over and rejected. What a command says of every
-//! record, such as a key for all of them, is added by a [`Shape`].
+//! A reader returns an [`Item`] for each record, or the reason why it is invalid. Each item contains its position, so
+//! that errors can name the line, and a resumed run can find its place. Memory is limited: a record above
+//! [`RECORD_BYTES_MAX`] is skipped and rejected. A [`Shape`] adds what the options say about every record, such as a
+//! common key.
 
 mod delimited;
 mod envelope;
 mod frames;
-mod json;
 mod jsonl;
 mod kind;
 mod names;
 mod objects;
 mod scanner;
 mod shape;
+mod sniff;
 mod table;
-mod timestamp;
 
 #[cfg(test)]
 mod event_tests;
@@ -36,88 +35,53 @@ pub use table::{ColumnName, Table, TableOptions};
 pub use timestamp::TimestampFormat;
 
 pub(crate) use kind::{Foreign, foreign};
-pub(crate) use names::{looks_like_names, spaced_name};
-pub(crate) use timestamp::{civil, digits, zoned};
+pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
+pub(crate) use sniff::{JsonLayout, starts_with_value};
 
-/// The longest record that is read: twice the largest value, for escapes and base64.
+pub use crate::documents::envelope::{Header, Record};
+use crate::documents::{json_value as json, timestamp};
+
+/// Longest record in the input: twice the largest value, because of escapes and base64.
 pub const RECORD_BYTES_MAX: usize = 34 << 20;
 
-/// A position between two records.
+/// A position between two records of the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InputPosition {
-    /// Bytes before it.
+    /// Number of bytes before it.
     pub offset: u64,
-    /// Records before it, used or not.
+    /// Number of records before it, including rejected ones.
     pub record: u64,
-    /// Its line, from 0.
+    /// Number of lines before it.
     pub line: u64,
 }
 
-/// A record header: its name and its value.
-pub type Header = (String, Vec<u8>);
-
-/// What is to be written.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Record {
-    /// The key; `None` makes it an event.
-    pub key: Option<Vec<u8>>,
-    /// Its value; `None` deletes the key.
-    pub value: Option<Vec<u8>>,
-    /// Its headers, in order.
-    pub headers: Vec<Header>,
-    /// Its time in milliseconds since 1970, where it has one of its own.
-    pub timestamp_ms: Option<i64>,
-    /// Its partition, where it names one.
-    pub partition: Option<u32>,
-}
-
-impl Record {
-    /// A key and its value.
-    pub fn new(key: Vec<u8>, value: Vec<u8>) -> Self {
-        Self { key: Some(key), value: Some(value), ..Self::default() }
-    }
-
-    /// A value without a key.
-    pub fn event(value: Vec<u8>) -> Self {
-        Self { value: Some(value), ..Self::default() }
-    }
-
-    /// Returns how many bytes key, value and headers have.
-    pub fn payload(&self) -> usize {
-        let headers = self.headers.iter().map(|(name, value)| name.len() + value.len());
-        self.key.as_ref().map_or(0, Vec::len)
-            + self.value.as_ref().map_or(0, Vec::len)
-            + headers.sum::<usize>()
-    }
-}
-
-/// What stands at one place of the input.
+/// A record in the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// Where it begins.
+    /// Position of its start.
     pub start: InputPosition,
-    /// Where it ends.
+    /// Position of its end.
     pub end: InputPosition,
-    /// The record, or why it is none.
+    /// The record, or the reason why it is invalid.
     pub content: Result<Record, String>,
-    /// Its bytes as they stand, with the terminator; empty where it was too long to keep.
+    /// Its original bytes with the terminator; empty if it was too long.
     pub raw: Vec<u8>,
 }
 
-/// Yields the records of an input.
+/// Reads the records of an input.
 pub trait Reader: Send {
     /// Returns the next item; `None` at the end.
     ///
     /// # Errors
-    /// Those of the input.
+    /// Errors of the input.
     fn next(&mut self) -> io::Result<Option<Item>>;
 
-    /// Returns how many empty lines and comments were passed over.
+    /// Returns the number of skipped lines: empty ones and comments.
     fn skipped(&self) -> u64;
 
-    /// Returns whether the next item has to be waited for, as far as can be seen.
+    /// Returns whether the next item may not be available yet.
     fn may_wait(&self) -> bool;
 }
 
-/// An input that readers read.
+/// The input of a reader.
 pub type Input = BufReader<Box<dyn Read + Send>>;

@@ -1,10 +1,12 @@
-//! Whether the first row of a table looks like the names of its columns.
+//! Guesses whether the first row of a table is a header row.
 
-/// What a field looks like.
+/// Form of a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Look {
     Number,
-    /// Small letters, digits and underscores.
+    /// A date, a time, or both.
+    Time,
+    /// Lower-case letters, digits and underscores.
     Small,
     Other,
 }
@@ -13,32 +15,113 @@ impl Look {
     fn of(field: &[u8]) -> Self {
         let text = std::str::from_utf8(field).unwrap_or_default();
         let is_small = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+        let is_of_time = |c: char| c.is_ascii_digit() || "-/.: TZ+".contains(c);
         match text {
             _ if text.parse::<f64>().is_ok() => Self::Number,
+            _ if text.starts_with(|c: char| c.is_ascii_digit()) && text.chars().all(is_of_time) => {
+                Self::Time
+            }
             _ if !text.is_empty() && text.chars().all(is_small) => Self::Small,
             _ => Self::Other,
         }
     }
 }
 
-/// Returns whether the first row of an input has names, and the second something that looks different.
+/// Result of the comparison of the first two rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FirstRow {
+    /// The first row is a header row.
+    Names,
+    /// It is a record: it has numbers or times in the same columns as the second row.
+    Record,
+    /// It can be either.
+    Unclear,
+}
+
+fn fields(row: &[u8], separator: u8) -> Vec<Vec<u8>> {
+    let bare = |field: &[u8]| field.iter().copied().filter(|byte| *byte != b'"').collect();
+    row.split(|byte| *byte == separator).map(bare).collect()
+}
+
+fn is_name(field: &[u8]) -> bool {
+    field.first().is_some_and(u8::is_ascii_alphabetic)
+        && field.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_- ".contains(byte))
+}
+
+/// Returns whether the first row contains names, and the second one something else.
 pub(crate) fn looks_like_names(begin: &[u8], separator: u8) -> bool {
     let mut rows = begin.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let (Some(first), Some(second)) = (rows.next(), rows.next()) else { return false };
-    let fields = |row: &'_ [u8]| -> Vec<Vec<u8>> {
-        let bare = |field: &[u8]| field.iter().copied().filter(|byte| *byte != b'"').collect();
-        row.split(|byte| *byte == separator).map(bare).collect()
-    };
-    let (names, values) = (fields(first), fields(second));
-    let is_name = |field: &Vec<u8>| {
-        field.first().is_some_and(u8::is_ascii_alphabetic)
-            && field.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_- ".contains(byte))
-    };
+    let (names, values) = (fields(first, separator), fields(second, separator));
     let differs = |(name, value): (&Vec<u8>, &Vec<u8>)| Look::of(name) != Look::of(value);
-    !second.is_empty() && names.iter().all(is_name) && names.iter().zip(&values).any(differs)
+    !second.is_empty()
+        && names.iter().all(|name| is_name(name))
+        && names.iter().zip(&values).any(differs)
 }
 
-/// Returns the first name in a row of names that has a space around it: it is part of the name.
+/// Form of a header row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Names {
+    /// Usual names.
+    Plain,
+    /// Only one of several fields is not empty, as in a title.
+    Title,
+    /// All names are in quotes.
+    Quoted,
+}
+
+/// Returns the first rows with their separator, without comments and empty rows.
+fn rows<'a>(
+    begin: &'a [u8],
+    mut separator: u8,
+    comment: &'a [u8],
+) -> impl Iterator<Item = (&'a [u8], u8)> {
+    let begin = begin.strip_prefix(b"\xef\xbb\xbf").unwrap_or(begin);
+    let rows = begin.split(|byte| *byte == b'\n').map(|row| row.strip_suffix(b"\r").unwrap_or(row));
+    rows.filter_map(move |row| {
+        if let Some([other]) = row.strip_prefix(b"sep=") {
+            separator = *other;
+            return None;
+        }
+        let is_comment = !comment.is_empty() && row.starts_with(comment);
+        let has_text = row.iter().any(|byte| *byte != separator);
+        (!is_comment && has_text).then_some((row, separator))
+    })
+}
+
+/// Returns the form of the header row; `None` if there is no row.
+pub(crate) fn names_of(begin: &[u8], separator: u8, comment: &[u8]) -> Option<Names> {
+    let (row, separator) = rows(begin, separator, comment).next()?;
+    let names: Vec<&[u8]> = row.split(|byte| *byte == separator).collect();
+    let is_quoted =
+        |name: &&[u8]| name.len() > 1 && name.starts_with(b"\"") && name.ends_with(b"\"");
+    let count = names.iter().filter(|name| !name.trim_ascii().is_empty()).count();
+    Some(match count {
+        1 if names.len() > 2 => Names::Title,
+        _ if names.iter().all(is_quoted) => Names::Quoted,
+        _ => Names::Plain,
+    })
+}
+
+/// Compares the first row with the second one, without comments and empty rows.
+pub(crate) fn first_row(begin: &[u8], separator: u8, comment: &[u8]) -> FirstRow {
+    let mut rows = rows(begin, separator, comment).map(|(row, separator)| fields(row, separator));
+    let Some(names) = rows.next() else { return FirstRow::Names };
+    let values = rows.next();
+    let looks = |row: &[Vec<u8>]| row.iter().map(|field| Look::of(field)).collect::<Vec<_>>();
+    let first = looks(&names);
+    let is_alike = values.as_ref().is_some_and(|values| looks(values) == first);
+    let has_values = first.iter().any(|look| matches!(look, Look::Number | Look::Time));
+    match (is_alike, has_values) {
+        (true, true) => FirstRow::Record,
+        (false, false) if names.iter().all(|name| name.is_empty() || is_name(name)) => {
+            FirstRow::Names
+        }
+        _ => FirstRow::Unclear,
+    }
+}
+
+/// Returns the first name that begins or ends with a space, which is part of the name.
 pub(crate) fn spaced_name(row: &[u8], separator: u8) -> Option<String> {
     let names = row.trim_ascii_end().split(|byte| *byte == separator);
     let mut spaced = names.filter(|name| name.starts_with(b" ") || name.ends_with(b" "));
@@ -63,6 +146,40 @@ mod tests {
             "a;b\n1;2\n",
         ] {
             assert!(!looks_like_names(text.as_bytes(), b','), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_first_row_of_values_is_told_from_names() {
+        for (text, row) in [
+            ("id,name\n7,Ada\n", FirstRow::Names),
+            ("\u{feff}id,name,,\r\n7,Ada,,\r\n", FirstRow::Names),
+            ("sep=;\nid;name\n7;Ada\n", FirstRow::Names),
+            ("# made\n,,\nid,name\n7,Ada\n", FirstRow::Names),
+            ("id,name\n", FirstRow::Names),
+            ("", FirstRow::Names),
+            ("7,Ada,2013-01-01\n8,Bob,2013-01-02\n", FirstRow::Record),
+            ("2013-01-01 10:00,a\n2013-01-02 11:30,b\n", FirstRow::Record),
+            ("# made\n7,Ada\n8,Bob\n", FirstRow::Record),
+            ("alice,admin\nbob,user\n", FirstRow::Unclear),
+            ("name,2012,2013\nAda,5,7\n", FirstRow::Unclear),
+            ("7,Ada\n", FirstRow::Unclear),
+        ] {
+            assert_eq!(first_row(text.as_bytes(), b',', b"#"), row, "{text}");
+        }
+    }
+
+    #[test]
+    fn titles_and_quoted_names_are_told_from_names() {
+        for (text, names) in [
+            ("id\tname\n1\tAnn\n", Some(Names::Plain)),
+            ("Report\t\t\nid\tname\tat\n", Some(Names::Title)),
+            ("\"id\"\t\"name\"\n", Some(Names::Quoted)),
+            ("\"id\"\tname\n", Some(Names::Plain)),
+            ("id\t\n", Some(Names::Plain)),
+            ("\t\n", None),
+        ] {
+            assert_eq!(names_of(text.as_bytes(), b'\t', b""), names, "{text}");
         }
     }
 

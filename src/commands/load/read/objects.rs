@@ -1,4 +1,4 @@
-//! One JSON object on each line, which is the value; key and time are read from its fields.
+//! Reads JSON objects from lines. The line is the value, and two of its fields can be the key and the timestamp.
 
 use std::{fmt, io};
 
@@ -12,25 +12,25 @@ use super::{
     jsonl::Lines,
 };
 
-/// The fields that are read.
+/// Fields to read.
 #[derive(Clone, Debug, Default)]
 pub struct ObjectFields {
-    /// The field of the key.
+    /// Name of the field with the key.
     pub key: Option<String>,
-    /// The field of the time.
+    /// Name of the field with the timestamp.
     pub timestamp: Option<String>,
-    /// How the time is read.
+    /// Format of the timestamp.
     pub format: TimestampFormat,
 }
 
-/// Reads objects.
+/// Reader of such lines.
 pub struct Objects {
     lines: Lines,
     fields: ObjectFields,
 }
 
 impl Objects {
-    /// Reads lines; those that begin with `comment` are passed over, unless it is empty.
+    /// Reads lines, and skips those with the prefix `comment`, unless it is empty.
     pub fn new(scanner: Scanner, comment: Vec<u8>, fields: ObjectFields) -> Self {
         Self { lines: Lines::new(scanner, comment), fields }
     }
@@ -74,14 +74,14 @@ fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String> {
     Ok(Record { key, value, timestamp_ms, ..Record::default() })
 }
 
-/// What was found of the fields.
+/// Fields that were found.
 #[derive(Default)]
 struct Found<'de> {
     key: Option<&'de RawValue>,
     timestamp: Option<&'de RawValue>,
 }
 
-/// Looks for the fields in an object; the rest is only checked.
+/// Finds the fields in an object; the rest is only validated.
 struct Wanted<'a>(&'a ObjectFields);
 
 impl<'de> DeserializeSeed<'de> for Wanted<'_> {
@@ -114,14 +114,14 @@ impl<'de> Visitor<'de> for Wanted<'_> {
     }
 }
 
-/// What a field is read for.
+/// Role of a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Uses {
     key: bool,
     timestamp: bool,
 }
 
-/// Compares the name of a field without keeping it.
+/// Compares the name of a field without copying it.
 struct Name<'a>(&'a ObjectFields);
 
 impl<'de> DeserializeSeed<'de> for Name<'_> {

@@ -1,31 +1,32 @@
-//! Pieces of an input between terminators, in bounded memory, with their places.
+//! Splits an input at terminators, with limited memory, and tracks the position.
 
 use std::io::{self, BufRead as _, Read};
 
 use super::{Input, InputPosition, RECORD_BYTES_MAX};
 
-/// A byte order mark, which some editors put at the start of a file.
+/// Byte order mark, which some editors write at the start of a file.
 const BOM: &[u8] = b"\xef\xbb\xbf";
 
-/// Reads an input piece by piece.
+/// Reads the input in pieces that end with a terminator.
 pub struct Scanner {
     input: Input,
-    /// Where the next piece begins.
+    /// Position of the next piece.
     pub place: InputPosition,
-    /// The piece, with its terminator.
+    /// The current piece, with its terminator.
     pub raw: Vec<u8>,
-    /// Whether the piece was longer than what is kept; `raw` is empty then.
+    /// The piece was too long to keep: then `raw` is empty.
     pub is_too_long: bool,
     limit: usize,
+    stops_at_limit: bool,
 }
 
-/// Decides where a piece ends.
+/// Finds the end of a piece.
 pub trait Ends {
     /// Returns how many of the bytes belong to the piece, and whether it ends there.
     fn scan(&mut self, bytes: &[u8]) -> (usize, bool);
 }
 
-/// Ends at a byte.
+/// A piece ends with this byte.
 pub(crate) struct Terminator(pub u8);
 
 impl Ends for Terminator {
@@ -37,7 +38,7 @@ impl Ends for Terminator {
     }
 }
 
-/// Passes over a byte order mark; returns how many bytes that are.
+/// Skips a byte order mark; returns its length.
 fn behind_mark(mut input: Input) -> io::Result<(Input, u64)> {
     let begin = input.fill_buf()?;
     if begin.starts_with(BOM) {
@@ -47,7 +48,7 @@ fn behind_mark(mut input: Input) -> io::Result<(Input, u64)> {
     if begin.is_empty() || !BOM.starts_with(begin) {
         return Ok((input, 0));
     }
-    // A pipe may hand over less than the mark at once.
+    // A pipe may deliver the mark in parts.
     let capacity = input.capacity();
     let mut begin = Vec::with_capacity(BOM.len());
     input.by_ref().take(3).read_to_end(&mut begin)?;
@@ -59,24 +60,37 @@ fn behind_mark(mut input: Input) -> io::Result<(Input, u64)> {
 }
 
 impl Scanner {
-    /// Begins at a place; a byte order mark at the start of the input is dropped.
+    /// Starts at a position; a byte order mark at the start of the input is skipped.
     ///
     /// # Errors
-    /// Those of the input.
+    /// Errors of the input.
     pub fn new(input: Input, mut place: InputPosition) -> io::Result<Self> {
         let mut input = input;
         if place.offset == 0 {
             (input, place.offset) = behind_mark(input)?;
         }
-        Ok(Self { input, place, raw: Vec::new(), is_too_long: false, limit: RECORD_BYTES_MAX })
+        let limit = RECORD_BYTES_MAX;
+        let (raw, is_too_long, stops_at_limit) = (Vec::new(), false, false);
+        Ok(Self { input, place, raw, is_too_long, limit, stops_at_limit })
     }
 
-    /// Reads one piece into `raw` and moves the place behind it; `false` at the end of the input.
+    /// Ends the input at a piece that exceeds the limit. Searching for the end of the piece would
+    /// hang on an endless input.
+    #[must_use]
+    pub fn stops_at_limit(mut self, stops: bool) -> Self {
+        self.stops_at_limit = stops;
+        self
+    }
+
+    /// Reads the next piece into `raw`, and moves the position after it; `false` at the end of the input.
     ///
     /// # Errors
-    /// Those of the input.
+    /// Errors of the input.
     pub fn next(&mut self, ends: &mut impl Ends) -> io::Result<bool> {
         self.raw.clear();
+        if self.is_too_long && self.stops_at_limit {
+            return Ok(false);
+        }
         self.is_too_long = false;
         let begin = self.place.offset;
         loop {
@@ -101,26 +115,26 @@ impl Scanner {
                 }
             }
             self.input.consume(taken);
-            if is_end {
+            if is_end || (self.is_too_long && self.stops_at_limit) {
                 return Ok(true);
             }
         }
     }
 
-    /// Returns whether no whole piece with this terminator is in the buffer.
+    /// Returns whether the buffer contains no complete piece with this terminator.
     pub fn may_wait(&self, terminator: u8) -> bool {
         memchr::memchr(terminator, self.input.buffer()).is_none()
     }
 
-    /// Returns whether nothing is in the buffer.
+    /// Returns whether the buffer is empty.
     pub fn is_drained(&self) -> bool {
         self.input.buffer().is_empty()
     }
 
-    /// Reads exactly `count` bytes into `raw`, or fewer at the end; passes over what is too long.
+    /// Reads exactly `count` bytes into `raw`, or fewer at the end of the input; skips them if there are too many.
     ///
     /// # Errors
-    /// Those of the input.
+    /// Errors of the input.
     pub fn take(&mut self, count: u64) -> io::Result<u64> {
         struct Count(u64);
         impl Ends for Count {
@@ -139,7 +153,7 @@ impl Scanner {
         Ok(self.place.offset - begin)
     }
 
-    /// Keeps pieces up to another length.
+    /// Sets the length of the longest piece that is kept.
     #[cfg(test)]
     #[must_use]
     pub fn with_limit(mut self, limit: usize) -> Self {
@@ -147,7 +161,7 @@ impl Scanner {
         self
     }
 
-    /// Returns the piece without the terminator, and for a line break without a carriage return.
+    /// Returns the piece without its terminator; at a line break, also without the carriage return.
     pub fn content(&self, terminator: u8) -> &[u8] {
         let Some(content) = self.raw.strip_suffix(&[terminator]) else { return &self.raw };
         if terminator == b'\n' { content.strip_suffix(b"\r").unwrap_or(content) } else { content }

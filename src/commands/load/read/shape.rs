@@ -1,33 +1,33 @@
-//! What a command says of every record it reads.
+//! Applies the options that concern every record.
 
 use prkdb_types::headers::{TTL_MS, Ttl, TtlText};
 
 use super::{Header, Record};
 
-/// Adds to records what the command line says of all of them.
+/// Properties that the options add to every record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// The text of a key that stands for no key.
+    /// Key that means: this record has no key.
     pub null_key: Option<Vec<u8>>,
-    /// The text of a value that stands for none.
+    /// Value that means: this record has no value.
     pub tombstone: Option<Vec<u8>>,
-    /// The key of every record.
+    /// Key of every record.
     pub key: Option<Vec<u8>>,
-    /// The partition of every record.
+    /// Partition of every record.
     pub partition: Option<u32>,
-    /// The time of every record, in milliseconds since 1970.
+    /// Timestamp of every record, in milliseconds since 1970.
     pub timestamp_ms: Option<i64>,
-    /// Headers in front of a record's own.
+    /// Headers that are added before those of the record.
     pub headers: Vec<Header>,
-    /// How long every value lasts whose record says nothing else.
+    /// Time to live of records that have none.
     pub ttl: Option<Ttl>,
 }
 
 impl Shape {
-    /// Returns the record as it is to be written.
+    /// Returns the record to store.
     ///
     /// # Errors
-    /// Why it cannot be.
+    /// Why the record cannot be stored.
     pub fn apply(&self, mut record: Record) -> Result<Record, String> {
         if self.null_key.is_some() && record.key == self.null_key {
             record.key = None;
@@ -35,7 +35,6 @@ impl Shape {
         if self.tombstone.is_some() && record.value == self.tombstone {
             record.value = None;
         }
-        // The clones are of what is written again and again.
         if self.key.is_some() {
             record.key.clone_from(&self.key);
         }
@@ -43,7 +42,7 @@ impl Shape {
             record.headers.splice(..0, self.headers.iter().cloned());
         }
         if let Some(ttl) = self.ttl.filter(|_| record.value.is_some()) {
-            // In front: where a record has its own, the last one counts.
+            // Added at the front: if the record has its own, the last one counts.
             let text = TtlText::new(ttl).as_bytes().to_vec();
             record.headers.insert(0, (TTL_MS.to_owned(), text));
         }

@@ -1,51 +1,51 @@
-//! CSV and TSV: RFC 4180 with quotes, line breaks inside quotes and doubled quotes.
+//! Reads CSV (RFC 4180) and TSV.
 
 use std::io;
 
 use super::{
     InputPosition, Item, Reader, Record, Scanner, TimestampFormat, delimited::too_long,
-    scanner::Ends,
+    json::FROM_WINDOWS, scanner::Ends,
 };
 
-/// Most columns of a row: each takes memory of its own, however short it is.
+/// Largest number of columns: each one takes memory, even if it is empty.
 const COLUMNS_MAX: usize = 16_384;
 
-/// A column, by its number from 1 or by its name in the first row.
+/// A column, by its number from 1, or by its name in the header row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ColumnName {
-    /// From 1.
+    /// Number, from 1.
     Number(usize),
-    /// As in the first row.
+    /// Name in the header row.
     Name(String),
 }
 
 impl ColumnName {
-    /// Returns whether it is a name.
+    /// Returns whether the column is given by name.
     pub fn is_name(&self) -> bool {
         matches!(self, Self::Name(_))
     }
 }
 
-/// What is read of each row.
+/// Options of a table.
 #[derive(Clone, Debug)]
 pub struct TableOptions {
-    /// Between two fields.
+    /// Separator between fields.
     pub separator: u8,
-    /// Whether the first row names the columns.
+    /// The first row is a header row.
     pub has_header: bool,
-    /// The columns of the key; none = rows have no key.
+    /// Columns of the key; empty = records have no key.
     pub key_columns: Vec<ColumnName>,
-    /// Between two columns of a key.
+    /// Separator between the columns of a key.
     pub key_separator: Vec<u8>,
-    /// The column of the value; `None` = the row as a JSON object.
+    /// Column of the value; `None` = the row as a JSON object.
     pub value_column: Option<ColumnName>,
-    /// The column of the time, and how it is read.
+    /// Column of the timestamp, and its format.
     pub timestamp_column: Option<(ColumnName, TimestampFormat)>,
-    /// What a line begins with to be passed over; empty = nothing.
+    /// Prefix of lines to skip; empty = none.
     pub comment: Vec<u8>,
 }
 
-/// Reads rows.
+/// Reader of a table.
 pub struct Table {
     scanner: Scanner,
     options: TableOptions,
@@ -58,22 +58,22 @@ pub struct Table {
     skipped: u64,
 }
 
-/// The first row.
+/// The header row.
 #[derive(Clone, Debug)]
 struct Header {
     names: Vec<String>,
-    /// What stands before each value in a JSON object: `"name":`; empty for a column without a name.
+    /// Beginning of each member in a JSON object: `"name":`; empty for a column without a name.
     members: Vec<Vec<u8>>,
 }
 
-/// The fields of one row without their quotes, in memory that is used again.
+/// The fields of a row without quotes, in a buffer that is reused.
 #[derive(Debug, Default)]
 struct Fields {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-/// Ends a row at a line break outside of quotes.
+/// Finds the end of a row: a line break outside of quotes.
 struct RowEnds {
     separator: u8,
     state: State,
@@ -84,12 +84,12 @@ enum State {
     FieldStart,
     Plain,
     Quoted,
-    /// A quote inside quotes: the end of the field, or half of a doubled one.
+    /// After a quote inside quotes: it ends the field, or is the first half of a doubled one.
     AfterQuote,
 }
 
 impl State {
-    /// Returns where a row begins. In TSV quotes are ordinary characters.
+    /// Returns the state at the start of a row. In TSV, quotes are ordinary characters.
     fn begin(separator: u8) -> Self {
         if separator == b'\t' { Self::Plain } else { Self::FieldStart }
     }
@@ -111,10 +111,10 @@ impl Ends for RowEnds {
 }
 
 impl Table {
-    /// Reads rows. The first one is read at once where it names the columns.
+    /// Creates a reader, and reads the header row if there is one.
     ///
     /// # Errors
-    /// `InvalidInput` with what is wrong about the columns, or those of the input.
+    /// `InvalidInput` for wrong columns, or those of the input.
     pub fn new(scanner: Scanner, options: TableOptions) -> io::Result<Self> {
         let mut table = Self {
             scanner,
@@ -129,7 +129,7 @@ impl Table {
         };
         if table.options.has_header && table.next_row()? {
             if let Some([separator]) = table.scanner.content(b'\n').strip_prefix(b"sep=") {
-                // What spreadsheets write above the table.
+                // Spreadsheets can write the separator in a line above the table.
                 table.options.separator = *separator;
                 table.next_row()?;
             }
@@ -144,14 +144,14 @@ impl Table {
         Ok(table)
     }
 
-    /// Goes on at a later place of the same input.
+    /// Continues at a later position of the same input.
     #[must_use]
     pub fn at(mut self, scanner: Scanner) -> Self {
         self.scanner = scanner;
         self
     }
 
-    /// Returns the bytes of the first row, where it names the columns; call it before the next row.
+    /// Returns the bytes of the header row; call it before reading another row.
     pub fn header_row(&self) -> Option<&[u8]> {
         self.header.as_ref().map(|_| self.scanner.raw.as_slice())
     }
@@ -159,7 +159,7 @@ impl Table {
     fn resolve(&mut self) -> Result<(), String> {
         let names = self.header.as_ref().map(|header| header.names.as_slice());
         if let Some(names) = names.filter(|_| self.options.value_column.is_none()) {
-            // Each is a member of the object, which has every name once.
+            // In a JSON object, every name must be unique.
             for name in names.iter().filter(|name| !name.is_empty()) {
                 check_once(name, names)?;
             }
@@ -193,7 +193,7 @@ impl Table {
         Ok(())
     }
 
-    /// Reads the next row that is no comment and not empty.
+    /// Reads the next row that is neither empty nor a comment.
     fn next_row(&mut self) -> io::Result<bool> {
         loop {
             let separator = self.options.separator;
@@ -204,7 +204,7 @@ impl Table {
             let content = self.scanner.content(b'\n');
             let comment = &self.options.comment;
             let is_comment = !comment.is_empty() && content.starts_with(comment);
-            // Spreadsheets write separators alone for rows that were emptied.
+            // Spreadsheets write only separators for a row without content.
             let is_empty = content.iter().all(|byte| *byte == separator);
             if self.scanner.is_too_long || !(is_empty || is_comment) {
                 return Ok(true);
@@ -213,7 +213,7 @@ impl Table {
         }
     }
 
-    /// Separates the fields of the row and takes their quotes away.
+    /// Splits the row into fields, and removes their quotes.
     fn read_fields(&mut self) -> Result<(), String> {
         self.split_fields()?;
         if self.fields.ends.len() > COLUMNS_MAX {
@@ -304,13 +304,13 @@ fn check_once(name: &str, names: &[String]) -> Result<(), String> {
     let mut places = (1..).zip(names).filter(|(_, other)| *other == name).map(|(at, _)| at);
     match (places.next(), places.next()) {
         (Some(one), Some(other)) => Err(format!(
-            "column '{name}' stands twice, at {one} and {other}; name columns by their numbers"
+            "column '{name}' appears twice, at {one} and {other}; name columns by their numbers"
         )),
         _ => Ok(()),
     }
 }
 
-/// Refuses a table of one column that has several with another separator.
+/// Refuses a table with one column that would have several with another separator.
 fn check_single(row: &[u8]) -> Result<(), String> {
     let is_quoted = row.starts_with(b"\"");
     for separator in [b';', b'\t', b'|', b','] {
@@ -328,20 +328,20 @@ fn check_single(row: &[u8]) -> Result<(), String> {
 }
 
 impl Fields {
-    /// Ends the field that is being read; of those beyond the limit one is enough to be refused.
+    /// Ends the current field; beyond the limit, one more field is enough to refuse the row.
     fn end(&mut self) {
         if self.ends.len() <= COLUMNS_MAX {
             self.ends.push(self.bytes.len());
         }
     }
 
-    /// Returns whether the field that is being read has nothing but spaces so far.
+    /// Returns whether the current field contains only spaces so far.
     fn is_blank(&self) -> bool {
         let begin = self.ends.last().copied().unwrap_or_default();
         self.bytes.iter().skip(begin).all(|byte| *byte == b' ')
     }
 
-    /// Returns a field; empty where there is none.
+    /// Returns a field; an empty one if it does not exist.
     fn get(&self, index: usize) -> &[u8] {
         let begin = index.checked_sub(1).and_then(|before| self.ends.get(before)).copied();
         let end = self.ends.get(index).copied().unwrap_or_default();
@@ -350,12 +350,12 @@ impl Fields {
 }
 
 impl Header {
-    /// Reads the names of the columns.
+    /// Parses the header row.
     fn new(fields: &Fields) -> Result<Self, String> {
         let mut header = Self { names: Vec::new(), members: Vec::new() };
         for index in 0..fields.ends.len() {
             let name = std::str::from_utf8(fields.get(index));
-            let name = name.map_err(|_| "a column's name is not UTF-8".to_owned())?;
+            let name = name.map_err(|_| format!("a column's name is not UTF-8{FROM_WINDOWS}"))?;
             let quoted = serde_json::to_string(name).map_err(|error| error.to_string())?;
             let member =
                 if name.is_empty() { Vec::new() } else { format!("{quoted}:").into_bytes() };
@@ -365,7 +365,7 @@ impl Header {
         Ok(header)
     }
 
-    /// The row as a JSON object of strings, in the order of the first row.
+    /// Returns the row as a JSON object of strings, in the order of the header row.
     fn object(&self, fields: &Fields) -> Result<Vec<u8>, String> {
         let names: usize = self.members.iter().map(Vec::len).sum();
         let mut object =
@@ -383,7 +383,7 @@ impl Header {
             }
             let text = std::str::from_utf8(fields.get(index)).map_err(|_| {
                 let name = self.names.get(index).map_or("", String::as_str);
-                format!("column '{name}' is not UTF-8, which JSON needs")
+                format!("column '{name}' is not UTF-8, which JSON needs{FROM_WINDOWS}")
             })?;
             object.extend_from_slice(member);
             serde_json::to_writer(&mut object, text).map_err(|error| error.to_string())?;
@@ -399,7 +399,7 @@ impl Reader for Table {
         if !self.next_row()? {
             return Ok(None);
         }
-        // A record begins behind the empty lines before it, but a resumed run may begin at them.
+        // A record begins after the empty lines before it, but a resumed run may start at those.
         let length = u64::try_from(self.scanner.raw.len()).unwrap_or(0);
         let lines =
             u64::try_from(memchr::memchr_iter(b'\n', &self.scanner.raw).count()).unwrap_or(0);
@@ -420,7 +420,7 @@ impl Reader for Table {
     }
 
     fn may_wait(&self) -> bool {
-        // A line break inside of quotes is rare, and costs no more than a wait.
+        // This ignores line breaks inside quotes: they are rare, and only cost a wait.
         self.scanner.may_wait(b'\n')
     }
 }

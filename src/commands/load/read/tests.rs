@@ -1,4 +1,4 @@
-//! Readers against writers, and the cases that a rule is about.
+//! Round trips of writers and readers, and edge cases of each format.
 
 use proptest::prelude::*;
 
@@ -70,7 +70,7 @@ fn line_ends_empty_lines_and_the_byte_order_mark_are_no_data() {
     }
     assert_eq!(reader.skipped(), 2);
     assert_eq!(items.iter().map(|item| item.start.line).collect::<Vec<_>>(), [0, 3, 4]);
-    // Without a line break behind it, a carriage return is data.
+    // Without a line break after it, a carriage return is data.
     assert_eq!(records(items), pairs(&[("a", " 1 "), ("b", ""), ("c", "2\r")]));
 }
 
@@ -126,6 +126,16 @@ fn a_record_that_is_too_long_is_rejected_without_being_kept() {
     assert!(items[0].raw.is_empty());
     assert_eq!(items[1].start.offset, 5001);
     assert_eq!(records(items[1..].to_vec()), pairs(&[("a", "1")]));
+}
+
+#[test]
+fn an_endless_record_is_rejected_at_the_limit() {
+    let endless: Box<dyn Read + Send> = Box::new(b"a,1\n".chain(io::repeat(b'x')));
+    let scanner = Scanner::new(BufReader::new(endless), InputPosition::default()).unwrap();
+    let scanner = scanner.with_limit(100).stops_at_limit(true);
+    let items = read(Delimited::new(scanner, b",".to_vec(), b'\n'));
+    assert!(items[1].content.as_ref().unwrap_err().contains("longer than"));
+    assert_eq!(records(items[..1].to_vec()), pairs(&[("a", "1")]));
 }
 
 #[test]

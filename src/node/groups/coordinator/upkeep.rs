@@ -1,4 +1,4 @@
-//! What the coordinator does without being asked.
+//! Periodic work of the coordinator.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -7,14 +7,14 @@ use tokio::time::{Instant, sleep_until};
 use super::{Coordinator, Live, balance, lock, store, term};
 use crate::node::{Node, outcome::Failure};
 
-/// How often is looked whether collections have other partitions, or another node leads.
+/// Interval of checks for added partitions and new leaders.
 const LOOK: Duration = Duration::from_secs(1);
-/// What could not be written when a member's time was over is tried again after so long.
+/// Pause before a failed write is tried again.
 const AGAIN: Duration = Duration::from_millis(500);
 
 impl Coordinator {
-    /// Puts out members whose time is over, and gives out partitions that are added. Takes over the groups that this node
-    /// coordinates by now, and lets go of those of others. Never ends.
+    /// Removes members whose deadline has passed, and assigns added partitions. Takes over groups that this node
+    /// coordinates now, and drops those that another node coordinates. Never returns.
     pub async fn watch(&self, node: &Arc<Node>) {
         let (mut seen, mut led) = (node.catalog(), BTreeMap::new());
         loop {
@@ -24,7 +24,7 @@ impl Coordinator {
             if terms != led {
                 match self.take_over(node).await {
                     Ok(()) => led = terms,
-                    Err(failure) => tracing::debug!(%failure, "groups not taken over yet"),
+                    Err(failure) => tracing::debug!(%failure, "cannot load groups yet"),
                 }
             }
             let groups: Vec<(String, Arc<Live>)> = lock(&self.groups)
@@ -37,7 +37,7 @@ impl Coordinator {
             for (name, live) in groups {
                 let term = term(node, &name).unwrap_or_default();
                 if term == 0 {
-                    // Another node leads it: the streams end, and its members join there.
+                    // Another node leads the shard: end the streams, so that the members join there.
                     lock(&self.groups).retain(|_, known| !Arc::ptr_eq(known, &live));
                     continue;
                 }
@@ -51,7 +51,7 @@ impl Coordinator {
                     continue;
                 }
                 if let Err(failure) = self.tend(node, &name).await {
-                    tracing::debug!(group = name, %failure, "members not looked after yet");
+                    tracing::debug!(group = name, %failure, "cannot check the members of a group yet");
                     next = next.min(now + AGAIN);
                 }
             }
@@ -62,7 +62,7 @@ impl Coordinator {
         }
     }
 
-    /// Waits from now on for the members of all groups that this node coordinates.
+    /// Starts a session for the members of all groups that this node coordinates now.
     async fn take_over(&self, node: &Arc<Node>) -> Result<(), Failure> {
         for name in store::active(node).await? {
             self.enter(node, &name).await?;
@@ -73,7 +73,7 @@ impl Coordinator {
     async fn tend(&self, node: &Arc<Node>, group: &str) -> Result<(), Failure> {
         let (live, _turn) = self.enter(node, group).await?;
         let balanced = balance(node, group, &live, |_| {}).await;
-        // Where nobody is in it, there is nothing to look after.
+        // A group without members needs no upkeep.
         if lock(&live.present).attendance.next_lapse().is_none() {
             lock(&self.groups).remove(group);
             return Ok(());

@@ -10,10 +10,18 @@ use crate::storage::sequencer::{Condition, WriteRequest};
 
 const MIB: u64 = 1 << 20;
 
-/// Returns a write that its time tells from others.
+/// Returns a write that its timestamp identifies.
 fn write(flow: Flow, bytes: u64, number: i64) -> Submission {
     let request = WriteRequest::Control { commands: Vec::new(), timestamp_ms: number };
-    Submission { request, from: flow, bytes, term: None, deadline: None, reply: Box::new(|_| {}) }
+    Submission {
+        request,
+        from: flow,
+        bytes,
+        term: None,
+        deadline: None,
+        may_arrive_again: false,
+        reply: Box::new(|_| {}),
+    }
 }
 
 fn number(write: &Submission) -> i64 {
@@ -44,7 +52,7 @@ fn a_flow_keeps_its_order_whatever_the_sizes() {
 #[test]
 fn a_producer_keeps_its_order_whatever_it_comes_by() {
     let (sender, queue) = new();
-    // What a stream that broke leaves in the queue, and what the next one brings.
+    // Writes left by a broken stream, and those of the next stream.
     for (backlog, key) in [(4, "first"), (0, "second")] {
         let stream = Flow::new();
         for number in 0..backlog {

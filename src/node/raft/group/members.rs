@@ -1,4 +1,4 @@
-//! Replicas that come, go, and lead.
+//! Adds and removes replicas, and transfers the leadership.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,6 +54,17 @@ impl Group {
             .collect()
     }
 
+    /// Returns whether no majority answers this node. Its view of the leader is then outdated, or soon will be.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let own = self.options.own.id;
+        let replicas = self.replicas();
+        let voters: Vec<&Replica> = replicas.iter().filter(|replica| replica.is_voter).collect();
+        let is_there = |replica: &&&Replica| {
+            replica.id == own || !self.links.connections.is_down(replica.member.node_id)
+        };
+        voters.iter().filter(is_there).count() <= voters.len() / 2
+    }
+
     /// Returns whether this replica is the only voter, and none is about to become one.
     pub(crate) fn is_alone(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -63,6 +74,23 @@ impl Group {
         !configs.is_empty() && configs.iter().all(is_own)
     }
 
+    /// Returns whether a change of the voters was begun and not finished: a majority of the old and one of the new ones
+    /// are needed for as long.
+    pub(crate) fn is_half_changed(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        metrics.membership_config.membership().get_joint_config().len() > 1
+    }
+
+    /// Finishes a change of voters that an earlier leader began. Replicas that lose their vote are
+    /// removed.
+    ///
+    /// # Errors
+    /// As [`Group::add_learners`].
+    pub(crate) async fn finish_change(&self) -> Result<(), String> {
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await
+    }
+
     /// Returns whether replicas have come or gone since the shard began.
     pub(crate) fn has_changed(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -70,7 +98,7 @@ impl Group {
         metrics.membership_config.log_id().is_some_and(|id| id.index > 0)
     }
 
-    /// Returns whether this replica was one of the shard, by what a majority is known to have.
+    /// Returns whether this replica was a member, according to the committed membership.
     ///
     /// It looks at the membership that is applied. The last one in the log may be the one that removed the replica.
     /// After that, the leader no longer tells the replica what is committed.
@@ -93,15 +121,15 @@ impl Group {
         self.shard.log_state().last.map_or(0, |last| last.index)
     }
 
-    /// Lets replicas follow without a vote.
+    /// Adds replicas without a vote.
     ///
     /// # Errors
-    /// That this replica does not lead, or that another change is under way.
+    /// This replica does not lead, or that another change is in progress.
     pub(crate) async fn add_learners(&self, members: BTreeMap<u64, Member>) -> Result<(), String> {
         self.change(ChangeMembers::AddNodes(members), true).await
     }
 
-    /// Says anew where replicas are, and whether they are standbys. Each must be the same one as before.
+    /// Updates the addresses and standby flags of replicas. Their identities must not change.
     ///
     /// # Errors
     /// As [`Group::add_learners`].
@@ -109,7 +137,7 @@ impl Group {
         self.change(ChangeMembers::SetNodes(members), true).await
     }
 
-    /// Gives replicas that follow a vote.
+    /// Promotes learners to voters.
     ///
     /// # Errors
     /// As [`Group::add_learners`].
@@ -117,7 +145,7 @@ impl Group {
         self.change(ChangeMembers::AddVoterIds(replicas), true).await
     }
 
-    /// Takes a replica out.
+    /// Removes a replica.
     ///
     /// # Errors
     /// As [`Group::add_learners`].
@@ -136,13 +164,18 @@ impl Group {
         changed.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Lets this replica stand for no election and take no leadership over, or again.
+    /// Sets whether this replica declines elections and leadership transfers.
     pub(crate) fn set_drained(&self, is_drained: bool) {
         self.is_drained.store(is_drained, Ordering::Relaxed);
         self.raft.runtime_config().elect(!is_drained);
     }
 
-    /// Returns whether this replica is to lead nothing.
+    /// Sets whether this replica may be elected although it is drained.
+    pub(crate) fn set_stands_in(&self, stands_in: bool) {
+        self.raft.runtime_config().elect(stands_in || !self.is_drained());
+    }
+
+    /// Returns whether this replica is drained.
     pub(crate) fn is_drained(&self) -> bool {
         self.is_drained.load(Ordering::Relaxed)
     }
@@ -153,22 +186,22 @@ impl Group {
         openraft_rt::WatchReceiver::borrow_watched(&metrics).current_term
     }
 
-    /// Returns whether this replica leads, and a majority has not answered it for so long that others may elect
-    /// another leader.
+    /// Returns whether this replica leads, and a majority has not answered it so long that others
+    /// may elect another leader.
     pub(crate) fn lacks_quorum(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
         let acked = metrics.last_quorum_acked;
         let is_leader = metrics.state == ServerState::Leader;
-        // The guard ends before another is taken: who writes waits between the two.
+        // Drop this guard before taking another: a writer waiting between the two would deadlock.
         drop(metrics);
         is_leader
             && !self.is_alone()
             && acked.is_none_or(|acked| acked.elapsed() > self.options.silence_max())
     }
 
-    /// Lets the others elect a leader while no majority answers this one: they may hear it, and it not them. Never
-    /// returns.
+    /// Pauses heartbeats while no majority answers, so that the others can elect a leader if the
+    /// link fails in one direction only. Never returns.
     pub(crate) async fn yield_when_cut_off(&self) {
         let (_, longest) = self.options.election_timeout;
         loop {
@@ -179,7 +212,7 @@ impl Group {
             // One that was elected just now has not been answered yet.
             tokio::time::sleep(self.options.heartbeat).await;
             if self.lacks_quorum() {
-                // They elect nobody while they hear a leader.
+                // Followers start no election while they receive heartbeats.
                 self.raft.runtime_config().heartbeat(false);
                 tokio::time::sleep(2 * longest).await;
                 self.raft.runtime_config().heartbeat(true);
@@ -190,7 +223,7 @@ impl Group {
     /// Asks another voter to lead; whether it does is seen by [`Group::leader`].
     ///
     /// # Errors
-    /// That consensus has stopped.
+    /// Consensus has stopped.
     pub(crate) async fn hand_over(&self, to: u64) -> Result<(), String> {
         self.raft.trigger().transfer_leader(to).await.map_err(|error| error.to_string())
     }

@@ -1,4 +1,4 @@
-//! What this replica answers the others.
+//! Handles the requests of other replicas.
 
 use std::{io, time::Duration};
 
@@ -13,7 +13,7 @@ use super::Group;
 use crate::node::{
     outcome::Failure,
     proposer::no_leader,
-    raft::{messages, network::Purpose},
+    raft::{connections::Purpose, messages},
 };
 
 /// How long the leader may take to change the catalogue.
@@ -29,8 +29,8 @@ impl Group {
         self.options.own.id
     }
 
-    /// Appends what the leader sends, and answers each request when it is synced. A request that cannot be read
-    /// ends the stream, as `stop` does.
+    /// Appends the leader's entries, and answers each request when it is synced. A request that
+    /// cannot be read ends the stream, as `stop` does.
     pub(crate) fn append(
         &self,
         requests: Streaming<v1::AppendRequest>,
@@ -55,10 +55,10 @@ impl Group {
         })
     }
 
-    /// Lets the leader write commands of the catalogue.
+    /// Forwards commands of the catalogue to the leader.
     ///
     /// # Errors
-    /// What the leader says; unknown where it does not answer.
+    /// The leader's error; an unknown outcome if it does not answer.
     pub(crate) async fn command_leader(&self, commands: &[ShardCommand]) -> Result<(), Failure> {
         let (leader, member) = self.leader().ok_or_else(no_leader)?;
         let link = self.links.to(leader, &member, Purpose::Control);

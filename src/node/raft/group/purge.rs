@@ -1,4 +1,4 @@
-//! How far a replica's log may begin behind its first entry: nobody may need from it what it has no more.
+//! Moves the purge mark, but keeps the entries that other replicas still need.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use super::{Group, Leadership};
 use crate::{
     node::{
         NodeError,
-        raft::{network::Purpose, transfer::Transfer},
+        raft::{connections::Purpose, transfer::Transfer},
     },
     storage::log::entry::LogId,
 };
 
 /// The mark is moved within this time, or later.
 const PURGE_LIMIT: Duration = Duration::from_secs(10);
-/// The leader says within this time what the others need.
+/// Time limit for asking the leader which entries are needed.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Group {
     /// Moves the purge mark to an entry that a checkpoint covers.
     ///
     /// # Errors
-    /// [`NodeError::Consensus`]; and where the checkpoint does not reach so far.
+    /// [`NodeError::Consensus`]; and if the checkpoint does not reach so far.
     ///
     /// # Panics
     /// If the mark would come to lie above the last checkpoint: a defect.
@@ -47,11 +47,11 @@ impl Group {
         purged.await.map(drop).map_err(|error| failed(error.to_string()))
     }
 
-    /// Moves the purge mark to an entry that a checkpoint covers, unless a replica that is not far behind needs what
-    /// stands before it.
+    /// Moves the purge mark to an entry that a checkpoint covers, unless a replica that is not far
+    /// behind needs earlier entries.
     ///
     /// # Errors
-    /// As [`Group::purge`]; that the entries are needed, or that nobody knows.
+    /// As [`Group::purge`]; also if the entries are needed, or may be.
     pub(crate) async fn purge_shared(&self, up_to: LogId) -> Result<(), String> {
         if self.replicas().iter().any(|one| one.id != self.replica()) {
             let shared = self.shared_index().await?;
@@ -67,7 +67,7 @@ impl Group {
     /// A replica that follows the log needs no snapshot of which a part has arrived.
     fn forget_incoming(&self) {
         if let Ok(_alone) = self.receiving.try_lock() {
-            // What stays is overwritten or removed by the next one.
+            // The next snapshot overwrites or removes leftover files.
             let _removed = std::fs::remove_dir_all(&self.options.incoming);
         }
     }
@@ -88,7 +88,7 @@ impl Group {
     /// Returns the last entry that every replica has, but for those that are too far behind.
     ///
     /// # Errors
-    /// That this replica does not lead.
+    /// This replica does not lead.
     pub(crate) fn index_all_have(&self) -> Result<u64, String> {
         if !matches!(self.leadership(), Leadership::Leading(_)) {
             return Err("this replica does not lead".to_owned());
@@ -97,7 +97,7 @@ impl Group {
             self.replicas().into_iter().filter(|one| one.id != self.replica()).filter_map(|one| {
                 let matched = one.matched.unwrap_or(0);
                 let has = match self.links.transfers.of(one.id) {
-                    // It needs what follows, however long it takes.
+                    // The replica needs the entries after its snapshot, however long the transfer takes.
                     Some(Transfer::Underway(index)) => return Some(index.max(matched)),
                     Some(Transfer::Done(index)) => index.max(matched),
                     None => matched,

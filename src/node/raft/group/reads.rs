@@ -1,4 +1,4 @@
-//! When a read of this replica sees every write that was acknowledged before it began.
+//! Linearizable reads: waits until this replica has every write acknowledged before the read.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -7,10 +7,10 @@ use std::{
 
 use openraft::ReadPolicy;
 use prkdb_proto::v1;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use super::{Group, Leadership};
-use crate::node::raft::network::Purpose;
+use crate::{node::raft::connections::Purpose, storage::bug::bug};
 
 /// How long a read may wait for the leader, and for this replica to catch up.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
@@ -18,31 +18,60 @@ const READ_TIME_MAX: Duration = Duration::from_secs(2);
 /// finds it.
 const INDEX_TIME_MAX: Duration = Duration::from_millis(800);
 
-/// The questions for the leader's read index: one answer is good for all who asked before it was asked for.
+/// How long a read waits for the first sweep of a term. A full disk or a lost majority may hold that up.
+const FIRST_SWEEP_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The last term in which expired keys were swept; `None` if nobody sweeps.
+///
+/// The log's time decides what has expired, and stops without a leader. The first sweep of a term
+/// carries it on, so reads wait for that.
+#[derive(Debug)]
+pub(super) struct FirstSweep(watch::Sender<Option<u64>>);
+
+impl Default for FirstSweep {
+    fn default() -> Self {
+        Self(watch::channel(None).0)
+    }
+}
+
+/// Batches requests for the read index: one round answers all callers that asked before it began.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     asked: AtomicU64,
-    /// How many had asked when the last round began, and what came of it.
-    last: Mutex<(u64, Option<Result<u64, String>>)>,
+    /// The number of requests when the last round began, and its result.
+    last: Mutex<(u64, Option<Result<ReadIndex, String>>)>,
+}
+
+/// A leader's answer after a majority has confirmed its leadership.
+#[derive(Clone, Copy, Debug)]
+struct ReadIndex {
+    /// A replica that has applied this entry has everything that was acknowledged.
+    index: u64,
+    /// The term in which this replica itself leads; `None` if another one does.
+    own_term: Option<u64>,
 }
 
 impl Group {
     /// Waits until a read here sees every write that was acknowledged before the call.
     ///
     /// # Errors
-    /// Why nobody knows: no leader answers for a majority, or this replica does not catch up.
+    /// No leader has a majority, or this replica does not catch up.
     ///
     /// Cancel safety: nothing is lost.
     pub(crate) async fn read_barrier(&self) -> Result<(), String> {
         if self.is_alone() {
-            // It acknowledges what it has applied.
+            // A single voter acknowledges only applied writes.
             return match self.leadership() {
-                Leadership::Leading(_) => Ok(()),
+                Leadership::Leading(term) => {
+                    self.wait_for_sweep_of(term).await;
+                    Ok(())
+                }
                 _ => Err("no leader is known".to_owned()),
             };
         }
         let reading = async {
-            let index = self.read_index_of_round().await?;
+            self.wait_for_first_sweep().await;
+            let index = self.read_index_of_round().await?.index;
             let mut applied = self.applied.clone();
             let reached = applied.wait_for(|id| id.is_some_and(|id| id.index >= index)).await;
             reached.map(drop).map_err(|_| "the node is stopping".to_owned())
@@ -52,7 +81,26 @@ impl Group {
         read.unwrap_or_else(|_| Err("no majority answered in time".to_owned()))
     }
 
-    async fn read_index_of_round(&self) -> Result<u64, String> {
+    /// Waits until a majority has confirmed, after the call, that this replica leads in `term`: what it decided in that
+    /// term before the call was decided on everything that was acknowledged.
+    ///
+    /// # Errors
+    /// No majority answers, or the leader or the term has changed.
+    ///
+    /// Cancel safety: nothing is lost.
+    pub(crate) async fn confirm_term(&self, term: u64) -> Result<(), String> {
+        if bug!(TermNotConfirmed) {
+            return Ok(());
+        }
+        let asked = tokio::time::timeout(READ_TIME_MAX, Box::pin(self.read_index_of_round()));
+        let confirmed = asked.await.unwrap_or_else(|_| Err("no majority answered in time".into()));
+        match confirmed?.own_term {
+            Some(own) if own == term => Ok(()),
+            _ => Err(format!("this replica does not lead in term {term} any more")),
+        }
+    }
+
+    async fn read_index_of_round(&self) -> Result<ReadIndex, String> {
         let number = self.read_rounds.asked.fetch_add(1, Ordering::SeqCst) + 1;
         let mut last = self.read_rounds.last.lock().await;
         if last.0 >= number
@@ -67,27 +115,56 @@ impl Group {
         result
     }
 
-    async fn ask_read_index(&self) -> Result<u64, String> {
+    async fn ask_read_index(&self) -> Result<ReadIndex, String> {
         let (leader, member) = self.leader().ok_or("no leader is known")?;
         if leader == self.options.own.id {
             if self.lacks_quorum() {
                 return Err("no majority answers this leader".to_owned());
             }
-            return self.read_index().await;
+            return self.own_read_index().await;
         }
         let link = self.links.to(leader, &member, Purpose::Control);
         let asked = v1::ReadIndexRequest { to: Some(link.replica_address()) };
         let mut client = link.client().map_err(|error| error.to_string())?;
         let reply = link.answer(INDEX_TIME_MAX, client.read_index(asked)).await;
-        reply.map(|reply| reply.index).map_err(|error| error.to_string())
+        let found = reply.map(|reply| ReadIndex { index: reply.index, own_term: None });
+        found.map_err(|error| error.to_string())
     }
 
     /// Returns the read index, as the leader: a majority has confirmed that it leads.
     ///
     /// # Errors
-    /// That it does not lead.
+    /// It does not lead.
     pub(crate) async fn read_index(&self) -> Result<u64, String> {
+        self.wait_for_first_sweep().await;
+        self.own_read_index().await.map(|read| read.index)
+    }
+
+    async fn own_read_index(&self) -> Result<ReadIndex, String> {
         let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
-        read.map(|(id, _)| id.index()).map_err(|error| error.to_string())
+        let (id, _) = read.map_err(|error| error.to_string())?;
+        Ok(ReadIndex { index: id.index(), own_term: Some(**id.committed_leader_id()) })
+    }
+
+    /// Notes that expired keys were swept in a term; 0 if they will be.
+    pub(crate) fn note_sweep(&self, term: u64) {
+        self.first_sweep.0.send_replace(Some(term));
+    }
+
+    /// Waits, as the leader, until expired keys were swept in its term.
+    async fn wait_for_first_sweep(&self) {
+        if let Leadership::Leading(term) | Leadership::Unconfirmed(term) = self.leadership() {
+            self.wait_for_sweep_of(term).await;
+        }
+    }
+
+    async fn wait_for_sweep_of(&self, term: u64) {
+        let is_done = |swept: &Option<u64>| swept.is_none_or(|swept| swept >= term);
+        if !is_done(&self.first_sweep.0.borrow()) {
+            let mut swept = self.first_sweep.0.subscribe();
+            // Boxed, or every read would be as large. The sender lives as long as the group.
+            let waiting = Box::pin(swept.wait_for(is_done));
+            let _late = tokio::time::timeout(FIRST_SWEEP_TIME_MAX, waiting).await;
+        }
     }
 }

@@ -38,8 +38,8 @@ async fn off_runtime<T: Send + 'static>(
 }
 
 impl Group {
-    /// Takes a snapshot that the leader offers. It is given up when nobody waits for the replies any more; what has
-    /// arrived is kept for the next offer.
+    /// Receives a snapshot from the leader. Stops if the replies are dropped, and keeps the
+    /// received bytes for the next offer.
     pub(crate) fn receive(
         self: &Arc<Self>,
         offer: snapshot_request::Offer,
@@ -86,7 +86,7 @@ impl Group {
         mut requests: Streaming<v1::SnapshotRequest>,
         say_held: impl AsyncFnOnce(Vec<u64>),
     ) -> io::Result<v1::Ballot> {
-        // Two leaders may offer one, the one from the past first.
+        // Two leaders may offer a snapshot, the deposed one first.
         let _alone = self.receiving.lock().await;
         let vote = messages::to_ballot(offer.ballot)?;
         let last = offer.last.unwrap_or_default();
@@ -137,7 +137,7 @@ impl Group {
             let reason = "it has entries of a later leader";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        // Consensus ends where an installation fails: what can go wrong goes wrong before.
+        // A failed installation ends consensus, so do all fallible steps before it.
         let prepared = self.installer.prepare(SnapshotData::Taken(copy)).await;
         let snapshot = prepared.map_err(|error| {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<StorageError>());

@@ -69,12 +69,12 @@ const LIMITS: SequencerLimits = SequencerLimits {
 /// An answer that has not come by then does not come.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(800);
 
-/// Lets everything random on this thread follow from a number.
+/// Seeds all randomness on this thread.
 pub fn seed(number: u64) {
     runtime::seed(number);
 }
 
-/// What decides about messages and disks.
+/// Decides the delays and losses of messages and disks.
 pub trait Fate: fmt::Debug + Send + Sync + 'static {
     /// Returns after how long each copy of a message arrives; of one that is lost there is none.
     fn message(&self, from: u64, to: u64) -> Vec<Duration>;
@@ -82,7 +82,7 @@ pub trait Fate: fmt::Debug + Send + Sync + 'static {
     fn sync(&self) -> Duration;
 }
 
-/// What lies between the replicas.
+/// The simulated network.
 #[derive(Debug)]
 pub struct Wires {
     fate: Arc<dyn Fate>,
@@ -91,7 +91,7 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Returns wires to nobody yet.
+    /// Creates a network without replicas.
     pub fn new(fate: Arc<dyn Fate>) -> Arc<Self> {
         Arc::new(Self { fate, running: Mutex::default() })
     }
@@ -105,7 +105,7 @@ impl Wires {
     }
 
     fn is_running(&self, replica: u64, life: u64) -> bool {
-        // Until it has started, it answers nobody and asks all the same.
+        // Until it has started, a replica sends requests and answers none.
         self.running().get(&replica).is_none_or(|(running, _)| *running == life)
     }
 }
@@ -138,12 +138,12 @@ impl Wire {
                 let Some(delay) = back.first() else { return };
                 tokio::time::sleep(*delay).await;
                 if wire.wires.is_running(wire.to, life) {
-                    // Nobody waits any more: it came late, or twice.
+                    // The answer is late or a duplicate.
                     let _sent = answer.send(answered);
                 }
             });
         }
-        // The own end stays open: what is lost is missed, not told.
+        // Keep this end open: a lost message must cause a timeout, not an error.
         let answered = tokio::time::timeout(ANSWER_TIME_MAX, answers.recv()).await;
         drop(answer);
         answered.ok().flatten().ok_or_else(|| unreachable("no answer"))
@@ -236,14 +236,15 @@ impl RaftNetworkFactory<TypeConfig> for Ends {
 /// A replica that runs.
 #[derive(Debug)]
 pub struct Replica {
-    id: u64,
+    /// Its id.
+    pub id: u64,
     /// Its log and applied state.
     pub shard: Arc<Shard>,
     group: Arc<Group>,
     queue: QueueSender,
     wires: Arc<Wires>,
     tasks: [AbortHandle; 2],
-    /// Nobody hears of it any more.
+    /// It sends no more messages.
     is_dead: CancellationToken,
 }
 
@@ -285,7 +286,7 @@ impl Replica {
             }
         });
         let log_time = match shard.log_time_ms() {
-            // A node that begins was told by the others what time it is; later nobody may be there who says so.
+            // At its first start a node gets the time from its peers; at later starts they may be down.
             ..=0 => SharedLogTime::new(clock, Some(ahead_ms)),
             last_ms => SharedLogTime::going_on(clock, last_ms),
         };
@@ -367,11 +368,18 @@ impl Replica {
     pub async fn write(&self, request: WriteRequest) -> Result<Written, Failure> {
         let (answer, answered) = oneshot::channel();
         let reply = Box::new(move |result| {
-            // Nobody waits any more.
+            // The caller has stopped waiting.
             let _sent = answer.send(result);
         });
-        let write =
-            Submission { request, from: Flow::Node, bytes: 0, term: None, deadline: None, reply };
+        let write = Submission {
+            may_arrive_again: request.producer().is_some(),
+            request,
+            from: Flow::Node,
+            bytes: 0,
+            term: None,
+            deadline: None,
+            reply,
+        };
         if self.queue.push(write).is_err() {
             return Err(Failure::new(ErrorCode::NoLeader, "nobody takes writes"));
         }
@@ -386,7 +394,7 @@ impl Replica {
     /// may apply it.
     pub async fn propose_void(&self, request: &WriteRequest) {
         let Some(term) = self.leads_in() else { return };
-        // Whatever is under way does not lead up to it.
+        // Whatever is in progress does not lead up to it.
         let last = self.shard.last_sequence(term) + 2 * LIMITS.in_flight_entries_max as u64;
         let mut sequencer = Sequencer::reopen(term, last, LIMITS);
         self.shard.decide(&mut sequencer, request, self.shard.log_time_ms());
@@ -398,7 +406,7 @@ impl Replica {
     /// Reads a key. With the defect `unconfirmed` it does not ask whether it still leads.
     ///
     /// # Errors
-    /// That no majority confirms that it leads, or what the disk says.
+    /// No majority confirms that it leads, or an error of the disk.
     pub async fn read(
         &self,
         (collection, key): (u32, &[u8]),
@@ -414,14 +422,14 @@ impl Replica {
         Ok(found.map(|found| found.value))
     }
 
-    /// Ends it at once: nothing of it is written or heard from now on.
+    /// Kills the replica: it writes and sends nothing from now on.
     pub fn kill(&self) {
         self.wires.running().remove(&self.id);
         self.is_dead.cancel();
         for task in &self.tasks {
             task.abort();
         }
-        // What it still does, it does for itself.
+        // Its remaining work has no visible effect.
         let group = Arc::clone(&self.group);
         tokio::spawn(async move { group.shutdown().await });
     }

@@ -17,7 +17,7 @@ async fn start(opened: &Opened, replica: u64) -> Replica {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         enable_leader_restore: Some(false),
-        // Nobody is there who would answer.
+        // No peer would answer.
         enable_elect: false,
         ..Config::default()
     };
@@ -35,7 +35,7 @@ async fn a_replica_goes_on_from_a_snapshot_after_a_restart_too() {
     let leader = start(&leading, 1).await;
     let node = Member { address: "nowhere".to_owned(), node_id: 2, ..Member::default() };
     leader.initialize(BTreeMap::from([(1, node.clone())])).await.unwrap();
-    // Learners are added to a membership that is committed: the entry behind the first one has been.
+    // Learners are added to a membership that is committed: the entry after the first one has been.
     let leads = |metrics: &RaftMetrics<TypeConfig>| {
         metrics.current_leader == Some(1) && metrics.last_applied.is_some_and(|id| id.index > 0)
     };

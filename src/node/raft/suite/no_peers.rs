@@ -1,6 +1,6 @@
-//! A network without anybody in it.
+//! A network without peers.
 //!
-//! Every call says so with an error, `pre_vote` too: openraft's default for it would grant.
+//! Every call returns an error, `pre_vote` too: openraft's default for it would grant.
 
 use std::{future::Future, io};
 
@@ -16,7 +16,7 @@ use openraft::{
 
 use crate::node::raft::{membership::Member, snapshot::SnapshotData, types::TypeConfig};
 
-/// Makes links to nobody.
+/// Makes links that always fail.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NoPeers;
 

@@ -1,4 +1,4 @@
-//! What is promised of votes and entries when the power or a sync fails.
+//! Durability of votes and entries after a power cut or a failed sync.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! What openraft asks of snapshots.
+//! openraft's requirements for snapshots.
 
-use std::{fs, io, ops::Range, sync::Arc};
+use std::{fs, io, ops::Range, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use openraft::{
@@ -175,9 +175,38 @@ async fn apply(machine: &mut Logged, indexes: Range<u64>) {
     machine.apply(stream::iter(entries)).await.unwrap();
 }
 
+/// A replica does not follow a leader that lacks entries applied here.
+#[tokio::test]
+async fn what_was_applied_is_never_cut() {
+    let opened = TestDirectory::new_sim().open();
+    apply(&mut Logged::new(&opened), 0..5).await;
+    let mut store = opened.store.clone();
+    append(&mut store, blank(5)).await;
+    let id = |index| LogId { term: 1, index };
+    store.truncate_after(Some(to_log_id(id(2)))).await.unwrap_err();
+    assert!(store.contradiction().get().is_some());
+    assert_eq!(opened.shard.log_state().last, Some(id(5)));
+    store.truncate_after(Some(to_log_id(id(4)))).await.unwrap();
+    assert_eq!(opened.shard.log_state().last, Some(id(4)));
+}
+
 async fn snapshot_of(machine: &mut Logged) -> SnapshotOf<TypeConfig, SnapshotData> {
     let mut builder = machine.try_create_snapshot_builder(true).await.unwrap();
     builder.build_snapshot().await.unwrap()
+}
+
+/// The task that asks for it also applies writes, and asks every second while a follower is down.
+#[tokio::test]
+async fn the_last_snapshot_does_not_wait_for_the_next_checkpoint() {
+    let opened = TestDirectory::new_sim().open();
+    let mut machine = Logged::new(&opened);
+    apply(&mut machine, 0..5).await;
+    snapshot_of(&mut machine).await;
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let _busy = opened.driver.as_ref().unwrap().checkpointer().run(move |_| released.recv());
+    let last = tokio::time::timeout(Duration::from_secs(30), machine.get_current_snapshot()).await;
+    drop(release);
+    assert!(last.unwrap().unwrap().is_some());
 }
 
 #[tokio::test]
@@ -201,7 +230,7 @@ async fn a_snapshot_that_is_not_what_is_said_of_it_changes_nothing() {
     let names = place.disk.list(&place.dir).unwrap();
     assert!(names.iter().all(|name| !name.to_string_lossy().ends_with(".history")), "{names:?}");
     assert_eq!(opened.shard.applied().0, Some(LogId { term: 1, index: 2 }));
-    // The one that is what it is said to be is taken.
+    // The snapshot that matches its metadata is accepted.
     machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
     assert_eq!(opened.shard.applied().0, Some(LogId { term: 1, index: 9 }));
     apply(&mut machine, 10..12).await;
@@ -242,4 +271,20 @@ async fn the_own_vote_and_what_stands_behind_a_snapshot_stay() {
     let state = store.get_log_state().await.unwrap();
     assert_eq!(state.last_purged_log_id, Some(last));
     assert_eq!(opened.shard.applied().0, Some(LogId { term: 1, index: 9 }));
+}
+
+/// openraft asks for it about once a second as long as a node is away, and applies nothing meanwhile.
+#[tokio::test]
+async fn the_last_snapshot_is_there_while_a_checkpoint_is_written() {
+    let opened = TestDirectory::new_sim().open();
+    let mut machine = Logged::new(&opened);
+    apply(&mut machine, 0..10).await;
+    snapshot_of(&mut machine).await;
+    let (finish, finishes) = std::sync::mpsc::channel::<()>();
+    let writing = opened.driver.as_ref().unwrap().checkpointer().run(move |_| finishes.recv());
+    let asked = tokio::time::timeout(Duration::from_secs(10), machine.get_current_snapshot());
+    let snapshot = asked.await.expect("it waits for the checkpoint").unwrap().unwrap();
+    assert_eq!(snapshot.meta.last_log_id, Some(to_log_id(LogId { term: 1, index: 9 })));
+    finish.send(()).unwrap();
+    writing.await.unwrap().unwrap();
 }

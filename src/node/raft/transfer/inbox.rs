@@ -1,4 +1,4 @@
-//! Where the files of a snapshot lie until all of them are there.
+//! Stores the files of a snapshot until all have arrived.
 
 use std::{
     collections::BTreeSet,
@@ -41,14 +41,14 @@ fn is_plain(name: &str) -> bool {
 }
 
 impl Inbox {
-    /// Opens the directory for an offer: what belongs to another one is removed, the rest is kept.
+    /// Opens the directory for an offer. Removes the files of other offers, and keeps the rest.
     ///
     /// # Errors
-    /// `InvalidInput` for names that are none, `StorageFull`, and those of the disk.
+    /// `InvalidInput` for invalid names, `StorageFull`, and the errors of the disk.
     pub(in crate::node::raft) fn open(dir: PathBuf, offer: &[File]) -> io::Result<Self> {
         let names: BTreeSet<&str> = offer.iter().map(|file| file.name.as_str()).collect();
         if names.len() != offer.len() || !names.iter().all(|name| is_plain(name)) {
-            return Err(refused("the names of the files are none of a snapshot"));
+            return Err(refused("the snapshot has invalid file names"));
         }
         match RealDisk.create_dir(&dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -74,7 +74,7 @@ impl Inbox {
                 RealDisk.create(&path)?;
                 held = 0;
             }
-            // The list has an owner of its own.
+            // The list needs its own copy.
             files.push(Arriving { name: name.clone(), bytes: *bytes, held });
         }
         let inbox = Self { dir, files, open: None };
@@ -82,7 +82,7 @@ impl Inbox {
         Ok(inbox)
     }
 
-    /// The files are here once more while they are installed.
+    /// Installation needs space for a second copy of the files.
     fn check_room(&self) -> io::Result<()> {
         let all: u64 = self.files.iter().map(|file| file.bytes).sum();
         let missing = all - self.held().iter().sum::<u64>();
@@ -104,10 +104,10 @@ impl Inbox {
         &self.dir
     }
 
-    /// Adds what follows in a file.
+    /// Appends the next bytes of a file.
     ///
     /// # Errors
-    /// `InvalidInput` for anything else, and those of the disk.
+    /// `InvalidInput` for anything else, and the errors of the disk.
     pub(in crate::node::raft) fn write(&mut self, piece: &Piece) -> io::Result<()> {
         let number = piece.file as usize;
         let file = self.files.get_mut(number).ok_or_else(|| refused("a piece of no file"))?;
@@ -136,7 +136,7 @@ impl Inbox {
 /// Removes the directory with what is in it, if it is there.
 ///
 /// # Errors
-/// Those of the disk.
+/// Errors of the disk.
 pub(in crate::node::raft) fn remove(dir: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,9 +1,10 @@
 //! Snapshots on their way from a leader to a replica, as files.
 //!
-//! The leader offers its files, the replica says which bytes it has, and gets the rest ([`send`]). They lie in a
-//! directory beside the shard's ([`inbox`]) until all are there; then they are verified, made durable and installed
-//! as one ([`Group::receive`](super::Group::receive)). After a break the next offer goes on: a file's name says which log it is of, and what is
-//! written in a log never changes.
+//! The leader offers its files, the replica says which bytes it has, and gets the rest ([`send`]).
+//! They lie in a directory beside the shard's ([`inbox`]) until all are there; then they are
+//! verified, made durable and installed as one ([`Group::receive`](super::Group::receive)). After a
+//! break the next offer continues: a file's name says which log it is of, and what is written in a
+//! log never changes.
 
 pub(super) mod inbox;
 mod send;
@@ -20,9 +21,9 @@ pub(super) use send::send;
 const PIECE_BYTES: usize = 1 << 20;
 /// Messages that are read before the connection takes them.
 const PIECES_AHEAD: usize = 4;
-/// A replica says so often that it is at work.
+/// Interval at which a receiving replica reports progress.
 pub(super) const WORKING_EVERY: Duration = Duration::from_secs(1);
-/// One that says nothing for so long is given up.
+/// A transfer is aborted if the replica is silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// How far a replica is with the last snapshot that it was sent.
@@ -38,7 +39,7 @@ pub(super) enum Transfer {
 #[derive(Debug, Default)]
 pub(super) struct Transfers(Mutex<BTreeMap<u64, Transfer>>);
 
-/// A transfer under way; it is forgotten when this is dropped, unless it was done.
+/// A transfer in progress; it is forgotten when this is dropped, unless it was done.
 struct Begun<'a> {
     transfers: &'a Transfers,
     replica: u64,

@@ -23,7 +23,7 @@ use crate::{
 /// Sends a snapshot to a replica; returns its vote once the replica has it.
 ///
 /// # Errors
-/// That the replica does not answer, or why it refuses. What it was sent is kept there.
+/// The replica does not answer, or refuses. It keeps the bytes that it has received.
 pub(in crate::node::raft) async fn send(
     link: &Link,
     transfers: &Transfers,
@@ -35,7 +35,7 @@ pub(in crate::node::raft) async fn send(
     let (shard, replica, bytes) = (to.shard, to.replica, copy.version.bytes);
     let begun = transfers.begin(replica, last.index());
     let files = copy.parts.iter().map(|part| {
-        // The offer has an owner of its own.
+        // The offer needs its own copy.
         snapshot_request::File { name: part.name.clone(), bytes: part.len }
     });
     let offer = snapshot_request::Offer {
@@ -64,7 +64,7 @@ pub(in crate::node::raft) async fn send(
     };
     let held_bytes: u64 = held.iter().sum();
     info!(shard, replica, bytes, held_bytes, "a snapshot is sent");
-    // Ends with the last piece, or when nobody takes them.
+    // Ends with the last piece, or when the receiver is dropped.
     tokio::task::spawn_blocking(move || {
         if let Err(error) = read(&copy, &held, &requests) {
             warn!(shard, replica, %error, "a snapshot could not be read");
@@ -91,7 +91,7 @@ async fn next(
     reply.and_then(|reply| reply.result).ok_or_else(|| unreachable("a transfer broke off"))
 }
 
-/// Reads what the replica has not got.
+/// Reads the bytes that the replica lacks.
 fn read(
     copy: &ShardCopy,
     held: &[u64],

@@ -1,7 +1,8 @@
 //! The gets of one stream.
 //!
-//! Where other nodes must confirm that a read is new enough, many gets wait for that at once. Their values are then read
-//! one after another, so that a stream never has more of them in memory than it may.
+//! If other nodes must confirm that a read is new enough, many gets wait for that at once. Their
+//! values are then read one after another, so that a stream never has more of them in memory than
+//! it may.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::node::{
     },
 };
 
-/// What is read.
+/// A read request.
 pub(super) enum Read {
     One(v1::GetRequest),
     Many(v1::MultiGetRequest),
@@ -27,14 +28,14 @@ pub(super) enum Read {
 /// Answers the gets of one stream.
 #[derive(Clone)]
 pub(super) struct Reads {
-    context: Context,
+    context: Arc<Context>,
     bytes: Arc<Semaphore>,
     turn: Arc<Mutex<()>>,
 }
 
 impl Reads {
-    /// Returns the gets of a stream that has room for so many bytes.
-    pub(super) fn new(context: Context, bytes: Arc<Semaphore>) -> Self {
+    /// Returns the gets of a stream that has room for this many bytes.
+    pub(super) fn new(context: Arc<Context>, bytes: Arc<Semaphore>) -> Self {
         Self { context, bytes, turn: Arc::default() }
     }
 
@@ -61,7 +62,7 @@ impl Reads {
         responder.send(read.map_err(of_a_read));
     }
 
-    /// Waits until what is read is new enough; returns where it is.
+    /// Waits until this replica is fresh enough for the read; returns its route.
     async fn wait(&self, read: &Read) -> Result<Arc<Route>, Failure> {
         let context = &self.context;
         let (collection, consistency) = match read {

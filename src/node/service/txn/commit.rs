@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use prkdb_proto::v1::{self, commit_txn_request::Part};
-use prkdb_types::{ErrorCode, Isolation, ProducerStamp, limits, transaction::RangeRead};
+use prkdb_types::{
+    ErrorCode, Isolation, ProducerStamp, batch::check_key, limits, transaction::RangeRead,
+};
 
 use super::snapshots::Kept;
 use crate::{
@@ -14,7 +16,7 @@ use crate::{
         security::Action,
         service::{context::Context, convert},
     },
-    storage::sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest, check_key},
+    storage::sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest},
 };
 
 /// The failure of a transaction whose keys lie in two shards.
@@ -46,13 +48,13 @@ pub(super) fn bounds(range: Option<&v1::KeyRange>) -> (Bound<Bytes>, Bound<Bytes
     (from, to)
 }
 
-/// What is gathered of the parts.
+/// State collected from the parts of a commit.
 struct Gathered<'a> {
     context: &'a Context,
     /// The shard of everything seen so far.
     shard: Option<u32>,
     producer: Option<ProducerStamp>,
-    /// The snapshot that it rests on.
+    /// The snapshot that it depends on.
     kept: Option<Kept>,
     transaction: Transaction,
 }
@@ -77,7 +79,7 @@ pub(super) fn request(
             let basis = Basis::Snapshot(Arc::clone(&kept.snapshot));
             (Some(kept), basis)
         }
-        // It may be the repeat of a commit that let the snapshot go.
+        // It may be the repeat of a commit that released the snapshot.
         Some(Err(_)) => (None, Basis::Lost),
     };
     let timestamp_ms =

@@ -18,16 +18,16 @@ use crate::{
     storage::{ShardSnapshot, kv::catalog::CollectionEntry},
 };
 
-/// How long one is kept after its last use.
+/// How long a snapshot is kept after its last use.
 pub(super) const IDLE: Duration = Duration::from_secs(30);
-/// How long one is kept in any case.
-const AGE_MAX: Duration = Duration::from_mins(5);
-/// How many are kept.
+/// Maximum age of a snapshot.
+pub(super) const AGE_MAX: Duration = Duration::from_mins(5);
+/// Maximum number of snapshots.
 pub(super) const SNAPSHOTS_MAX: usize = 1024;
-/// How often those are looked for that are not to be kept any more.
+/// Interval of checks for expired snapshots.
 const SWEEP: Duration = Duration::from_secs(5);
 
-/// Those that are kept, by the number that a client has.
+/// The snapshots, by the number that their client has.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots(Mutex<BTreeMap<u64, OpenSnapshot>>);
 
@@ -38,7 +38,7 @@ struct OpenSnapshot {
     used: Instant,
 }
 
-/// One of them.
+/// A client's snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
     /// The shard it is of.
@@ -47,11 +47,13 @@ pub(super) struct Kept {
     pub(super) snapshot: Arc<ShardSnapshot>,
     /// The highest number of a collection that there was when it was taken.
     pub(super) last_collection: u32,
+    /// The user who began the transaction. For others the snapshot does not exist.
+    pub(super) owner: Arc<str>,
 }
 
 impl Kept {
-    /// Refuses a collection that was created later: one of its name may have been dropped for it, which the
-    /// snapshot has.
+    /// Refuses a collection created after the snapshot, which may contain a dropped one of the same
+    /// name.
     pub(super) fn check_collection(&self, collection: &CollectionEntry) -> Result<(), Failure> {
         if collection.id <= self.last_collection {
             return Ok(());
@@ -81,7 +83,7 @@ impl Snapshots {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps one; returns its number.
+    /// Stores a snapshot; returns its number.
     pub(super) fn keep(&self, kept: Kept, now: Instant) -> Result<u64, Failure> {
         let drawn = getrandom::u64().map_err(|error| {
             Failure::new(ErrorCode::Internal, format!("draw the number of a snapshot: {error}"))
@@ -93,34 +95,40 @@ impl Snapshots {
         }
         if open.len() >= SNAPSHOTS_MAX {
             let name = names::TXN_SNAPSHOTS;
-            let message = format!("{SNAPSHOTS_MAX} transactions are under way ({name})");
+            let message = format!("{SNAPSHOTS_MAX} transactions are open ({name})");
             return Err(Failure::new(ErrorCode::Overloaded, message));
         }
         open.insert(id, OpenSnapshot { kept, began: now, used: now });
         Ok(id)
     }
 
-    /// Returns one, which is kept for longer by that.
-    pub(super) fn find(&self, id: u64, now: Instant) -> Result<Kept, Failure> {
+    /// Returns a snapshot, and resets its idle time.
+    pub(super) fn find(&self, id: u64, owner: &str, now: Instant) -> Result<Kept, Failure> {
         let mut open = self.open();
-        let found = open.get_mut(&id).filter(|open| !open.is_over(now)).ok_or_else(|| gone(id))?;
+        let found = open
+            .get_mut(&id)
+            .filter(|open| !open.is_over(now) && *open.kept.owner == *owner)
+            .ok_or_else(|| gone(id))?;
         found.used = now;
         // The clone counts a reference.
         Ok(found.kept.clone())
     }
 
-    /// Lets those go that are over.
+    /// Releases expired snapshots.
     fn sweep_at(&self, now: Instant) {
         self.open().retain(|_, open| !open.is_over(now));
     }
 
-    /// Lets one go.
-    pub(super) fn let_go(&self, id: u64) {
-        self.open().remove(&id);
+    /// Releases a snapshot.
+    pub(super) fn let_go(&self, id: u64, owner: &str) {
+        let mut open = self.open();
+        if open.get(&id).is_some_and(|open| *open.kept.owner == *owner) {
+            open.remove(&id);
+        }
     }
 }
 
-/// Lets those go that are over, again and again.
+/// Releases expired snapshots periodically.
 pub(super) async fn sweep(snapshots: Arc<Snapshots>) {
     let mut ticks = tokio::time::interval(SWEEP);
     loop {
@@ -134,7 +142,12 @@ mod tests {
     use super::*;
 
     fn one() -> Kept {
-        Kept { shard: 1, snapshot: Arc::new(ShardSnapshot::default()), last_collection: 0 }
+        Kept {
+            shard: 1,
+            snapshot: Arc::new(ShardSnapshot::default()),
+            last_collection: 0,
+            owner: "ann".into(),
+        }
     }
 
     #[test]
@@ -145,11 +158,14 @@ mod tests {
         let mut now = began;
         for _ in 0..4 {
             now += IDLE / 2;
-            assert_eq!(snapshots.find(used, now).unwrap().shard, 1);
+            assert_eq!(snapshots.find(used, "ann", now).unwrap().shard, 1);
         }
-        let gone = |id| snapshots.find(id, now).unwrap_err().code == ErrorCode::SnapshotGone;
+        let gone = |id| snapshots.find(id, "ann", now).unwrap_err().code == ErrorCode::SnapshotGone;
         assert!(gone(idle));
-        snapshots.let_go(used);
+        snapshots.find(used, "bob", now).unwrap_err();
+        snapshots.let_go(used, "bob");
+        snapshots.find(used, "ann", now).unwrap();
+        snapshots.let_go(used, "ann");
         assert!(gone(used));
     }
 
@@ -158,7 +174,7 @@ mod tests {
         let (snapshots, began) = (Snapshots::default(), Instant::now());
         let used = snapshots.keep(one(), began).unwrap();
         let mut now = began;
-        while snapshots.find(used, now).is_ok() {
+        while snapshots.find(used, "ann", now).is_ok() {
             now += IDLE / 2;
         }
         let kept = now - began;

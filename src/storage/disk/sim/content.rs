@@ -1,4 +1,4 @@
-//! What one simulated file holds.
+//! The content of a simulated file.
 //!
 //! Pages are shared between all images of a disk and copied when one is written. A page that is not
 //! there reads as zeros and has no blocks; an allocated one has blocks and counts as used room.
@@ -171,7 +171,7 @@ impl Content {
         self.len = self.len.max(from + len);
     }
 
-    /// Turns one bit over; does nothing behind the end.
+    /// Turns one bit over; does nothing after the end.
     pub(super) fn flip(&mut self, position: usize, bit: u8) {
         if position < self.len {
             let (page, within) = split(position);

@@ -21,16 +21,16 @@ pub enum Calls {
     Names,
 }
 
-/// What happens instead of the call.
+/// The effect of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// EIO. A write has written nothing; what a sync covered stays in doubt for ever.
+    /// EIO. A write has written nothing; what a sync covered stays in doubt forever.
     Io,
     /// ENOSPC, as [`Failure::Io`].
     Full,
     /// EDQUOT, as [`Failure::Io`].
     Quota,
-    /// EINTR. A read or write struck once goes on by itself, as the contract says.
+    /// EINTR. A read or write struck once continues by itself, as the contract says.
     Interrupted,
     /// The first half is written, the rest refused with `WriteZero`. Strikes writes only.
     ShortWrite,
@@ -54,7 +54,7 @@ pub struct Fault {
     pub calls: Calls,
     /// Which of them it strikes, counted from 1 at the next one.
     pub nth: u64,
-    /// What happens.
+    /// Its effect.
     pub failure: Failure,
     /// How often.
     pub repeat: Repeat,
@@ -89,7 +89,7 @@ impl Calls {
     }
 }
 
-/// What a call is to do.
+/// The effect of the faults on one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Go,

@@ -69,7 +69,7 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize> {
-        // A position that no file reaches is behind the end of this one.
+        // A position that no file reaches is after the end of this one.
         let position = usize::try_from(position).unwrap_or(usize::MAX);
         self.disk.lock().look(|state| Ok(state.content(self.inode)?.read(position, into)))
     }

@@ -1,4 +1,4 @@
-//! What is left of a simulated disk after a power cut.
+//! The state of a simulated disk after a power cut.
 //!
 //! Each pending change survives or is lost by itself, within an order that file systems keep: the
 //! changes of one name, and the changes of one file's length and blocks, survive only together with
@@ -19,9 +19,9 @@ pub enum Loss {
     None,
     /// Nothing that was not synced survives.
     All,
-    /// Of the unsynced changes this one survives, with the earlier ones it rests on.
+    /// Of the unsynced changes this one survives, with the earlier ones it depends on.
     Only(usize),
-    /// Of the unsynced changes this one is lost, with the later ones that rest on it.
+    /// Of the unsynced changes this one is lost, with the later ones that depend on it.
     AllBut(usize),
     /// Each survives by the fall of a coin; the seed decides the coins and how they are weighted.
     Coins(u64),
@@ -69,7 +69,7 @@ impl Image {
     }
 }
 
-/// What must survive in order.
+/// Changes that survive only in order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Chain {
     Blocks(Inode),

@@ -1,4 +1,4 @@
-//! What a simulated disk holds at one moment: what is durable, what is seen, and the changes between.
+//! The state of a simulated disk: durable content, visible content, and pending changes.
 //!
 //! Every inode has two forms, the durable one and the one the process sees; the second is the first
 //! with all pending changes. A sync moves changes from the list into the durable form. All maps are
@@ -173,7 +173,7 @@ impl State {
     }
 
     /// Makes every change of a directory durable, and the earlier ones of other directories that
-    /// those rest on.
+    /// those depend on.
     pub(super) fn sync_dir(&mut self, dir: Inode) -> io::Result<()> {
         self.names(dir)?;
         let mut wanted: BTreeSet<(Inode, OsString)> = BTreeSet::new();
@@ -304,7 +304,7 @@ impl State {
         Ok(())
     }
 
-    /// Notes that a sync of the file failed: what it covered stays in doubt for ever.
+    /// Notes that a sync of the file failed: what it covered stays in doubt forever.
     pub(super) fn fail_sync(&mut self, inode: Inode) {
         for change in &mut self.pending {
             if let Change::File { inode: of, stuck, .. } = change

@@ -126,7 +126,7 @@ fn changes_of_one_name_survive_in_order() {
     let file = disk.create(path("a")).unwrap();
     put(&*file, 0, b"2").unwrap();
     file.sync_data().unwrap();
-    // The second creation rests on the removal; were it free, it would find the name taken.
+    // The second creation depends on the removal; were it free, it would find the name taken.
     let only = disk.crash_image(Loss::Only(1));
     assert_eq!(content(&only, "a").unwrap(), b"2");
     let all_but = disk.crash_image(Loss::AllBut(0));

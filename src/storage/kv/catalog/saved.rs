@@ -1,6 +1,9 @@
 //! The catalogue in a checkpoint: each row as the command that would make it, and the versions beside.
 
-use prkdb_types::{ShardCommand, command::PartitionPut};
+use prkdb_types::{
+    ShardCommand,
+    command::{CollectionProperties, PartitionPut, PreferredLeader},
+};
 
 use super::{Catalog, Subject};
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
@@ -8,9 +11,15 @@ use crate::checkpoint::codec::{Malformed, Put as _, Take};
 impl Catalog {
     /// Adds the catalogue to a section.
     pub(crate) fn save(&self, to: &mut Vec<u8>) {
-        to.put_number(self.collections.len() as u64);
+        to.put_number((self.collections.len() + self.leaders.len() + self.properties.len()) as u64);
         for entry in self.collections.values() {
             to.put_bytes(&entry.command().to_record());
+        }
+        for (shard, node) in &self.leaders {
+            to.put_bytes(&PreferredLeader { shard: *shard, node: *node }.to_record());
+        }
+        for (collection, properties) in self.properties.clone() {
+            to.put_bytes(&CollectionProperties { collection, properties }.into_record());
         }
         to.put_number(self.partitions.len() as u64);
         for put in self.partitions.values() {
@@ -39,7 +48,16 @@ impl Catalog {
     pub(crate) fn load(from: &mut Take<'_>) -> Result<Self, Malformed> {
         let mut catalog = Self::default();
         for _ in 0..from.count()? {
-            let command = ShardCommand::parse_record(from.bytes()?).map_err(|_| Malformed)?;
+            let record = from.bytes()?;
+            if let Some(leader) = PreferredLeader::parse_record(record) {
+                catalog.prefer(leader);
+                continue;
+            }
+            if let Some(properties) = CollectionProperties::parse_record(record) {
+                catalog.set_properties(properties);
+                continue;
+            }
+            let command = ShardCommand::parse_record(record).map_err(|_| Malformed)?;
             catalog.apply(&command).map_err(|_| Malformed)?;
         }
         for _ in 0..from.count()? {

@@ -1,16 +1,18 @@
-//! What applying did beside the state itself.
+//! Side effects of applying entries.
 
 use std::collections::BTreeMap;
 
-/// What became of records: for the index of streams, and for cleaning.
+/// Changes to records: for the index of streams, and for cleaning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// Partitions that are no longer hosted.
     pub removed: Vec<u32>,
-    /// Partitions that begin later, and where.
+    /// Trimmed partitions, with their new log start.
     pub trimmed: Vec<(u32, u64)>,
     /// Partitions that are hosted from now on or anew, and whether their age matters.
     pub marked: Vec<(u32, bool)>,
+    /// Partitions whose older records may go from now on, where a later one has the key.
+    pub compacted: Vec<u32>,
     /// By segment, records that are not the latest of their key any more, where such may go.
     pub replaced: BTreeMap<u32, u64>,
     /// By segment, tombstones that may go one day.
@@ -18,7 +20,7 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// Returns whether nothing became of any.
+    /// Returns whether there are no effects.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -1,4 +1,4 @@
-//! What the state tells of itself.
+//! Queries of the applied state.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl State {
         if self.chain.term == term { self.chain.sequence } else { 0 }
     }
 
-    /// Returns which keys lost their value of late.
+    /// Returns the recently deleted keys.
     pub fn removals(&self) -> &Removals {
         &self.removals
     }
@@ -89,8 +89,7 @@ impl State {
         self.indexes.values().filter_map(|index| index.due.next_ms()).min()
     }
 
-    /// Returns keys that are expired at a time, of one partition, with their versions: some of those
-    /// there are, those that were so first.
+    /// Returns the earliest expired keys of one partition, with their versions.
     pub fn expired(&self, time_ms: i64, keys_max: usize, bytes_max: usize) -> Option<Expired> {
         let due = self.indexes.iter().filter(|(_, index)| !index.due.is_empty());
         let (_, collection, index) = due
@@ -99,7 +98,7 @@ impl State {
         let mut expired = index.due.expired(time_ms);
         let mut found: Option<Expired> = None;
         let mut bytes = 0;
-        // Keys of other partitions are passed over: they are the next ones.
+        // Keys of other partitions are skipped: they are the next ones.
         for key in expired.by_ref().take(4 * keys_max) {
             let Some(leaf) = index.tree.get(key) else { continue };
             let partition = leaf.partition;
@@ -116,7 +115,7 @@ impl State {
         found
     }
 
-    /// Returns the keys of a collection that expire behind a time and up to another.
+    /// Returns the keys of a collection that expire after a time and up to another.
     pub fn expired_between(
         &self,
         collection: u32,

@@ -1,6 +1,6 @@
 //! The applied state in a checkpoint.
 //!
-//! Small things are encoded while the state stands still; of each key index its root is taken, which
+//! Small things are encoded under the state's lock; of each key index its root is taken, which
 //! copies nothing, and encoded beside the writer.
 
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub(crate) struct SavedState {
     pub(crate) roots: Vec<(u32, Root)>,
 }
 
-/// What a section of the state begins with.
+/// The header of a state section.
 pub(crate) struct Head {
     /// The entry.
     pub(crate) applied: LogId,
@@ -66,7 +66,7 @@ impl Head {
 }
 
 impl State {
-    /// Returns the state as it is; `None` where nothing is applied.
+    /// Returns the state as it is; `None` if nothing is applied.
     pub(crate) fn save(&self) -> Option<SavedState> {
         let applied = self.applied?;
         let mut section = Vec::new();
@@ -139,7 +139,7 @@ impl State {
             state.index_bytes += index.bytes();
             state.indexes.insert(collection, index);
         }
-        // Keys of a collection without an index are nobody's.
+        // Keys of a collection without an index are invalid.
         if !keys.is_empty() {
             return Err(Malformed);
         }

@@ -1,7 +1,7 @@
-//! Where two trees differ, one of which came of the other.
+//! Finds differences between two versions of a tree.
 //!
-//! The writer copies only what it changes, so most pages of an old root are pages of the new one too: they
-//! are passed over without looking at their keys.
+//! The writer copies only what it changes, so most pages of an old root are pages of the new one
+//! too: they are skipped without looking at their keys.
 
 use std::{cmp::Ordering, ops::Bound};
 

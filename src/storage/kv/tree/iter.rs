@@ -13,7 +13,7 @@ use super::{Leaf, Root, page::LeafPage};
 #[derive(Clone, Debug)]
 pub struct Iter {
     root: Root,
-    // The ranks not given out yet: `first..end`.
+    // The ranks not returned yet: `first..end`.
     first: usize,
     end: usize,
     front: Option<LeafPosition>,
@@ -64,7 +64,7 @@ impl Iter {
         Some(leaf)
     }
 
-    /// Passes over pages that come next in both, where both are between two pages.
+    /// Skips pages that come next in both, where both are between two pages.
     pub(super) fn skip_shared(&mut self, other: &mut Self) {
         while self.is_between_pages() || other.is_between_pages() {
             let (Some(mine), Some(theirs)) = (self.locate(self.first), other.locate(other.first))
@@ -99,7 +99,7 @@ impl Iter {
 }
 
 impl LeafPosition {
-    /// Returns the entry behind this one, if the page has it.
+    /// Returns the entry after this one, if the page has it.
     fn next(mut self) -> Option<Self> {
         self.index += 1;
         (self.index < self.page.len()).then_some(self)

@@ -14,8 +14,9 @@
 //! heads are compared in full. All heads of a page are compared, one after the other: they lie in eight
 //! cache lines that are fetched at once, where each step of a binary search would wait for the one before.
 //!
-//! Heads and starts are part of the page, not vectors of their own: whoever comes from the page above has
-//! one address to wait for, not two. They take the room of a full page in one that is not.
+//! Heads and starts are part of the page, not vectors of their own: a lookup that comes from the
+//! page above has one address to wait for, not two. They take the room of a full page in one that
+//! is not.
 
 #![expect(
     clippy::indexing_slicing,
@@ -34,14 +35,14 @@ const GROWTH: usize = 16;
 /// The buffer of keys grows by this many bytes at a time.
 const BYTES_GROWTH: usize = 1024;
 
-/// In this order: what is looked at first lies together.
+/// The field order keeps the first accesses close together.
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Keys<const SLOT: usize> {
     len: usize,
     prefix_len: usize,
     bytes: Vec<u8>,
-    /// Behind the last one are heads that are not less than any.
+    /// Unused heads have the maximum value.
     heads: [Head; KEYS_MAX],
     starts: [u32; KEYS_MAX],
 }

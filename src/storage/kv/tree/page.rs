@@ -40,7 +40,7 @@ pub(super) enum Page {
     Inner(Arc<InnerPage>),
 }
 
-/// In this order: what is looked at first lies together.
+/// The field order keeps the first accesses close together.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub(super) struct LeafPage {
@@ -48,7 +48,7 @@ pub(super) struct LeafPage {
     keys: Keys<LEAF_SLOT_BYTES>,
 }
 
-/// In this order: what is looked at first lies together.
+/// The field order keeps the first accesses close together.
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct InnerPage {
@@ -135,7 +135,7 @@ impl Page {
         }
     }
 
-    /// Shows the entries below the page, in the order of their keys.
+    /// Visits the entries below the page, in the order of their keys.
     pub(super) fn for_each(&self, see: &mut impl FnMut(Leaf)) {
         match self {
             Self::Leaf(page) => {
@@ -186,7 +186,7 @@ impl Page {
         }
     }
 
-    /// Sets a key's entry; returns the one before, and what must go beside this page.
+    /// Sets a key's entry; returns the one before, and the new sibling after a split.
     pub(super) fn insert(
         &mut self,
         key: &[u8],

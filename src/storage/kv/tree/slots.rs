@@ -1,5 +1,5 @@
-//! What a leaf page knows of each key: the position of its record in the log (24 bytes), and when it expires (8 bytes,
-//! in pages with a key that expires).
+//! The data of each key in a leaf page: the position of its record in the log (24 bytes), and when
+//! it expires (8 bytes, in pages with a key that expires).
 
 #![expect(
     clippy::indexing_slicing,
@@ -13,10 +13,10 @@ use super::{
     keys::{clone_entries, grow_by_one},
 };
 
-/// Bytes of a leaf without when it expires.
+/// Bytes of a leaf without its expiry.
 pub(super) const LEAF_SLOT_BYTES: usize = 24;
 
-/// A leaf without when it expires.
+/// A leaf without its expiry.
 pub(super) type LeafSlot = [u8; LEAF_SLOT_BYTES];
 
 /// Returns the bytes of a leaf.
@@ -39,7 +39,7 @@ pub(super) fn leaf_of(slot: &LeafSlot, expires_ms: i64) -> Leaf {
     Leaf { segment, position, start, partition, version, expires_ms }
 }
 
-/// When the keys of a page expire, in the order of the keys; nothing where none does.
+/// When the keys of a page expire, in the order of the keys; nothing if none does.
 #[derive(Debug, Default)]
 pub(super) struct Expiries(Vec<i64>);
 
@@ -48,7 +48,7 @@ impl Expiries {
         self.0.get(index).copied().unwrap_or(NEVER)
     }
 
-    /// Says when a key expires that was there. The page has `len` keys.
+    /// Sets the expiry of an existing key. The page has `len` keys.
     pub(super) fn replace(&mut self, index: usize, expires_ms: i64, len: usize) {
         self.begin_if(expires_ms != NEVER, len);
         if let Some(at) = self.0.get_mut(index) {
@@ -56,7 +56,7 @@ impl Expiries {
         }
     }
 
-    /// Says when a key expires that is put before the one at `index`. The page had `len` keys.
+    /// Inserts the expiry of a new key at `index`. The page had `len` keys.
     pub(super) fn insert(&mut self, index: usize, expires_ms: i64, len: usize) {
         self.begin_if(expires_ms != NEVER, len);
         if !self.0.is_empty() || expires_ms != NEVER {
@@ -77,7 +77,7 @@ impl Expiries {
         if some.iter().all(|at| *at == NEVER) { Self::default() } else { Self(clone_entries(some)) }
     }
 
-    /// Returns those of two pages with so many keys.
+    /// Returns those of two pages with this many keys.
     pub(super) fn concat(
         (left, left_len): (&Self, usize),
         (right, right_len): (&Self, usize),

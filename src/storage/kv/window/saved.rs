@@ -25,7 +25,7 @@ impl Windows {
         sections
     }
 
-    /// Adds the windows of a section behind those that are there.
+    /// Adds the windows of a section after those that are there.
     pub(crate) fn load(&mut self, mut from: Take<'_>) -> Result<(), Malformed> {
         while !from.is_empty() {
             let (key, mut touched) = Touched::load(&mut from)?;

@@ -1,5 +1,5 @@
-//! Which segments make up the log: from the newest with a valid page back by what each names, to the first
-//! or to the one that a checkpoint was taken in. Which ones lie before that, its manifest says.
+//! Finds the segments of the log, by following predecessors from the newest valid page to the first
+//! segment, or to that of the checkpoint. The manifest lists earlier ones.
 
 use std::path::Path;
 

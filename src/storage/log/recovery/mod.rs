@@ -3,14 +3,14 @@
 //! 1. *Survey*: the files of the directory and their first pages.
 //! 2. *Chain*: from the newest segment with a valid page back to the first. A segment that another
 //!    one names and that cannot be read was synced once: corruption.
-//! 3. *Scan*: every entry in order, from the first or from behind a checkpoint, to the first place b
+//! 3. *Scan*: every entry in order, from the first or from after a checkpoint, to the first place b
 //!    where chain or checksum fails.
-//! 4. *Behind b*: all that looks like a header there. W is the highest watermark seen anywhere.
+//! 4. *After b*: all that looks like a header there. W is the highest watermark seen anywhere.
 //! 5. *Judge*: if W lies above the last entry before b, something that was synced is missing: the
-//!    log is refused and nothing is changed. Otherwise what stands at b is a torn tail.
+//!    log is refused and nothing is changed. Otherwise the bytes at b are a torn tail.
 //! 6. *Settle*: entries above W were perhaps never on disk. They are copied into a new segment,
-//!    synced, and only then is its page written, which cuts the old ones after W. When that is synced
-//!    too, a SYNC entry behind them says so: whoever reads it need not doubt the page.
+//!    synced, and only then is its page written, which cuts the old ones after W. When that is
+//!    synced too, a SYNC entry after them says so: a later recovery need not doubt the page.
 
 mod chain;
 mod checkpointed;
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{StorageError, clock::Rng, disk::Disk, log::header::Lsn};
 
-/// What opening a log found and did.
+/// Statistics of a recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Entries of all kinds that the log has.
@@ -53,17 +53,17 @@ pub struct Recovery {
     pub checkpoint_bytes: u64,
 }
 
-/// What is known of a log beside its files.
+/// Facts about a log from outside its segments.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Evidence<'a> {
     /// This was synced, whatever the files say.
     pub(crate) synced_lsn: Lsn,
-    /// Reading may begin behind a checkpoint.
+    /// Reading may begin after a checkpoint.
     pub(crate) resume: Option<&'a Resume>,
 }
 
-/// A log that was read and found sound, and not yet changed: whoever has several can judge them all
-/// before the first is settled.
+/// A log that was read and found sound, and not yet changed: a caller with several can judge them
+/// all before the first is settled.
 #[derive(Debug)]
 pub struct JudgedLog {
     log: Log,
@@ -84,7 +84,7 @@ impl JudgedLog {
         &self.log
     }
 
-    /// Makes durable what the log will go on from, and cuts what was torn.
+    /// Makes the recovered entries durable, and cuts the torn tail.
     ///
     /// # Errors
     /// [`StorageError::Io`].

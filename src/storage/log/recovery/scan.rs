@@ -1,4 +1,4 @@
-//! Reads a log from its first entry to where it breaks, and looks behind the break.
+//! Reads a log from its first entry to where it breaks, and looks past the break.
 
 mod entries;
 
@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// What the log adds up to.
+/// The result of the scan.
 #[derive(Debug)]
 pub(super) struct Scanned {
     pub(super) segments: Arc<Segments>,
@@ -42,7 +42,7 @@ pub(super) struct Scanned {
     pub(super) above_watermark: Vec<Above>,
     /// Segments of the chain up to the one that holds the watermark.
     pub(super) live: Vec<u64>,
-    /// The newest segment, if it has a page and nothing behind it: the log can go on there.
+    /// The newest segment, if it has a page and nothing after it: the log can continue there.
     pub(super) page_only: Option<u64>,
     pub(super) recovery: Recovery,
 }
@@ -53,7 +53,7 @@ pub(super) struct Above {
     pub(super) header: EntryHeader,
     pub(super) item: Item,
     end: End,
-    /// Vote and purge mark behind it.
+    /// Vote and purge mark after it.
     state: HardState,
 }
 
@@ -102,7 +102,7 @@ struct Scan<'a> {
     above: VecDeque<Above>,
     /// Where reading ended in each segment.
     ends: BTreeMap<u64, u64>,
-    /// Files that have bytes behind where reading ended.
+    /// Files that have bytes after where reading ended.
     dirty: BTreeSet<u64>,
     recovery: Recovery,
 }
@@ -144,7 +144,7 @@ pub(super) fn scan(
     for found in survey.files.values() {
         if let Some(header) = found.header() {
             scan.raise_watermark(header.synced_lsn);
-            // The number was given out, though its entry may be lost.
+            // The number was assigned, though its entry may be lost.
             scan.largest_lsn = scan.largest_lsn.max(header.first_lsn);
         }
     }
@@ -195,19 +195,18 @@ impl Scan<'_> {
         }
     }
 
-    /// Looks at everything behind the end for headers: they tell numbers that were given out, and
-    /// watermarks.
+    /// Searches past the end for headers, which reveal used LSNs and watermarks.
     fn look_behind(&mut self, chain: &[u64], broken: Option<&Break>) -> Result<(), StorageError> {
         let newest = chain.last().copied();
         for (number, found) in &self.survey.files {
             if self.resume.is_some_and(|resume| *number < resume.segment) {
-                // What lies behind its end was there before the checkpoint, and is not above it; one that
-                // the manifest does not name was replaced.
+                // The bytes after its end predate the checkpoint. A segment that the manifest does
+                // not name was replaced.
                 continue;
             }
             let (from, is_tail) = match broken {
                 Some(broken) if broken.segment == *number => (broken.position, true),
-                // What a cut left behind in it was judged when it was cut, but its numbers stay taken.
+                // The entries after a cut were judged at that time, but their LSNs stay used.
                 _ if self.ends.contains_key(number) => {
                     (self.end_of(*number), broken.is_none() && newest == Some(*number))
                 }
@@ -236,7 +235,7 @@ impl Scan<'_> {
         if let Some(broken) = broken {
             return broken.error;
         }
-        // The chain ends before a segment whose page cannot be read: that is where it is missing.
+        // The chain ends before a segment whose page cannot be read: the loss is in that segment.
         let damaged = self.survey.files.iter().find_map(|(number, found)| match found.page {
             Page::Damaged { expected, found: sum } if *number > self.end.segment => {
                 Some((found, expected, sum))
@@ -279,7 +278,7 @@ impl Scan<'_> {
                 segment.seal(end);
             }
         }
-        // The newest segment continues the last settled entry, and nothing was ever written behind
+        // The newest segment continues the last settled entry, and nothing was ever written after
         // its page that is still there.
         let page_only = chain.last().copied().filter(|newest| {
             let follows = chain.len() == followed + 1 && !live.contains(newest);

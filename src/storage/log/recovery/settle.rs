@@ -1,4 +1,4 @@
-//! Makes durable what was perhaps never on disk, and sets aside what cannot be read.
+//! Makes possibly unsynced entries durable, and quarantines unreadable files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,14 +27,14 @@ use crate::{
     },
 };
 
-/// What the scan left to be settled.
+/// The scan's results that need settling.
 #[derive(Debug)]
 pub(super) struct Found {
     /// Valid entries above the watermark.
     pub(super) above: Vec<Above>,
     /// Segments up to the one that holds the watermark.
     pub(super) live: Vec<u64>,
-    /// The newest segment, if the log can go on in it.
+    /// The newest segment, if the log can continue in it.
     pub(super) page_only: Option<u64>,
     /// Vote and purge mark at the watermark.
     pub(super) settled_state: HardState,
@@ -44,7 +44,7 @@ pub(super) struct Found {
 
 /// Files that were prepared and never written.
 struct Unused {
-    /// Those that the log can go on in, with their sizes.
+    /// Those that the log can continue in, with their sizes.
     ready: BTreeMap<u64, u64>,
     /// Those that it cannot.
     spare: BTreeSet<u64>,
@@ -103,7 +103,7 @@ impl Log {
         }
         // Nothing but zeros is no evidence of anything, and a disk may have no other room for a copy.
         self.remove_unused(survey, &unused.all())?;
-        // What is set aside may hold the only evidence of the watermark: the new page has it first.
+        // A quarantined file may hold the only evidence of the watermark: the new page has it first.
         recovery.copied_entries = copies.len() as u64;
         if bug!(SetAsideFirst) {
             self.set_aside(survey, &aside, recovery)?;
@@ -115,7 +115,7 @@ impl Log {
         Ok(())
     }
 
-    /// Goes on in a segment that has a page and nothing else. The page was perhaps never on disk:
+    /// Continues in a segment that has a page and nothing else. The page was perhaps never on disk:
     /// the same bytes are written and synced again.
     fn go_on_in(&mut self, survey: &Survey, number: u64) -> Result<(), StorageError> {
         let Some((found, header)) =
@@ -224,7 +224,7 @@ impl Log {
             .map_err(StorageError::io("write segment header", &active.segment.path))?;
         sync(&active.segment)?;
         if let Some(last) = copies.last() {
-            // Only now: a page that vouched for itself would be believed when it was read before it
+            // Only now: a page that vouched for itself would be trusted when it was read before it
             // was synced, and be gone after the next power cut.
             let lsn = self.next_lsn;
             let committed = self.summary.hard_state.committed;

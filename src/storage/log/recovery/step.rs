@@ -75,7 +75,7 @@ pub(super) fn read_entry(
     if header.lsn <= before.lsn {
         return Ok(Err(Stop::Lsn { after: before.lsn, found: header.lsn }));
     }
-    // The length is under the header's checksum, and is still believed only within the file.
+    // The length is under the header's checksum, and is still trusted only within the file.
     if position + header.total_bytes() > limit {
         return Ok(Err(Stop::End));
     }

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// How it ends what should be there of a file that was cut short.
+/// Suffix of the "expected" text in the error for a file that was cut short.
 pub(super) const PREPARED: &str = ", as it was prepared";
 
 /// One file.
@@ -32,7 +32,7 @@ pub(super) struct Found {
     pub(super) page: Page,
 }
 
-/// What a file's first page is.
+/// The state of a file's first page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     /// A header that verifies.
@@ -55,7 +55,7 @@ pub(super) struct Survey {
     pub(super) largest_number: u64,
 }
 
-/// Looks at every file of the directory.
+/// Examines every file of the directory.
 pub(super) fn survey(
     disk: &dyn Disk,
     dir: &Path,
@@ -161,8 +161,9 @@ impl Survey {
         all.map(|(_, found)| found.path.clone()).collect()
     }
 
-    /// Says that the newest segment of a log is shorter than it was: every file is prepared whole before its page is
-    /// written, and none is cut before it has a successor. `newest` has the last page that can be read.
+    /// Reports that the newest segment of a log is shorter than it was: every file is prepared
+    /// whole before its page is written, and none is cut before it has a successor. `newest` has
+    /// the last page that can be read.
     pub(super) fn cut_short(&self, newest: Option<u64>) -> Option<StorageError> {
         let behind = newest.map_or(0, |newest| newest + 1);
         let mut pages = self.files.range(behind..).map(|(_, found)| found);

@@ -1,4 +1,4 @@
-//! Looks at what lies behind the end of the log: it tells numbers that were given out, and watermarks.
+//! Scans the bytes after the end of the log, for used LSNs and watermarks.
 
 use super::survey::Found;
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 /// Files are read in pieces of this size.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// What lies behind the end of the log.
+/// The bytes after the end of the log.
 #[derive(Default)]
 pub(super) struct TailScan {
     /// Up to the last byte that is not zero.
@@ -26,8 +26,8 @@ pub(super) struct TailScan {
 /// Looks for headers from `from` on, at every place where one may start.
 ///
 /// # Errors
-/// [`StorageError::NewerFormat`] and [`StorageError::Corrupt`] for a header that verifies and is not
-/// understood: what stands there was not torn, it is of a later version.
+/// [`StorageError::NewerFormat`] and [`StorageError::Corrupt`] for a header that verifies and is
+/// not understood: it was not torn, it is of a later version.
 pub(super) fn look(found: &Found, seed: &Seed, from: u64) -> Result<TailScan, StorageError> {
     let mut behind = TailScan::default();
     let mut position = from;

@@ -1,4 +1,4 @@
-//! What was applied or accepted since a transaction's snapshot, held against what it read and writes.
+//! Compares a transaction's reads and writes with the changes since its snapshot.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Sequencer {
-    /// Each key must have the version named, with all that is under way.
+    /// Each key must have the version named, including pending writes.
     pub(super) fn check_versions(
         &self,
         state: &State,
@@ -72,7 +72,7 @@ impl Sequencer {
             match self.known(state, *partition, *collection, key)? {
                 Known::Version(_, Some(entry)) => return conflict(Some(entry)),
                 Known::Version(now, None) => {
-                    // One that was put and is expired again is behind neither of the two.
+                    // A key that was put and has expired since appears in neither check.
                     let latest = state.leaf(*collection, key).map(|leaf| leaf.version);
                     let latest_then = snapshot.latest(*collection, key).map(|leaf| leaf.version);
                     if now != snapshot.version(*collection, key) || latest != latest_then {

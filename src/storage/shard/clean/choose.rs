@@ -2,12 +2,12 @@
 
 /// A segment is worth cleaning if such a part of its records is garbage.
 const GARBAGE_PERCENT: u64 = 40;
-/// So many full segments are cleaned at once, at most.
+/// This many full segments are cleaned at once, at most.
 const RUN_SEGMENTS_MAX: u64 = 8;
-/// And so many bytes: all of them may be left, and places in a segment have 32 bits.
+/// And this many bytes: all of them may be left, and places in a segment have 32 bits.
 const RUN_BYTES_MAX: u64 = 2 << 30;
 
-/// A segment, as far as cleaning goes by it.
+/// The figures of a segment that cleaning uses.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     pub(super) number: u64,
@@ -17,7 +17,7 @@ pub(super) struct Candidate {
     pub(super) garbage_bytes: u64,
     /// It holds records that were replaced or cut.
     pub(super) has_superseded: bool,
-    /// What is to be kept of it could not be written elsewhere.
+    /// Its live records could not be copied.
     pub(super) is_unreadable: bool,
 }
 

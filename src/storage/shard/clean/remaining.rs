@@ -1,4 +1,4 @@
-//! What is left of an entry: the records that somebody can still need.
+//! The records of an entry that cleaning must keep.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The shard as it was when a cleaning began. What is garbage then stays so.
+/// The shard as it was when a cleaning began. Garbage never becomes live again.
 #[derive(Debug)]
 pub(super) struct CleaningView {
     /// Collections with a key index.
@@ -38,7 +38,7 @@ struct Hosted {
     is_compacted: bool,
 }
 
-/// Where in some segments the latest records of keys stand, in order.
+/// Where in some segments the latest records of keys are, in order.
 #[derive(Debug)]
 pub(super) struct Latest(Vec<RecordPlace>);
 
@@ -72,7 +72,7 @@ impl LatestReader<'_> {
     }
 }
 
-/// What is left.
+/// The live part of an entry.
 #[derive(Debug, Default)]
 pub(super) struct Remaining {
     /// `None`: nothing.
@@ -87,7 +87,7 @@ impl CleaningView {
         self.partitions.get(&partition).map_or(0, |hosted| hosted.log_start)
     }
 
-    /// Returns what is asked of a state, and its key indexes.
+    /// Returns the view of a state, and its key indexes.
     pub(super) fn of(
         state: &State,
         grace_ms: u64,
@@ -120,9 +120,10 @@ impl CleaningView {
         is_indexed.then_some((hosted.collection, hosted.is_compacted))
     }
 
-    /// Returns where the latest records stand that lie in some segments and that only their place
-    /// saves. One pass over the indexes is cheaper than to look up each record that was replaced, and the
-    /// roots are held no longer than that: as long as they are, apply copies what it changes.
+    /// Returns the positions of the keys' latest records in some segments, which compaction must
+    /// keep. One pass over the indexes is cheaper than to look up each record that was replaced,
+    /// and the roots are held no longer than that: as long as they are, apply copies what it
+    /// changes.
     pub(super) fn latest_in(&self, roots: BTreeMap<u32, Root>, segments: &[u64]) -> Latest {
         let compacted = self.partitions.values().filter(|hosted| hosted.is_compacted);
         let collections: BTreeSet<u32> = compacted.map(|hosted| hosted.collection).collect();
@@ -142,7 +143,7 @@ impl CleaningView {
         Latest(places)
     }
 
-    /// Returns what is left of an entry that lies at a place.
+    /// Returns the live part of an entry that lies at a place.
     pub(super) fn left_of(
         &self,
         entry: &Entry,
@@ -191,7 +192,7 @@ impl CleaningView {
         }
         let are_old = self.tombstones_before_ms.is_some_and(|cut| write.append_time_ms <= cut);
         let keeps = |start: u32, record: &RecordView<'_>| {
-            if record.key.is_none() {
+            if record.key.is_none_or(<[u8]>::is_empty) {
                 return true;
             }
             if record.value.is_none() {

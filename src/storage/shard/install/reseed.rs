@@ -1,8 +1,9 @@
 //! A segment of another replica's log, written as a history segment of this one.
 //!
-//! Checksums begin with the log's id and the segment's number, so each entry gets new ones; its batches keep
-//! theirs, and every byte keeps its place, which the key index names. What is of nobody's use is replaced by
-//! something as long that says nothing: control entries of the other replica, and entries that it truncated.
+//! Checksums begin with the log's id and the segment's number, so each entry gets new ones; its
+//! batches keep theirs, and every byte keeps its place, which the key index names. Filler entries
+//! of equal length replace the useless ones: control entries of the other replica, and entries that
+//! it truncated.
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
@@ -33,14 +34,14 @@ pub(super) struct Source {
     pub(super) len: u64,
     /// Where the entries lie that count; all do in a history segment.
     live: Option<Vec<Stretch>>,
-    /// What an entry in front of the first is called.
+    /// The id for filler entries before the first live one.
     first: LogId,
-    /// What must stand at its end.
+    /// The entry that must be its last.
     last: Option<LogId>,
 }
 
 impl Source {
-    /// Looks at a segment that a manifest names; `None` for one that holds nothing that counts.
+    /// Examines a segment that a manifest names; `None` for one that holds nothing that counts.
     pub(super) fn open(
         (file, path): (Arc<dyn DiskFile>, &Path),
         (number, len): (u64, u64),
@@ -129,7 +130,7 @@ impl Source {
     }
 }
 
-/// Returns an entry as long as an item that says nothing. It stands behind one of that name.
+/// Returns a filler entry as long as an item. It follows the entry with this id.
 fn nothing(item: Item, id: LogId) -> Entry {
     match item {
         Item::Entry(entry) => {

@@ -15,12 +15,12 @@ use crate::{
 pub(super) struct Chained {
     /// Oldest first.
     pub(super) numbers: Vec<u64>,
-    /// What is wrong with the one that would follow.
+    /// The error of the next segment.
     pub(super) error: Option<StorageError>,
 }
 
 impl Chained {
-    /// Follows the newest segment back to the first; where one is missing, what is older.
+    /// Follows the newest segment back to the first; if one is missing, follows the older ones.
     pub(super) fn of(
         survey: &Survey,
         resume: Option<&Resume>,
@@ -32,7 +32,7 @@ impl Chained {
             Err(other) => return Err(other),
         };
         let mut below = number_of(&error).unwrap_or(0);
-        // What stands before a checkpoint is named by its manifest.
+        // The manifest lists the segments before a checkpoint.
         let first = resume.map_or(0, |resume| resume.segment);
         loop {
             match back_from(survey, first, below) {

@@ -1,4 +1,4 @@
-//! A log that was cleaned: its manifest says what stands before the checkpoint.
+//! A log that was cleaned: its manifest lists the segments before the checkpoint.
 //!
 //! The segments there are those of the log and of history, in the order of the log, with holes where
 //! segments were replaced. Each is read by itself, whole; what they add up to is in the checkpoint.
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Walk<'_> {
-    /// Reads everything up to the checkpoint; the log then goes on from there.
+    /// Reads everything up to the checkpoint; the log then continues from there.
     pub(super) fn read_cleaned(
         &mut self,
         resume: &Resume,
@@ -47,7 +47,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Reads the entries of a segment up to `len`, each behind the one before.
+    /// Reads the entries of a segment up to `len`, each after the one before.
     fn read_alone(
         &mut self,
         number: u64,

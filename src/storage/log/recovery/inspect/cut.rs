@@ -1,4 +1,4 @@
-//! Ends a log behind an entry, in a copy or where it lies.
+//! Ends a log after an entry, in a copy or where it lies.
 //!
 //! Nothing is removed: what is cut off is kept under a name that is not the log's. Where the log lies,
 //! the files go in an order that leaves it refused, and not shorter than asked for, if the work is
@@ -35,7 +35,7 @@ pub struct CutPlan {
 }
 
 impl CutPlan {
-    /// Ends a log behind the last entry that could be read in order.
+    /// Ends a log after the last entry that could be read in order.
     pub fn at_end(report: &LogReport) -> Self {
         Self::behind(report, report.end)
     }
@@ -61,7 +61,7 @@ impl CutPlan {
         report.was_cleaned && !is_behind
     }
 
-    /// Returns how long a segment is afterwards; `None` where it is not kept.
+    /// Returns how long a segment is afterwards; `None` if it is not kept.
     fn kept_bytes(&self, segment: &SegmentReport) -> Option<u64> {
         match self.keep {
             _ if self.aside.contains(&segment.number) => None,
@@ -98,7 +98,7 @@ impl CutPlan {
 /// Ends the log in `dir`, which nobody may use meanwhile; returns the files that were set aside.
 ///
 /// # Errors
-/// [`StorageError::Io`]; the same call goes on where it was interrupted.
+/// [`StorageError::Io`]; the same call continues where it was interrupted.
 pub fn cut_in_place(
     disk: &dyn Disk,
     dir: &Path,
@@ -149,8 +149,8 @@ pub fn cut_in_place(
 /// Copies the log of a report from `dir` into `to`, an empty directory; with a plan, ended as it says.
 /// The checkpoint goes along where the log was cleaned, and is not needed elsewhere.
 ///
-/// What is not copied keeps its number: an empty file stands for it under the name of one set aside, so
-/// that no later segment gets a name that the original has too.
+/// A segment that is not copied keeps its number: an empty file stands for it under the name of one
+/// set aside, so that no later segment gets a name that the original has too.
 ///
 /// # Errors
 /// [`StorageError::Io`].
@@ -191,7 +191,7 @@ pub fn copy_log(
     sync_dir(disk, to)
 }
 
-/// Lets the page of a shortened copy say how long it is.
+/// Writes the length of a shortened copy into its page.
 fn state_length(
     disk: &dyn Disk,
     copy: &Path,
@@ -233,7 +233,7 @@ fn copy_beside(
 /// Copies the first bytes of a file into a new one, and syncs it.
 ///
 /// # Errors
-/// [`StorageError::Io`], also where the new name is taken.
+/// [`StorageError::Io`], also if the new name is taken.
 fn copy_file(disk: &dyn Disk, from: &Path, to: &Path, len: u64) -> Result<(), StorageError> {
     let source = disk.open(from, Access::Read).map_err(StorageError::io("open", from))?;
     let target = disk.create(to).map_err(StorageError::io("create", to))?;

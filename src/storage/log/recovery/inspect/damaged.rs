@@ -1,7 +1,7 @@
 //! Every damaged place of a log that a start refuses.
 //!
-//! A start stops at the first one. Each file is read by itself here, as far as the log goes in it, and what was torn at
-//! the log's end is told too: nobody can say where that is.
+//! A start stops at the first one. This reads each file separately, and also reports a torn tail:
+//! the true end of a damaged log is unknown.
 
 use std::{
     ops::ControlFlow,
@@ -56,7 +56,7 @@ pub fn damaged(
         let segment = Segment::new(number, path.clone(), Arc::clone(file), seed);
         let mut tell = |damaged| all.push((path.clone(), damaged));
         let mut pace = |_| ControlFlow::Continue(());
-        // Nobody gives it up.
+        // This scan is never aborted.
         let _read = read_for_damage((log_id, &segment), end, &mut pace, &mut tell);
     }
     Ok(all)

@@ -1,4 +1,4 @@
-//! Looks for entries behind the place where a log breaks: each is believed by its own checksums.
+//! Looks for entries after the place where a log breaks: each is trusted by its own checksums.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::{
 
 /// Files are read in pieces of this size.
 const WINDOW_BYTES: usize = 1 << 20;
-/// What every header begins with: most places are told by it alone.
+/// The first byte of every header, which rules out most positions.
 const FIRST_BYTE: u8 = b'P';
 
 /// Entries found so far.
@@ -58,7 +58,7 @@ impl Search {
             if window.len() < WINDOW_BYTES {
                 return Ok(());
             }
-            // An entry may reach behind the window, and a header across its end.
+            // An entry may reach after the window, and a header across its end.
             position += at as u64;
         }
     }

@@ -1,4 +1,4 @@
-//! What looking at a log finds.
+//! The results of inspecting a log.
 
 use std::{fmt, path::PathBuf};
 
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Whose log it must be.
+/// The expected owner of a log.
 #[derive(Clone, Copy, Debug)]
 pub struct LogOwner {
     /// The shard.
@@ -19,7 +19,7 @@ pub struct LogOwner {
     pub cluster_id: [u8; 16],
 }
 
-/// How much is looked at.
+/// The depth of the inspection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Every checksum, the chain, the order.
@@ -39,14 +39,14 @@ pub struct Visited<'a> {
     pub end: u64,
     /// Its header.
     pub header: &'a EntryHeader,
-    /// What it carries.
+    /// Its content.
     pub item: &'a Item,
 }
 
-/// What a file is to the log.
+/// The role of a file in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// The log goes on in a later one.
+    /// The log continues in a later one.
     Sealed,
     /// The newest of the log.
     Active,
@@ -73,20 +73,20 @@ impl fmt::Display for SegmentState {
     }
 }
 
-/// One file of the log. What it counts are entries that were read in order.
+/// One file of the log. The counts cover the entries that were read in order.
 #[derive(Clone, Debug)]
 pub struct SegmentReport {
     /// Its number.
     pub number: u64,
     /// Its file.
     pub path: PathBuf,
-    /// What it is to the log.
+    /// Its role in the log.
     pub state: SegmentState,
     /// The length of the file.
     pub file_bytes: u64,
     /// How long it was prepared; 0 = it does not say.
     pub prepared_bytes: u64,
-    /// Where its last entry ends; 0 where none was looked for.
+    /// Where its last entry ends; 0 if none was looked for.
     pub end: u64,
     /// Entries of all kinds.
     pub entries: u64,
@@ -104,12 +104,12 @@ pub struct SegmentReport {
     pub is_read: bool,
 }
 
-/// What is wrong at a place, in a few words.
+/// The kind of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Problem {
     /// A checksum differs.
     Crc,
-    /// Something else stands there.
+    /// The bytes are not an entry.
     NoEntry,
     /// An entry does not follow the one before.
     Chain,
@@ -137,24 +137,24 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Something that was synced and is not what was written.
+/// Damage to synced data.
 #[derive(Debug)]
 pub struct Damage {
-    /// What is wrong.
+    /// The problem.
     pub problem: Problem,
     /// The file.
     pub path: PathBuf,
     /// Where the damaged entry or page starts.
     pub position: u64,
-    /// The index of the entry, as far as it can be told.
+    /// The index of the entry, if it is known.
     pub index: Option<u64>,
     /// The error that opening the log ends with, or would.
     pub error: StorageError,
-    /// What can still be read behind it.
+    /// The readable entries after it.
     pub following: Following,
 }
 
-/// Entries that verify by themselves behind the end of what can be read in order.
+/// Entries that verify by themselves after the end of what can be read in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Following {
     /// Entries of all kinds.
@@ -167,7 +167,7 @@ pub struct Following {
     pub last_index: Option<u64>,
 }
 
-/// Bytes behind the last entry that were never acknowledged.
+/// Bytes after the last entry that were never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Torn {
     /// The file.
@@ -180,7 +180,7 @@ pub struct Torn {
     pub entries: u64,
 }
 
-/// All of it.
+/// The report of a whole log.
 #[derive(Debug, Default)]
 pub struct LogReport {
     /// `None` in a directory without segments.
@@ -197,15 +197,15 @@ pub struct LogReport {
     pub purged: Option<u64>,
     /// Whether parts of it were taken out: only its checkpoint says what those added up to.
     pub was_cleaned: bool,
-    /// Of a log that was cleaned, where the checkpoint ends: segment, and byte in it. `None` where the
+    /// Of a log that was cleaned, where the checkpoint ends: segment, and byte in it. `None` if the
     /// checkpoint is of no use.
     pub resume: Option<(u64, u64)>,
     /// The highest index that the log says is committed.
     pub committed: Option<u64>,
-    /// Where reading ended: segment, and byte in it. `None` where nothing was read.
+    /// Where reading ended: segment, and byte in it. `None` if nothing was read.
     pub end: Option<(u64, u64)>,
-    /// What is wrong.
+    /// The problem.
     pub damage: Option<Damage>,
-    /// What a crash left behind the end; only where nothing is wrong.
+    /// The torn tail, in an otherwise undamaged log.
     pub torn: Vec<Torn>,
 }

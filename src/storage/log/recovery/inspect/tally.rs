@@ -1,4 +1,4 @@
-//! What the entries of one segment add up to, and whether their batches hold what they say.
+//! Counts the entries of one segment, and verifies their batches.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// What an entry adds to the report of its segment.
+/// Counts for the report of a segment.
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) entries: u64,

@@ -1,4 +1,4 @@
-//! What is said of a log that was walked: whole, torn, or damaged.
+//! The verdict on a log that was walked: whole, torn, or damaged.
 
 use std::{
     collections::BTreeSet,
@@ -34,12 +34,12 @@ use crate::{
     },
 };
 
-/// Reads the log in `dir` and tells what is there. `disk` should be one that refuses to be changed.
+/// Reads the log in `dir` and reports its content. `disk` should be one that refuses to be changed.
 ///
 /// # Errors
-/// What keeps a log from being read at all: [`StorageError::NewerFormat`], [`StorageError::Foreign`],
-/// [`StorageError::Io`], and [`StorageError::Corrupt`] for a whole segment under another's name. All
-/// other damage is in the report.
+/// Errors that keep a log from being read at all: [`StorageError::NewerFormat`],
+/// [`StorageError::Foreign`], [`StorageError::Io`], and [`StorageError::Corrupt`] for a whole
+/// segment under another's name. All other damage is in the report.
 pub fn inspect(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -59,7 +59,7 @@ pub fn inspect(
     if walk.broken.is_none() && walk.missing.is_none() && !walk.is_stopped {
         walk.read_chain(&chain.numbers, visit)?;
     }
-    // Who stopped does not ask what stands behind.
+    // A caller that stopped the walk needs no search past that point.
     let behind = if walk.is_stopped { Vec::new() } else { walk.look_behind(&chain.numbers)? };
     let newest = chain.numbers.last().copied();
     walk.refuse_cut(newest);
@@ -76,7 +76,7 @@ pub fn inspect(
     Ok(report)
 }
 
-/// Returns whether a log was cleaned, and where it goes on then; nothing where its checkpoint is of no use.
+/// Returns whether a log was cleaned, and where it continues then; nothing if its checkpoint is of no use.
 fn cleaned(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -97,7 +97,7 @@ fn cleaned(
     }
 }
 
-/// As [`inspect`], and asks what a start would say, manifest and checkpoint included.
+/// As [`inspect`], and also runs the checks of a start, manifest and checkpoint included.
 ///
 /// # Errors
 /// As [`inspect`].
@@ -144,7 +144,7 @@ pub fn verify(
     Ok(report)
 }
 
-/// What judging a log asks for; sizes are those of writers and play no part.
+/// Options for validating a log. The sizes matter only to writers.
 pub(super) fn options(owner: LogOwner) -> LogOptions {
     LogOptions {
         shard: owner.shard,
@@ -157,7 +157,7 @@ pub(super) fn options(owner: LogOwner) -> LogOptions {
 }
 
 impl Walk<'_> {
-    /// Looks behind the end for watermarks; returns what stands there as a crash would leave it.
+    /// Searches past the end for watermarks; returns the bytes there as a torn tail.
     fn look_behind(&mut self, chain: &[u64]) -> Result<Vec<Torn>, StorageError> {
         let mut torn = Vec::new();
         for (number, found) in &self.survey.files {
@@ -198,7 +198,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Says what is damaged, if anything is: something known to be synced is not there.
+    /// Reports damage if data that is known to be synced is missing.
     fn judge(&mut self, chain_error: Option<StorageError>) -> Result<Option<Damage>, StorageError> {
         if self.is_stopped || (chain_error.is_none() && self.watermark <= self.end.lsn) {
             return Ok(None);

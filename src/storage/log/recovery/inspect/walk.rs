@@ -56,7 +56,7 @@ pub(super) struct Walk<'a> {
     pub(super) dir: &'a Path,
     /// A segment that the manifest names is not there.
     pub(super) missing: Option<StorageError>,
-    /// Where reading goes on behind a checkpoint.
+    /// Where reading continues after a checkpoint.
     pub(super) resume: Option<(u64, u64)>,
     pub(super) was_cleaned: bool,
 }
@@ -131,7 +131,7 @@ impl<'a> Walk<'a> {
         let from = self.resume.filter(|(number, _)| *number == segment.number);
         let mut position = from.map_or(PAGE_END, |(_, position)| position);
         if from.is_some() {
-            // What stands before was read.
+            // The earlier part was already read.
         } else if header.prev_crc != self.end.header_crc || header.first_lsn <= self.end.lsn {
             let expected = format!("a segment that continues entry {}", self.end.lsn);
             let found = format!("first entry {}", header.first_lsn);
@@ -207,7 +207,7 @@ impl<'a> Walk<'a> {
         self.broken = Some(Break { segment, position, problem, header, error });
     }
 
-    /// Takes an entry whose checksums hold; false where it breaks the log all the same.
+    /// Takes an entry whose checksums hold; false if it breaks the log all the same.
     fn take(
         &mut self,
         segment: &Arc<Segment>,
@@ -226,7 +226,7 @@ impl<'a> Walk<'a> {
             }
         };
         if let Some((problem, error)) = wrong {
-            // What verifies was written like this: opening refuses it wherever the watermark stands.
+            // The checksum is valid, so this is no torn write: opening refuses it regardless of the watermark.
             self.watermark = Lsn::MAX;
             self.break_at(segment, position, problem, Some(*header), error);
             return Ok(false);
@@ -249,7 +249,7 @@ impl<'a> Walk<'a> {
         self.wrong_records(segment, visited.position, entry)
     }
 
-    /// Says what is wrong with the records of an entry, where that was asked for.
+    /// Returns the error in an entry's records, if a deep check was requested.
     fn wrong_records(
         &self,
         segment: &Segment,
@@ -265,7 +265,7 @@ impl<'a> Walk<'a> {
         Some((Problem::Records, segment.corrupt(position, &expected, &why)))
     }
 
-    /// Adds an entry to the sum of the log; says what is wrong with it.
+    /// Adds an entry to the log's summary; returns its error, if any.
     fn wrong(
         &mut self,
         segment: &Segment,

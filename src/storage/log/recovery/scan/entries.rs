@@ -56,7 +56,7 @@ impl Scan<'_> {
         if self.end.segment == number { self.end.position } else { SEGMENT_HEADER_BYTES as u64 }
     }
 
-    /// A segment's page repeats the hard state; entries behind it say the same or more.
+    /// A segment's page repeats the hard state; entries after it say the same or more.
     fn adopt_hard_state(&mut self, stated: &HardState) {
         let own = &mut self.summary.hard_state;
         let rank = |vote: Option<Vote>| vote.map(|vote| (vote.term, vote.is_committed));
@@ -114,7 +114,7 @@ impl Scan<'_> {
                     position += entry.total_bytes();
                     self.take(segment, start, position, entry, item, header_crc)?;
                 }
-                // What verifies and is not understood was not torn: it is of a later version.
+                // An unknown entry with a valid checksum is not torn: a later version wrote it.
                 Err(Stop::Header(fault)) if fault.is_verified() => {
                     return Err(segment.header_fault(position, fault));
                 }

@@ -1,0 +1,175 @@
+//! Calls whose replies have more fields than their types in [`crate::wire`].
+//!
+//! For the command line and the HTTP API. These types grow with the protocol, so they are not part of the stable API.
+
+use std::sync::Arc;
+
+use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
+use prost::Message;
+
+use super::{Client, Listing, incomplete};
+use crate::{attempts::Effect, error::ClientError, link::Link};
+
+pub use prkdb_proto::v1 as wire;
+
+/// A view of a client that returns every field of a reply.
+#[derive(Clone, Copy, Debug)]
+pub struct Latest<'a>(&'a Client);
+
+impl Client {
+    /// Returns a view whose replies have every field of the current protocol.
+    #[doc(hidden)]
+    pub fn latest(&self) -> Latest<'_> {
+        Latest(self)
+    }
+}
+
+/// Converts a message to its pinned type by skipping the newer fields, as an older client does.
+pub(crate) fn pinned<T: Message + Default>(message: &impl Message) -> T {
+    T::decode(message.encode_to_vec().as_slice()).expect("a pinned type has a subset of the fields")
+}
+
+impl Latest<'_> {
+    /// As [`Client::list_collections`].
+    pub async fn list_collections(
+        self,
+        listing: Listing,
+    ) -> Result<Vec<wire::CollectionState>, ClientError> {
+        let attempts = self.0.attempts("list collections", Effect::None);
+        let message = wire::ListCollectionsRequest { internal: listing == Listing::All };
+        let call = |link: Arc<Link>, request| async move { link.collections().list(request).await };
+        Ok(self.0.shared.call(attempts, message, call).await?.collections)
+    }
+
+    /// As [`Client::create_collection`].
+    pub async fn create_collection(
+        self,
+        name: &str,
+        settings: wire::CollectionSettings,
+    ) -> Result<wire::CreateCollectionReply, ClientError> {
+        let attempts = self.0.attempts("create collection", Effect::Repeatable);
+        let message =
+            wire::CreateCollectionRequest { name: name.to_owned(), settings: Some(settings) };
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().create(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+
+    /// As [`Client::describe_collection`].
+    pub async fn describe_collection(
+        self,
+        name: &str,
+    ) -> Result<wire::CollectionState, ClientError> {
+        let attempts = self.0.attempts("describe collection", Effect::None);
+        let message = wire::DescribeCollectionRequest { name: name.to_owned() };
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().describe(request).await };
+        let reply = self.0.shared.call(attempts, message, call).await?;
+        reply.state.ok_or_else(|| incomplete("a collection"))
+    }
+
+    /// As [`Client::alter_collection`].
+    pub async fn alter_collection(
+        self,
+        name: &str,
+        changes: CollectionChanges,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        self.alter(name, changes, wire::Cleanup::Unspecified).await
+    }
+
+    /// As [`Client::set_cleanup`].
+    pub async fn set_cleanup(
+        self,
+        name: &str,
+        cleanup: wire::Cleanup,
+        others: CollectionChanges,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        let reply = self.alter(name, others, cleanup).await?;
+        let settings = reply.collection.as_ref().and_then(|collection| collection.settings);
+        if settings.is_none_or(|settings| settings.cleanup() != cleanup) {
+            // Older nodes ignore the field.
+            let message = "the node is too old to change the cleanup of a collection".to_owned();
+            return Err(ClientError::Request { code: ErrorCode::Unsupported, message });
+        }
+        Ok(reply)
+    }
+
+    /// As [`Client::use_client_partitioner`].
+    pub async fn use_client_partitioner(
+        self,
+        name: &str,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            client_partitioner: true,
+            ..Default::default()
+        };
+        self.send_alter(name, message).await
+    }
+
+    async fn alter(
+        self,
+        name: &str,
+        changes: CollectionChanges,
+        cleanup: wire::Cleanup,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        let CollectionChanges { partitions, ttl, retention_ms, retention_bytes } = changes;
+        let ttl_ms = match ttl {
+            // In the protocol, 0 means no time to live.
+            Some(Ttl::Ms(0)) => {
+                let message = SettingsError::Ttl(0).to_string();
+                return Err(ClientError::Request { code: ErrorCode::InvalidArgument, message });
+            }
+            Some(Ttl::Ms(ttl_ms)) => Some(ttl_ms),
+            Some(Ttl::Never) => Some(0),
+            None => None,
+        };
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            partitions,
+            ttl_ms,
+            retention_ms,
+            retention_bytes,
+            cleanup: cleanup.into(),
+            client_partitioner: false,
+        };
+        self.send_alter(name, message).await
+    }
+
+    async fn send_alter(
+        self,
+        name: &str,
+        message: wire::AlterCollectionRequest,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        let attempts = self.0.attempts("alter collection", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().alter(request).await };
+        let reply = self.0.shared.call(attempts, message, call).await?;
+        if let Some(known) = self.0.shared.routes.known(name) {
+            self.0.shared.routes.forget(&known);
+        }
+        Ok(reply)
+    }
+
+    /// As [`Client::fetch_offsets`].
+    pub async fn fetch_offsets(
+        self,
+        group: &str,
+        collection: &str,
+    ) -> Result<wire::FetchOffsetsReply, ClientError> {
+        let attempts = self.0.attempts("fetch offsets", Effect::None);
+        let (group, collection) = (group.to_owned(), collection.to_owned());
+        let message = wire::FetchOffsetsRequest { group, collection };
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().fetch_offsets(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+
+    /// As [`Client::status`].
+    pub async fn status(self) -> Result<wire::StatusReply, ClientError> {
+        let attempts = self.0.attempts("status", Effect::None);
+        let message = wire::StatusRequest {};
+        let call = |link: Arc<Link>, request| async move { link.admin().status(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+}

@@ -1,0 +1,105 @@
+//! Handshakes between keys that fit and keys that do not.
+
+use std::time::Duration;
+
+use rustls::pki_types::UnixTime;
+use tokio::net::TcpListener;
+
+use super::*;
+
+const DAY_MS: i64 = 86_400_000;
+const HOUR: Duration = Duration::from_hours(1);
+
+fn now_ms() -> i64 {
+    i64::try_from(UnixTime::now().as_secs()).unwrap() * 1000
+}
+
+fn key() -> ClusterKey {
+    ClusterKey::generate(None, now_ms()).unwrap()
+}
+
+fn identity(key: &ClusterKey, holder: &Holder) -> Identity {
+    Identity::parse(&key.issue(holder, &[], now_ms(), HOUR).unwrap()).unwrap()
+}
+
+fn node(key: &ClusterKey) -> Acceptor {
+    Acceptor::new(key, identity(key, &Holder::Node), None, &[]).unwrap()
+}
+
+/// Returns who the client is for the server, or the first error.
+async fn meet(
+    server: &Acceptor,
+    trusted: Vec<Fingerprint>,
+    client: Option<Identity>,
+) -> Result<Option<Holder>, String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let connector = Connector::new(trusted, client.as_ref()).unwrap();
+    let accepting = async { server.accept(listener.accept().await.unwrap().0, &[HTTP2]).await };
+    let (connected, accepted) = tokio::join!(connector.connect(&address), accepting);
+    connected.map_err(|error| error.to_string())?;
+    Ok(server.holder(&accepted.map_err(|error| error.to_string())?.1))
+}
+
+#[tokio::test]
+async fn a_renewed_key_and_its_predecessors_trust_each_other() {
+    let first = key();
+    let second = ClusterKey::generate(Some(&first), now_ms()).unwrap();
+    let third = ClusterKey::generate(Some(&second), now_ms()).unwrap();
+    for (server, client) in [(&first, &third), (&third, &first), (&third, &second)] {
+        let shown = Some(identity(client, &Holder::Node));
+        assert_eq!(meet(&node(server), client.fingerprints(), shown).await, Ok(Some(Holder::Node)));
+        assert_eq!(meet(&node(&third), vec![client.fingerprint()], None).await, Ok(None));
+    }
+    assert!(!third.certificates_pem().contains("KEY"));
+}
+
+#[tokio::test]
+async fn only_a_node_of_the_key_passes_for_a_server() {
+    let (ours, theirs) = (key(), key());
+    let with_our_authority =
+        theirs.issue(&Holder::Node, &[], now_ms(), HOUR).unwrap() + &ours.certificates_pem();
+    for shown in [
+        identity(&theirs, &Holder::Node),
+        Identity::parse(&with_our_authority).unwrap(),
+        identity(&ours, &Holder::User(CLUSTER_NAME.to_owned())),
+    ] {
+        let server = Acceptor::new(&theirs, shown, None, &[]).unwrap();
+        let refused = meet(&server, ours.fingerprints(), None).await.unwrap_err();
+        assert_eq!(refused, "it has another cluster key");
+    }
+}
+
+#[tokio::test]
+async fn another_authority_vouches_for_users_only() {
+    let (ours, theirs) = (key(), key());
+    let server =
+        Acceptor::new(&ours, identity(&ours, &Holder::Node), None, theirs.chain()).unwrap();
+    for holder in [Holder::Node, Holder::Admin] {
+        let shown = Some(identity(&theirs, &holder));
+        let seen = meet(&server, ours.fingerprints(), shown.clone()).await;
+        assert!(matches!(seen, Ok(Some(Holder::User(_)))), "{seen:?}");
+        meet(&node(&ours), ours.fingerprints(), shown).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn a_wrong_clock_is_named() {
+    let key = key();
+    for (days, words) in [(3, "begins at"), (-3, "ended at")] {
+        let pem = key.issue(&Holder::Node, &[], now_ms() + days * DAY_MS, HOUR).unwrap();
+        let server = Acceptor::new(&key, Identity::parse(&pem).unwrap(), None, &[]).unwrap();
+        let said = meet(&server, key.fingerprints(), None).await.unwrap_err();
+        assert!(said.contains(words) && said.contains("this machine's clock says"), "{said}");
+    }
+}
+
+#[test]
+fn a_token_is_read_whole_and_printed_without_its_secret() {
+    let token = Token::new([20; 8], [7; 32], key().fingerprint());
+    let text = token.expose();
+    assert_eq!(Token::parse(&format!(" {text}\r\n")).unwrap().hash(), token.hash());
+    assert!((0..text.len()).all(|end| Token::parse(&text[..end]).is_err()));
+    assert_eq!(format!("{token:?}"), "prk_kkkkkkkk_…");
+    assert_eq!(hide_tokens(&format!("'{text}' prk_a_b")), "'prk_kkkkkkkk_…' prk_a_b");
+}

@@ -1,0 +1,257 @@
+//! What producers must keep to. A client checks it before it sends, a node and an embedded database before they store.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{Batch, BatchError, BatchHeader, DecompressLimit, HEAD_LEN};
+use crate::{ErrorCode, crc::crc32c, headers, limits::MAX_DECOMPRESSED_BATCH};
+
+/// Why a key, a value or a batch is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+#[non_exhaustive]
+pub struct InputError {
+    /// The row of the table of errors.
+    pub code: ErrorCode,
+    /// What is wrong, and what is allowed.
+    pub message: String,
+}
+
+impl InputError {
+    fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+
+    /// Names the record of a batch that the error is about.
+    fn in_record(self, number: usize) -> Self {
+        Self { message: format!("record {number}: {}", self.message), ..self }
+    }
+}
+
+impl From<BatchError> for InputError {
+    fn from(error: BatchError) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}
+
+/// Checks the length of a key.
+///
+/// # Errors
+/// [`ErrorCode::KeyEmpty`], [`ErrorCode::KeyTooLarge`].
+pub fn check_key(key: &[u8], bytes_max: usize) -> Result<(), InputError> {
+    if key.is_empty() {
+        return Err(InputError::new(ErrorCode::KeyEmpty, "a key must have at least one byte"));
+    }
+    if key.len() > bytes_max {
+        let message = format!("key is {} bytes, limit {bytes_max} bytes", key.len());
+        return Err(InputError::new(ErrorCode::KeyTooLarge, message));
+    }
+    Ok(())
+}
+
+/// Checks the length of a value.
+///
+/// # Errors
+/// [`ErrorCode::ValueTooLarge`].
+pub fn check_value(bytes: usize, bytes_max: usize) -> Result<(), InputError> {
+    if bytes > bytes_max {
+        let message = format!("value is {bytes} bytes, limit {bytes_max} bytes");
+        return Err(InputError::new(ErrorCode::ValueTooLarge, message));
+    }
+    Ok(())
+}
+
+/// Checks that a record is sent to the partition of its key.
+///
+/// # Errors
+/// [`ErrorCode::WrongPartition`].
+pub fn check_partition(sent_to: u32, of_key: u32) -> Result<(), InputError> {
+    if sent_to != of_key {
+        let message = format!("the key belongs to partition {of_key}, not {sent_to}");
+        return Err(InputError::new(ErrorCode::WrongPartition, message));
+    }
+    Ok(())
+}
+
+/// What the records of a partition with a key index must keep to.
+pub struct KeyRules<'a> {
+    /// Longest key in bytes.
+    pub bytes_max: usize,
+    /// Longest value in bytes.
+    pub value_bytes_max: usize,
+    /// Most records of a batch.
+    pub records_max: u32,
+    /// Most bytes of a batch when decompressed.
+    pub decompressed_bytes_max: usize,
+    /// The partition's number in its collection.
+    pub number: u32,
+    /// The number of the partition that a key belongs to.
+    pub partition_of: &'a dyn Fn(&[u8]) -> u32,
+    /// What becomes of a record without a key.
+    pub keyless: Keyless,
+}
+
+/// What becomes of a record without a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keyless {
+    /// It is refused.
+    Refused,
+    /// It is an event that no index knows.
+    Allowed,
+}
+
+/// A batch that can be stored: its checksum is right, and every record can be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckedBatch {
+    batch: Batch,
+    header: BatchHeader,
+    is_from_kafka: bool,
+    has_keys_of_any_partition: bool,
+}
+
+impl CheckedBatch {
+    /// Checks a batch as a producer sent it. `keys` are the rules of a collection with a key index.
+    ///
+    /// # Errors
+    /// An [`InputError`] that names the record, if one is wrong.
+    pub fn check(bytes: Bytes, keys: Option<&KeyRules<'_>>) -> Result<Self, InputError> {
+        Self::check_from(bytes, keys, false)
+    }
+
+    /// As [`CheckedBatch::check`], with what Kafka also allows: an epoch and a sequence without a producer, which are
+    /// removed, and an empty key, which counts as none.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn check_kafka(bytes: Bytes, keys: Option<&KeyRules<'_>>) -> Result<Self, InputError> {
+        Self::check_from(without_stray_sequence(&bytes).unwrap_or(bytes), keys, true)
+    }
+
+    fn check_from(
+        bytes: Bytes,
+        keys: Option<&KeyRules<'_>>,
+        is_from_kafka: bool,
+    ) -> Result<Self, InputError> {
+        let batch = Batch::parse(bytes)?;
+        let header = batch.header();
+        batch.verify_crc()?;
+        header.check_produced()?;
+        if let Some(rules) = keys {
+            rules.check_count(&header)?;
+        }
+        let limit = keys.map_or(MAX_DECOMPRESSED_BATCH, |rules| rules.decompressed_bytes_max);
+        let records = batch.records(DecompressLimit::new(limit))?;
+        if let Some(rules) = keys {
+            for (number, record) in records.iter().enumerate() {
+                let record = record?;
+                let in_record = |error: InputError| error.in_record(number);
+                let key = record.key.filter(|key| !(is_from_kafka && key.is_empty()));
+                rules.check_record(key, record.value).map_err(in_record)?;
+                headers::ttl(&record).map_err(|error| {
+                    in_record(InputError::new(ErrorCode::BatchInvalid, error.to_string()))
+                })?;
+            }
+        } else {
+            records.check()?;
+        }
+        Ok(Self { batch, header, is_from_kafka, has_keys_of_any_partition: false })
+    }
+
+    /// Returns whether a Kafka client sent it. Such a client may encode a repeat anew, with another checksum.
+    pub fn is_from_kafka(&self) -> bool {
+        self.is_from_kafka
+    }
+
+    /// Marks a batch whose keys may also be in other partitions of its collection.
+    #[must_use]
+    pub fn with_keys_of_any_partition(self) -> Self {
+        Self { has_keys_of_any_partition: true, ..self }
+    }
+
+    /// Returns whether its keys may also be in other partitions of its collection.
+    pub fn has_keys_of_any_partition(&self) -> bool {
+        self.has_keys_of_any_partition
+    }
+
+    /// Returns the batch.
+    pub fn batch(&self) -> &Batch {
+        &self.batch
+    }
+
+    /// Returns its fixed fields.
+    pub fn header(&self) -> &BatchHeader {
+        &self.header
+    }
+
+    /// Returns its producer, if it has one: a repeat of it is known then.
+    pub fn producer(&self) -> Option<i64> {
+        self.header.has_producer().then_some(self.header.producer_id)
+    }
+}
+
+/// Returns a copy with epoch and sequence -1 if a batch has others without a producer, which readers would refuse.
+fn without_stray_sequence(bytes: &[u8]) -> Option<Bytes> {
+    const EPOCH_AND_SEQUENCE: Range<usize> = 51..57;
+    let header = BatchHeader::peek(bytes)?;
+    if header.producer_id != -1 || (header.producer_epoch, header.base_sequence) == (-1, -1) {
+        return None;
+    }
+    let mut copy = bytes.to_vec();
+    copy.get_mut(EPOCH_AND_SEQUENCE)?.fill(0xff);
+    // A wrong checksum stays wrong.
+    let crc = header.crc ^ crc32c(bytes.get(HEAD_LEN..)?) ^ crc32c(copy.get(HEAD_LEN..)?);
+    copy.get_mut(HEAD_LEN - 4..HEAD_LEN)?.copy_from_slice(&crc.to_be_bytes());
+    Some(copy.into())
+}
+
+impl KeyRules<'_> {
+    fn check_count(&self, header: &BatchHeader) -> Result<(), InputError> {
+        let (count, limit) = (header.record_count(), self.records_max);
+        if count > limit {
+            let message = format!("batch has {count} records, limit {limit} with a key index");
+            return Err(InputError::new(ErrorCode::BatchInvalid, message));
+        }
+        Ok(())
+    }
+
+    fn check_record(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), InputError> {
+        check_value(value.map_or(0, <[u8]>::len), self.value_bytes_max)?;
+        if key.is_none() && self.keyless == Keyless::Allowed {
+            return Ok(());
+        }
+        let key = key.unwrap_or_default();
+        check_key(key, self.bytes_max)?;
+        check_partition(self.number, (self.partition_of)(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BatchBuilder, Compression, ProducerStamp, crc32c};
+
+    /// Checks a batch of two records whose fixed fields are changed; its checksum is right.
+    fn check(change: impl FnOnce(&mut [u8])) -> Result<CheckedBatch, InputError> {
+        let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
+        for value in ["one", "two"] {
+            builder.push(0, None, Some(value.as_bytes()), &[]).unwrap();
+        }
+        let mut bytes = builder.finish().unwrap().to_bytes().to_vec();
+        change(&mut bytes);
+        let crc = crc32c(&bytes[21..]);
+        bytes[17..21].copy_from_slice(&crc.to_be_bytes());
+        CheckedBatch::check(bytes.into(), None)
+    }
+
+    #[test]
+    fn a_batch_that_no_reader_can_read_is_refused() {
+        check(|_| ()).unwrap();
+        let gzip_that_is_none = check(|bytes| bytes[22] = 1);
+        let two_records_counted_as_one = check(|bytes| (bytes[26], bytes[60]) = (0, 1));
+        for wrong in [gzip_that_is_none, two_records_counted_as_one] {
+            let refused = wrong.unwrap_err();
+            assert_eq!(refused.code, ErrorCode::BatchInvalid, "{refused}");
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Finds the credentials of a command: in an option, a variable or the profile; last of all, the cluster key.
+
+use std::{
+    env,
+    ffi::OsString,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use prkdb_client::{Clock as _, Credentials, ErrorCode, SystemClock};
+use prkdb_tls::{Holder, Token};
+
+use super::files;
+use crate::commands::{
+    config::Config,
+    failure::{Failure, Result},
+    global::Global,
+    session,
+};
+
+const TOKEN: &str = "PRKDB_TOKEN";
+const TOKEN_FILE: &str = "PRKDB_TOKEN_FILE";
+/// The variable with the path of the cluster key.
+pub const CLUSTER_KEY: &str = "PRKDB_CLUSTER_KEY";
+
+/// Where the credentials of a command come from.
+#[derive(Debug)]
+pub enum Source {
+    /// There are none.
+    None,
+    /// `PRKDB_TOKEN`.
+    TokenVariable,
+    /// A file with a token; `-` is standard input.
+    TokenFile(PathBuf),
+    /// A token that was read from one of these.
+    Token(Token),
+    /// The file of a certificate, and that of the cluster's authority.
+    Certificate(PathBuf, Option<PathBuf>),
+    /// The file of the cluster key.
+    ClusterKey(PathBuf),
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+pub(super) fn parse_token(text: &str, source: impl std::fmt::Display) -> Result<Token> {
+    let invalid = |why| Failure::of(ErrorCode::Unauthenticated, format!("{source}: {why}"));
+    Ok(Token::parse(text).map_err(invalid)?)
+}
+
+impl Source {
+    /// Chooses the source. Reads no file.
+    pub fn of(global: &Global, config: &Config) -> Self {
+        let authority = global.tls_ca.clone().or_else(|| config.get(|layer| layer.tls_ca.clone()));
+        let either = |token: &Option<PathBuf>, certificate: &Option<PathBuf>| {
+            let certificate =
+                certificate.clone().map(|path| Self::Certificate(path, authority.clone()));
+            token.clone().map(Self::TokenFile).or(certificate)
+        };
+        either(&global.token_file, &global.tls_cert)
+            .or_else(|| variable(TOKEN).map(|_| Self::TokenVariable))
+            .or_else(|| variable(TOKEN_FILE).map(|path| Self::TokenFile(path.into())))
+            .or_else(|| config.get(|layer| either(&layer.token_file, &layer.tls_cert)))
+            .or_else(|| variable(CLUSTER_KEY).map(|path| Self::ClusterKey(path.into())))
+            .unwrap_or(Self::None)
+    }
+
+    /// Reads the credentials.
+    ///
+    /// # Errors
+    /// 13 if a file cannot be read, 2 if the cluster key is invalid, 6 if a token or a certificate is.
+    pub fn read(&mut self) -> Result<Option<Credentials>> {
+        let credentials = match self {
+            Self::None => return Ok(None),
+            Self::TokenVariable => {
+                *self = Self::Token(parse_token(&env::var(TOKEN).unwrap_or_default(), TOKEN)?);
+                return self.read();
+            }
+            Self::TokenFile(path) => {
+                *self = Self::Token(read_token(path)?);
+                return self.read();
+            }
+            Self::Token(token) => Credentials::token(&token.expose()),
+            Self::Certificate(own, authority) => {
+                let authority = authority.as_deref().map(files::read).transpose()?;
+                Credentials::certificate(&files::read(own)?, authority.as_deref())
+            }
+            // This certificate never leaves the process.
+            Self::ClusterKey(path) => {
+                Credentials::certificate(&issue(path, &Holder::Admin, Duration::MAX)?, None)
+            }
+        };
+        Ok(Some(credentials.map_err(|error| session::failure(&error))?))
+    }
+
+    /// Returns a `prkdb` command that has these credentials, and no others.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.env("PRKDB_CONFIG", "none");
+        for name in [TOKEN, TOKEN_FILE, CLUSTER_KEY, "PRKDB_PROFILE"] {
+            command.env_remove(name);
+        }
+        match self {
+            Self::None => &mut command,
+            Self::TokenVariable => command.envs(variable(TOKEN).map(|token| (TOKEN, token))),
+            Self::TokenFile(path) => command.env(TOKEN_FILE, path),
+            Self::Token(token) => command.env(TOKEN, token.expose()),
+            Self::ClusterKey(path) => command.env(CLUSTER_KEY, path),
+            Self::Certificate(own, authority) => command
+                .arg("--tls-cert")
+                .arg(own)
+                .arg("--tls-ca")
+                .arg(authority.as_ref().unwrap_or(own)),
+        };
+        command
+    }
+}
+
+pub(super) fn read_token(path: &Path) -> Result<Token> {
+    if path == Path::new("-") {
+        return parse_token(&files::read_line()?, "standard input");
+    }
+    parse_token(&files::read(path)?, path.display())
+}
+
+/// Returns a new private key and its certificates, signed by the cluster key in a file.
+pub(super) fn issue(key: &Path, holder: &Holder, lifetime: Duration) -> Result<String> {
+    let issued = files::read_key(key)?.issue(holder, &[], SystemClock.now_ms(), lifetime);
+    Ok(issued.map_err(|why| files::failure(&why.in_file(key)))?)
+}

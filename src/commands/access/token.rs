@@ -1,0 +1,108 @@
+//! `prkdb token`: creates, lists and revokes tokens.
+
+use std::time::Duration;
+
+use prkdb_client::wire;
+
+use crate::commands::{
+    failure::Result,
+    session::{self, Session},
+    values,
+};
+use crate::documents::access::{self, TOKENS};
+
+/// Arguments of `token`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  prkdb token create --user shop\n  prkdb token list")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create a token, and print it once
+    #[command(
+        after_help = "Examples:\n  prkdb token create --user shop --expires 90d --note laptop"
+    )]
+    Create {
+        /// User of the token [default: you]
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        /// Lifetime of the token [default: unlimited]
+        #[arg(long, value_name = "DUR", value_parser = values::duration)]
+        expires: Option<Duration>,
+        /// Purpose of the token, shown in the list
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
+    },
+    /// List tokens, without their secrets
+    #[command(after_help = "Examples:\n  prkdb token list --user shop")]
+    List {
+        /// Only this user's tokens [default: all for an admin, else yours]
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+    },
+    /// Revoke a token; streams that use it end
+    #[command(after_help = "Examples:\n  prkdb token revoke k7f3a2qd")]
+    Revoke {
+        /// Id of the token, as the list shows it
+        id: String,
+    },
+}
+
+/// Runs `token`.
+///
+/// # Errors
+/// 3 if the user or the token does not exist, 6 if the caller lacks the right.
+pub async fn run(session: &mut Session, args: Args) -> Result {
+    session.output.refuse_special_formats()?;
+    let failed = |error| session::failure(&error);
+    match args.command {
+        Command::Create { user, expires, note } => {
+            let request = wire::CreateTokenRequest {
+                user: user.unwrap_or_default(),
+                note: note.unwrap_or_default(),
+                lifetime_ms: expires.map(millis),
+            };
+            let client = session.client().await?;
+            let created = session.writing(client.create_token(request)).await.map_err(failed)?;
+            print(session, access::TOKEN_CREATED, created)
+        }
+        Command::List { user } => {
+            session.output.begin(TOKENS)?;
+            let request = wire::ListTokensRequest { user: user.unwrap_or_default() };
+            let listed = session.client().await?.list_tokens(request).await.map_err(failed)?;
+            let rows = listed.tokens.into_iter().map(access::token_row).collect();
+            session.output.list(TOKENS, rows, &session.stderr)
+        }
+        Command::Revoke { id } => {
+            // People paste the whole token, or the beginning that a log shows.
+            let id = id.trim_start_matches("prk_").split('_').next().unwrap_or_default().to_owned();
+            let client = session.client().await?;
+            let revoked =
+                session.writing(client.revoke_token(wire::RevokeTokenRequest { id })).await;
+            let info = revoked.map_err(failed)?.info.unwrap_or_default();
+            let done = format!("revoked token {} of {}", info.id, info.user);
+            session.output.done(&access::revoked(info), &done)
+        }
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Prints a new token. Unless JSON is asked for, stdout has nothing else.
+pub(super) fn print(
+    session: &mut Session,
+    schema: &'static str,
+    created: wire::CreateTokenReply,
+) -> Result {
+    let info = created.info.clone().unwrap_or_default();
+    session.stderr.notice(&format!("the token of {} is shown this once: store it now", info.user));
+    if !session.output.options.format.is_json() {
+        return session.output.line(&created.token);
+    }
+    session.output.document(&access::new_token(schema, created, session.output.options.time))
+}

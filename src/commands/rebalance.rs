@@ -1,0 +1,87 @@
+//! `prkdb rebalance`: spreads the leaders of the shards over the nodes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use prkdb_client::{Client, ErrorCode, wire::LeaderMove};
+use tokio::time::{Instant, sleep};
+
+use crate::commands::{
+    failure::{Failure, Result},
+    output::{Cell, Column, Kind, Listing},
+    session::{self, Session},
+    values,
+};
+
+/// Interval at which `--wait` checks the leaders.
+const LOOKS: Duration = Duration::from_millis(200);
+
+const MOVES: Listing = Listing {
+    schema: "prkdb.rebalance/1",
+    columns: &[
+        Column::new("SHARD", "shard", Kind::Number),
+        Column::new("FROM", "from", Kind::Number),
+        Column::new("TO", "to", Kind::Number),
+        Column::new("WHY", "why", Kind::Text),
+    ],
+    empty: "(the leaders are spread evenly)",
+};
+
+/// Arguments of `rebalance`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb rebalance --dry-run\n  prkdb rebalance --wait\n\nTo let one node lead everything again: prkdb leader transfer"
+)]
+pub struct Args {
+    /// Print which shards would get another leader, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Wait until the new leaders have taken over, at most for this time
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1m", value_parser = values::duration, conflicts_with = "dry_run")]
+    wait: Option<Duration>,
+}
+
+/// Runs `rebalance`.
+///
+/// # Errors
+/// 7 if a node does not answer or runs an older release, 5 if the shards do not get their leaders in time.
+pub async fn run(session: &mut Session, args: Args) -> Result {
+    session.output.refuse_special_formats()?;
+    session.output.begin(MOVES)?;
+    let Args { dry_run, wait } = args;
+    if !dry_run {
+        session.confirmation.routine("rebalance the leaders")?;
+    }
+    let client = session.client().await?;
+    let moves = session.writing(client.rebalance(dry_run)).await;
+    let moves = moves.map_err(|error| session::failure(&error))?;
+    if let Some(limit) = wait {
+        await_leaders(&client.with_deadline(None), &moves, limit).await?;
+    }
+    session.output.list(MOVES, moves.iter().map(row).collect(), &session.stderr)
+}
+
+async fn await_leaders(client: &Client, moves: &[LeaderMove], limit: Duration) -> Result {
+    let until = Instant::now() + limit;
+    loop {
+        let shards = client.list_shards().await.map_err(|error| session::failure(&error))?;
+        let leaders: BTreeMap<u32, u64> =
+            shards.into_iter().map(|shard| (shard.shard, shard.leader)).collect();
+        let missing = moves.iter().find(|step| leaders.get(&step.shard) != Some(&step.to));
+        let Some(LeaderMove { shard, to, .. }) = missing else { return Ok(()) };
+        if Instant::now() >= until {
+            let message = format!("node {to} does not lead shard {shard} yet");
+            let failure = Failure::of(ErrorCode::Deadline, message);
+            return Err(failure.hint("the node may still be catching up: prkdb shard list").into());
+        }
+        sleep(LOOKS).await;
+    }
+}
+
+fn row(step: &LeaderMove) -> Vec<Cell> {
+    vec![
+        Cell::Number(step.shard.into()),
+        if step.from == 0 { Cell::Absent } else { Cell::Number(step.from) },
+        Cell::Number(step.to),
+        Cell::from(step.reason.as_str()),
+    ]
+}

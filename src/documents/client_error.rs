@@ -1,0 +1,63 @@
+//! Turns errors of the client into failures.
+
+use std::error::Error as _;
+
+use prkdb_client::{ClientError, ErrorCode};
+
+use super::failure::{Failure, Outcome};
+
+/// Turns an error of the client into one of a command.
+pub(crate) fn failure(error: &ClientError) -> Failure {
+    if let ClientError::Address { .. } = error {
+        return Failure::usage(error.to_string());
+    }
+    let (code, message) = match error {
+        // A status without a cause was sent by a server, not made by the transport.
+        ClientError::Broken { source, operation, .. } if source.source().is_none() => {
+            (code_of(source.code()), format!("{operation}: {}", source.message()))
+        }
+        _ => (error.code(), error.to_string()),
+    };
+    let mut failure = Failure::of(code, message).retryable(error.is_retryable());
+    if let Some(hint) = hint(error) {
+        failure = failure.hint(hint);
+    }
+    if let Some(outcome) = error.outcome() {
+        failure = failure.outcome(match outcome {
+            prkdb_client::Outcome::NotApplied => Outcome::NotApplied,
+            prkdb_client::Outcome::Unknown => Outcome::Unknown,
+            prkdb_client::Outcome::Applied => Outcome::Applied,
+        });
+    }
+    match error {
+        ClientError::Broken { address, .. } | ClientError::Protocol { address, .. } => {
+            failure.node(address.clone())
+        }
+        ClientError::Refused(refusal) if !refusal.leader_address.is_empty() => {
+            failure.node(refusal.leader_address.clone())
+        }
+        _ => failure,
+    }
+}
+
+/// Returns the error code for a status without details.
+pub(crate) fn code_of(code: tonic::Code) -> ErrorCode {
+    match code {
+        tonic::Code::Cancelled => ErrorCode::Deadline,
+        tonic::Code::Unavailable => ErrorCode::Unreachable,
+        _ => ErrorCode::Internal,
+    }
+}
+
+pub(crate) fn hint(error: &ClientError) -> Option<String> {
+    match error {
+        ClientError::Unreachable { .. } => {
+            Some("start a node with: prkdb serve, or name one with: --server HOST:PORT".to_owned())
+        }
+        ClientError::Refused(refusal) if !refusal.hint.is_empty() => Some(refusal.hint.clone()),
+        ClientError::UnknownOutcome { .. } => {
+            Some("read the key to see whether it was applied".to_owned())
+        }
+        _ => None,
+    }
+}

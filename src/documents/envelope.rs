@@ -1,0 +1,112 @@
+//! Reads an event from a line of JSON, in the format of `consume -o ndjson`.
+
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::value::RawValue;
+
+use super::{
+    json_value::{self, base64, present, value_bytes, wrong},
+    lenient::Integer,
+    timestamp::TimestampFormat,
+};
+
+/// Name and value of a header.
+pub type Header = (String, Vec<u8>);
+
+/// A record to store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// Key; `None` for an event without a key.
+    pub key: Option<Vec<u8>>,
+    /// Value; `None` deletes the key.
+    pub value: Option<Vec<u8>>,
+    /// Headers, in order.
+    pub headers: Vec<Header>,
+    /// Timestamp in milliseconds since 1970, if the record has one.
+    pub timestamp_ms: Option<i64>,
+    /// Partition, if the record names one.
+    pub partition: Option<u32>,
+}
+
+impl Record {
+    /// Creates a record with a key and a value.
+    pub fn new(key: Vec<u8>, value: Vec<u8>) -> Self {
+        Self { key: Some(key), value: Some(value), ..Self::default() }
+    }
+
+    /// Creates a record without a key.
+    pub fn event(value: Vec<u8>) -> Self {
+        Self { value: Some(value), ..Self::default() }
+    }
+
+    /// Returns the size of key, value and headers.
+    pub fn payload(&self) -> usize {
+        let headers = self.headers.iter().map(|(name, value)| name.len() + value.len());
+        self.key.as_ref().map_or(0, Vec::len)
+            + self.value.as_ref().map_or(0, Vec::len)
+            + headers.sum::<usize>()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Envelope<'a> {
+    #[serde(default)]
+    key: Option<String>,
+    #[serde(default)]
+    key_b64: Option<String>,
+    #[serde(default, borrow, deserialize_with = "present")]
+    value: Option<&'a RawValue>,
+    #[serde(default)]
+    value_b64: Option<String>,
+    #[serde(default)]
+    headers: Option<Vec<(String, String)>>,
+    #[serde(default)]
+    headers_b64: Option<Vec<(String, String)>>,
+    #[serde(default, borrow)]
+    timestamp: Option<&'a RawValue>,
+    #[serde(default)]
+    partition: Option<Integer<u32>>,
+    // `consume` prints it, too.
+    #[serde(default, rename = "schema")]
+    _schema: IgnoredAny,
+    #[serde(default, rename = "collection")]
+    _collection: IgnoredAny,
+    #[serde(default, rename = "offset")]
+    _offset: IgnoredAny,
+}
+
+pub(crate) fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
+    let read = serde_json::from_slice(line);
+    let line: Envelope<'_> = read.map_err(|error| wrong(line, &error))?;
+    let key = json_value::key(line.key, line.key_b64)?;
+    let value = json_value::value(line.value, line.value_b64)?;
+    let headers = match (line.headers, line.headers_b64) {
+        (Some(_), Some(_)) => return Err("both 'headers' and 'headers_b64'".to_owned()),
+        (Some(headers), None) => {
+            headers.into_iter().map(|(name, value)| (name, value.into_bytes())).collect()
+        }
+        (None, Some(headers)) => decoded(headers)?,
+        (None, None) => Vec::new(),
+    };
+    let timestamp_ms = line.timestamp.map(|value| timestamp(value, format)).transpose()?;
+    Ok(Record {
+        key,
+        value,
+        headers,
+        timestamp_ms,
+        partition: line.partition.map(|number| number.0),
+    })
+}
+
+pub(crate) fn decoded(headers: Vec<(String, String)>) -> Result<Vec<Header>, String> {
+    let one = |(name, value): (String, String)| {
+        let value = base64(&format!("headers_b64 '{name}'"), &value)?;
+        Ok((name, value))
+    };
+    headers.into_iter().map(one).collect()
+}
+
+/// Parses a timestamp: a string or a number.
+pub(crate) fn timestamp(value: &RawValue, format: &TimestampFormat) -> Result<i64, String> {
+    format.read(&value_bytes(value)?)
+}

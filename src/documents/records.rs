@@ -1,0 +1,221 @@
+//! Records as JSON, and the offsets that appended records got.
+
+use base64::{display::Base64Display, engine::general_purpose::STANDARD};
+use prkdb_client::{FetchedBatch, RecordView};
+use serde::{
+    Serialize, Serializer,
+    ser::{SerializeMap as _, SerializeSeq as _, SerializeTuple as _},
+};
+
+use super::{
+    Listing,
+    cell::{Cell, Column, Kind, TimeStyle},
+};
+
+pub(crate) const RECORDS: Listing = Listing {
+    schema: "prkdb.consume/1",
+    columns: &[
+        Column::new("PARTITION", "partition", Kind::Number),
+        Column::new("OFFSET", "offset", Kind::Number),
+        Column::new("TIMESTAMP", "timestamp", Kind::Time),
+        Column::new("KEY", "key", Kind::Bytes),
+        Column::new("VALUE", "value", Kind::Bytes),
+        Column::new("COLLECTION", "collection", Kind::Text),
+        Column::new("HEADERS", "headers", Kind::Text),
+    ],
+    empty: "(no records)",
+};
+
+/// Content of each column.
+pub(crate) const FIELDS: [Field; RECORDS.columns.len()] = [
+    Field::Partition,
+    Field::Offset,
+    Field::Timestamp,
+    Field::Key,
+    Field::Value,
+    Field::Collection,
+    Field::Headers,
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Field {
+    Partition,
+    Offset,
+    Timestamp,
+    Key,
+    Value,
+    Collection,
+    Headers,
+}
+
+/// A record with its collection and partition.
+#[derive(Clone, Copy)]
+pub(crate) struct Shown<'a> {
+    pub(crate) collection: &'a str,
+    pub(crate) partition: u32,
+    pub(crate) record: &'a RecordView<'a>,
+    pub(crate) time: TimeStyle,
+}
+
+/// A record as a JSON object.
+pub(crate) struct AsObject<'a> {
+    pub(crate) schema: Option<&'static str>,
+    pub(crate) fields: &'a [Field],
+    pub(crate) shown: Shown<'a>,
+    /// A longer value is cut, and `value_bytes` has its size.
+    pub(crate) preview: usize,
+}
+
+impl<'a> AsObject<'a> {
+    /// Returns all fields of a record, with its time in UTC.
+    pub(crate) fn new(
+        schema: Option<&'static str>,
+        batch: &'a FetchedBatch,
+        record: &'a RecordView<'a>,
+        preview: usize,
+    ) -> Self {
+        let shown = Shown {
+            collection: batch.collection(),
+            partition: batch.partition,
+            record,
+            time: TimeStyle::Utc,
+        };
+        Self { schema, fields: &FIELDS, shown, preview }
+    }
+}
+
+impl Serialize for AsObject<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Shown { collection, partition, record, time } = self.shown;
+        let mut map = serializer.serialize_map(None)?;
+        if let Some(schema) = self.schema {
+            map.serialize_entry("schema", schema)?;
+        }
+        for field in self.fields {
+            match field {
+                Field::Partition => map.serialize_entry("partition", &partition)?,
+                Field::Offset => map.serialize_entry("offset", &record.offset)?,
+                Field::Timestamp if time == TimeStyle::EpochMs => {
+                    map.serialize_entry("timestamp", &record.timestamp_ms)?;
+                }
+                Field::Timestamp => {
+                    let mut buffer = [0; 24];
+                    let text = time.text_in(record.timestamp_ms, &mut buffer);
+                    map.serialize_entry("timestamp", &*text)?;
+                }
+                Field::Key => bytes_entry(&mut map, ("key", "key_b64"), record.key)?,
+                Field::Value => {
+                    let shown = record.value.map(|value| preview(value, self.preview));
+                    bytes_entry(&mut map, ("value", "value_b64"), shown)?;
+                    if let Some(cut) = record.value.filter(|value| value.len() > self.preview) {
+                        map.serialize_entry("value_bytes", &cut.len())?;
+                    }
+                }
+                Field::Collection => map.serialize_entry("collection", collection)?,
+                Field::Headers => {
+                    let is_text = |(_, value): (&str, Option<&[u8]>)| {
+                        std::str::from_utf8(value.unwrap_or_default()).is_ok()
+                    };
+                    let is_text = record.headers().all(is_text);
+                    let name = if is_text { "headers" } else { "headers_b64" };
+                    map.serialize_entry(name, &Headers { record, is_text })?;
+                }
+            }
+        }
+        map.end()
+    }
+}
+
+/// Writes text if the bytes are UTF-8, else base64 under the other name, and null for `None`.
+fn bytes_entry<M: serde::ser::SerializeMap>(
+    map: &mut M,
+    (name, name_b64): (&'static str, &'static str),
+    bytes: Option<&[u8]>,
+) -> Result<(), M::Error> {
+    match bytes.map(std::str::from_utf8) {
+        None => map.serialize_entry(name, &()),
+        Some(Ok(text)) => map.serialize_entry(name, text),
+        Some(Err(_)) => map.serialize_entry(name_b64, &AsBase64(bytes.unwrap_or_default())),
+    }
+}
+
+struct AsBase64<'a>(&'a [u8]);
+
+impl Serialize for AsBase64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
+    }
+}
+
+/// `[["name", "value"]]`.
+struct Headers<'a> {
+    record: &'a RecordView<'a>,
+    is_text: bool,
+}
+
+impl Serialize for Headers<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut list = serializer.serialize_seq(None)?;
+        for (name, value) in self.record.headers() {
+            list.serialize_element(&Header { name, value, is_text: self.is_text })?;
+        }
+        list.end()
+    }
+}
+
+struct Header<'a> {
+    name: &'a str,
+    value: Option<&'a [u8]>,
+    is_text: bool,
+}
+
+impl Serialize for Header<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut pair = serializer.serialize_tuple(2)?;
+        pair.serialize_element(self.name)?;
+        let value = self.value.unwrap_or_default();
+        match std::str::from_utf8(value) {
+            Ok(text) if self.is_text => pair.serialize_element(text)?,
+            _ => pair.serialize_element(&AsBase64(value))?,
+        }
+        pair.end()
+    }
+}
+
+pub(crate) const OFFSETS: Listing = Listing {
+    schema: "prkdb.produce-offsets/1",
+    columns: &[
+        Column::new("PARTITION", "partition", Kind::Number),
+        Column::new("OFFSET", "offset", Kind::Number),
+        Column::new("TIMESTAMP", "timestamp", Kind::Time),
+        Column::new("KEY", "key", Kind::Bytes),
+    ],
+    empty: "(no records)",
+};
+
+pub(crate) fn offset_row(
+    partition: u32,
+    offset: u64,
+    timestamp_ms: i64,
+    key: Option<Vec<u8>>,
+) -> Vec<Cell> {
+    vec![
+        Cell::Number(partition.into()),
+        Cell::Number(offset),
+        Cell::Time(timestamp_ms),
+        key.map_or(Cell::Absent, Cell::Bytes),
+    ]
+}
+
+/// Returns the beginning of a value. Text is cut between two characters, so that it stays text.
+pub(crate) fn preview(value: &[u8], bytes_max: usize) -> &[u8] {
+    let Some(head) = value.get(..bytes_max).filter(|head| head.len() < value.len()) else {
+        return value;
+    };
+    match std::str::from_utf8(head) {
+        Err(error) if error.error_len().is_none() => {
+            head.get(..error.valid_up_to()).unwrap_or(head)
+        }
+        _ => head,
+    }
+}

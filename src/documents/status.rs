@@ -1,0 +1,206 @@
+//! The status of a cluster: asks all its nodes, and makes the document.
+
+mod reasons;
+
+use std::collections::BTreeMap;
+
+use prkdb_client::{Client, ClientOptions, Endpoint, latest::wire};
+
+pub(crate) use self::reasons::reasons;
+use super::{
+    Listing,
+    cell::{Cell, Column, Kind, TimeStyle},
+    client_error,
+    failure::Failure,
+    object::Object,
+};
+
+pub(crate) const NODES: Listing = Listing {
+    schema: "prkdb.status/1",
+    columns: &[
+        Column::new("NODE", "node", Kind::Number),
+        Column::new("ADDRESS", "address", Kind::Text),
+        Column::new("ROLE", "role", Kind::Text),
+        Column::new("HEALTH", "health", Kind::Text),
+        Column::new("VERSION", "version", Kind::Text).minor(),
+        Column::new("SHARDS", "shards", Kind::Number).minor(),
+        Column::new("LEADS", "leads", Kind::Number).minor(),
+        Column::new("LAG", "lag", Kind::Number).minor(),
+        Column::new("DISK-USED", "disk_used", Kind::Size),
+        Column::new("DISK-FREE", "disk_free", Kind::Size),
+        Column::new("UPTIME", "uptime", Kind::Duration),
+        Column::new("ERROR", "error", Kind::Text).minor(),
+        Column::new("KAFKA", "kafka", Kind::Text).minor(),
+    ],
+    empty: "(no nodes)",
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum State {
+    Healthy,
+    Degraded,
+    Critical,
+}
+
+impl State {
+    pub(crate) fn worst(reasons: &[wire::Reason]) -> Self {
+        reasons.iter().map(|reason| Self::of(reason.severity())).max().unwrap_or(Self::Healthy)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Critical => "critical",
+        }
+    }
+
+    pub(crate) fn of(severity: wire::Severity) -> Self {
+        match severity {
+            wire::Severity::Unspecified => Self::Healthy,
+            wire::Severity::Degraded => Self::Degraded,
+            wire::Severity::Critical => Self::Critical,
+        }
+    }
+}
+
+/// A node and its answer.
+pub(crate) struct Asked {
+    pub(crate) id: u64,
+    pub(crate) address: String,
+    pub(crate) answer: Result<wire::StatusReply, Failure>,
+    /// When its certificates expire, by name.
+    pub(crate) certificates: BTreeMap<String, i64>,
+}
+
+impl Asked {
+    pub(crate) fn new(
+        id: u64,
+        address: String,
+        answer: Result<wire::StatusReply, Failure>,
+    ) -> Self {
+        Self { id, address, answer, certificates: BTreeMap::new() }
+    }
+
+    /// Asks for the certificates, too. A node of an earlier release does not know that call.
+    async fn with_certificates(mut self, client: &Client) -> Self {
+        self.certificates.extend(client.who_am_i().await.unwrap_or_default().certificates);
+        self
+    }
+}
+
+/// Asks all nodes that the first one named, at the same time.
+pub(crate) async fn ask_others(
+    options: &ClientOptions,
+    client: &Client,
+    first: wire::StatusReply,
+) -> Vec<Asked> {
+    let own = first.node.clone().unwrap_or_default();
+    let others = first.nodes.clone().into_iter().filter(|node| node.id != own.id);
+    let asking = others.map(async |node| match ask(options, &node.address).await {
+        Ok((client, reply)) => {
+            Asked::new(node.id, node.address, Ok(reply)).with_certificates(&client).await
+        }
+        Err(failure) => Asked::new(node.id, node.address, Err(failure)),
+    });
+    let mut asked = futures_util::future::join_all(asking).await;
+    let address = if own.address.is_empty() { client.server() } else { own.address };
+    asked.push(Asked::new(own.id, address, Ok(first)).with_certificates(client).await);
+    asked.sort_by_key(|asked| asked.id);
+    asked
+}
+
+pub(crate) async fn ask(
+    options: &ClientOptions,
+    address: &str,
+) -> Result<(Client, wire::StatusReply), Failure> {
+    let failed = |error| client_error::failure(&error);
+    let server = Endpoint::parse(address).map_err(failed)?;
+    let options = ClientOptions { retries: 0, ..options.for_server(&server) };
+    let client = Client::connect(options).await.map_err(failed)?;
+    let reply = client.latest().status().await.map_err(failed)?;
+    Ok((client, reply))
+}
+
+pub(crate) fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
+    let mut cells = vec![Cell::Number(node.id), Cell::Text(node.address.clone())];
+    let Some(status) =
+        node.answer.as_ref().ok().map(|reply| reply.node.clone().unwrap_or_default())
+    else {
+        let error = node.answer.as_ref().err().map(Failure::message).unwrap_or_default();
+        cells.extend([Cell::Absent, Cell::from("down")]);
+        cells.extend(std::iter::repeat_n(Cell::Absent, 7));
+        cells.extend([Cell::Text(error), Cell::Absent]);
+        return cells;
+    };
+    let own = reasons.iter().filter(|reason| reason.node == Some(node.id));
+    let health = match own.map(|reason| State::of(reason.severity())).max() {
+        None | Some(State::Healthy) => "ok",
+        Some(state) => state.name(),
+    };
+    cells.extend([
+        match status.role() {
+            wire::Role::Unspecified => Cell::Absent,
+            wire::Role::Leader => Cell::from("leader"),
+            wire::Role::Follower => Cell::from("follower"),
+            wire::Role::Learner => Cell::from("learner"),
+        },
+        Cell::from(health),
+        Cell::Text(status.version),
+        Cell::Number(u64::from(status.shards)),
+        Cell::Number(u64::from(status.leads)),
+        Cell::Number(status.lag),
+        Cell::Size(status.disk_used_bytes),
+        Cell::Size(status.disk_free_bytes),
+        Cell::Duration(status.uptime_ms),
+        Cell::Absent,
+        if status.kafka_address.is_empty() {
+            Cell::Absent
+        } else {
+            Cell::Text(status.kafka_address)
+        },
+    ]);
+    cells
+}
+
+/// Returns id, number of shards and version of the cluster, from the first node that answered.
+pub(crate) fn cluster(asked: &[Asked]) -> (String, u64, String) {
+    let reply =
+        asked.iter().find_map(|node| node.answer.as_ref().ok()).cloned().unwrap_or_default();
+    let node = reply.node.unwrap_or_default();
+    (hex::encode(&reply.cluster_id), u64::from(node.shards), node.version)
+}
+
+pub(crate) fn reason_object(reason: &wire::Reason) -> Object {
+    let mut object = Object::default();
+    object
+        .add("severity", State::of(reason.severity()).name())
+        .add("code", reason.code.as_str())
+        .add("node", reason.node)
+        .add("shard", reason.shard)
+        .add("message", reason.message.as_str())
+        .add("hint", Some(reason.hint.as_str()).filter(|hint| !hint.is_empty()));
+    object
+}
+
+pub(crate) fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> Object {
+    let (id, shards, version) = cluster(asked);
+    let mut about = Object::default();
+    about
+        .add("id", id)
+        .add("state", State::worst(reasons).name())
+        .add("shards", shards)
+        .add("version", version);
+    let node_object = |node: &Asked| {
+        let mut object = NODES.item(&row(node, reasons), time);
+        for (name, at) in &node.certificates {
+            object.add(format!("{name}_certificate_expires"), time.text_in(*at, &mut [0; 24]));
+        }
+        object
+    };
+    let nodes: Vec<Object> = asked.iter().map(node_object).collect();
+    let reasons: Vec<Object> = reasons.iter().map(reason_object).collect();
+    let mut document = Object::document(NODES.schema);
+    document.add("cluster", about).add("nodes", nodes).add("reasons", reasons);
+    document
+}

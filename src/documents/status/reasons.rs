@@ -1,0 +1,217 @@
+//! Problems of a cluster: those that its nodes report, and those that only appear when all nodes are asked.
+
+use std::collections::BTreeSet;
+
+use prkdb_client::{ErrorCode, latest::wire};
+
+use super::{Asked, State};
+
+/// Code of the problem that too few nodes run.
+const NO_QUORUM: &str = "no_quorum";
+
+/// Returns the problems that nodes report, and the nodes that do not answer, without duplicates.
+pub(crate) fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
+    let mut all: Vec<wire::Reason> = Vec::new();
+    for node in asked {
+        let found = match &node.answer {
+            Ok(reply) => reply.reasons.clone(),
+            Err(failure) => vec![wire::Reason {
+                severity: wire::Severity::Degraded.into(),
+                code: "node_down".to_owned(),
+                node: Some(node.id),
+                message: format!(
+                    "node {} ({}) does not answer: {}",
+                    node.id,
+                    node.address,
+                    failure.message()
+                ),
+                ..Default::default()
+            }],
+        };
+        for reason in found {
+            if !all.contains(&reason) {
+                all.push(reason);
+            }
+        }
+    }
+    let down = asked.iter().filter(|node| node.answer.is_err()).count();
+    let is_told = all.iter().any(|reason| reason.code == NO_QUORUM);
+    // A leader proves that a majority of the voters runs; standbys do not count.
+    let leads = |node: &Asked| {
+        let status = node.answer.as_ref().ok().and_then(|reply| reply.node.as_ref());
+        status.is_some_and(|status| status.role() == wire::Role::Leader)
+    };
+    let has_leader = asked.iter().any(leads);
+    if down > 0 && 2 * (asked.len() - down) <= asked.len() && !is_told && !has_leader {
+        let answer = asked.len() - down;
+        all.push(wire::Reason {
+            severity: wire::Severity::Critical.into(),
+            code: NO_QUORUM.to_owned(),
+            message: format!("{answer} of {} nodes answer: that is no majority", asked.len()),
+            hint: "start the nodes that are down".to_owned(),
+            ..Default::default()
+        });
+    }
+    if let Some(reason) = unled(asked).filter(|_| all.iter().all(|known| !says_no_leader(known))) {
+        all.push(reason);
+    }
+    all.extend(without_kafka(asked));
+    upgrade_full(&mut all, asked.len());
+    all.sort_by_key(|reason| std::cmp::Reverse(State::of(reason.severity())));
+    all
+}
+
+/// Returns a problem for each voter without a Kafka listener, if another node has one.
+fn without_kafka(asked: &[Asked]) -> Vec<wire::Reason> {
+    let answers = asked.iter().filter_map(|node| node.answer.as_ref().ok()?.node.as_ref());
+    let (without, with): (Vec<_>, Vec<_>) =
+        answers.partition(|status| status.kafka_address.is_empty());
+    let missing =
+        without.iter().filter(|status| !with.is_empty() && status.role() != wire::Role::Learner);
+    let reasons = missing.map(|status| wire::Reason {
+        severity: wire::Severity::Degraded.into(),
+        code: "kafka_missing".to_owned(),
+        node: Some(status.id),
+        message: format!(
+            "node {} has no Kafka listener: Kafka clients stall while it leads",
+            status.id
+        ),
+        hint: "restart it with --kafka ADDR".to_owned(),
+        ..Default::default()
+    });
+    reasons.collect()
+}
+
+fn says_no_leader(reason: &wire::Reason) -> bool {
+    [NO_QUORUM, "leaderless_shard"].contains(&reason.code.as_str())
+}
+
+/// Returns a problem if none of the answering nodes leads some shard: then the nodes may know the leader, but clients
+/// cannot reach it.
+fn unled(asked: &[Asked]) -> Option<wire::Reason> {
+    let answers = asked.iter().filter_map(|node| node.answer.as_ref().ok()?.node.as_ref());
+    let shards = answers.clone().map(|status| status.shards).max()?;
+    let led: u32 = answers.map(|status| status.leads).sum();
+    let silent: Vec<&str> = asked
+        .iter()
+        .filter(|node| node.answer.is_err())
+        .map(|node| node.address.as_str())
+        .collect();
+    if silent.is_empty() || led >= shards {
+        return None;
+    }
+    let (count, silent) = (shards - led, silent.join(", "));
+    Some(wire::Reason {
+        severity: wire::Severity::Critical.into(),
+        code: "leader_unreachable".to_owned(),
+        message: format!(
+            "no node that answers leads {count} of {shards} shards: clients cannot use them"
+        ),
+        hint: format!("start the nodes that are down, or let clients reach them: {silent}"),
+        ..Default::default()
+    })
+}
+
+/// Full disks are critical if the nodes with free space are no majority. A single node only knows its own disk.
+fn upgrade_full(reasons: &mut [wire::Reason], nodes: usize) {
+    let is_full = |reason: &&mut wire::Reason| reason.code == ErrorCode::DiskFull.name();
+    let full: BTreeSet<Option<u64>> =
+        reasons.iter_mut().filter(is_full).map(|reason| reason.node).collect();
+    if 2 * full.len() >= nodes {
+        for reason in reasons.iter_mut().filter(is_full) {
+            reason.set_severity(wire::Severity::Critical);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{NODES, row},
+        *,
+    };
+    use crate::documents::{cell::Cell, failure::Failure};
+
+    fn node(id: u64, reasons: Vec<wire::Reason>) -> Asked {
+        let answer = wire::StatusReply { reasons, ..Default::default() };
+        Asked::new(id, format!("n{id}:9090"), Ok(answer))
+    }
+
+    fn reason(severity: wire::Severity, code: &str) -> wire::Reason {
+        wire::Reason { severity: severity.into(), code: code.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn a_reason_that_two_nodes_give_is_told_once_and_the_worst_comes_first() {
+        let low = reason(wire::Severity::Degraded, "disk_low");
+        let full = reason(wire::Severity::Critical, "disk_full");
+        let found =
+            reasons(&[node(1, vec![low.clone()]), node(2, vec![low.clone(), full.clone()])]);
+        assert_eq!(found, vec![full, low]);
+    }
+
+    #[test]
+    fn there_is_a_majority_where_somebody_leads_whoever_else_is_down() {
+        let down = |id| {
+            let answer = Err(Failure::unhealthy("connection refused"));
+            Asked::new(id, format!("n{id}:9090"), answer)
+        };
+        let mut asked = [node(1, vec![]), down(2), down(3)];
+        let codes = |asked: &[Asked]| -> Vec<String> {
+            reasons(asked).into_iter().map(|reason| reason.code).collect()
+        };
+        assert_eq!(codes(&asked), [NO_QUORUM, "node_down", "node_down"]);
+        // The others are standbys.
+        let status = wire::NodeStatus { role: wire::Role::Leader.into(), ..Default::default() };
+        asked[0].answer = Ok(wire::StatusReply { node: Some(status), ..Default::default() });
+        assert_eq!(codes(&asked), ["node_down", "node_down"]);
+    }
+
+    #[test]
+    fn a_leader_that_clients_do_not_reach_is_critical_though_the_nodes_find_it() {
+        let status = |id, leads| {
+            let status = wire::NodeStatus { id, shards: 2, leads, ..Default::default() };
+            let reply = wire::StatusReply { node: Some(status), ..Default::default() };
+            Asked::new(id, format!("n{id}:9090"), Ok(reply))
+        };
+        let answer = Err(Failure::unhealthy("connection refused"));
+        let down = Asked::new(3, "n3:9090".into(), answer);
+        let found = reasons(&[status(1, 0), status(2, 1), down]);
+        assert_eq!(found[0].code, "leader_unreachable");
+        assert_eq!(found[0].severity(), wire::Severity::Critical);
+        assert!(found[0].hint.contains("n3:9090"), "{found:?}");
+        assert_eq!(reasons(&[status(1, 0), status(2, 1)]), vec![], "an election is under way");
+    }
+
+    #[test]
+    fn one_full_follower_is_degraded_and_two_of_three_are_critical() {
+        let full = |id| wire::Reason {
+            severity: wire::Severity::Degraded.into(),
+            code: "disk_full".to_owned(),
+            node: Some(id),
+            ..Default::default()
+        };
+        let severities = |full: [Vec<wire::Reason>; 3]| -> Vec<State> {
+            let asked: Vec<Asked> =
+                (1..).zip(full).map(|(id, reasons)| node(id, reasons)).collect();
+            reasons(&asked).iter().map(|reason| State::of(reason.severity())).collect()
+        };
+        assert_eq!(severities([vec![], vec![full(2)], vec![]]), [State::Degraded]);
+        assert_eq!(severities([vec![full(1)], vec![full(2)], vec![]]), [State::Critical; 2]);
+    }
+
+    #[test]
+    fn a_node_that_does_not_answer_is_a_reason_and_a_row() {
+        let answer = Err(Failure::unhealthy("connection refused"));
+        let down = Asked::new(2, "n2:9090".into(), answer);
+        let asked = [node(1, vec![]), down, node(3, vec![])];
+        let found = reasons(&asked);
+        assert_eq!(found.len(), 1, "two of three are a majority: {found:?}");
+        assert_eq!(found[0].code, "node_down");
+        assert!(found[0].message.contains("n2:9090"));
+        let cells = row(&asked[1], &found);
+        assert_eq!(cells.len(), NODES.columns.len());
+        assert_eq!(cells[3], Cell::from("down"));
+        assert_eq!(row(&asked[0], &found).len(), NODES.columns.len());
+    }
+}

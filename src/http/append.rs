@@ -1,0 +1,271 @@
+//! Appends records: the body as one, or one for each line of JSON.
+//!
+//! All lines are checked before any is sent, and the records of a partition travel as one batch.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    num::NonZeroU32,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use hyper::header::CONTENT_TYPE;
+use prkdb_client::{
+    BatchAnswer, BatchAnswers, BatchWriter, ClientError, Partitions, Purpose, WriterOptions, wire,
+};
+use prkdb_types::{
+    Compression, ErrorCode,
+    batch::{self, BatchBuilder, CheckedBatch, InputError, KeyRules, Keyless},
+    limits::MAX_KEYED_BATCH_RECORDS,
+};
+
+use super::{
+    Call, Result,
+    limits::CALLS_MAX,
+    reply::{NDJSON, invalid},
+};
+use crate::documents::{
+    client_error,
+    envelope::{self, Record},
+    failure::{Failure, Outcome},
+    records::{OFFSETS, offset_row},
+    timestamp::TimestampFormat,
+};
+
+/// Records of one request: they may all belong into one batch.
+const RECORDS_MAX: usize = MAX_KEYED_BATCH_RECORDS as usize;
+
+type Writer = (BatchWriter, BatchAnswers);
+
+/// Idle writers, by the id and the name of their collection. Each is a producer that shards remember for days, so
+/// requests reuse them.
+#[derive(Default)]
+pub(super) struct Writers {
+    idle: Mutex<VecDeque<((u32, String), Writer)>>,
+    /// Spreads requests with records without a key over the partitions.
+    turn: AtomicU32,
+}
+
+impl Writers {
+    fn idle(&self) -> MutexGuard<'_, VecDeque<((u32, String), Writer)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, collection: &(u32, String)) -> Option<Writer> {
+        let mut idle = self.idle();
+        let at = idle.iter().position(|(of, _)| of == collection)?;
+        Some(idle.remove(at)?.1)
+    }
+
+    fn keep(&self, collection: (u32, String), writer: Writer) {
+        let mut idle = self.idle();
+        idle.push_front((collection, writer));
+        idle.truncate(CALLS_MAX);
+    }
+}
+
+/// A record, with its line in the body and its partition.
+struct Line {
+    number: usize,
+    record: Record,
+    partition: u32,
+}
+
+pub(super) async fn append(call: Call) -> Result {
+    let mut lines = read(&call)?;
+    let partitions = partitions(&call).await?;
+    let writers = &call.connected.writers;
+    let keyless = writers.turn.fetch_add(1, Ordering::Relaxed) % partitions.count();
+    for line in &mut lines {
+        let placed = place(&call, &partitions, &line.record, keyless);
+        line.partition = placed.map_err(|error| {
+            client_error::failure(&error).context(format!("line {}", line.number))
+        })?;
+    }
+    let collection = (partitions.collection().id, call.name.clone());
+    let mut writer = match writers.take(&collection) {
+        Some(writer) if writer.0.slot(0).await.is_ok() => writer,
+        _ => {
+            let options = WriterOptions { purpose: Purpose::Events, ..Default::default() };
+            BatchWriter::open(call.client(), &call.name, options).await?
+        }
+    };
+    let now_ms = call.api.node.clock().wall_ms();
+    let sent = send(&writer.0, &partitions, &lines, now_ms).await?;
+    let mut offsets = acknowledged(&mut writer.1, sent).await?;
+    writers.keep(collection, writer);
+    let rows = lines.into_iter().map(|Line { record, partition, .. }| {
+        let next = offsets.entry(partition).or_default();
+        *next += 1;
+        offset_row(partition, *next - 1, record.timestamp_ms.unwrap_or(now_ms), record.key)
+    });
+    Ok(call.done(&OFFSETS.document(rows)))
+}
+
+fn read(call: &Call) -> Result<Vec<Line>> {
+    let (key, partition) = (call.query.bytes("key"), call.query.get("partition")?);
+    let line = |number, mut record: Record| {
+        record.key = record.key.or_else(|| key.clone());
+        record.partition = record.partition.or(partition);
+        Line { number, record, partition: 0 }
+    };
+    if !call.has_type(CONTENT_TYPE, NDJSON) {
+        return Ok(vec![line(1, Record::event(call.body.to_vec()))]);
+    }
+    let mut lines = Vec::new();
+    for (number, text) in (1..).zip(call.text_body().split(|byte| *byte == b'\n')) {
+        if text.trim_ascii().is_empty() {
+            continue;
+        }
+        if lines.len() == RECORDS_MAX {
+            let message = format!("a request appends at most {RECORDS_MAX} records (http-records)");
+            return Err(Failure::of(ErrorCode::MessageTooLarge, message).into());
+        }
+        let record = envelope::parse(text, &TimestampFormat::Auto).map_err(|why| {
+            invalid(format!("line {number}: {why}; nothing was appended"))
+                .hint("each line is {\"key\": …, \"value\": …}; curl keeps line breaks with --data-binary")
+        })?;
+        lines.push(line(number, record));
+    }
+    Ok(lines)
+}
+
+async fn partitions(call: &Call) -> Result<Arc<Partitions>> {
+    let create = call.query.get::<NonZeroU32>("create")?;
+    match call.client().partitions_to_write(&call.name).await {
+        Err(error) if error.code() == ErrorCode::CollectionNotFound => {
+            let hint = "add ?create=N to create it with N partitions";
+            let count = create.ok_or_else(|| client_error::failure(&error).hint(hint))?;
+            call.client().ensure_collection(&call.name, count.get()).await?;
+            Ok(call.client().partitions_to_write(&call.name).await?)
+        }
+        found => Ok(found?),
+    }
+}
+
+fn is_keyed(partitions: &Partitions) -> bool {
+    partitions.collection().settings.unwrap_or_default().key_index() != wire::KeyIndex::Off
+}
+
+/// Checks a record, and returns its partition.
+fn place(
+    call: &Call,
+    partitions: &Partitions,
+    record: &Record,
+    keyless: u32,
+) -> std::result::Result<u32, ClientError> {
+    let config = call.api.node.config();
+    let partition =
+        record.partition.or(record.key.as_ref().map(|key| partitions.of(key))).unwrap_or(keyless);
+    if partition >= partitions.count() {
+        let message = format!("collection '{}' has no partition {partition}", call.name);
+        return Err(ClientError::Request { code: ErrorCode::PartitionNotFound, message });
+    }
+    batch::check_value(record.value.as_ref().map_or(0, Vec::len), config.max_value)?;
+    if let Some(key) = &record.key {
+        batch::check_key(key, config.max_key)?;
+        if is_keyed(partitions) {
+            batch::check_partition(partition, partitions.of(key))?;
+        }
+    }
+    Ok(partition)
+}
+
+/// Builds and checks every batch, and then sends them. Returns their number.
+async fn send(
+    writer: &BatchWriter,
+    partitions: &Partitions,
+    lines: &[Line],
+    now_ms: i64,
+) -> std::result::Result<usize, ClientError> {
+    let mut by_partition: BTreeMap<u32, Vec<&Record>> = BTreeMap::new();
+    lines
+        .iter()
+        .for_each(|line| by_partition.entry(line.partition).or_default().push(&line.record));
+    // A message has some bytes besides its batch.
+    let bytes_max = usize::try_from(writer.limits().max_message_bytes)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(1024);
+    let mut batches = Vec::new();
+    for (number, records) in by_partition {
+        let slot = writer.slot(number).await?;
+        let mut builder = BatchBuilder::new(slot.stamp(), Compression::None);
+        for Record { key, value, headers, timestamp_ms, .. } in records {
+            let headers: Vec<(&str, &[u8])> =
+                headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+            let pushed = builder.push(
+                timestamp_ms.unwrap_or(now_ms),
+                key.as_deref(),
+                value.as_deref(),
+                &headers,
+            );
+            pushed.map_err(InputError::from)?;
+            if builder.len_bytes() > bytes_max {
+                let message = format!(
+                    "the records of partition {number} have more than {bytes_max} bytes (max-message)"
+                );
+                return Err(ClientError::Request { code: ErrorCode::MessageTooLarge, message });
+            }
+        }
+        let (count, bytes) = (builder.count(), builder.finish_bytes().map_err(InputError::from)?);
+        // Sizes and partitions are checked already. This finds reserved headers and wrong times.
+        let rules = KeyRules {
+            bytes_max,
+            value_bytes_max: bytes_max,
+            records_max: MAX_KEYED_BATCH_RECORDS,
+            decompressed_bytes_max: bytes_max,
+            number,
+            partition_of: &|_| number,
+            keyless: Keyless::Allowed,
+        };
+        CheckedBatch::check(bytes.clone(), is_keyed(partitions).then_some(&rules))?;
+        batches.push((slot, bytes, count));
+    }
+    let sent = batches.len();
+    for (slot, bytes, count) in batches {
+        slot.send(bytes, count, 0).map_err(|error| ClientError::UnknownOutcome {
+            operation: "append",
+            reason: error.to_string(),
+        })?;
+    }
+    Ok(sent)
+}
+
+/// Waits for the answers to all batches, and returns the first offset in each partition.
+async fn acknowledged(answers: &mut BatchAnswers, sent: usize) -> Result<BTreeMap<u32, u64>> {
+    let (mut offsets, mut errors) = (BTreeMap::new(), Vec::new());
+    for _ in 0..sent {
+        match answers.next_ack().await {
+            Some(BatchAnswer::Acked(acked)) => {
+                offsets.insert(acked.partition, acked.base_offset);
+            }
+            Some(BatchAnswer::Failed(failed)) => errors.push(failed.error),
+            Some(BatchAnswer::NotApplied(batch)) => {
+                errors.push(ClientError::Halted { partition: batch.partition });
+            }
+            None => errors.push(ClientError::UnknownOutcome {
+                operation: "append",
+                reason: "no answer".to_owned(),
+            }),
+        }
+    }
+    let is_unknown =
+        |error: &ClientError| error.outcome() != Some(prkdb_client::Outcome::NotApplied);
+    match errors.into_iter().max_by_key(is_unknown) {
+        None => Ok(offsets),
+        Some(error) if offsets.is_empty() => Err(error.into()),
+        Some(error) => {
+            let appended: Vec<u32> = offsets.into_keys().collect();
+            let failure = Failure::of(
+                ErrorCode::UnknownOutcome,
+                format!("some partitions have their records, others failed: {error}"),
+            );
+            Err(failure
+                .outcome(Outcome::Unknown)
+                .details(serde_json::json!({ "appended_partitions": appended }))
+                .into())
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! A request that was admitted, and the forms of its answer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hyper::{
+    HeaderMap,
+    header::{ACCEPT, HeaderName},
+};
+use prkdb_client::Client;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    Api, Query, Result,
+    clients::Connected,
+    limits::ANSWER_BYTES_MAX,
+    query,
+    reply::{self, JSON, NDJSON, invalid},
+};
+use crate::{
+    documents::{Listing, nearest::suggestion, object::Object},
+    node::{HttpResponse, security::Caller},
+};
+
+pub(super) struct Call {
+    pub(super) api: Arc<Api>,
+    pub(super) caller: Caller,
+    pub(super) connected: Arc<Connected>,
+    /// The collection or the group in the path.
+    pub(super) name: String,
+    /// The key in the path.
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) query: Query,
+    pub(super) has_int_strings: bool,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+}
+
+impl Call {
+    pub(super) fn client(&self) -> &Client {
+        &self.connected.client
+    }
+
+    pub(super) fn header(&self, name: impl hyper::header::AsHeaderName) -> Option<&str> {
+        self.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+    }
+
+    /// Returns whether a header has this media type and no other. Libraries accept JSON and `*/*` by default.
+    pub(super) fn has_type(&self, header: HeaderName, kind: &str) -> bool {
+        let value = self.header(header).and_then(|value| value.split(';').next());
+        value.is_some_and(|value| value.trim().eq_ignore_ascii_case(kind))
+    }
+
+    pub(super) fn accepts(&self, kind: &str) -> bool {
+        self.has_type(ACCEPT, kind)
+    }
+
+    /// Returns where a read continues. A browser that reconnects repeats its query, so the header wins.
+    pub(super) fn after(&self) -> Result<Option<String>> {
+        let after = self.header("last-event-id").map(str::to_owned).or(self.query.get("after")?);
+        Ok(after.filter(|after| !after.is_empty()))
+    }
+
+    /// Returns the body without a byte order mark.
+    pub(super) fn text_body(&self) -> &[u8] {
+        self.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.body)
+    }
+
+    /// Reads the body as a JSON object, whatever type it claims. An empty body is an empty object.
+    pub(super) fn json_body<T: DeserializeOwned>(&self) -> Result<T> {
+        let body = match self.text_body().trim_ascii() {
+            [] => b"{}",
+            body @ [b'{', ..] => body,
+            _ => return Err(invalid("the body is not a JSON object").into()),
+        };
+        serde_json::from_slice(body).map_err(|error| {
+            let said: String = error.to_string().chars().take(300).collect();
+            let failure = invalid(format!("the body: {said}"));
+            match suggestion(&said) {
+                Some(name) => failure.hint(format!("did you mean '{name}'?")).into(),
+                None => failure.into(),
+            }
+        })
+    }
+
+    fn encode(&self, document: &impl Serialize) -> Bytes {
+        let mut text = Vec::new();
+        reply::add_line(&mut text, document, self.has_int_strings);
+        text.into()
+    }
+
+    /// Answers a read with a document.
+    pub(super) fn found(&self, document: &impl Serialize) -> Result {
+        Ok(reply::bytes(JSON, self.api.limits.hold(self.encode(document))?))
+    }
+
+    /// Answers a change with a document. No limit refuses that, since the change is made.
+    pub(super) fn done(&self, document: &impl Serialize) -> HttpResponse {
+        reply::bytes(JSON, self.encode(document))
+    }
+
+    pub(super) fn page(&self, listing: Listing) -> Result<Page<'_>> {
+        Ok(Page {
+            call: self,
+            schema: listing.schema,
+            left: self.query.limit()?,
+            lines: Vec::new(),
+        })
+    }
+
+    /// Answers with a page of things that have names, in the order of these.
+    pub(super) fn list<T>(
+        &self,
+        listing: Listing,
+        mut all: Vec<T>,
+        name: fn(&T) -> &str,
+        item: fn(&T) -> Object,
+    ) -> Result {
+        let after = self.query.base64("after")?.unwrap_or_default();
+        let search = self.query.get::<String>("search")?.unwrap_or_default().to_lowercase();
+        all.retain(|one| {
+            *name(one).as_bytes() > *after && name(one).to_lowercase().contains(&search)
+        });
+        all.sort_unstable_by(|a, b| name(a).cmp(name(b)));
+        let (mut page, mut last) = (self.page(listing)?, "");
+        for one in &all {
+            if page.is_full() {
+                return page.finish(Some(query::cursor(last.as_bytes())));
+            }
+            page.add(&item(one));
+            last = name(one);
+        }
+        page.finish(None)
+    }
+}
+
+/// The rows of a list, up to the limits of an answer.
+pub(super) struct Page<'a> {
+    call: &'a Call,
+    schema: &'static str,
+    left: usize,
+    lines: Vec<u8>,
+}
+
+impl Page<'_> {
+    pub(super) fn add(&mut self, item: &impl Serialize) {
+        reply::add_line(&mut self.lines, item, self.call.has_int_strings);
+        self.left = self.left.saturating_sub(1);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lines.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.left == 0 || self.lines.len() >= ANSWER_BYTES_MAX
+    }
+
+    /// Answers with one document, or with one for each row. `next` is also a header, since rows have no place for it.
+    pub(super) fn finish(self, next: Option<String>) -> Result {
+        let lines = String::from_utf8_lossy(&self.lines);
+        let head = format!("{{\"schema\":\"{}\",", self.schema);
+        let (kind, text) = if self.call.accepts(NDJSON) {
+            (
+                NDJSON,
+                lines
+                    .lines()
+                    .flat_map(|line| [&head, line.get(1..).unwrap_or_default(), "\n"])
+                    .collect(),
+            )
+        } else {
+            let next =
+                next.as_ref().map(|next| format!(",\"next\":\"{next}\"")).unwrap_or_default();
+            (JSON, format!("{head}\"items\":[{}]{next}}}\n", lines.trim_end().replace('\n', ",\n")))
+        };
+        let response = reply::bytes(kind, self.call.api.limits.hold(text.into())?);
+        Ok(match next {
+            Some(next) => {
+                reply::with_header(response, HeaderName::from_static("prkdb-next"), &next)
+            }
+            None => response,
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! Lists, describes, creates and drops collections.
+
+use std::num::NonZeroU32;
+
+use hyper::StatusCode;
+use prkdb_client::{Listing, Ttl, wire};
+use serde::Deserialize;
+
+use super::{Call, Result, reply::invalid};
+use crate::documents::{
+    cell::TimeStyle,
+    collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
+};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    partitions: Option<NonZeroU32>,
+    ttl: Option<String>,
+    retention: Option<String>,
+    key_index: Option<bool>,
+}
+
+pub(super) async fn list(call: Call) -> Result {
+    let states = call.client().latest().list_collections(Listing::Named).await?;
+    call.list(LISTING, states, collections::name, |state| {
+        LISTING
+            .item(collections::row(state).get(..COLUMNS_SHOWN).unwrap_or_default(), TimeStyle::Utc)
+    })
+}
+
+pub(super) async fn describe(call: Call) -> Result {
+    let state = call.client().latest().describe_collection(&call.name).await?;
+    call.found(&collections::described(&state, TimeStyle::Utc))
+}
+
+pub(super) async fn create(call: Call) -> Result {
+    let Settings { partitions, ttl, retention, key_index } = call.json_body()?;
+    let partitions = partitions.map_or(0, NonZeroU32::get);
+    let mut settings = wire::CollectionSettings { partitions, ..Default::default() };
+    let ttl = ttl.as_deref().map(collections::ttl).transpose();
+    if let Some(Ttl::Ms(ms)) = ttl.map_err(|why| invalid(format!("ttl: {why}")))? {
+        settings.ttl_ms = ms;
+    }
+    let retention = retention.as_deref().map(collections::retention).transpose();
+    match retention.map_err(|why| invalid(format!("retention: {why}")))? {
+        Some(RetentionArg::Age(ms)) => settings.retention_ms = ms,
+        Some(RetentionArg::Size(bytes)) => settings.retention_bytes = bytes,
+        Some(RetentionArg::None) | None => {}
+    }
+    if key_index == Some(false) {
+        settings.set_key_index(wire::KeyIndex::Off);
+    }
+    let reply = call.client().latest().create_collection(&call.name, settings).await?;
+    let mut response =
+        call.done(&collections::created(&reply.collection.unwrap_or_default(), reply.changed));
+    if reply.changed {
+        *response.status_mut() = StatusCode::CREATED;
+    }
+    Ok(response)
+}
+
+pub(super) async fn remove(call: Call) -> Result {
+    let name = &call.name;
+    if call.query.get::<String>("confirm")?.as_ref() != Some(name) {
+        let failure = invalid(format!("refusing to drop collection '{name}' without confirmation"));
+        return Err(failure.hint(format!("add ?confirm={name}")).into());
+    }
+    call.client().drop_collection(name).await?;
+    Ok(call.done(&collections::dropped(name, true)))
+}

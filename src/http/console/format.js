@@ -1,0 +1,59 @@
+// Numbers, times and words of a shell as people read them. Integers arrive as strings, so that none is rounded.
+
+/** @typedef {string | number | null | undefined} Figure */
+
+const WHOLE = new Intl.NumberFormat("en");
+const SHORT = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+
+/** @param {Figure} value */
+export function count(value) {
+  if (value === null || value === undefined) return "–";
+  return typeof value === "string" ? WHOLE.format(BigInt(value)) : SHORT.format(value);
+}
+
+/**
+ * @param {[number, string][]} units from the smallest
+ * @returns {(value: Figure) => string}
+ */
+const inUnits = (units) => (value) => {
+  if (value === null || value === undefined) return "–";
+  const [factor, name] = units.findLast(([factor]) => Number(value) >= factor) ?? units[0];
+  return `${SHORT.format(Number(value) / factor)} ${name}`;
+};
+
+export const size = inUnits([[1, "B"], [2 ** 10, "KiB"], [2 ** 20, "MiB"], [2 ** 30, "GiB"], [2 ** 40, "TiB"]]);
+
+/** Takes milliseconds. */
+export const duration = inUnits([[1e-3, "µs"], [1, "ms"], [1e3, "s"], [6e4, "min"], [36e5, "h"], [864e5, "d"]]);
+
+/** @param {string | null | undefined} utc RFC 3339 */
+export const time = (utc) => utc?.replace("T", " ").replace(/\.\d+Z$/, " UTC") ?? "–";
+
+/** @param {string} word */
+export const quoted = (word) => (/^[\w.:@+/-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+/** Deeper levels are not indented further: the text would grow with the square of the depth. */
+const DEPTH_MAX = 32;
+
+/**
+ * Indents JSON by moving white space alone: numbers and repeated names stay as they are. Other text gives `null`.
+ * @param {string} text
+ */
+export function indented(text) {
+  try {
+    if (typeof JSON.parse(text) !== "object") return null;
+  } catch {
+    return null;
+  }
+  let depth = 0;
+  const line = () => "\n" + "  ".repeat(Math.min(depth, DEPTH_MAX));
+  return text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
+    if (token === "}" || token === "]") {
+      depth -= 1;
+      return line() + token;
+    }
+    if (token === "{" || token === "[") depth += 1;
+    else if (token !== ",") return token === ":" ? ": " : token.trim();
+    return token + line();
+  });
+}

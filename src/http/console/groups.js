@@ -1,0 +1,111 @@
+// Consumer groups: their lag, their members, and the reset of their offsets.
+
+import { call, collectionPath } from "./api.js";
+import { Trends, chart, lines } from "./chart.js";
+import { badge, field, h, refresh, replace, table } from "./dom.js";
+import { count, duration, quoted, time } from "./format.js";
+import { insteadType, isSignedIn } from "./session.js";
+import { data } from "./value.js";
+import { form, poll, searchable } from "./view.js";
+
+/** @typedef {import("./view.js").View} View */
+/** @typedef {Record<"group" | "state" | "members" | "lag" | "last_commit", string> & { collections: string[] }} Summary */
+/** @typedef {Record<"collection" | "partition", string> & Record<string, string | null>} Partition */
+/** @typedef {Record<"member" | "instance" | "client" | "silent_ms", string> & { partitions: string[] }} Member */
+
+/** @param {Partition} item */
+const place = (item) => `${item.collection}/${item.partition}`;
+
+/** @type {(lags: Trends, name: string) => HTMLElement | null} */
+function trend(lags, name) {
+  const rate = lags.rate(name);
+  if (rate === null) return null;
+  const words = rate === 0 ? "steady" : `${rate > 0 ? "growing" : "shrinking"} by ${count(Math.abs(rate))}/s`;
+  return h("span", { class: "trend" }, lines([lags.of(name)]), words);
+}
+
+/** @param {View} view */
+export function groups(view) {
+  const lags = new Trends();
+  /** @param {Summary} item */
+  const name = (item) => item.group;
+  const list = table("No group matches. To start one: prkdb consume COLLECTION --group NAME", name, [
+    ["Group", (item) => h("a", { href: `#/groups/${encodeURIComponent(item.group)}` }, data(item.group)), "wide"],
+    ["State", (item) => badge(item.state)],
+    ["Collections", (item) => item.collections.join(", ")],
+    ["Members", (item) => count(item.members), "number"],
+    ["Lag", (item) => count(item.lag), "number"],
+    ["Trend", (item) => trend(lags, item.group)],
+    ["Last commit", (item) => time(item.last_commit), "long"],
+  ]);
+  /** @param {Summary[]} items */
+  function show(items) {
+    lags.add(items.map((item) => [item.group, item.lag]));
+    list.show(items);
+  }
+  return [h("h1", {}, "Groups"), searchable(view, { path: "groups", parameter: "search", title: "Search groups" }, { ...list, show })];
+}
+
+/**
+ * Asks for the plan of a reset, and shows it with the button that carries out exactly that plan.
+ * @type {(name: string, collection: string, to: string) => Promise<HTMLElement>}
+ */
+async function planned(name, collection, to) {
+  /** @type {(body: object) => Promise<{ items: Partition[], plan: object, changed: boolean, timestamp_ms: string | null }>} */
+  const post = (body) => call("groups/-/reset", { name }, { method: "POST", body: JSON.stringify(body) });
+  const { items, plan, timestamp_ms } = await post({ collection, to });
+  const steps = table("The plan is empty.", place, [
+    ["Partition", place, "wide"],
+    ["Offset now", (item) => count(item.current), "number"],
+    ["New offset", (item) => count(item.new), "number"],
+    ["Lag now", (item) => count(item.lag_before), "number"],
+    ["Lag after", (item) => count(item.lag_after), "number"],
+    ["Note", (item) => item.note],
+  ]);
+  steps.show(items);
+  const target = timestamp_ms === null ? `--to-${to}` : `--to-datetime ${new Date(Number(timestamp_ms)).toISOString()}`;
+  const result = h("div", { id: "plan" }, steps.element);
+  async function carryOut() {
+    const { changed } = await post({ plan });
+    replace(result, steps.element, h("p", {}, changed ? "The offsets were reset." : "Nothing had to be changed."));
+  }
+  const line = `prkdb reset-offset --topic=${quoted(collection)} ${target} -- ${quoted(name)}`;
+  result.append(isSignedIn() ? form("Reset as planned", carryOut) : insteadType(line));
+  return result;
+}
+
+/** @type {(view: View, name: string) => HTMLElement[]} */
+export function group({ signal }, name) {
+  const partitions = table("The group has committed nothing.", place, [
+    ["Partition", (item) => h("a", { href: `#/${collectionPath(item.collection)}/tail` }, place(item)), "wide"],
+    ["Member", (item) => item.member],
+    ["Last commit", (item) => time(item.committed), "long"],
+    ["Offset", (item) => count(item.current), "number"],
+    ["End", (item) => count(item.log_end), "number"],
+    ["Lag", (item) => count(item.lag), "number"],
+  ]);
+  /** @param {Member} item */
+  const id = (item) => item.member;
+  const members = table("No member is connected.", id, [
+    ["Member", id, "wide"],
+    ["Instance", (item) => item.instance],
+    ["Client", (item) => item.client],
+    ["Partitions", (item) => item.partitions.join(", ")],
+    ["Silent for", (item) => duration(item.silent_ms), "number"],
+  ]);
+  const [lags, picture, collection] = [new Trends(), h("div"), h("select", { required: true })];
+  const errors = poll(signal, async () => {
+    /** @type {{ items: Partition[], members: Member[] }} */
+    const found = await call("groups/-", { name });
+    partitions.show(found.items);
+    members.show(found.members);
+    lags.add([[name, found.items.reduce((sum, item) => sum + Number(item.lag), 0)]]);
+    refresh(picture, chart("Lag since this page was opened", (lag) => count(lag?.toString()), { records: lags.of(name) }));
+    refresh(collection, ...[...new Set(found.items.map((item) => item.collection))].map((one) => h("option", {}, one)));
+  });
+  const to = h("input", { value: "earliest", required: true });
+  const reset = form("Show the plan", () => planned(name, collection.value, to.value.trim()),
+    field("Collection", collection), field("To: earliest, latest, -2h, or a time in UTC", to));
+  return [h("h1", {}, name), errors, picture, h("h2", {}, "Partitions"), partitions.element, h("h2", {}, "Members"), members.element,
+    h("h2", {}, "Reset"), reset];
+}

@@ -1,0 +1,100 @@
+// The frame of the console: navigation, the problems of the cluster, and the keyboard.
+
+import { ApiError, call } from "./api.js";
+import { cluster } from "./cluster.js";
+import { collection, collections } from "./collections.js";
+import { h, refresh, replace } from "./dom.js";
+import { group, groups } from "./groups.js";
+import { overview } from "./overview.js";
+import { account, isSignedIn, signInForm } from "./session.js";
+import { poll, problem } from "./view.js";
+
+const SECTIONS = [
+  { path: "", title: "Overview", key: "o", all: overview },
+  { path: "collections", title: "Collections", key: "c", all: collections, one: collection },
+  { path: "groups", title: "Groups", key: "g", all: groups, one: group },
+  { path: "cluster", title: "Cluster", key: "n", all: cluster },
+];
+
+const navigation = h("nav", { "aria-label": "Sections" });
+const problems = h("div", { role: "status" });
+const page = h("div", { id: "page", tabindex: -1 });
+/** Ends when the cluster asks for credentials. */
+const admitted = new AbortController();
+let shown = new AbortController();
+
+/** @param {string} part */
+function decoded(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
+}
+
+function show() {
+  if (admitted.signal.aborted) return;
+  shown.abort();
+  shown = new AbortController();
+  document.querySelector("dialog")?.close();
+  const [path, ...query] = location.hash.split("?");
+  const [, first = "", name, tab] = path.split("/").map(decoded);
+  const section = SECTIONS.find((section) => section.path === first);
+  const view = { signal: shown.signal, query: new URLSearchParams(query.join("?")) };
+  const content = name ? section?.one?.(view, name, tab) : section?.all(view);
+  replace(navigation, ...SECTIONS.map((one) => h("a", { href: `#/${one.path}`, "aria-current": one === section && "page" }, one.title)));
+  replace(page, ...(content ?? [h("h1", {}, "There is no such page")]));
+  document.title = `${section?.title ?? "Not found"} · PrkDB`;
+}
+
+async function showProblems() {
+  try {
+    /** @type {import("./cluster.js").Status} */
+    const { reasons } = await call("status");
+    refresh(problems, ...reasons.map(({ severity, message, hint }) => problem(severity, `${severity}: ${message}`, hint)));
+  } catch (error) {
+    refresh(problems);
+    if (!(error instanceof ApiError && error.code === "unauthenticated")) throw error;
+    admitted.abort();
+    shown.abort();
+    replace(page, h("h1", {}, "This cluster asks who you are"), isSignedIn() && problem("degraded", error.message), signInForm());
+  }
+}
+
+let previousKey = "";
+
+/** @param {KeyboardEvent} event */
+function onKey(event) {
+  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
+  if (event.target instanceof Element && event.target.matches("input, textarea, select")) {
+    if (event.key === "Escape") page.focus();
+    return;
+  }
+  const section = previousKey === "g" && SECTIONS.find((section) => section.key === event.key);
+  previousKey = section ? "" : event.key;
+  if (section) location.hash = `#/${section.path}`;
+  if (event.key !== "/") return;
+  event.preventDefault();
+  const searchBox = () => /** @type {HTMLElement | null} */ (page.querySelector("[type=search]"));
+  if (!searchBox()) {
+    history.pushState(null, "", "#/collections");
+    show();
+  }
+  searchBox()?.focus();
+}
+
+/** @type {(keys: string, meaning: string) => HTMLElement} */
+const shortcut = (keys, meaning) => h("span", {}, h("kbd", {}, keys), ` ${meaning}`);
+
+document.body.append(
+  h("header", {}, h("a", { class: "brand", href: "#/" }, h("img", { src: "console/icon.svg", alt: "" }), "PrkDB"), navigation, account()),
+  h("main", {}, poll(admitted.signal, showProblems), problems, page),
+  h("footer", {}, shortcut("/", "Search"), ...SECTIONS.map(({ key, title }) => shortcut(`g ${key}`, title)), shortcut("Esc", "Close"),
+    h("a", { href: "v1/openapi.json" }, "API")));
+addEventListener("keydown", onKey);
+addEventListener("hashchange", () => {
+  show();
+  scrollTo(0, 0);
+  page.focus({ preventScroll: true });
+});
+show();

@@ -1,0 +1,57 @@
+// The overview: this node's rates and latencies in the last hour.
+
+import { call } from "./api.js";
+import { chart } from "./chart.js";
+import { badge, facts, h, refresh } from "./dom.js";
+import { count, duration, size } from "./format.js";
+import { poll } from "./view.js";
+
+/** @typedef {"records_in" | "records_out" | "bytes_in" | "bytes_out"} Rate */
+/** @typedef {"put_seconds" | "get_seconds" | "sync_seconds"} Latency */
+/** @typedef {{ time_ms: string } & Record<Rate, number> & Record<Latency, [number, number] | null>} Point */
+
+const HOUR_POINTS = 720;
+
+/** @param {Point[]} points */
+function charts(points) {
+  /** @type {(value: (point: Point) => number | null) => import("./chart.js").Series} */
+  const series = (value) => points.map((point) => [Number(point.time_ms), value(point)]);
+  /** @param {Rate} name */
+  const rate = (name) => series((point) => point[name]);
+  /** @param {Latency} name */
+  function latency(name) {
+    const [p50, p99] = [0, 1].map((index) => series((point) => point[name] && 1000 * point[name][index]));
+    return { p50, p99 };
+  }
+  return [
+    h("div", { class: "charts" },
+      chart("Records per second", count, { in: rate("records_in"), out: rate("records_out") }),
+      chart("Bytes per second", size, { in: rate("bytes_in"), out: rate("bytes_out") })),
+    h("div", { class: "charts" },
+      chart("Put latency", duration, latency("put_seconds")),
+      chart("Get latency", duration, latency("get_seconds")),
+      chart("Disk sync time", duration, latency("sync_seconds"))),
+  ];
+}
+
+/** @param {import("./view.js").View} view */
+export function overview({ signal }) {
+  const [summary, figures] = [h("div"), h("div")];
+  /** @type {Point[]} */
+  let points = [];
+  const errors = poll(signal, async () => {
+    /** @type {import("./cluster.js").Status} */
+    const { cluster, nodes } = await call("status");
+    refresh(summary, facts([
+      ["State", badge(cluster.state)],
+      ["Nodes up", `${nodes.filter((node) => node.health !== "down").length} of ${nodes.length}`],
+      ["Stored on a node", size(Math.max(...nodes.map((node) => Number(node.disk_used_bytes))))],
+      ["Version", cluster.version],
+    ]));
+    /** @type {{ node: string, items: Point[] }} */
+    const { node, items } = await call("history", { since: points.at(-1)?.time_ms });
+    points = [...points, ...items].slice(-HOUR_POINTS);
+    refresh(figures, h("p", { class: "note" }, `Node ${node}, up to an hour back, in steps of 5 seconds.`), ...charts(points));
+  });
+  return [h("h1", {}, "Overview"), summary, errors, figures];
+}

@@ -1,0 +1,151 @@
+// The records of a collection as they arrive. Of the new ones, only those on the screen are parsed and drawn.
+
+import { ApiError, call, collectionPath, events } from "./api.js";
+import { button, dialog, field, h, refresh, table } from "./dom.js";
+import { count, quoted, time } from "./format.js";
+import { insteadType, isSignedIn } from "./session.js";
+import { PREVIEW_BYTES, data, inspect } from "./value.js";
+import { REFRESH_MS, failure, form, pause } from "./view.js";
+
+/** @typedef {import("./value.js").Stored & { partition: number, offset: string, timestamp: string }} Entry */
+/** @typedef {import("./api.js").List<Entry>} Entries */
+
+const KEPT = 1000;
+const PAGE_ROWS = 50;
+const REDRAW_MS = 100;
+
+/** @param {Entry} record */
+const place = (record) => `${record.partition}:${record.offset}`;
+
+/**
+ * Returns the position at which the tail starts, and the end of each partition that has records.
+ * @param {string} name
+ */
+async function nearEnd(name) {
+  /** @type {import("./collections.js").Description} */
+  const { partitions } = await call(collectionPath(name));
+  const filled = partitions.filter((item) => item.log_start !== item.log_end);
+  // Any one partition may have all of the newest records.
+  const back = Math.min(PAGE_ROWS, Math.ceil(KEPT / filled.length));
+  return {
+    after: partitions.map((item) => `${item.partition}:${Math.max(Number(item.log_start), Number(item.log_end) - back)}`).join(","),
+    ends: new Map(filled.map((item) => [Number(item.partition), Number(item.log_end)])),
+  };
+}
+
+/** The last records: those that arrived since the page was opened, and then the earlier ones by their time. */
+class Recent {
+  /** @type {string[]} */
+  #live = [];
+  /** @type {{ ms: number, text: string }[]} */
+  #earlier = [];
+
+  /**
+   * Adds records as JSON, and returns all that are kept, newest first.
+   * @param {string[]} texts
+   * @param {Map<number, number>} ends ends of the partitions whose earlier records are still arriving; finished ones are removed
+   */
+  add(texts, ends) {
+    for (const text of texts) {
+      /** @type {Entry | null} */
+      const record = ends.size ? JSON.parse(text) : null;
+      const left = record ? (ends.get(record.partition) ?? 0) - Number(record.offset) : 0;
+      if (record && left <= 1) ends.delete(record.partition);
+      if (record && left > 0) this.#earlier.push({ ms: Date.parse(record.timestamp) || 0, text });
+      else this.#live.push(text);
+    }
+    this.#live = this.#live.slice(-KEPT);
+    return this.#earlier.sort((a, b) => a.ms - b.ms).map(({ text }) => text).concat(this.#live).slice(-KEPT).reverse();
+  }
+}
+
+/** @type {(path: string, record: Entry) => void} */
+function open(path, record) {
+  const { partition, offset, timestamp } = record;
+  inspect("Record", [["Partition", String(partition)], ["Offset", count(offset)], ["Time", timestamp]], record, async () => {
+    /** @type {Entries} */
+    const { items } = await call(path, { partition, after: place(record), limit: 1 });
+    if (items[0]?.offset === offset) return items[0];
+    throw new ApiError({ code: "offset_out_of_range", message: "Compaction has removed the record." });
+  });
+}
+
+/** @type {(path: string, name: string) => void} */
+function send(path, name) {
+  const [key, value] = [h("input", { autofocus: true }), h("textarea", { rows: 6 })];
+  async function submit() {
+    if (!isSignedIn()) {
+      const line = JSON.stringify({ key: key.value || undefined, value: value.value });
+      return insteadType(`printf '%s\\n' ${quoted(line)} | prkdb produce --format jsonl -- ${quoted(name)}`);
+    }
+    /** @type {Entries} */
+    const { items } = await call(path, { key: key.value }, { method: "POST", body: value.value });
+    return h("p", {}, `Appended to partition ${items[0].partition} at offset ${count(items[0].offset)}.`);
+  }
+  dialog("Send a record", form(isSignedIn() ? "Send" : "Show the command", submit, field("Key (optional)", key), field("Value", value)));
+}
+
+/** @type {(view: import("./view.js").View, name: string) => HTMLElement[]} */
+export function tail({ signal }, name) {
+  const path = `${collectionPath(name)}/records`;
+  const list = table("No records yet. They appear here as they arrive.", place, [
+    ["Partition:offset", (record) => button(place(record), () => open(path, record), "link")],
+    ["Time", (record) => time(record.timestamp), "long"],
+    ["Key", (record) => data(record.key, record.key_b64), "key"],
+    ["Value", (record) => data(record.value, record.value_b64), "value"],
+  ]);
+  /** @type {string[]} the last records as JSON, newest first */
+  let kept = [];
+  /** @type {string[] | null} the same at the moment of the pause */
+  let paused = null;
+  let [received, skipped, isDue] = [0, 0, false];
+  const [state, errors] = [h("span", { class: "note", id: "received" }), h("div", { role: "alert" })];
+  const toggle = button("Pause", () => turn(paused ? null : kept, 0), "primary");
+  const newer = button("Newer", () => turn(paused, skipped - PAGE_ROWS));
+  const older = button("Older", () => turn(paused ?? kept, skipped + PAGE_ROWS));
+
+  /** @type {(records: string[] | null, skip: number) => void} */
+  function turn(records, skip) {
+    [paused, skipped] = [records, skip];
+    const all = paused ?? kept;
+    list.show(all.slice(skip, skip + PAGE_ROWS).map((text) => JSON.parse(text)));
+    refresh(toggle, paused ? "Resume" : "Pause");
+    newer.disabled = skip === 0;
+    older.disabled = skip + PAGE_ROWS >= all.length;
+  }
+
+  function redraw() {
+    isDue = false;
+    refresh(state, `${count(String(received))} received, newest first`, received > KEPT && `; the last ${count(KEPT)} are kept`);
+    if (!paused) turn(null, 0);
+  }
+
+  const recent = new Recent();
+  let [after, ends] = ["", new Map()];
+  async function follow() {
+    if (!after) ({ after, ends } = await nearEnd(name));
+    for await (const chunk of events(path, { after, preview: PREVIEW_BYTES }, signal)) {
+      const records = chunk.map((event) => event.data).filter(Boolean);
+      after = chunk.at(-1)?.id ?? after;
+      received += records.length;
+      kept = recent.add(records, ends);
+      if (!isDue) setTimeout(redraw, REDRAW_MS);
+      isDue = true;
+      refresh(errors);
+      // Lets clicks through while chunks keep coming.
+      await pause(0);
+    }
+  }
+
+  (async () => {
+    while (!signal.aborted) {
+      const error = await follow().catch((/** @type {unknown} */ error) => error);
+      if (error instanceof ApiError) {
+        refresh(errors, failure(error));
+        if (!error.retryable) return;
+      }
+      await pause(REFRESH_MS);
+    }
+  })();
+  return [h("div", { class: "bar" }, toggle, newer, older, state, button("Send a record", () => send(path, name))), errors, list.element];
+}

@@ -1,0 +1,97 @@
+// What pages share: refreshing, errors, forms, and lists with a search and pages.
+
+import { ApiError, call, search } from "./api.js";
+import { button, h, refresh, replace } from "./dom.js";
+
+/** @typedef {import("./dom.js").Child} Child */
+/** @typedef {{ signal: AbortSignal, query: URLSearchParams }} View `signal` ends when the page is left. */
+
+export const REFRESH_MS = 2000;
+const PAGE_ROWS = 100;
+
+/** @param {number} ms */
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** @type {(severity: string, message: string, hint?: string | null) => HTMLElement} */
+export const problem = (severity, message, hint) =>
+  h("p", { class: "problem", "data-state": severity }, h("span", {}, message), hint && h("code", {}, hint));
+
+/** @param {unknown} error */
+export const failure = (error) =>
+  error instanceof ApiError ? problem("critical", error.message, error.hint) : problem("critical", String(error));
+
+/**
+ * Runs `load` now and then regularly, while the page is shown. Returns the element for its errors.
+ * @param {AbortSignal} signal
+ * @param {() => Promise<unknown>} load
+ */
+export function poll(signal, load) {
+  const errors = h("div", { role: "alert" });
+  (async () => {
+    for (let isFirst = true; !signal.aborted; isFirst = false) {
+      if (isFirst || !document.hidden) await load().then(() => refresh(errors), (error) => refresh(errors, failure(error)));
+      await pause(REFRESH_MS);
+    }
+  })();
+  return errors;
+}
+
+/**
+ * Makes a form that shows the result or the error of `submit` below its button.
+ * @param {string} title of the button
+ * @param {() => Promise<Child | void>} submit
+ * @param {Child[]} fields
+ */
+export function form(title, submit, ...fields) {
+  const result = h("div", { "aria-live": "polite" });
+  const element = h("form", {}, ...fields, h("button", { class: "primary" }, title));
+  let isBusy = false;
+  element.addEventListener("input", () => replace(result));
+  element.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    if (isBusy) return;
+    isBusy = true;
+    replace(result, (await submit().catch(failure)) ?? null);
+    isBusy = false;
+  });
+  return h("div", {}, element, result);
+}
+
+/**
+ * Makes a list that the node searches and cuts into pages. Search and page are part of the address.
+ * @template Item
+ * @param {View} view
+ * @param {{ path: string, parameter: string, title: string, query?: import("./api.js").Query }} source
+ * @param {{ element: HTMLElement, show: (items: Item[]) => void }} list
+ */
+export function searchable(view, { path, parameter, title, query }, list) {
+  const value = view.query.get(parameter) ?? "";
+  const input = h("input", { type: "search", placeholder: `${title}  ( / )`, "aria-label": title, value });
+  /** The beginnings of the pages up to this one. */
+  let starts = view.query.getAll("after");
+  let next = "";
+  const place = () => ({ [parameter]: input.value, after: starts.at(-1) });
+  const back = button("Previous", () => go(starts.slice(0, -1)));
+  const on = button("Next", () => go([...starts, next]));
+  const pages = h("div", { class: "bar", hidden: true }, back, on);
+  async function load() {
+    const asked = search(place());
+    /** @type {import("./api.js").List<Item>} */
+    const page = await call(path, { ...query, ...place(), limit: PAGE_ROWS });
+    if (asked !== search(place())) return;
+    list.show(page.items);
+    next = page.next ?? "";
+    back.disabled = !starts.length;
+    on.disabled = !next;
+    pages.hidden = back.disabled && on.disabled;
+  }
+  const errors = poll(view.signal, load);
+  /** @param {string[]} to */
+  function go(to) {
+    starts = to;
+    history.replaceState(null, "", location.hash.split("?")[0] + search(place()));
+    load().catch((error) => refresh(errors, failure(error)));
+  }
+  input.addEventListener("input", () => go([]));
+  return h("div", {}, h("div", { class: "bar" }, input, pages), errors, list.element);
+}

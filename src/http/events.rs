@@ -1,0 +1,81 @@
+//! Server-sent events. A reader that falls behind holds up only its own stream.
+
+use std::{convert::Infallible, fmt::Display, io::Write as _, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::{body::Frame, header::HeaderName};
+use serde::Serialize;
+use tokio::{sync::mpsc, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Call, Result, reply};
+
+/// Interval of comments on an idle stream, so that proxies keep it open.
+const COMMENT_EVERY: Duration = Duration::from_secs(15);
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// The events that are not sent yet.
+pub(super) struct Events {
+    text: Vec<u8>,
+    chunks: mpsc::Sender<Bytes>,
+    has_int_strings: bool,
+}
+
+impl Events {
+    pub(super) fn add(&mut self, name: Option<&str>, id: impl Display, data: &impl Serialize) {
+        if let Some(name) = name {
+            let _in_memory = writeln!(self.text, "event: {name}");
+        }
+        let _in_memory = write!(self.text, "id: {id}\ndata: ");
+        reply::add_line(&mut self.text, data, self.has_int_strings);
+        self.text.push(b'\n');
+    }
+
+    /// Sets the place at which a browser continues, without an event.
+    pub(super) fn progress(&mut self, id: impl Display) {
+        let _in_memory = write!(self.text, "id: {id}\n\n");
+    }
+
+    pub(super) async fn flush(&mut self) {
+        if !self.text.is_empty() {
+            let _aborted_if_closed = self.chunks.send(std::mem::take(&mut self.text).into()).await;
+        }
+    }
+
+    pub(super) async fn flush_if_full(&mut self) {
+        if self.text.len() >= CHUNK_BYTES {
+            self.flush().await;
+        }
+    }
+}
+
+/// Answers with the events that `send` adds. Its error is the last event.
+pub(super) fn stream<F>(call: &Call, send: impl FnOnce(Events) -> F) -> Result
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    let (place, stop) = (call.api.limits.stream()?, call.api.stop.clone());
+    let (chunks, received) = mpsc::channel(1);
+    let sending = send(Events {
+        text: Vec::new(),
+        chunks: chunks.clone(),
+        has_int_strings: call.has_int_strings,
+    });
+    let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        if let Some(Err(error)) = stop.run_until_cancelled(sending).await {
+            let mut text = b"event: error\ndata: ".to_vec();
+            reply::add_line(&mut text, &error.failure.to_json(), false);
+            text.push(b'\n');
+            let _closed = chunks.send(text.into()).await;
+        }
+    }));
+    let body = stream::unfold((received, (task, place)), async |(mut received, kept)| {
+        let chunk = timeout(COMMENT_EVERY, received.recv()).await;
+        let chunk = chunk.unwrap_or(Some(Bytes::from_static(b":\n\n")))?;
+        Some((Ok::<_, Infallible>(Frame::data(chunk)), (received, kept)))
+    });
+    let response = reply::streamed(reply::EVENTS, StreamBody::new(body).boxed_unsync());
+    Ok(reply::with_header(response, HeaderName::from_static("x-accel-buffering"), "no"))
+}

@@ -1,0 +1,171 @@
+//! Lists and describes consumer groups, commits their offsets, and resets them.
+
+use prkdb_client::wire::{
+    self,
+    plan_offset_reset_request::{Destination, Scope},
+    position::Place,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Call, Result,
+    records::{Position, place},
+    reply::invalid,
+};
+use crate::documents::{
+    cell::TimeStyle,
+    groups::{self, GROUPS, MEMBERS, PARTITIONS},
+    lenient::Integer,
+    object::Object,
+    reset::Document,
+};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Commit {
+    collection: String,
+    after: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Reset {
+    collection: Option<String>,
+    to: Option<String>,
+    plan: Option<Plan>,
+}
+
+/// A reset as the caller gets it and sends it back. It is carried out only if the group is still at `current`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Plan {
+    group: String,
+    created_ms: Integer<i64>,
+    offsets: Vec<Step>,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Step {
+    collection: String,
+    collection_id: Integer<u32>,
+    partition: Integer<u32>,
+    current: Option<Integer<u64>>,
+    new: Option<Integer<u64>>,
+    log_start: Integer<u64>,
+    log_end: Integer<u64>,
+}
+
+#[derive(Serialize)]
+struct Planned {
+    #[serde(flatten)]
+    document: Document,
+    plan: Plan,
+}
+
+/// `?name=` takes the place of the path for the names `.` and `..`, which clients remove from a path.
+fn name(call: &Call) -> Result<String> {
+    Ok(call.query.get("name")?.unwrap_or_else(|| call.name.clone()))
+}
+
+pub(super) async fn list(call: Call) -> Result {
+    let all = call.client().list_groups().await?;
+    call.list(
+        GROUPS,
+        all,
+        |group| &group.name,
+        |group| GROUPS.item(&groups::row(group.clone()), TimeStyle::Utc),
+    )
+}
+
+pub(super) async fn describe(call: Call) -> Result {
+    let described =
+        call.client().describe_groups(vec![name(&call)?]).await?.pop().unwrap_or_default();
+    let members = groups::member_rows(&described);
+    let members: Vec<Object> =
+        members.iter().map(|row| MEMBERS.item(row, TimeStyle::Utc)).collect();
+    call.found(PARTITIONS.document(groups::partition_rows(&described)).add("members", members))
+}
+
+pub(super) async fn commit(call: Call) -> Result {
+    let (group, Commit { collection, after }) = (name(&call)?, call.json_body()?);
+    let offsets = Position::parse(&after)?.0.into_iter();
+    let offsets =
+        offsets.map(|(partition, offset)| wire::CommittedOffset { partition, offset }).collect();
+    let mut document = Object::document("prkdb.consumer-commit/1");
+    document.add("group", &*group).add("collection", &*collection).add("next", after);
+    let request = wire::CommitOffsetsRequest { group, collection, offsets, ..Default::default() };
+    call.client().commit_offsets(request).await?;
+    Ok(call.done(&document))
+}
+
+pub(super) async fn reset(call: Call) -> Result {
+    let group = name(&call)?;
+    match call.json_body()? {
+        Reset { plan: Some(plan), .. } if plan.group == group => carry_out(&call, plan).await,
+        Reset { plan: Some(plan), .. } => {
+            Err(invalid(format!("the plan is for group '{}'", plan.group)).into())
+        }
+        Reset { collection: Some(collection), to: Some(to), .. } => {
+            plan(&call, group, collection, &to).await
+        }
+        _ => {
+            Err(invalid("the body needs 'collection' and 'to', or the 'plan' of an earlier answer")
+                .into())
+        }
+    }
+}
+
+async fn plan(call: &Call, group: String, collection: String, to: &str) -> Result {
+    let destination = Some(match place(call, to).map_err(|why| invalid(format!("to: {why}")))? {
+        Place::Earliest(_) => Destination::Earliest(true),
+        Place::Latest(_) => Destination::Latest(true),
+        Place::Offset(offset) => Destination::Offset(offset),
+        Place::TimestampMs(ms) => Destination::TimestampMs(ms),
+    });
+    let scopes = vec![Scope { collection, partitions: Vec::new() }];
+    let request = wire::PlanOffsetResetRequest {
+        group: group.clone(),
+        scopes,
+        destination,
+        ..Default::default()
+    };
+    let planned = call.client().plan_offset_reset(request).await?;
+    let document = Document::new(&group, &planned, true);
+    let steps = planned.offsets.into_iter().map(|step| Step {
+        collection: step.collection,
+        collection_id: Integer(step.collection_id),
+        partition: Integer(step.partition),
+        current: step.current.map(Integer),
+        new: step.new.map(Integer),
+        log_start: Integer(step.log_start),
+        log_end: Integer(step.log_end),
+    });
+    let plan = Plan { group, created_ms: Integer(planned.created_ms), offsets: steps.collect() };
+    call.found(&Planned { document, plan })
+}
+
+async fn carry_out(call: &Call, plan: Plan) -> Result {
+    let steps = plan.offsets.into_iter().map(|step| wire::PlannedOffset {
+        collection: step.collection,
+        collection_id: step.collection_id.0,
+        partition: step.partition.0,
+        current: step.current.map(|offset| offset.0),
+        new: step.new.map(|offset| offset.0),
+        log_start: step.log_start.0,
+        log_end: step.log_end.0,
+        ..Default::default()
+    });
+    // The reset is refused unless the group is empty.
+    let planned = wire::PlanOffsetResetReply {
+        state: "empty".to_owned(),
+        offsets: steps.collect(),
+        ..Default::default()
+    };
+    let mut document = Document::new(&plan.group, &planned, false);
+    let (group, created_ms, offsets) = (plan.group, Some(plan.created_ms.0), planned.offsets);
+    let request =
+        wire::ResetConsumerOffsetRequest { group, created_ms, offsets, ..Default::default() };
+    document.changed = call.client().reset_consumer_offset(request).await?.changed > 0;
+    Ok(call.done(&document))
+}

@@ -1,0 +1,128 @@
+//! How much of a node the API may take. A request beyond a limit is answered with its name.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::{
+    HeaderMap,
+    body::{Body as _, Incoming},
+    header::EXPECT,
+};
+use prkdb_types::ErrorCode;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{Result, reply::invalid};
+use crate::{
+    documents::failure::Failure,
+    node::{
+        Node,
+        limits::{HTTP_CONNECTIONS_MAX, names},
+    },
+};
+
+pub(super) const CALL_TIME_MAX: Duration = Duration::from_mins(1);
+/// An answer ends with the row that reaches one of these two.
+pub(super) const ROWS_MAX: usize = 1000;
+pub(super) const ANSWER_BYTES_MAX: usize = 8 << 20;
+const STREAMS_MAX: usize = 64;
+/// The remaining connections are for probes, and for refusals.
+pub(super) const CALLS_MAX: usize = HTTP_CONNECTIONS_MAX - STREAMS_MAX - 32;
+/// Bodies of requests, and answers that clients have not read yet.
+const BYTES_MAX: usize = 256 << 20;
+/// A smaller answer is never refused: it may be that of a write.
+const LARGE_ANSWER_BYTES: usize = 64 << 10;
+
+pub(super) struct Limits {
+    node: Arc<Node>,
+    calls: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    bytes: Arc<Semaphore>,
+}
+
+/// An answer that counts against the limit until it is sent.
+struct Held {
+    bytes: Bytes,
+    _room: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Limits {
+    pub(super) fn new(node: Arc<Node>) -> Self {
+        let [calls, streams, bytes] =
+            [CALLS_MAX, STREAMS_MAX, BYTES_MAX].map(|count| Arc::new(Semaphore::new(count)));
+        Self { node, calls, streams, bytes }
+    }
+
+    pub(super) fn call(&self) -> Result<OwnedSemaphorePermit> {
+        self.take(&self.calls, 1, (CALLS_MAX, "requests", names::HTTP_CONNECTIONS))
+    }
+
+    pub(super) fn stream(&self) -> Result<OwnedSemaphorePermit> {
+        self.take(&self.streams, 1, (STREAMS_MAX, "event streams", names::HTTP_STREAMS))
+    }
+
+    fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
+        self.take(&self.bytes, bytes, (BYTES_MAX, "bytes", names::HTTP_BYTES))
+    }
+
+    fn take(
+        &self,
+        from: &Arc<Semaphore>,
+        count: usize,
+        (limit, unit, name): (usize, &str, &'static str),
+    ) -> Result<OwnedSemaphorePermit> {
+        Arc::clone(from).try_acquire_many_owned(u32::try_from(count).unwrap_or(u32::MAX)).map_err(
+            |_| {
+                self.node.metrics().limit(name);
+                let message = format!("the node serves at most {limit} {unit} at a time ({name})");
+                Failure::of(ErrorCode::Overloaded, message)
+                    .hint("try again, or ask another node")
+                    .into()
+            },
+        )
+    }
+
+    /// Counts the answer to a read until the client has taken it.
+    pub(super) fn hold(&self, bytes: Bytes) -> Result<Bytes> {
+        if bytes.len() < LARGE_ANSWER_BYTES {
+            return Ok(bytes);
+        }
+        Ok(Bytes::from_owner(Held { _room: self.room(bytes.len())?, bytes }))
+    }
+
+    /// Reads the body of a request.
+    pub(super) async fn read(
+        &self,
+        headers: &HeaderMap,
+        mut body: Incoming,
+    ) -> Result<(Bytes, OwnedSemaphorePermit)> {
+        let limit = self.node.config().max_message;
+        let (mut bytes, mut room) = (Vec::new(), self.room(0)?);
+        let mut is_too_large = body.size_hint().lower() > limit as u64;
+        // A client that is still sending would see a reset and not the refusal, so some of the surplus is read.
+        let mut readable = if is_too_large && headers.contains_key(EXPECT) { 0 } else { 4 * limit };
+        while readable > 0
+            && let Some(frame) = body.frame().await
+        {
+            let frame = frame.map_err(|error| invalid(format!("the body broke off: {error}")))?;
+            let data = frame.into_data().unwrap_or_default();
+            readable = readable.saturating_sub(data.len());
+            is_too_large |= bytes.len() + data.len() > limit;
+            if !is_too_large {
+                room.merge(self.room(data.len())?);
+                bytes.extend_from_slice(&data);
+            }
+        }
+        if is_too_large {
+            let message = format!("the body has more than {limit} bytes (max-message)");
+            return Err(Failure::of(ErrorCode::MessageTooLarge, message).into());
+        }
+        Ok((bytes.into(), room))
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads the records of a collection, as a page or as events. The node keeps nothing between two requests.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use prkdb_client::{
+    Consumer, ConsumerOptions, ErrorCode, StartAt,
+    wire::{self, position::Place},
+};
+use tokio::time::timeout;
+
+use super::{
+    Call, Result,
+    call::Page,
+    events::{self, Events},
+    reply::{EVENTS, invalid},
+};
+use crate::documents::{
+    failure::Failure,
+    moment::{FORMS, Moment, Zone},
+    records::{AsObject, RECORDS},
+    values,
+};
+
+/// A position of more partitions would not fit into the head of a request.
+const PARTITIONS_MAX: usize = 1024;
+/// A longer wait is cut, so that the call ends within its limit.
+const WAIT_MAX: Duration = Duration::from_secs(55);
+
+/// The next offset in each partition: `0:120,1:88`.
+#[derive(Default)]
+pub(super) struct Position(pub(super) BTreeMap<u32, u64>);
+
+impl Position {
+    pub(super) fn parse(text: &str) -> Result<Self> {
+        let mut position = Self::default();
+        for pair in text.split(',') {
+            let pair = pair
+                .split_once(':')
+                .and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()));
+            if pair.is_none_or(|(partition, offset)| position.0.insert(partition, offset).is_some())
+            {
+                return Err(invalid(
+                    "after: write partitions and their next offsets, such as 0:120,1:88",
+                )
+                .into());
+            }
+        }
+        Ok(position)
+    }
+
+    async fn open(&self, call: &Call, until: BTreeMap<u32, u64>) -> Result<Consumer> {
+        let partitions =
+            self.0.iter().map(|(partition, offset)| (*partition, StartAt::Offset(*offset)));
+        let options =
+            ConsumerOptions { partitions: partitions.collect(), until, ..Default::default() };
+        Ok(Consumer::open(call.client(), &call.name, options).await?)
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().enumerate().try_for_each(|(index, (partition, offset))| {
+            write!(f, "{}{partition}:{offset}", if index == 0 { "" } else { "," })
+        })
+    }
+}
+
+/// Reads `earliest`, `latest` or a time. A time without a zone is UTC.
+pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, String> {
+    match text {
+        "earliest" => Ok(Place::Earliest(true)),
+        "latest" => Ok(Place::Latest(true)),
+        time => Moment::parse(time)
+            .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
+            .map(Place::TimestampMs)
+            .ok_or_else(|| format!("neither earliest, latest nor a time: {FORMS}")),
+    }
+}
+
+/// Returns where a read begins, and where the partitions end now.
+async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
+    let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
+    let from = call.query.read("from", |text| place(call, text))?;
+    let known = match (call.after()?, call.query.get::<String>("group")?) {
+        (Some(after), _) => Position::parse(&after)?.0,
+        (None, Some(group)) => {
+            let committed = client.fetch_offsets(&group, &call.name).await?.offsets;
+            committed.into_iter().map(|commit| (commit.partition, commit.offset)).collect()
+        }
+        (None, None) => BTreeMap::new(),
+    };
+    let mut items = client.list_offsets(&call.name, Vec::new()).await?;
+    if let Some(missing) = known.keys().chain(&only).find(|number| **number as usize >= items.len())
+    {
+        let message = format!("collection '{}' has no partition {missing}", call.name);
+        return Err(Failure::of(ErrorCode::PartitionNotFound, message).into());
+    }
+    items.retain(|item| only.is_none_or(|only| only == item.partition));
+    if items.len() > PARTITIONS_MAX {
+        let failure = invalid(format!(
+            "a request reads at most {PARTITIONS_MAX} partitions (http-partitions)"
+        ));
+        return Err(failure.hint("add ?partition=N").into());
+    }
+    // Once a reader has a position, a partition that it lacks is new, and is read from its first record.
+    let from = from.filter(|_| known.is_empty());
+    if from.is_some() {
+        let position = Some(wire::Position { place: from });
+        let asked = items
+            .iter()
+            .map(|item| wire::list_offsets_request::Item { partition: item.partition, position });
+        items = client.list_offsets(&call.name, asked.collect()).await?;
+    }
+    let (mut position, mut ends) = (Position::default(), BTreeMap::new());
+    for wire::list_offsets_reply::Item { partition, log_start, log_end, offset, .. } in items {
+        let next = known.get(&partition).copied().unwrap_or(if from.is_some() {
+            offset
+        } else {
+            log_start
+        });
+        if !(log_start..=log_end).contains(&next) {
+            let message = format!(
+                "partition {partition} has the offsets {log_start} to {log_end}, not {next}"
+            );
+            let hint = "start again with ?from=earliest or ?from=latest, or reset the group";
+            return Err(Failure::of(ErrorCode::OffsetOutOfRange, message).hint(hint).into());
+        }
+        position.0.insert(partition, next);
+        ends.insert(partition, log_end);
+    }
+    Ok((position, ends))
+}
+
+pub(super) async fn read(call: Call) -> Result {
+    let (preview, mut page) = (call.query.preview()?, call.page(RECORDS)?);
+    let wait = call.query.read("wait", values::duration)?;
+    let (mut position, ends) = bounds(&call).await?;
+    if call.accepts(EVENTS) {
+        call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;
+        let mut consumer = position.open(&call, BTreeMap::new()).await?;
+        if call.query.bytes("partition").is_none() {
+            consumer = consumer.with_added_partitions();
+        }
+        return events::stream(&call, |events| follow(consumer, position, preview, events));
+    }
+    if position.0 != ends {
+        let mut consumer = position.open(&call, ends).await?;
+        while add_batch(&mut consumer, &mut position, preview, &mut page).await? {}
+    }
+    if let Some(wait) = wait.filter(|_| page.is_empty()) {
+        let mut consumer = position.open(&call, BTreeMap::new()).await?;
+        let first = add_batch(&mut consumer, &mut position, preview, &mut page);
+        timeout(wait.min(WAIT_MAX), first).await.ok().transpose()?;
+    }
+    page.finish(Some(position.to_string()))
+}
+
+/// Adds the next batch to a page. Returns false when the page is full, or the consumer is at its end.
+async fn add_batch(
+    consumer: &mut Consumer,
+    position: &mut Position,
+    preview: usize,
+    page: &mut Page<'_>,
+) -> Result<bool> {
+    let Some(batch) = consumer.next_batch().await? else {
+        // Compaction may have removed the last records.
+        for (partition, next) in &mut position.0 {
+            *next = consumer.position(*partition).unwrap_or(*next);
+        }
+        return Ok(false);
+    };
+    for record in batch.records() {
+        let record = record?;
+        page.add(&AsObject::new(None, &batch, &record, preview));
+        position.0.insert(batch.partition, record.offset + 1);
+        if page.is_full() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn follow(
+    mut consumer: Consumer,
+    mut position: Position,
+    preview: usize,
+    mut events: Events,
+) -> Result<()> {
+    events.progress(&position);
+    events.flush().await;
+    while let Some(batch) = consumer.next_batch().await? {
+        for record in batch.records() {
+            let record = record?;
+            position.0.insert(batch.partition, record.offset + 1);
+            events.add(
+                None,
+                &position,
+                &AsObject::new(Some(RECORDS.schema), &batch, &record, preview),
+            );
+            events.flush_if_full().await;
+        }
+        events.flush().await;
+    }
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use kafka_protocol::messages::{
+    GroupId, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetFetchRequest, OffsetFetchResponse, TopicName,
+    offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
+    offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
+    offset_fetch_response::{
+        OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+        OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+    },
+};
+
+use super::{
+    call::{Call, distinct, int32, text},
+    errors::{Code, Error, Result},
+    members::caller,
+};
+use crate::node::{
+    groups::{CommitKey, CommitNote, Group, classic},
+    router::Route,
+    security::{Action, Resource},
+};
+
+/// Length of the text of a commit.
+const METADATA_BYTES_MAX: usize = 4096;
+
+fn key_of(route: &Result<Arc<Route>>, index: i32) -> Result<CommitKey> {
+    let route = route.clone()?;
+    Ok(CommitKey {
+        collection: route.collection.id,
+        partition: route.place(index.cast_unsigned())?.number,
+    })
+}
+
+pub(super) async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let (mut response, mut offsets) = (OffsetCommitResponse::default(), BTreeMap::new());
+    for topic in request.topics {
+        let route = call.topic(Action::Read, &topic.name).await;
+        let partitions = topic.partitions.into_iter().map(|asked| {
+            let metadata = asked.committed_metadata.unwrap_or_default().to_string();
+            let key = match metadata.len() {
+                ..=METADATA_BYTES_MAX => key_of(&route, asked.partition_index),
+                _ => Err(Code::OffsetMetadataTooLarge.into()),
+            };
+            let code = call.code(&key);
+            let note =
+                CommitNote { metadata, leader_epoch: asked.committed_leader_epoch.try_into().ok() };
+            // Clients read a negative offset as "none".
+            offsets.extend(key.map(|key| (key, (asked.committed_offset.try_into().ok(), note))));
+            OffsetCommitResponsePartition::default()
+                .with_partition_index(asked.partition_index)
+                .with_error_code(code)
+        });
+        let answer = OffsetCommitResponseTopic::default().with_partitions(partitions.collect());
+        response.topics.push(answer.with_name(topic.name));
+    }
+    let caller = caller(
+        &request.member_id,
+        request.group_instance_id.as_ref(),
+        request.generation_id_or_member_epoch,
+    );
+    let committed = classic::commit(&call.context, &request.group_id, &caller, offsets).await;
+    let code = call.code(&committed.map_err(Error::from));
+    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    partitions.filter(|one| one.error_code == 0).for_each(|one| one.error_code = code);
+    response
+}
+
+pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let mut response = OffsetFetchResponse::default();
+    if call.version >= 8 {
+        for group in distinct(request.groups, |group| group.group_id.clone()) {
+            let asked = group
+                .topics
+                .map(|all| all.into_iter().map(|one| (one.name, one.partition_indexes)).collect());
+            response.groups.push(fetch_group(call, group.group_id, asked).await);
+        }
+        return response;
+    }
+    // The older versions have one group, and the same fields in other types.
+    let asked = request
+        .topics
+        .map(|all| all.into_iter().map(|one| (one.name, one.partition_indexes)).collect());
+    let group = fetch_group(call, request.group_id, asked).await;
+    let partition = |found: OffsetFetchResponsePartitions| {
+        OffsetFetchResponsePartition::default()
+            .with_partition_index(found.partition_index)
+            .with_committed_offset(found.committed_offset)
+            .with_committed_leader_epoch(found.committed_leader_epoch)
+            .with_metadata(found.metadata)
+            .with_error_code(found.error_code)
+    };
+    let topic = |found: OffsetFetchResponseTopics| {
+        let partitions = found.partitions.into_iter().map(partition).collect();
+        OffsetFetchResponseTopic::default().with_name(found.name).with_partitions(partitions)
+    };
+    response
+        .with_error_code(group.error_code)
+        .with_topics(group.topics.into_iter().map(topic).collect())
+}
+
+/// Returns the commits of some partitions, or all of them.
+async fn fetch_group(
+    call: &Call,
+    name: GroupId,
+    asked: Option<Vec<(TopicName, Vec<i32>)>>,
+) -> OffsetFetchResponseGroup {
+    let group = classic::read(&call.context, Action::Read, &name).await.map_err(Error::from);
+    let mut response =
+        OffsetFetchResponseGroup::default().with_group_id(name).with_error_code(call.code(&group));
+    let group = group.unwrap_or_default();
+    let mut topics: BTreeMap<TopicName, BTreeSet<i32>> = BTreeMap::new();
+    for (name, indexes) in asked.unwrap_or_else(|| committed_partitions(call, &group)) {
+        topics.entry(name).or_default().extend(indexes);
+    }
+    for (name, indexes) in topics {
+        let route = call.topic(Action::Observe, &name).await;
+        let code = match route.as_ref().map_err(|error| error.code(call.role)) {
+            Ok(_) | Err(Code::UnknownTopicOrPartition) => response.error_code,
+            Err(Code::TopicAuthorizationFailed) => call.code(&route),
+            // Clients retry only after an error of the whole group.
+            Err(_) => {
+                response.error_code = call.code(&route);
+                response.error_code
+            }
+        };
+        let partitions = indexes.into_iter().map(|index| {
+            let answer = OffsetFetchResponsePartitions::default()
+                .with_partition_index(index)
+                .with_error_code(code);
+            match key_of(&route, index).ok().and_then(|key| group.commits.get(&key)) {
+                None => answer.with_committed_offset(-1),
+                Some(commit) => answer
+                    .with_committed_offset(commit.offset.cast_signed())
+                    .with_committed_leader_epoch(commit.note.leader_epoch.map_or(-1, int32))
+                    .with_metadata(Some(text(&commit.note.metadata))),
+            }
+        });
+        response.topics.push(
+            OffsetFetchResponseTopics::default()
+                .with_name(name)
+                .with_partitions(partitions.collect()),
+        );
+    }
+    if response.error_code != 0 && call.version >= 2 {
+        response.topics.clear();
+    }
+    response
+}
+
+fn committed_partitions(call: &Call, group: &Group) -> Vec<(TopicName, Vec<i32>)> {
+    let catalog = call.node().catalog();
+    let visible = |key: &CommitKey| {
+        let name =
+            catalog.collections.get(&key.collection).filter(|row| !row.is_dropped)?.name.as_str();
+        call.context
+            .may(Action::Observe, Resource::Collection(name))
+            .then(|| (text(name).into(), vec![int32(key.partition)]))
+    };
+    group.commits.keys().filter_map(visible).collect()
+}
+
+pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+    let mut response = OffsetDeleteResponse::default();
+    for topic in request.topics {
+        let route = call.topic(Action::Read, &topic.name).await;
+        let indexes: BTreeSet<i32> =
+            topic.partitions.iter().map(|asked| asked.partition_index).collect();
+        let keys: Vec<CommitKey> =
+            indexes.iter().filter_map(|index| key_of(&route, *index).ok()).collect();
+        let deleted = classic::delete_offsets(&call.context, &request.group_id, &keys)
+            .await
+            .map_err(Error::from);
+        if matches!(deleted, Err(Error::Node(_))) {
+            return response.with_error_code(call.code(&deleted));
+        }
+        let partitions = indexes.into_iter().map(|index| {
+            let code = call.code(&key_of(&route, index).and(deleted.clone()));
+            OffsetDeleteResponsePartition::default()
+                .with_partition_index(index)
+                .with_error_code(code)
+        });
+        response.topics.push(
+            OffsetDeleteResponseTopic::default()
+                .with_name(topic.name)
+                .with_partitions(partitions.collect()),
+        );
+    }
+    response
+}

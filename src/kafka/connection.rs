@@ -1,0 +1,207 @@
+//! One connection: reads requests ahead, and answers them in their order.
+
+use std::{
+    io,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::{BufMut as _, Bytes};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
+    sync::{Semaphore, mpsc},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    errors::Closed,
+    frame::Frame,
+    login::{Login, State},
+    requests::{Pending, Request},
+};
+use crate::node::{
+    limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
+    security::{Action, Caller, Origin, Resource},
+    service::{Admission, Context},
+};
+
+/// Requests of a connection that are read and not answered (`kafka-requests`).
+const REQUESTS_MAX: usize = 32;
+/// Batches of a connection that are submitted and not applied (`kafka-batches`): a part of a shard's queue.
+const BATCHES_MAX: usize = 512;
+/// Size of a request (`kafka-request-bytes`).
+const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// Size of a request, and the time until it arrives, while the client has yet to log in.
+const LOGIN_BYTES_MAX: usize = 64 << 10;
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(30);
+/// A connection is closed when it has had no request in progress for this long.
+const IDLE_TIME_MAX: Duration = Duration::from_mins(10);
+/// Pause between two attempts to get memory: Kafka's protocol has no error for an overloaded node.
+const ROOM_PAUSE: Duration = Duration::from_millis(2);
+
+/// State shared by the requests of a connection.
+pub(super) struct Session {
+    admission: Admission,
+    place: Connection,
+    fetches: AtomicUsize,
+    pub(super) host: IpAddr,
+    pub(super) login: Login,
+    pub(super) batches: Arc<Semaphore>,
+    /// Cancelled when no more requests are read. Requests then stop waiting for records or members.
+    pub(super) closing: CancellationToken,
+}
+
+impl Session {
+    pub(super) fn new(
+        admission: Admission,
+        place: Connection,
+        origin: Arc<Origin>,
+        closing: CancellationToken,
+    ) -> Self {
+        Self {
+            admission,
+            place,
+            fetches: AtomicUsize::new(0),
+            host: origin.address(),
+            login: Login::new(origin),
+            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
+            closing,
+        }
+    }
+
+    pub(super) fn context(&self, caller: Caller) -> Context {
+        self.admission.admit(caller, Some(self.place.clone()), None)
+    }
+
+    /// Returns the context of a request. The connection ends if its credential was revoked or has expired.
+    pub(super) async fn admit(&self, call: &str) -> Result<Context, Closed> {
+        let node = &self.admission.node;
+        let context = self.context(self.login.caller(node, call).await?);
+        let context = if node.security().keys().is_some() { context.named(call) } else { context };
+        context.permits(Action::Observe, Resource::Cluster)?;
+        Ok(context)
+    }
+
+    fn must_log_in(&self) -> bool {
+        self.admission.node.security().needs_credentials() && !self.login.has_credential()
+    }
+
+    /// Counts a fetch, and returns how many came before it.
+    pub(super) fn next_turn(&self) -> usize {
+        self.fetches.fetch_add(1, Ordering::Relaxed)
+    }
+
+    async fn wait_for_room(&self, hold: impl Fn() -> Result<HeldBytes, NoRoom>) -> HeldBytes {
+        let mut held = hold().inspect_err(|full| self.admission.node.metrics().limit(full.limit));
+        loop {
+            if let Ok(held) = held {
+                return held;
+            }
+            sleep(ROOM_PAUSE).await;
+            held = hold();
+        }
+    }
+}
+
+pub(super) async fn serve(
+    session: &Arc<Session>,
+    socket: impl AsyncRead + AsyncWrite,
+) -> Result<(), Closed> {
+    let (input, output) = tokio::io::split(socket);
+    let (queue, queued) = mpsc::channel(REQUESTS_MAX);
+    let reading = async {
+        let read = read_requests(session, BufReader::new(input), queue).await;
+        session.closing.cancel();
+        Ok(read)
+    };
+    tokio::try_join!(reading, write_answers(session, output, queued))?.0
+}
+
+async fn read_requests(
+    session: &Arc<Session>,
+    mut input: impl AsyncRead + Unpin,
+    queue: mpsc::Sender<(Pending, HeldBytes)>,
+) -> Result<(), Closed> {
+    let mut patience = HANDSHAKE_TIME_MAX;
+    while let Ok(slot) = queue.reserve().await {
+        let reading = read_frame(session, &mut input, patience);
+        let Some(read) = session.closing.run_until_cancelled(reading).await else { break };
+        let (mut bytes, held) = read?;
+        let pending: Pending =
+            if matches!(*session.login.state(), State::Handshaken { is_bare: true }) {
+                session.login.plain(&session.admission.node, &bytes).await?;
+                Box::pin(async { Ok(Some(Frame::default())) })
+            } else {
+                Request::read(&mut bytes)?.begin(session).await?
+            };
+        slot.send((pending, held));
+        if let State::Failed(failure) = &*session.login.state() {
+            return Err(failure.clone().into());
+        }
+        // The writer ends an idle connection: it knows whether a request is in progress.
+        patience = if session.must_log_in() { LOGIN_TIME_MAX } else { Duration::MAX };
+    }
+    Ok(())
+}
+
+async fn read_frame(
+    session: &Session,
+    input: &mut (impl AsyncRead + Unpin),
+    patience: Duration,
+) -> Result<(Bytes, HeldBytes), Closed> {
+    let node = &session.admission.node;
+    let length = within(patience, input.read_u32()).await?;
+    let size = length as usize;
+    let limit = if session.must_log_in() { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    if size > limit {
+        node.metrics().limit(names::KAFKA_REQUEST_BYTES);
+        return Err(Closed::new(match &length.to_be_bytes() {
+            b"GET " | b"POST" | b"PRI " => {
+                "the client speaks HTTP or gRPC to the Kafka port".to_owned()
+            }
+            _ => format!("a request of {size} bytes, limit {limit} (kafka-request-bytes)"),
+        }));
+    }
+    let held =
+        session.wait_for_room(|| node.limits().hold(Some(&session.place), length.into())).await;
+    // A buffer of its own: the log's cache keeps slices of it.
+    let mut buffer = Vec::with_capacity(size).limit(size);
+    let filling = async {
+        while buffer.has_remaining_mut() {
+            if input.read_buf(&mut buffer).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(())
+    };
+    within(patience.min(REQUEST_TIME_MAX), filling).await?;
+    Ok((buffer.into_inner().into(), held))
+}
+
+async fn write_answers(
+    session: &Session,
+    mut output: impl AsyncWrite + Unpin,
+    mut queued: mpsc::Receiver<(Pending, HeldBytes)>,
+) -> Result<(), Closed> {
+    let limits = session.admission.node.limits();
+    while let Some((pending, request_bytes)) =
+        within(IDLE_TIME_MAX, async { Ok(queued.recv().await) }).await?
+    {
+        let Some(frame) = pending.await? else { continue };
+        drop(request_bytes);
+        let _held = session
+            .wait_for_room(|| limits.hold_answer(Some(&session.place), frame.len() as u64))
+            .await;
+        within(IDLE_TIME_MAX, frame.send(&mut output)).await?;
+    }
+    Ok(())
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, work).await?
+}

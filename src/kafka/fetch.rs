@@ -1,0 +1,188 @@
+//! `Fetch`: whole batches as they are in the log. There are no fetch sessions, so clients send whole requests.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use kafka_protocol::messages::{FetchRequest, fetch_request::FetchPartition};
+use prkdb_types::{ErrorCode, command::PartitionPlace};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    call::{Call, Confirmed, int32},
+    errors::{Code, Result},
+    fetch_response::{FetchResponse, PartitionData, TopicData, empty_batch},
+};
+use crate::node::{
+    append_notifier::{Listener, Subscriber},
+    limits::REQUEST_TIME_MAX,
+    outcome::Failure,
+    router::Route,
+    scrub,
+    security::Action,
+};
+
+/// Bytes of batches in one answer (`kafka-fetch-bytes`).
+const FETCH_BYTES_MAX: usize = 50 << 20;
+
+/// A partition that is being read.
+struct Cursor<'a> {
+    route: Arc<Route>,
+    place: PartitionPlace,
+    next_offset: u64,
+    bytes_max: usize,
+    data: &'a mut PartitionData,
+}
+
+/// The size of the answer.
+struct Budget {
+    bytes: usize,
+    bytes_max: usize,
+    /// A partition has failed, or has more than fits: waiting would not help.
+    is_final: bool,
+}
+
+pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
+    if request.session_id != 0 && request.session_epoch > 0 {
+        return FetchResponse {
+            error_code: Code::FetchSessionIdNotFound.code(),
+            topics: Vec::new(),
+        };
+    }
+    let wait = Duration::from_millis(size(request.max_wait_ms) as u64).min(REQUEST_TIME_MAX);
+    let deadline = Instant::now() + wait;
+    let mut budget = Budget {
+        bytes: 0,
+        bytes_max: size(request.max_bytes).min(FETCH_BYTES_MAX),
+        is_final: false,
+    };
+    let mut topics: Vec<TopicData> = request.topics.iter().map(TopicData::new).collect();
+    let (mut cursors, mut confirmed) = (Vec::new(), Confirmed::default());
+    for (asked, topic) in request.topics.iter().zip(&mut topics) {
+        let route = call.topic_of(Action::Read, &asked.topic, asked.topic_id).await;
+        for (asked, data) in asked.partitions.iter().zip(&mut topic.partitions) {
+            let opened = open(call, route.clone(), asked, &mut confirmed).await;
+            data.error_code = call.code(&opened);
+            budget.is_final |= opened.is_err();
+            let (next_offset, bytes_max) =
+                (asked.fetch_offset.cast_unsigned(), size(asked.partition_max_bytes));
+            cursors.extend(opened.map(|(route, place)| Cursor {
+                route,
+                place,
+                next_offset,
+                bytes_max,
+                data,
+            }));
+        }
+    }
+    // Start with another partition each time, so that none starves when the answer is full.
+    let first = call.session.next_turn() % cursors.len().max(1);
+    cursors.rotate_left(first);
+    let is_enough = |budget: &Budget| budget.is_final || budget.bytes >= size(request.min_bytes);
+    cursors.iter_mut().for_each(|cursor| cursor.read(call, &mut budget));
+    if !is_enough(&budget) {
+        let subscriber = Arc::new(Subscriber::default());
+        let _listeners = listen(call, &cursors, &subscriber);
+        // Records may have arrived before the listeners.
+        cursors.iter_mut().for_each(|cursor| cursor.read(call, &mut budget));
+        let closing = &call.session.closing;
+        while !is_enough(&budget)
+            && let Some(Ok(())) =
+                closing.run_until_cancelled(timeout_at(deadline, subscriber.wait())).await
+        {
+            let grown = subscriber.take();
+            let grown = cursors.iter_mut().filter(|cursor| grown.contains(&cursor.place.partition));
+            grown.for_each(|cursor| cursor.read(call, &mut budget));
+        }
+    }
+    FetchResponse { error_code: 0, topics }
+}
+
+fn size(number: i32) -> usize {
+    number.try_into().unwrap_or(0)
+}
+
+async fn open(
+    call: &Call,
+    route: Result<Arc<Route>>,
+    asked: &FetchPartition,
+    confirmed: &mut Confirmed,
+) -> Result<(Arc<Route>, PartitionPlace)> {
+    let route = route?;
+    let place = call.led(&route, asked.partition, asked.current_leader_epoch)?;
+    let bounds = call.node().shard(place.shard)?.shard.stream_bounds(place.partition);
+    if asked.fetch_offset > bounds.high_watermark.cast_signed() {
+        // The client may have read from a newer leader. "Out of range" would send it back to the beginning.
+        confirmed.confirm(call.node(), place.shard).await?;
+    }
+    Ok((route, place))
+}
+
+fn listen(call: &Call, cursors: &[Cursor<'_>], subscriber: &Arc<Subscriber>) -> Vec<Listener> {
+    let mut by_shard: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+    for Cursor { place, .. } in cursors {
+        by_shard.entry(place.shard).or_default().push(place.partition);
+    }
+    let listen = |(shard, partitions)| {
+        Some(call.node().shard(shard).ok()?.append_notifier().listen(partitions, subscriber))
+    };
+    by_shard.into_iter().filter_map(listen).collect()
+}
+
+impl Cursor<'_> {
+    fn read(&mut self, call: &Call, budget: &mut Budget) {
+        let read = self.try_read(call, budget);
+        budget.is_final |= !matches!(read, Ok(true));
+        // The batches before an error are delivered; the next fetch meets the error again.
+        if self.data.batches.is_empty() {
+            self.data.error_code = call.code(&read);
+        }
+    }
+
+    /// Adds batches to the answer. Returns whether the partition was read to its end.
+    fn try_read(&mut self, call: &Call, budget: &mut Budget) -> Result<bool> {
+        // The right may have been revoked while the fetch waited.
+        call.authorise(Action::Read, self.route.collection.name.as_str())?;
+        let PartitionPlace { partition, number, shard } = self.place;
+        let handle = call.node().shard(shard)?;
+        let shard = &handle.shard;
+        loop {
+            let (from, bounds) = (self.next_offset, shard.stream_bounds(partition));
+            if !shard.hosts(partition) {
+                return Err(Code::NotLeaderOrFollower.into());
+            }
+            self.data.bounds = Some(bounds);
+            if !(bounds.log_start..=bounds.high_watermark).contains(&from) {
+                return Err(Failure::new(
+                    ErrorCode::OffsetOutOfRange,
+                    "the partition has no such offset",
+                )
+                .into());
+            }
+            let room = self.bytes_max.min(budget.bytes_max.saturating_sub(budget.bytes));
+            if from == bounds.high_watermark || (room == 0 && budget.bytes > 0) {
+                return Ok(from == bounds.high_watermark);
+            }
+            let fetched = shard.fetch(partition, from, room.max(1)).map_err(|error| {
+                let at = (self.route.collection.name.as_str(), number, from);
+                scrub::unreadable(at, shard.offset_behind(partition, from), &error)
+            })?;
+            // Only the first batch of an answer may exceed the limits.
+            if fetched.bytes > room && budget.bytes > 0 {
+                return Ok(false);
+            }
+            self.data.bounds = Some(fetched.bounds);
+            self.next_offset = fetched.next_offset;
+            if fetched.bytes == 0 {
+                // Compaction has removed the rest, and clients advance by batches alone.
+                let skipped = (fetched.next_offset > from).then(|| fetched.next_offset - 1);
+                self.data
+                    .batches
+                    .extend(skipped.map(|last| empty_batch(last, int32(handle.current_term()))));
+                return Ok(false);
+            }
+            call.node().metrics().fetched(self.route.collection.id, &fetched);
+            budget.bytes += fetched.bytes;
+            self.bytes_max = self.bytes_max.saturating_sub(fetched.bytes);
+            self.data.batches.extend(fetched.parts);
+        }
+    }
+}

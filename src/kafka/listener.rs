@@ -1,0 +1,70 @@
+//! Accepts the connections of Kafka clients.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use tokio::{net::TcpListener, task::JoinSet, time::sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use super::{
+    connection::{self, Session},
+    errors::Closed,
+};
+use crate::node::{core::Phase, limits::names, service::Admission};
+
+/// Pause after a failed accept, such as for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves Kafka clients until `stop`, and then until the requests that were read are answered.
+pub async fn serve(admission: Admission, listener: TcpListener, stop: CancellationToken) {
+    let node = &admission.node;
+    let mut connections = JoinSet::new();
+    let accepting = async {
+        loop {
+            let accepted = listener.accept().await;
+            while connections.try_join_next().is_some() {}
+            let (socket, from) = match accepted {
+                // A closed connection makes the client try another node.
+                Ok(_) if node.phase() != Phase::Serving => continue,
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    warn!(%error, "cannot accept a Kafka connection");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let Some(place) = node.limits().connect(from.ip()) else {
+                node.metrics().limit(names::CONNECTIONS);
+                continue;
+            };
+            let (admission, closing) = (admission.clone(), stop.child_token());
+            let node = Arc::clone(node);
+            connections.spawn(async move {
+                node.kafka_connections().fetch_add(1, Relaxed);
+                let served = async {
+                    let accepting = admission.node.security().accept(socket, &[]);
+                    let Some(accepted) = closing.run_until_cancelled(accepting).await else {
+                        return Ok(());
+                    };
+                    let (socket, origin) = accepted?;
+                    let session = Session::new(admission, place, origin, closing);
+                    connection::serve(&Arc::new(session), socket).await
+                };
+                match served.await {
+                    Ok(()) => {}
+                    Err(Closed::Io(error)) => debug!(%from, %error, "a Kafka connection ended"),
+                    Err(Closed::Refused(reason)) => {
+                        warn!(%from, reason, "closed a Kafka connection");
+                    }
+                }
+                node.kafka_connections().fetch_sub(1, Relaxed);
+            });
+        }
+    };
+    stop.run_until_cancelled(async { tokio::join!(accepting, node.track_brokers()) }).await;
+    drop(listener);
+    while connections.join_next().await.is_some() {}
+}

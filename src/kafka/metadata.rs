@@ -1,0 +1,201 @@
+//! `Metadata`, `DescribeCluster` and `FindCoordinator`: which node serves what.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use kafka_protocol::{
+    messages::{
+        BrokerId, DescribeClusterRequest, DescribeClusterResponse, FindCoordinatorRequest,
+        FindCoordinatorResponse, MetadataRequest, MetadataResponse,
+        describe_cluster_response::DescribeClusterBroker,
+        find_coordinator_response::Coordinator,
+        metadata_response::{
+            MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+        },
+    },
+    protocol::StrBytes,
+};
+
+use super::{
+    call::{Call, distinct, int32, message, text, topic_name},
+    errors::{Code, Error, Result},
+    produce::no_transactions,
+    topics,
+};
+use crate::node::{
+    Node,
+    router::Route,
+    security::{Action, Resource},
+};
+
+/// Topics that one request creates automatically (`kafka-auto-creations`); the client asks again for the others.
+const CREATIONS_MAX: usize = 100;
+
+/// Host and port of the nodes that serve Kafka clients and are up, by id.
+struct Brokers(BTreeMap<BrokerId, (StrBytes, i32)>);
+
+impl Brokers {
+    fn of(node: &Node) -> Self {
+        let parse = |(id, address): (u64, String)| {
+            let (host, port) = address.rsplit_once(':')?;
+            Some((BrokerId(int32(id)), (text(host.trim_matches(['[', ']'])), port.parse().ok()?)))
+        };
+        Self(node.brokers().into_iter().filter_map(parse).collect())
+    }
+
+    /// Returns the id of a node if clients can reach it.
+    fn find(&self, node: Option<u64>) -> Option<BrokerId> {
+        node.map(|id| BrokerId(int32(id))).filter(|id| self.0.contains_key(id))
+    }
+
+    fn controller(&self, node: &Node) -> BrokerId {
+        self.find(node.leader_of_shard(0)).unwrap_or(BrokerId(-1))
+    }
+
+    /// Returns what all partitions of a shard have in common.
+    fn partition(&self, node: &Node, shard: u32) -> MetadataResponsePartition {
+        let replicas: Vec<BrokerId> =
+            node.voters_of_shard(shard).into_iter().map(|id| int32(id).into()).collect();
+        let (up, down) = replicas.iter().copied().partition(|id| self.0.contains_key(id));
+        let partition = MetadataResponsePartition::default()
+            .with_replica_nodes(replicas)
+            .with_isr_nodes(up)
+            .with_offline_replicas(down);
+        // Read the term first: clients ignore metadata with a lower epoch than one that they have seen.
+        let term = node.shard(shard).map_or(0, |handle| handle.current_term());
+        match self.find(node.leader_of_shard(shard)) {
+            Some(leader) => partition.with_leader_id(leader).with_leader_epoch(int32(term)),
+            None => partition
+                .with_leader_id(BrokerId(-1))
+                .with_error_code(Code::LeaderNotAvailable.code()),
+        }
+    }
+}
+
+fn cluster_id(node: &Node) -> StrBytes {
+    format!("{:032x}", u128::from_be_bytes(node.cluster_id())).into()
+}
+
+pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
+    let node = call.node();
+    call.refresh_catalog().await;
+    let (mut routes, mut failed) = (Vec::new(), Vec::new());
+    // Version 0 asks for all topics with an empty list.
+    let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
+    if named.is_none() {
+        routes = call.visible_topics();
+    }
+    let creates = request.allow_auto_topic_creation && node.config().kafka.auto_create;
+    let mut creations = 0;
+    for asked in named.unwrap_or_default() {
+        let name = asked.name.as_ref().map_or("", |name| name.as_str());
+        let mut route = call.topic_of(Action::Observe, name, asked.topic_id).await;
+        if creates
+            && call.context.may(Action::Manage, Resource::Collection(name))
+            && route
+                .as_ref()
+                .is_err_and(|error| error.code(call.role) == Code::UnknownTopicOrPartition)
+        {
+            route = if creations < CREATIONS_MAX {
+                create(call, name).await
+            } else {
+                Err(Code::LeaderNotAvailable.into())
+            };
+            creations += usize::from(route.is_ok());
+        }
+        match route {
+            Ok(route) => routes.push(route),
+            Err(_) => failed.push(
+                MetadataResponseTopic::default()
+                    .with_error_code(call.code(&route))
+                    .with_name(asked.name.or_else(|| (call.version < 12).then(Default::default)))
+                    .with_topic_id(asked.topic_id),
+            ),
+        }
+    }
+    let (brokers, mut shards) = (Brokers::of(node), BTreeMap::new());
+    let found = distinct(routes, |route| route.collection.id).into_iter().map(|route| {
+        let partitions = route.collection.partitions.iter().map(|place| {
+            let common =
+                shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
+            common.clone().with_partition_index(int32(place.number))
+        });
+        MetadataResponseTopic::default()
+            .with_name(Some(topic_name(&route)))
+            .with_topic_id(call.topic_id(&route))
+            .with_is_internal(route.collection.name.is_internal())
+            .with_partitions(partitions.collect())
+    });
+    let broker = |(id, (host, port))| {
+        MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port)
+    };
+    MetadataResponse::default()
+        .with_topics(found.chain(failed).collect())
+        .with_cluster_id(Some(cluster_id(node)))
+        .with_controller_id(brokers.controller(node))
+        .with_brokers(brokers.0.into_iter().map(broker).collect())
+}
+
+async fn create(call: &Call, name: &str) -> Result<Arc<Route>> {
+    match topics::create_default(call, name).await {
+        Err(error) if error.code(call.role).is_retriable() => Err(Code::LeaderNotAvailable.into()),
+        Err(error) if error.code(call.role) != Code::TopicAlreadyExists => Err(error),
+        _ => call.topic(Action::Observe, name).await.map_err(|_| Code::LeaderNotAvailable.into()),
+    }
+}
+
+pub(super) async fn cluster(
+    call: &Call,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    const BROKERS: i8 = 1;
+    if request.endpoint_type != BROKERS {
+        return DescribeClusterResponse::default()
+            .with_error_code(Code::MismatchedEndpointType.code());
+    }
+    call.refresh_catalog().await;
+    let brokers = Brokers::of(call.node());
+    let broker = |(id, (host, port))| {
+        DescribeClusterBroker::default().with_broker_id(id).with_host(host).with_port(port)
+    };
+    DescribeClusterResponse::default()
+        .with_cluster_id(cluster_id(call.node()))
+        .with_controller_id(brokers.controller(call.node()))
+        .with_brokers(brokers.0.into_iter().map(broker).collect())
+}
+
+pub(super) async fn coordinator(
+    call: &Call,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    call.refresh_catalog().await;
+    let brokers = Brokers::of(call.node());
+    let find = |key: &str| match request.key_type {
+        0 => {
+            call.context.authorise(Action::Observe, Resource::Group(key))?;
+            Ok(brokers
+                .find(call.node().coordinator_of(key))
+                .ok_or(Code::CoordinatorNotAvailable)?)
+        }
+        1 => Err(no_transactions()),
+        _ => Err(Error::Kafka(
+            Code::InvalidRequest,
+            "PrkDB does not support share groups".to_owned(),
+        )),
+    };
+    let answer = |key: StrBytes| {
+        let found = find(&key);
+        let id = *found.as_ref().unwrap_or(&BrokerId(-1));
+        let (host, port) = brokers.0.get(&id).cloned().unwrap_or((StrBytes::new(), -1));
+        let answer =
+            Coordinator::default().with_key(key).with_node_id(id).with_host(host).with_port(port);
+        answer.with_error_code(call.code(&found)).with_error_message(message(&found))
+    };
+    let response = FindCoordinatorResponse::default();
+    if call.version >= 4 {
+        return response
+            .with_coordinators(request.coordinator_keys.into_iter().map(answer).collect());
+    }
+    let Coordinator { node_id, host, port, error_code, error_message, .. } = answer(request.key);
+    let response = response.with_node_id(node_id).with_host(host).with_port(port);
+    response.with_error_code(error_code).with_error_message(error_message)
+}

@@ -1,0 +1,159 @@
+//! `Produce` and `InitProducerId`.
+
+use std::{future::ready, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kafka_protocol::messages::{
+    InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse,
+    produce_response::{PartitionProduceResponse, TopicProduceResponse},
+};
+use prkdb_types::{ErrorCode, command::PartitionPlace};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    call::{Call, message, random},
+    errors::{Closed, Code, Error, Result},
+    settings,
+};
+use crate::node::{
+    batches::kafka_write_of,
+    core::Submission,
+    limits::{REQUEST_TIME_MAX, names, size_and_limit},
+    outcome::{Failure, Written},
+    router::Route,
+    security::Action,
+};
+
+/// Minimum time limit of a write: with `acks=1`, clients count on Kafka ignoring the timeout.
+const WRITE_TIME_MIN: Duration = Duration::from_secs(5);
+
+type UnderWay = (PartitionPlace, oneshot::Receiver<Result<Written, Failure>>);
+
+/// A request whose batches are with their shards.
+pub(super) struct Submitted {
+    topics: Vec<(TopicProduceResponse, Vec<(i32, Result<UnderWay>)>)>,
+    deadline: Instant,
+}
+
+/// Both steps at once. A connection takes them separately, and reads on between them.
+pub(super) async fn produce(call: &Call, request: ProduceRequest) -> ProduceResponse {
+    submit(call, request).await.finish(call).await
+}
+
+/// Checks the batches and hands them to their shards, in order.
+pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
+    let mut topics = Vec::with_capacity(request.topic_data.len());
+    for topic in request.topic_data {
+        let route = match request.acks {
+            -1..=1 => call.topic_of(Action::Write, &topic.name, topic.topic_id).await,
+            _ => Err(Code::InvalidRequiredAcks.into()),
+        };
+        let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        for partition in topic.partition_data {
+            let batch = partition.records.unwrap_or_default();
+            let submitted =
+                async { submit_batch(call, &*route.clone()?, partition.index, batch).await };
+            partitions.push((partition.index, submitted.await));
+        }
+        let response =
+            TopicProduceResponse::default().with_name(topic.name).with_topic_id(topic.topic_id);
+        topics.push((response, partitions));
+    }
+    let timeout = Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0));
+    Submitted { topics, deadline: Instant::now() + timeout.clamp(WRITE_TIME_MIN, REQUEST_TIME_MAX) }
+}
+
+async fn submit_batch(call: &Call, route: &Route, index: i32, batch: Bytes) -> Result<UnderWay> {
+    let node = call.node();
+    let place = call.led(route, index, -1)?;
+    let (size, limit) = (batch.len(), settings::batch_bytes_max(node, route));
+    if size > limit {
+        node.metrics().limit(names::SIZE);
+        let message = format!("batch is {} (max.message.bytes)", size_and_limit(size, limit));
+        return Err(Failure::new(ErrorCode::MessageTooLarge, message).into());
+    }
+    let request = kafka_write_of(node, route, place, batch)?;
+    let permit = Arc::clone(&call.session.batches).acquire_owned().await;
+    let (answer, answered) = oneshot::channel();
+    let write = Submission {
+        request,
+        from: call.context.flow(),
+        bytes: size as u64,
+        term: None,
+        deadline: None,
+        may_arrive_again: false,
+        reply: Box::new(move |result| drop((answer.send(result), permit))),
+    };
+    node.submit(place.shard, write);
+    Ok((place, answered))
+}
+
+impl Submitted {
+    /// Waits until each batch is synced on a majority, or has failed.
+    pub(super) async fn finish(self, call: &Call) -> ProduceResponse {
+        let mut response = ProduceResponse::default();
+        for (mut topic, partitions) in self.topics {
+            for (index, submitted) in partitions {
+                let mut log_start = -1;
+                let written = async {
+                    let (place, answered) = submitted?;
+                    let answer =
+                        timeout_at(self.deadline, answered).await.ok().and_then(Result::ok);
+                    let bounds =
+                        call.node().shard(place.shard)?.shard.stream_bounds(place.partition);
+                    log_start = bounds.log_start.cast_signed();
+                    Ok(answer
+                        .ok_or_else(|| Failure::unknown("the batch may or may not be stored"))??)
+                };
+                let written: Result<Written> = written.await;
+                topic.partition_responses.push(
+                    PartitionProduceResponse::default()
+                        .with_index(index)
+                        .with_error_code(call.code(&written))
+                        .with_error_message(message(&written))
+                        .with_log_start_offset(log_start)
+                        .with_base_offset(
+                            written.map_or(-1, |written| written.base_offset.cast_signed()),
+                        ),
+                );
+            }
+            response.responses.push(topic);
+        }
+        response
+    }
+}
+
+/// With `acks=0`, a closed connection is the only way to tell the client of an error.
+pub(super) fn check_unanswered(response: &ProduceResponse) -> Result<(), Closed> {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    let Some(failed) = partitions.find(|partition| partition.error_code != 0) else {
+        return Ok(());
+    };
+    let reason = failed.error_message.as_deref().unwrap_or_default();
+    Err(Closed::new(format!(
+        "a batch with acks=0 failed with error {}: {reason}",
+        failed.error_code
+    )))
+}
+
+/// All clients treat this code as final; after most others they would retry forever.
+pub(super) fn no_transactions() -> Error {
+    let message = "PrkDB does not support Kafka transactions: remove transactional.id";
+    Error::Kafka(Code::TransactionalIdAuthorizationFailed, message.to_owned())
+}
+
+/// Gives out a random id, so that nodes need not agree on a counter.
+pub(super) fn init_producer(
+    call: &Call,
+    request: InitProducerIdRequest,
+) -> impl Future<Output = InitProducerIdResponse> {
+    let id = match request.transactional_id.filter(|id| !id.is_empty()) {
+        Some(_) => Err(no_transactions()),
+        None => random().map(|bits| (bits >> 1).cast_signed()),
+    };
+    let response = InitProducerIdResponse::default().with_error_code(call.code(&id));
+    ready(response.with_producer_id(id.unwrap_or(-1).into()))
+}

@@ -1,0 +1,177 @@
+//! Kafka's topic settings, and the settings of a collection that they stand for.
+//!
+//! Every setting that a client names is stored as a property of the collection and shown again. Only `cleanup.policy`,
+//! `retention.*` and `max.message.bytes` have an effect.
+
+use std::collections::BTreeMap;
+
+use prkdb_types::{Cleanup, CollectionSettings, KeyIndex, Retention};
+
+use super::errors::{Code, Error, Result};
+use crate::node::{Node, router::Route};
+
+pub(super) type Configs = BTreeMap<String, String>;
+
+pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
+const RETENTION_MS: &str = "retention.ms";
+const RETENTION_BYTES: &str = "retention.bytes";
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const NEVER: &str = "9223372036854775807";
+/// Length of a value.
+const VALUE_BYTES_MAX: usize = 255;
+
+/// The values that a setting takes.
+#[derive(Clone, Copy)]
+pub(super) enum Values {
+    /// Whole numbers from this one on.
+    From(i64),
+    Ratio,
+    OneOf(&'static [&'static str]),
+    List,
+}
+
+const FLAG: Values = Values::OneOf(&["true", "false"]);
+
+/// Name, values and default. [`effective`] fills in the empty defaults of numbers.
+const KNOWN: &[(&str, Values, &str)] = &[
+    (CLEANUP_POLICY, Values::OneOf(&["delete", "compact"]), "delete"),
+    ("compression.gzip.level", Values::From(-1), "-1"),
+    ("compression.lz4.level", Values::From(1), "9"),
+    (
+        "compression.type",
+        Values::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
+        "producer",
+    ),
+    ("compression.zstd.level", Values::From(-131_072), "3"),
+    ("delete.retention.ms", Values::From(0), "86400000"),
+    ("file.delete.delay.ms", Values::From(0), "60000"),
+    ("flush.messages", Values::From(1), "1"),
+    ("flush.ms", Values::From(0), "0"),
+    ("follower.replication.throttled.replicas", Values::List, ""),
+    ("index.interval.bytes", Values::From(0), "4096"),
+    ("leader.replication.throttled.replicas", Values::List, ""),
+    ("local.retention.bytes", Values::From(-2), "-2"),
+    ("local.retention.ms", Values::From(-2), "-2"),
+    ("max.compaction.lag.ms", Values::From(1), NEVER),
+    (MAX_MESSAGE_BYTES, Values::From(0), ""),
+    ("message.downconversion.enable", FLAG, "false"),
+    ("message.timestamp.after.max.ms", Values::From(0), NEVER),
+    ("message.timestamp.before.max.ms", Values::From(0), NEVER),
+    ("message.timestamp.difference.max.ms", Values::From(0), NEVER),
+    ("message.timestamp.type", Values::OneOf(&["CreateTime"]), "CreateTime"),
+    ("min.cleanable.dirty.ratio", Values::Ratio, "0.4"),
+    ("min.compaction.lag.ms", Values::From(0), "0"),
+    ("min.insync.replicas", Values::From(1), ""),
+    ("preallocate", FLAG, "true"),
+    ("remote.storage.enable", Values::OneOf(&["false"]), "false"),
+    (RETENTION_BYTES, Values::From(-1), "-1"),
+    (RETENTION_MS, Values::From(-1), "-1"),
+    ("segment.bytes", Values::From(1), ""),
+    ("segment.index.bytes", Values::From(1), "10485760"),
+    ("segment.jitter.ms", Values::From(0), "0"),
+    ("segment.ms", Values::From(1), NEVER),
+    ("unclean.leader.election.enable", FLAG, "false"),
+];
+
+pub(super) fn invalid(message: String) -> Error {
+    Error::Kafka(Code::InvalidConfig, message)
+}
+
+/// Returns the values of a setting, and its default.
+pub(super) fn known(name: &str) -> Result<(Values, &'static str)> {
+    let found = KNOWN
+        .iter()
+        .find(|(known, ..)| *known == name)
+        .map(|(_, values, default)| (*values, *default));
+    found.ok_or_else(|| invalid(format!("unknown topic setting '{name}'")))
+}
+
+/// Checks a setting and adds it; without a value, removes it.
+pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<()> {
+    let (values, _) = known(name)?;
+    let Some(value) = value.map(str::trim) else {
+        configs.remove(name);
+        return Ok(());
+    };
+    let expected = match values {
+        _ if value.len() > VALUE_BYTES_MAX => format!("at most {VALUE_BYTES_MAX} bytes"),
+        Values::From(least) if !value.parse().is_ok_and(|number: i64| number >= least) => {
+            format!("a whole number of at least {least}")
+        }
+        Values::Ratio if !value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {
+            "a number from 0 to 1".to_owned()
+        }
+        Values::OneOf(choices) if !choices.contains(&value) => choices.join(" or "),
+        _ => {
+            configs.insert(name.to_owned(), value.to_owned());
+            return Ok(());
+        }
+    };
+    Err(invalid(format!("{name}: PrkDB takes {expected}, not '{value}'")))
+}
+
+pub(super) fn is_compacted(configs: &Configs) -> bool {
+    configs.get(CLEANUP_POLICY).is_some_and(|policy| policy == "compact")
+}
+
+/// Returns the settings of a collection with the cleanup that `configs` ask for.
+pub(super) fn apply(configs: &Configs, settings: CollectionSettings) -> Result<CollectionSettings> {
+    let limit = |name| configs.get(name)?.parse().ok().map(|limit: u64| limit.max(1));
+    let retention = Retention { ms: limit(RETENTION_MS), bytes: limit(RETENTION_BYTES) };
+    let (cleanup, retention) = match (is_compacted(configs), settings.key_index) {
+        (true, KeyIndex::Off) => {
+            return Err(invalid(
+                "the topic has no key index: set cleanup.policy=compact when you create it"
+                    .to_owned(),
+            ));
+        }
+        (true, KeyIndex::On) => (Cleanup::Compact, Retention::default()),
+        (false, _) if retention.is_none() => (Cleanup::Keep, retention),
+        (false, _) => (Cleanup::Expire, retention),
+    };
+    Ok(CollectionSettings { cleanup, retention, ..settings })
+}
+
+/// Returns the properties of a topic, corrected for what `prkdb collection alter` has changed since they were stored.
+pub(super) fn explicit(route: &Route) -> Configs {
+    let (mut configs, settings) = (route.properties.clone(), route.collection.settings);
+    if apply(&configs, settings).is_ok_and(|stored| stored == settings) {
+        return configs;
+    }
+    for (name, value) in [
+        (CLEANUP_POLICY, (settings.cleanup == Cleanup::Compact).then(|| "compact".to_owned())),
+        (RETENTION_MS, settings.retention.ms.map(|ms| ms.to_string())),
+        (RETENTION_BYTES, settings.retention.bytes.map(|bytes| bytes.to_string())),
+    ] {
+        configs.remove(name);
+        configs.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    configs
+}
+
+/// Kafka's numbers for where a value comes from.
+pub(super) mod source {
+    pub(in crate::kafka) const TOPIC: i8 = 1;
+    pub(in crate::kafka) const BROKER: i8 = 4;
+    pub(in crate::kafka) const DEFAULT: i8 = 5;
+}
+
+/// Returns name, value and source of every setting of a topic.
+pub(super) fn effective(node: &Node, configs: &Configs) -> Vec<(&'static str, String, i8)> {
+    let default = |name, fixed: &str| match name {
+        MAX_MESSAGE_BYTES => node.config().max_message.to_string(),
+        "segment.bytes" => node.config().segment_bytes.to_string(),
+        "min.insync.replicas" => (node.voters_of_shard(0).len() / 2 + 1).to_string(),
+        _ => fixed.to_owned(),
+    };
+    let all = KNOWN.iter().map(|&(name, _, fixed)| match configs.get(name) {
+        Some(value) => (name, value.clone(), source::TOPIC),
+        None => (name, default(name, fixed), source::DEFAULT),
+    });
+    all.collect()
+}
+
+pub(super) fn batch_bytes_max(node: &Node, route: &Route) -> usize {
+    let own = route.properties.get(MAX_MESSAGE_BYTES).and_then(|limit| limit.parse().ok());
+    node.config().max_message.min(own.unwrap_or(usize::MAX))
+}

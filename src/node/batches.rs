@@ -1,0 +1,85 @@
+//! From the bytes of a producer to a write of one shard, whatever protocol brought them.
+
+use bytes::Bytes;
+use prkdb_types::{
+    Cleanup, ErrorCode,
+    batch::{CheckedBatch, InputError, KeyRules, Keyless},
+    command::PartitionPlace,
+    limits::MAX_KEYED_BATCH_RECORDS,
+};
+
+use super::{core::Node, outcome::Failure, router::Route};
+use crate::storage::sequencer::WriteRequest;
+
+/// Maximum expansion factor of a compressed batch, within the limit of a message.
+const EXPANSION_MAX: usize = 100;
+/// Decompressed size that is always allowed.
+const DECOMPRESSED_BYTES_MIN: usize = 64 << 10;
+
+/// Checks a batch for a partition, and returns its write with the number of the shard.
+///
+/// # Errors
+/// [`ErrorCode::PartitionNotFound`], and the errors of [`CheckedBatch::check`].
+pub fn write_of(
+    node: &Node,
+    route: &Route,
+    number: u32,
+    bytes: Bytes,
+    keyless: Keyless,
+) -> Result<(u32, WriteRequest), Failure> {
+    let place = route.place(number)?;
+    let decompressed = bytes.len().saturating_mul(EXPANSION_MAX).max(DECOMPRESSED_BYTES_MIN);
+    let request = checked(node, route, place, |rules| {
+        let decompressed_bytes_max = decompressed.min(rules.decompressed_bytes_max);
+        let rules = KeyRules { decompressed_bytes_max, keyless, ..rules };
+        CheckedBatch::check(bytes, route.is_keyed().then_some(&rules))
+    })?;
+    Ok((place.shard, request))
+}
+
+/// Checks a batch of a Kafka client, and returns its write.
+///
+/// # Errors
+/// The errors of [`CheckedBatch::check_kafka`].
+pub fn kafka_write_of(
+    node: &Node,
+    route: &Route,
+    place: PartitionPlace,
+    bytes: Bytes,
+) -> Result<WriteRequest, Failure> {
+    let is_compacted = route.collection.settings.cleanup == Cleanup::Compact;
+    let keyless = if is_compacted { Keyless::Refused } else { Keyless::Allowed };
+    let request = checked(node, route, place, |rules| {
+        // Kafka clients limit a batch by its bytes.
+        let rules = KeyRules { records_max: u32::MAX, keyless, ..rules };
+        CheckedBatch::check_kafka(bytes, route.is_keyed().then_some(&rules))
+    });
+    request.map_err(|failure| match failure.code {
+        ErrorCode::WrongPartition => failure.with_hint(format!(
+            "prkdb collection alter {} --partitioner client",
+            route.collection.name
+        )),
+        _ => failure,
+    })
+}
+
+/// Runs `check` with the rules for the keys of a partition.
+fn checked(
+    node: &Node,
+    route: &Route,
+    PartitionPlace { partition, number, .. }: PartitionPlace,
+    check: impl FnOnce(KeyRules<'_>) -> Result<CheckedBatch, InputError>,
+) -> Result<WriteRequest, Failure> {
+    let (config, is_free) = (node.config(), route.has_client_partitioner());
+    let batch = check(KeyRules {
+        bytes_max: config.max_key,
+        value_bytes_max: config.max_value,
+        records_max: MAX_KEYED_BATCH_RECORDS,
+        decompressed_bytes_max: config.max_message,
+        number,
+        partition_of: &|key| if is_free { number } else { route.table.partition(key) },
+        keyless: Keyless::Allowed,
+    })?;
+    let batch = if is_free { batch.with_keys_of_any_partition() } else { batch };
+    Ok(WriteRequest::Batch { partition, collection: route.collection.id, batch })
+}

@@ -1,0 +1,68 @@
+//! Keeps the difference between the machine's clock and the time of the logs.
+//!
+//! The logs' time goes at the pace of real time. When the clock is set, the difference stays, and the next start has to
+//! know it: it would take the clock's jump for time that has passed, and end values early.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::{Node, server::boot::off_runtime};
+use crate::storage::{dir::DataDir, disk::RealDisk};
+
+/// Interval at which the difference is checked.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Smallest change of the difference that is saved. Smaller ones are corrections by NTP, which the logs follow.
+const CHANGE_MS: u64 = 500;
+
+impl Node {
+    /// Returns this node's estimate of the logs' time; the clock's time before it has logs.
+    pub(super) fn log_wall_ms(&self) -> i64 {
+        let offset_ms = self.shards().first().map_or(0, |handle| handle.log_time.clock_offset_ms());
+        self.clock().wall_ms().saturating_sub(offset_ms)
+    }
+
+    /// Returns whether the logs' time can jump to the clock: this node alone keeps them, and
+    /// nothing in them can expire.
+    fn can_set_log_time(&self) -> bool {
+        let is_free = |handle: &Arc<super::shard_handle::ShardHandle>| {
+            let catalog = handle.shard.catalog();
+            handle.shard.next_expiry_ms().is_none()
+                && catalog.partitions.values().all(|partition| partition.retention_ms == 0)
+        };
+        self.is_alone() && self.shards().iter().all(is_free)
+    }
+}
+
+/// Saves the difference whenever it has changed, until the node stops.
+pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: CancellationToken) {
+    let mut saved_ms = directory.clock_offset_ms(&RealDisk).unwrap_or(0);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(PAUSE) => {}
+            () = stop.cancelled() => return,
+        }
+        let Some(metadata) = node.shards().first() else { continue };
+        let mut offset_ms = metadata.log_time.clock_offset_ms();
+        if offset_ms >= CHANGE_MS.cast_signed() && node.can_set_log_time() {
+            node.shards().iter().for_each(|handle| handle.log_time.set_to_clock());
+            info!(offset_ms, "the clock was set forward, and the time of the logs with it");
+            offset_ms = 0;
+        }
+        if offset_ms.abs_diff(saved_ms) < CHANGE_MS {
+            continue;
+        }
+        let place = Arc::clone(&directory);
+        let save = move || place.save_clock_offset(&RealDisk, offset_ms);
+        match off_runtime("clock", save).await {
+            Ok(Ok(())) => {
+                info!(offset_ms, "the clock was set; times to live are not affected");
+                saved_ms = offset_ms;
+            }
+            // Tried again at the next look.
+            Ok(Err(error)) => warn!(%error, offset_ms, "cannot save the clock offset"),
+            Err(error) => warn!(%error, offset_ms, "cannot save the clock offset"),
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Assigns leaders to shards, so that all nodes share the work.
+//!
+//! The metadata shard's log names a preferred leader for each shard. [`super::leaders`] keeps to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prkdb_types::command::PreferredLeader;
+use tokio::time::{Instant, sleep};
+
+use super::{changes::refused, introduction::NO_ANSWER, leaders::hand_over, levels::LEVEL};
+use crate::node::{Node, core::Phase, outcome::Failure, raft::Purpose, shard_handle::ShardHandle};
+
+/// How long other leaders may take to hand their shards over, and the polling interval.
+const GATHER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+const GATHER_LOOKS: std::time::Duration = std::time::Duration::from_millis(20);
+
+/// A shard that gets another leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaderMove {
+    /// Its number.
+    pub shard: u32,
+    /// The node that leads it; 0: none does.
+    pub from: u64,
+    /// The new leader.
+    pub to: u64,
+    /// The reason for the move.
+    pub reason: String,
+}
+
+/// Returns the node that is to lead each shard. `homes` has those that do now, or that are preferred. The data shards are
+/// spread evenly over `nodes`, with as few moves as that takes. The metadata shard has little to do, and stays.
+fn plan(homes: &BTreeMap<u32, u64>, nodes: &BTreeSet<u64>) -> BTreeMap<u32, u64> {
+    let mut plan: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut shards_of: BTreeMap<u64, Vec<u32>> =
+        nodes.iter().map(|node| (*node, Vec::new())).collect();
+    let fewest = |shards_of: &BTreeMap<u64, Vec<u32>>| {
+        shards_of.iter().min_by_key(|(_, shards)| shards.len()).map(|(node, _)| *node)
+    };
+    // The shards of nodes that cannot lead are assigned last.
+    let (kept, lost): (Vec<_>, Vec<_>) = homes.iter().partition(|(_, node)| nodes.contains(node));
+    for (shard, node) in kept.into_iter().chain(lost) {
+        let Some(next) = fewest(&shards_of) else { return plan };
+        let node = if nodes.contains(node) { *node } else { next };
+        plan.insert(*shard, node);
+        if *shard != 0
+            && let Some(shards) = shards_of.get_mut(&node)
+        {
+            shards.push(*shard);
+        }
+    }
+    loop {
+        let most = shards_of.iter().max_by_key(|(node, shards)| (shards.len(), u64::MAX - **node));
+        let Some((most, many)) = most.map(|(node, shards)| (*node, shards.len())) else { break };
+        let Some(next) = fewest(&shards_of) else { break };
+        let few = shards_of.get(&next).map_or(0, Vec::len);
+        if many <= few + 1 {
+            break;
+        }
+        // Neighbours go to different nodes: a collection with few partitions lies in neighbours.
+        let ideal = |shard: &u32| {
+            let place = usize::try_from(shard.saturating_sub(1)).unwrap_or(0) % nodes.len().max(1);
+            nodes.iter().nth(place) == Some(&next)
+        };
+        let Some(shards) = shards_of.get_mut(&most).filter(|shards| !shards.is_empty()) else {
+            break;
+        };
+        let shard = shards.remove(shards.iter().position(ideal).unwrap_or(shards.len() - 1));
+        plan.insert(shard, next);
+        shards_of.entry(next).or_default().push(shard);
+    }
+    plan
+}
+
+impl Node {
+    /// Spreads the leaderships evenly over the nodes that can lead, and notes them as preferred.
+    /// Returns the shards that get another leader. With `is_dry_run` changes nothing.
+    ///
+    /// # Errors
+    /// [`prkdb_types::ErrorCode::NotLeader`]; [`prkdb_types::ErrorCode::MemberRefused`] if a node
+    /// does not answer, or runs an older release: it would undo this.
+    pub async fn rebalance(&self, is_dry_run: bool) -> Result<Vec<LeaderMove>, Failure> {
+        let _one_at_a_time = self.lead_catalog().await?;
+        let nodes = self.fit_to_lead().await?;
+        let catalog = self.catalog();
+        let leader = |shard| self.leader_of_shard(shard).unwrap_or_default();
+        let leaders = self.shards().iter().map(|handle| (handle.number, leader(handle.number)));
+        let leaders: BTreeMap<u32, u64> = leaders.collect();
+        let home = |(shard, leader): (&u32, &u64)| {
+            (*shard, catalog.leaders.get(shard).copied().unwrap_or(*leader))
+        };
+        let plan = plan(&leaders.iter().map(home).collect(), &nodes);
+        if !is_dry_run {
+            let changed =
+                plan.iter().filter(|(shard, node)| catalog.leaders.get(shard) != Some(node));
+            let changed =
+                changed.map(|(shard, node)| PreferredLeader { shard: *shard, node: *node });
+            self.prefer_leaders(changed.collect()).await?;
+            // Unasked, a shard returns to its preferred leader only after a delay.
+            let returns = self.shards().iter().filter_map(|handle| {
+                let to = plan.get(&handle.number)?;
+                (catalog.leaders.get(&handle.number) == Some(to) && leader(handle.number) != *to)
+                    .then(|| self.ask_to_hand_over(handle, *to))
+            });
+            let returns: Vec<_> = returns.collect();
+            futures_util::future::join_all(returns).await;
+        }
+        let count =
+            |node: u64| leaders.iter().filter(|(shard, of)| **shard != 0 && **of == node).count();
+        let moves = plan.iter().filter_map(|(shard, to)| {
+            let from = leaders.get(shard).copied().unwrap_or_default();
+            let reason = if from == 0 {
+                "no node leads it".to_owned()
+            } else {
+                format!("node {from} leads {} shards, node {to} leads {}", count(from), count(*to))
+            };
+            (from != *to).then_some(LeaderMove { shard: *shard, from, to: *to, reason })
+        });
+        Ok(moves.collect())
+    }
+
+    /// Returns the nodes that can lead: they vote, run, and are not drained.
+    async fn fit_to_lead(&self) -> Result<BTreeSet<u64>, Failure> {
+        let replicas = self.shard(0)?.replicas();
+        let others = replicas.into_iter().filter(|replica| {
+            replica.is_voter && ![0, self.node_id()].contains(&replica.member.node_id)
+        });
+        let asked = others.map(async |replica| {
+            let node = replica.member.node_id;
+            let address = self.connections().address(&replica.member);
+            let from = match self.introduce(&address).await {
+                Ok(reply) => reply.from.unwrap_or_default(),
+                Err(reason) => {
+                    let reason = if reason == NO_ANSWER { "does not answer" } else { &reason };
+                    let message = format!("node {node} ({address}): {reason}");
+                    return Err(
+                        refused(message).with_hint("start it, or take it out: prkdb member remove")
+                    );
+                }
+            };
+            if from.level < LEVEL {
+                let message =
+                    format!("node {node} runs an older release, which would take the shards back");
+                return Err(refused(message).with_hint("run one release everywhere"));
+            }
+            Ok((from.ready_ms > 0).then_some(node))
+        });
+        let mut nodes = BTreeSet::new();
+        for fit in futures_util::future::join_all(asked).await {
+            nodes.extend(fit?);
+        }
+        if self.ready_ms() > 0 {
+            nodes.insert(self.node_id());
+        }
+        Ok(nodes)
+    }
+
+    /// Returns for how long this node has been able to lead; 0 if it cannot or must not.
+    pub(super) fn ready_ms(&self) -> u64 {
+        let is_fit = |handle: &ShardHandle| !handle.is_drained() && !handle.shard.disk_is_full();
+        if self.phase() != Phase::Serving || !self.shards().iter().all(|handle| is_fit(handle)) {
+            return 0;
+        }
+        u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Makes this node, which leads the metadata shard, lead all shards for a while: members change in all of them.
+    ///
+    /// # Errors
+    /// [`prkdb_types::ErrorCode::NotLeader`] if another node leads the metadata shard;
+    /// [`prkdb_types::ErrorCode::MemberRefused`] if one does not hand over.
+    pub(super) async fn lead_all(&self) -> Result<(), Failure> {
+        self.check_leads(0)?;
+        let until = Instant::now() + GATHER_TIME_MAX;
+        for handle in self.shards() {
+            while !handle.is_leading() {
+                if Instant::now() >= until {
+                    let message = format!(
+                        "shard {} has another leader, which does not hand over",
+                        handle.number
+                    );
+                    return Err(refused(message).with_hint("prkdb shard list"));
+                }
+                self.ask_to_hand_over(handle, self.node_id()).await;
+                sleep(GATHER_LOOKS).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the leader of a shard to hand it over to a node.
+    async fn ask_to_hand_over(&self, handle: &ShardHandle, to: u64) {
+        if handle.leads_group() && to != self.node_id() {
+            return hand_over(handle, to).await;
+        }
+        let Some(leader) = handle.leader_elsewhere() else { return };
+        let replicas = handle.replicas();
+        let of_leader = replicas.iter().find(|replica| replica.member.node_id == leader.node_id);
+        let Some(of_leader) = of_leader else { return };
+        let asks = prkdb_proto::v1::HandOverRequest {
+            to: Some(prkdb_proto::v1::ReplicaAddress {
+                cluster_id: self.cluster_id().to_vec().into(),
+                shard: handle.number,
+                replica: of_leader.id,
+            }),
+            node: to,
+        };
+        let address = self.connections().address(&leader);
+        if let Ok(mut client) = self.connections().at(&address, Purpose::Control) {
+            let _asked = tokio::time::timeout(GATHER_TIME_MAX, client.hand_over(asks)).await;
+        }
+    }
+}
+
+/// Takes the next step towards another node's leading a shard that this one leads. If the first start of the cluster broke
+/// off, the other node has no vote in the shard yet.
+pub(in crate::node) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
+    let members = node.shard(0).map(|metadata| metadata.replicas()).unwrap_or_default();
+    let member =
+        members.into_iter().find(|replica| replica.is_voter && replica.member.node_id == to);
+    let Some(member) = member else { return };
+    let here = handle.replicas().into_iter().find(|replica| replica.id == member.id);
+    let changed = match here {
+        None => handle.group.add_learners(BTreeMap::from([(member.id, member.member)])).await,
+        Some(here) if !here.is_voter && handle.is_near(&here) => {
+            handle.group.add_voters(BTreeSet::from([member.id])).await
+        }
+        Some(_) => {
+            hand_over(handle, to).await;
+            Ok(())
+        }
+    };
+    if let Err(reason) = changed {
+        tracing::debug!(shard = handle.number, reason, "cannot transfer the leadership yet");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn planned(homes: &[u64], nodes: &[u64]) -> Vec<u64> {
+        let homes = (0..).zip(homes.iter().copied()).collect();
+        plan(&homes, &nodes.iter().copied().collect()).into_values().collect()
+    }
+
+    #[test]
+    fn data_shards_are_spread_with_as_few_moves_as_that_takes() {
+        assert_eq!(planned(&[1, 1], &[1, 2, 3]), [1, 1], "one data shard cannot be spread");
+        assert_eq!(planned(&[1; 7], &[1, 2, 3]), [1, 1, 2, 3, 1, 2, 3]);
+        assert_eq!(planned(&[1, 2, 2, 3], &[1, 2, 3]), [1, 1, 2, 3]);
+        assert_eq!(planned(&[1, 9, 1], &[1, 2]), [1, 2, 1], "node 9 cannot lead");
+        assert_eq!(planned(&[0, 0], &[]), [0; 0]);
+    }
+
+    #[test]
+    fn after_a_plan_the_next_one_changes_nothing() {
+        let mut seed = 1_u64;
+        let mut draw = |below: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (seed >> 33) % below
+        };
+        for _ in 0..1000 {
+            let nodes: BTreeSet<u64> = (0..=draw(5)).map(|_| 1 + draw(6)).collect();
+            let homes: BTreeMap<u32, u64> =
+                (0..=u32::try_from(draw(20)).unwrap()).map(|shard| (shard, draw(7))).collect();
+            let first = plan(&homes, &nodes);
+            assert_eq!(first.len(), homes.len());
+            assert_eq!(plan(&first, &nodes), first, "{homes:?} {nodes:?}");
+            let count =
+                |node: &u64| first.iter().filter(|(shard, of)| **shard != 0 && *of == node).count();
+            let counts: Vec<usize> = nodes.iter().map(count).collect();
+            assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{first:?}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Passes writes to the proposer of their shard.
+
+use std::{fmt, sync::atomic::Ordering, time::Duration};
+
+use prkdb_types::{ErrorCode, ShardCommand, command::PreferredLeader};
+use tokio::{sync::oneshot, time::Instant};
+
+use super::{Node, Phase};
+use crate::{
+    node::{
+        limits::names,
+        outcome::{Failure, Reply, Written},
+        proposer::{
+            no_leader,
+            queue::{Flow, PushError, QUEUE_WRITES_MAX},
+        },
+    },
+    storage::sequencer::WriteRequest,
+};
+
+/// How long a change of the catalogue may take.
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// A write on its way to a proposer.
+pub struct Submission {
+    /// The write.
+    pub request: WriteRequest,
+    /// What it comes from.
+    pub from: Flow,
+    /// Its weight in the fair queue.
+    pub bytes: u64,
+    /// The only term in which it may be decided; `None`: in any.
+    pub term: Option<u64>,
+    /// When the caller stops waiting.
+    pub deadline: Option<Instant>,
+    /// Whether the network may deliver another attempt of it later. An answer without a record then uses up its
+    /// sequence.
+    pub may_arrive_again: bool,
+    /// Where the answer goes.
+    pub reply: Reply,
+}
+
+impl fmt::Debug for Submission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Submission").field("request", &self.request).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Writes commands of the catalogue, here or at the shard's leader. Those of the metadata shard are decided here:
+    /// the caller has [`Node::lead_catalog`].
+    ///
+    /// # Errors
+    /// As [`Node::write`].
+    pub async fn command(&self, shard: u32, commands: Vec<ShardCommand>) -> Result<(), Failure> {
+        if shard != 0 && self.shard(shard)?.leader_elsewhere().is_some() {
+            let group = self.group(shard).ok_or_else(no_leader)?;
+            return Box::pin(group.command_leader(&commands)).await;
+        }
+        let request = WriteRequest::Control { commands, timestamp_ms: self.clock().wall_ms() };
+        let term = (shard == 0).then(|| self.catalog_term.load(Ordering::Acquire));
+        let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
+        self.write_in(shard, term, request, deadline).await.map(drop)
+    }
+
+    /// Stores the preferred leaders. The caller has [`Node::lead_catalog`].
+    ///
+    /// # Errors
+    /// As [`Node::write`].
+    pub(in crate::node) async fn prefer_leaders(
+        &self,
+        leaders: Vec<PreferredLeader>,
+    ) -> Result<(), Failure> {
+        if leaders.is_empty() {
+            return Ok(());
+        }
+        let request = WriteRequest::Leaders { leaders, timestamp_ms: self.clock().wall_ms() };
+        self.write_catalog(request).await
+    }
+
+    /// Writes to the metadata shard. The caller has [`Node::lead_catalog`].
+    pub(in crate::node) async fn write_catalog(
+        &self,
+        request: WriteRequest,
+    ) -> Result<(), Failure> {
+        let term = Some(self.catalog_term.load(Ordering::Acquire));
+        let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
+        self.write_in(0, term, request, deadline).await.map(drop)
+    }
+
+    /// Locks the catalogue for changes. Changes under this lock are written in this term of the
+    /// metadata shard, or not at all: another leader may assign the same ids.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`].
+    pub async fn lead_catalog(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
+        let turn = self.admin.lock().await;
+        let term = self.check_leads(0)?;
+        self.catalog_term.store(term, Ordering::Release);
+        Ok(turn)
+    }
+
+    /// Hands a write to a shard. Never blocks; the reply is called once, or dropped if the outcome is unknown.
+    pub fn submit(&self, shard: u32, write: Submission) {
+        let refuse = match (self.phase(), self.shard(shard)) {
+            (Phase::Stopping, _) => Failure::new(ErrorCode::Stopping, "the node is stopping"),
+            (_, Err(failure)) => failure,
+            (_, Ok(handle)) if !handle.is_leading() && handle.leader_elsewhere().is_some() => {
+                self.check_leads(shard).err().unwrap_or_else(no_leader)
+            }
+            (_, Ok(handle)) => match handle.queue.push(write) {
+                Ok(()) => return,
+                Err(PushError::Full(write)) => {
+                    self.metrics.limit(names::SHARD_QUEUE);
+                    let message = format!(
+                        "shard {shard} has {QUEUE_WRITES_MAX} writes waiting ({})",
+                        names::SHARD_QUEUE
+                    );
+                    (write.reply)(Err(Failure::new(ErrorCode::Overloaded, message)));
+                    return;
+                }
+                Err(PushError::Closed(write)) => {
+                    (write.reply)(Err(no_leader()));
+                    return;
+                }
+            },
+        };
+        (write.reply)(Err(refuse));
+    }
+
+    /// Writes for the node itself and waits for the answer.
+    ///
+    /// # Errors
+    /// The [`Failure`] the write was answered with; unknown if the deadline passed.
+    ///
+    /// Cancel safety: dropped, the write may still be applied.
+    pub async fn write(
+        &self,
+        shard: u32,
+        request: WriteRequest,
+        deadline: Option<Instant>,
+    ) -> Result<Written, Failure> {
+        self.write_in(shard, None, request, deadline).await
+    }
+
+    async fn write_in(
+        &self,
+        shard: u32,
+        term: Option<u64>,
+        request: WriteRequest,
+        deadline: Option<Instant>,
+    ) -> Result<Written, Failure> {
+        let (answer, answered) = oneshot::channel();
+        let reply: Reply = Box::new(move |result| drop(answer.send(result)));
+        self.submit(
+            shard,
+            Submission {
+                request,
+                from: Flow::Node,
+                bytes: 0,
+                term,
+                deadline,
+                may_arrive_again: false,
+                reply,
+            },
+        );
+        let unknown = || Failure::unknown("the node stopped before the write was applied");
+        let answered = async { answered.await.unwrap_or_else(|_| Err(unknown())) };
+        match deadline {
+            None => answered.await,
+            Some(deadline) => {
+                tokio::time::timeout_at(deadline, answered).await.unwrap_or_else(|_| {
+                    Err(Failure::unknown("the deadline passed; the write may still be applied"))
+                })
+            }
+        }
+    }
+}

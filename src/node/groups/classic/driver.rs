@@ -1,0 +1,168 @@
+//! Runs the machine of each classic group in a task, which lasts while the group has members and this node's term does.
+//!
+//! The task stores each change before it answers. After any failure it ends, and the next one starts from the row.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use prkdb_types::ErrorCode;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{Answer, Caller, Refusal, Request, machine::Machine};
+use crate::node::{
+    Node,
+    groups::{Edit, Roster, RowEdit, commits, shard_of, store},
+    outcome::Failure,
+};
+
+/// Requests that wait for one group (`kafka-group-requests`).
+const QUEUE_MAX: usize = 4096;
+/// Pause before a group is loaded again after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+type Ticket = oneshot::Sender<Result<Answer, Refusal>>;
+
+#[derive(Debug)]
+enum Command {
+    Member(Ticket, Caller, Request),
+    /// An operator has changed the row.
+    Reload,
+}
+
+/// The tasks of a node, by the name of their group.
+#[derive(Debug, Default)]
+pub(in crate::node::groups) struct Drivers(Mutex<BTreeMap<String, mpsc::Sender<Command>>>);
+
+impl Drivers {
+    fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, mpsc::Sender<Command>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts the task of a group, so that its members expire even if none returns.
+    pub(in crate::node::groups) fn start(&self, node: &Arc<Node>, group: &str) {
+        self.send(node, group, None);
+    }
+
+    /// Makes the task of a group continue from the row.
+    pub(in crate::node::groups) fn reload(&self, node: &Arc<Node>, group: &str) {
+        self.send(node, group, Some(Command::Reload));
+    }
+
+    pub(in crate::node::groups) async fn ask(
+        &self,
+        node: &Arc<Node>,
+        group: &str,
+        caller: Caller,
+        request: Request,
+    ) -> Result<Answer, Refusal> {
+        let (ticket, answer) = oneshot::channel();
+        self.send(node, group, Some(Command::Member(ticket, caller, request)));
+        answer.await.unwrap_or_else(|_| Err(interrupted().into()))
+    }
+
+    fn send(&self, node: &Arc<Node>, group: &str, command: Option<Command>) {
+        let mut tasks = self.tasks();
+        let task = tasks.entry(group.to_owned()).or_insert_with(|| {
+            let (sender, commands) = mpsc::channel(QUEUE_MAX);
+            tokio::spawn(run(Arc::clone(node), group.to_owned(), commands));
+            sender
+        });
+        // A full queue drops the ticket, and the client tries again.
+        let _sent = command.map(|command| task.try_send(command));
+    }
+}
+
+fn interrupted() -> Failure {
+    Failure::new(ErrorCode::NoLeader, "the coordinator of the group has changed")
+}
+
+async fn run(node: Arc<Node>, name: String, mut commands: mpsc::Receiver<Command>) {
+    loop {
+        if let Err(failure) = Box::pin(serve(&node, &name, &mut commands)).await {
+            tracing::debug!(group = name, %failure, "reloading a Kafka group");
+            while commands.try_recv().is_ok() {}
+            if store::check_coordinates(&node, Some(&name)).is_ok() {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
+        }
+        // Commands are sent under this lock, so none is lost.
+        let mut tasks = node.coordinator().classic.tasks();
+        if commands.is_empty() {
+            tasks.remove(&name);
+            return;
+        }
+    }
+}
+
+/// Loads a group and serves it until it has no members.
+async fn serve(
+    node: &Arc<Node>,
+    name: &str,
+    commands: &mut mpsc::Receiver<Command>,
+) -> Result<(), Failure> {
+    let shard = shard_of(node, name)?;
+    let term = node.check_leads(shard)?;
+    let mut terms = node.shard(shard)?.leading();
+    let mut stored = store::read_commits(node, name, &[]).await?.roster;
+    let has_other_kind = stored.classic.is_none() && !stored.members.is_empty();
+    let started = Instant::now();
+    let mut machine = Machine::new(*stored.classic.clone().unwrap_or_default(), Duration::ZERO);
+    let mut batch = Vec::new();
+    while machine.next_deadline().is_some() || !commands.is_empty() {
+        let deadline = machine.next_deadline();
+        tokio::select! {
+            biased;
+            _ = terms.wait_for(|now| *now != term) => return Err(interrupted()),
+            _ = commands.recv_many(&mut batch, QUEUE_MAX) => {}
+            () = sleep_until(started + deadline.unwrap_or_default()), if deadline.is_some() => {}
+        }
+        for command in batch.drain(..) {
+            match command {
+                Command::Reload if stored.classic.is_some() => return Err(interrupted()),
+                Command::Reload => {}
+                Command::Member(ticket, _, Request::Join(_)) if has_other_kind => {
+                    machine.answers.push((ticket, Err(Refusal::InconsistentProtocol)));
+                }
+                Command::Member(ticket, caller, request) => {
+                    machine.handle(ticket, &caller, request, started.elapsed());
+                }
+            }
+        }
+        machine.tick(started.elapsed());
+        if std::mem::take(&mut machine.is_changed) {
+            replace(node, name, &mut stored, machine.group.roster(node)).await?;
+        }
+        for (ticket, answer) in machine.answers.drain(..) {
+            // The member may have closed its connection.
+            let _sent = ticket.send(answer);
+        }
+    }
+    Ok(())
+}
+
+/// Stores the members, unless somebody else has changed them.
+async fn replace(
+    node: &Arc<Node>,
+    name: &str,
+    stored: &mut Roster,
+    roster: Roster,
+) -> Result<(), Failure> {
+    if roster == *stored {
+        return Ok(());
+    }
+    let group = store::read_commits(node, name, &[]).await?;
+    if group.roster != *stored {
+        return Err(interrupted());
+    }
+    let edit = Edit { row: RowEdit::Roster(roster.clone()), ..Edit::default() };
+    commits::write(node, name, (&group, &[]), edit).await?;
+    *stored = roster;
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! The offsets of a group as Kafka clients use them: several collections at once, fenced by the generation.
+
+use std::collections::BTreeMap;
+
+use prkdb_types::ErrorCode;
+
+use super::{Caller, Refusal, admit_member};
+use crate::node::{
+    groups::{
+        COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
+        commits::{self, TRIES, admit},
+        store,
+    },
+    outcome::Failure,
+    security::Action,
+    service::Context,
+};
+
+/// An offset to commit, or `None` to remove the commit, with its note.
+pub type Offset = (Option<u64>, CommitNote);
+
+/// Returns a group with all its commits.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::NotLeader`], and the errors of reading the group.
+pub async fn read(context: &Context, action: Action, name: &str) -> Result<Group, Failure> {
+    admit(context, action, name)?;
+    let node = &context.node;
+    if node.route(COLLECTION).is_err() {
+        // An outdated "no commits" would send the consumer back to the beginning.
+        node.shard(0)?.read_barrier().await?;
+    }
+    commits::read(node, name).await
+}
+
+/// Commits offsets. A caller that is no member may commit while the group is empty.
+///
+/// # Errors
+/// A [`Refusal`]; then nothing is committed, unless it is a failure with an unknown outcome.
+pub async fn commit(
+    context: &Context,
+    name: &str,
+    caller: &Caller,
+    offsets: BTreeMap<CommitKey, Offset>,
+) -> Result<(), Refusal> {
+    admit_member(context, name).await?;
+    let edit = Edit {
+        commits: offsets
+            .iter()
+            .map(|(key, (offset, _))| Change { key: *key, offset: *offset })
+            .collect(),
+        notes: offsets.into_iter().map(|(key, (_, note))| (key, note)).collect(),
+        ..Edit::default()
+    };
+    write_if(context, name, edit, |group| match &group.roster.classic {
+        Some(classic) => classic.check_commit(caller),
+        None if caller.generation < 0 && group.roster.members.is_empty() => Ok(()),
+        None => Err(Refusal::UnknownMember),
+    })
+    .await
+}
+
+/// Deletes the commits of partitions whose collections no member reads.
+///
+/// # Errors
+/// A [`Refusal`].
+pub async fn delete_offsets(
+    context: &Context,
+    name: &str,
+    keys: &[CommitKey],
+) -> Result<(), Refusal> {
+    admit(context, Action::Delete, name)?;
+    let commits = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
+    write_if(context, name, Edit { commits, ..Edit::default() }, |group| {
+        let mut read = group.roster.members.values().flat_map(|member| &member.collections);
+        let is_read = read.any(|id| keys.iter().any(|key| key.collection == *id));
+        match group.version {
+            None => Err(commits::not_found(name).into()),
+            Some(_) if is_read => Err(Refusal::Subscribed),
+            Some(_) => Ok(()),
+        }
+    })
+    .await
+}
+
+/// Writes an edit on the condition that the row is still the one that passed the check.
+async fn write_if(
+    context: &Context,
+    name: &str,
+    edit: Edit,
+    check: impl Fn(&Group) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    let mut tries = 1;
+    loop {
+        let group = store::read_commits(&context.node, name, &[]).await?;
+        check(&group)?;
+        if edit.commits.is_empty() {
+            return Ok(());
+        }
+        match commits::write(&context.node, name, (&group, &[]), edit.clone()).await {
+            Err(failure) if failure.code == ErrorCode::VersionMismatch && tries < TRIES => {
+                tries += 1;
+            }
+            written => return Ok(written?),
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The stored state of a classic group, and the roster that it amounts to.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::{Buf as _, Bytes};
+use prost::Message;
+
+use super::{Caller, Refusal};
+use crate::node::{
+    Node,
+    groups::{CommitKey, Member, Roster},
+};
+
+/// A larger group is stored without metadata and assignments, and rebalances after a change of leader.
+const STORED_BYTES_MAX: usize = 512 << 10;
+
+/// The phase of a group with members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum Phase {
+    /// Every member has its assignment.
+    Stable = 0,
+    /// The group waits for its members to join.
+    Joining = 1,
+    /// The group waits for the leader's assignment.
+    Syncing = 2,
+}
+
+/// A classic group.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ClassicGroup {
+    /// Number of the generation.
+    #[prost(int32, tag = "1")]
+    pub generation: i32,
+    /// Number of the [`Phase`].
+    #[prost(enumeration = "Phase", tag = "2")]
+    pub phase: i32,
+    /// Such as `consumer` or `connect`.
+    #[prost(string, tag = "3")]
+    pub protocol_type: String,
+    /// The protocol of the generation, such as `range`.
+    #[prost(string, tag = "4")]
+    pub protocol: String,
+    /// Id of the member that assigns.
+    #[prost(string, tag = "5")]
+    pub leader: String,
+    /// Members by id.
+    #[prost(btree_map = "string, message", tag = "6")]
+    pub members: BTreeMap<String, ClassicMember>,
+}
+
+/// A member of a classic group.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ClassicMember {
+    /// Instance id of a static member; otherwise empty.
+    #[prost(string, tag = "1")]
+    pub instance: String,
+    /// Client id.
+    #[prost(string, tag = "2")]
+    pub client: String,
+    /// Address that it connected from.
+    #[prost(string, tag = "3")]
+    pub host: String,
+    /// Session timeout in milliseconds.
+    #[prost(uint32, tag = "4")]
+    pub session_ms: u32,
+    /// Time that it may take to join again, in milliseconds.
+    #[prost(uint32, tag = "5")]
+    pub rebalance_ms: u32,
+    /// Its protocols, the preferred one first.
+    #[prost(message, repeated, tag = "6")]
+    pub protocols: Vec<Protocol>,
+    /// Its last assignment.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub assignment: Bytes,
+}
+
+/// A way to assign partitions.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Protocol {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The member's subscription, which only the leader interprets.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub metadata: Bytes,
+}
+
+impl ClassicMember {
+    /// Returns its metadata for a protocol; `None` if it lacks the protocol.
+    pub fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols.iter().find(|own| own.name == protocol).map(|own| &own.metadata)
+    }
+
+    pub(super) fn session(&self) -> Duration {
+        Duration::from_millis(self.session_ms.into())
+    }
+}
+
+impl ClassicGroup {
+    /// Returns the id of the member with an instance id.
+    pub(super) fn member_of(&self, instance: &str) -> Option<&String> {
+        if instance.is_empty() {
+            return None;
+        }
+        self.members.iter().find(|(_, member)| member.instance == instance).map(|(id, _)| id)
+    }
+
+    pub(super) fn check_member(&self, caller: &Caller) -> Result<(), Refusal> {
+        match self.members.get(&caller.member) {
+            Some(member) if caller.instance.is_empty() || member.instance == caller.instance => {
+                Ok(())
+            }
+            _ if self.member_of(&caller.instance).is_some() => Err(Refusal::Fenced),
+            _ => Err(Refusal::UnknownMember),
+        }
+    }
+
+    pub(super) fn check_generation(&self, caller: &Caller) -> Result<(), Refusal> {
+        self.check_member(caller)?;
+        if caller.generation == self.generation { Ok(()) } else { Err(Refusal::IllegalGeneration) }
+    }
+
+    /// Members may commit while the others join: they still own their partitions.
+    pub(super) fn check_commit(&self, caller: &Caller) -> Result<(), Refusal> {
+        self.check_generation(caller)?;
+        if self.phase() == Phase::Syncing { Err(Refusal::Rebalancing) } else { Ok(()) }
+    }
+
+    /// Returns the group's row, with the members and owners that PrkDB's own commands show.
+    pub(super) fn roster(&self, node: &Node) -> Roster {
+        let mut roster = Roster::default();
+        for (id, member) in &self.members {
+            let mut owned = Vec::new();
+            if self.protocol_type == "consumer" {
+                // An assignment in another format is passed on, and only not shown.
+                let _is_whole = read_assignment(node, &member.assignment, &mut owned);
+            }
+            let shown = Member {
+                collections: owned.iter().map(|key| key.collection).collect(),
+                session: member.session(),
+                instance: member.instance.clone(),
+                client: member.client.clone(),
+            };
+            roster.members.insert(id.clone(), shown);
+            roster.owners.extend(owned.into_iter().map(|key| (key, id.clone())));
+        }
+        roster.classic = (!self.members.is_empty()).then(|| Box::new(self.stored()));
+        roster
+    }
+
+    fn stored(&self) -> Self {
+        let mut stored = self.clone();
+        if stored.encoded_len() > STORED_BYTES_MAX {
+            stored.set_phase(Phase::Joining);
+            for member in stored.members.values_mut() {
+                member.assignment.clear();
+                member.protocols.iter_mut().for_each(|protocol| protocol.metadata.clear());
+            }
+        }
+        stored
+    }
+}
+
+/// Reads the partitions of a `ConsumerProtocolAssignment`, whose versions all begin alike.
+fn read_assignment(node: &Node, mut bytes: &[u8], owned: &mut Vec<CommitKey>) -> Option<()> {
+    let _version = bytes.try_get_i16().ok()?;
+    for _ in 0..bytes.try_get_i32().ok()? {
+        let length = usize::from(bytes.try_get_u16().ok()?);
+        let route = node.route(str::from_utf8(bytes.split_off(..length)?).ok()?).ok();
+        for _ in 0..bytes.try_get_i32().ok()? {
+            let partition = bytes.try_get_u32().ok()?;
+            if let Some(route) = route.as_ref().filter(|route| route.place(partition).is_ok()) {
+                owned.push(CommitKey { collection: route.collection.id, partition });
+            }
+        }
+    }
+    Some(())
+}

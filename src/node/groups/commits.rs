@@ -1,0 +1,283 @@
+//! Reads, writes and deletes committed offsets.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use prkdb_proto::v1;
+use prkdb_types::ErrorCode;
+use tokio::time::Instant;
+
+use super::{
+    COLLECTION, Change, Commit, CommitKey, Edit, Group, RowEdit, check_coordinates, check_name,
+    settings, store,
+};
+use crate::node::{
+    Node, collections,
+    limits::REQUEST_TIME_MAX,
+    outcome::Failure,
+    read::{Position, resolve},
+    router::Route,
+    security::{Action, Resource},
+    service::Context,
+};
+
+/// Attempts to write a change after concurrent changes.
+pub(super) const TRIES: u32 = 16;
+
+/// Returns the failure for a group that does not exist.
+pub(super) fn not_found(group: &str) -> Failure {
+    Failure::new(ErrorCode::GroupNotFound, format!("consumer group not found: {group}"))
+        .with_hint("prkdb consumer list")
+}
+
+/// Checks the caller's right to a group, and that this node coordinates it.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::InvalidArgument`], [`ErrorCode::NoLeader`].
+pub(super) fn admit(context: &Context, action: Action, group: &str) -> Result<(), Failure> {
+    context.authorise(action, Resource::Group(group))?;
+    check_name(group)?;
+    check_coordinates(&context.node, Some(group))
+}
+
+/// Changes a group that must be the one that was read. Creates the internal collection, if it is missing.
+///
+/// # Errors
+/// As [`store::write`].
+pub(super) async fn write(
+    node: &Arc<Node>,
+    name: &str,
+    rests_on: (&Group, &[CommitKey]),
+    edit: Edit,
+) -> Result<(), Failure> {
+    collections::ensure_internal(node, COLLECTION, settings()).await?;
+    let deadline = Instant::now() + REQUEST_TIME_MAX;
+    store::write(node, name, rests_on, edit, deadline).await
+}
+
+/// Returns a group, after removing members whose session has expired.
+///
+/// # Errors
+/// As [`store::read`].
+pub(super) async fn read(node: &Arc<Node>, name: &str) -> Result<Group, Failure> {
+    Box::pin(node.coordinator().refresh(node, name)).await?;
+    store::read(node, name).await
+}
+
+/// Waits until this node has all acknowledged writes of the partitions.
+///
+/// # Errors
+/// [`ErrorCode::PartitionNotFound`], [`ErrorCode::NoLeader`].
+pub(super) async fn catch_up(
+    node: &Node,
+    partitions: impl Iterator<Item = (&Arc<Route>, u32)>,
+) -> Result<(), Failure> {
+    let shards = partitions.map(|(route, number)| Ok(route.place(number)?.shard));
+    for shard in shards.collect::<Result<BTreeSet<u32>, Failure>>()? {
+        node.shard(shard)?.read_barrier().await?;
+    }
+    Ok(())
+}
+
+/// Refuses a group that has members.
+///
+/// # Errors
+/// [`ErrorCode::GroupActive`].
+pub(super) fn check_inactive(name: &str, group: &Group) -> Result<(), Failure> {
+    let count = group.roster.members.len();
+    if count == 0 {
+        return Ok(());
+    }
+    let members = if count == 1 { "an active member" } else { "active members" };
+    let message = format!("group '{name}' has {members}; nothing was changed");
+    Err(Failure::new(ErrorCode::GroupActive, message).with_hint(format!(
+        "stop the consumers, and wait: prkdb consumer wait {name} --state empty"
+    )))
+}
+
+/// Returns a group's committed offsets in a collection.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::CollectionNotFound`], and the errors of reading the group.
+pub async fn fetch(
+    context: &Context,
+    request: v1::FetchOffsetsRequest,
+) -> Result<v1::FetchOffsetsReply, Failure> {
+    admit(context, Action::Read, &request.group)?;
+    let route = context.route(Action::Read, &request.collection)?;
+    let group = store::read(&context.node, &request.group).await?;
+    let offsets = of_collection(&group, route.collection.id)
+        .map(|(key, commit)| v1::CommittedOffset {
+            partition: key.partition,
+            offset: commit.offset,
+        })
+        .collect();
+    let collection_id = route.collection.id;
+    let partitions_at_start =
+        group.partitions_at_start.get(&collection_id).copied().unwrap_or_default();
+    Ok(v1::FetchOffsetsReply { collection_id, offsets, partitions_at_start })
+}
+
+/// Commits offsets of a group in a collection.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::NotOwner`], [`ErrorCode::GroupActive`], [`ErrorCode::OffsetOutOfRange`].
+pub async fn commit(
+    context: &Context,
+    request: v1::CommitOffsetsRequest,
+) -> Result<v1::CommitOffsetsReply, Failure> {
+    admit(context, Action::Commit, &request.group)?;
+    // Commits of members are too many for the audit log.
+    if request.member.is_empty() {
+        context.changes(Resource::Group(&request.group));
+    }
+    let route = context.route(Action::Read, &request.collection)?;
+    check_same(&route, request.collection_id)?;
+    let node = &context.node;
+    let mut wanted = BTreeMap::new();
+    for v1::CommittedOffset { partition, offset } in request.offsets {
+        let place = route.place(partition)?;
+        let mut end = resolve(node, place, Position::Latest)?.offset;
+        if offset > end {
+            // Another node may have more of the partition by now.
+            node.shard(place.shard)?.read_barrier().await?;
+            end = resolve(node, place, Position::Latest)?.offset;
+        }
+        if offset > end {
+            let name = route.collection.name.as_str();
+            let message = format!("{name}/{partition} ends at {end}: there is no offset {offset}");
+            return Err(Failure::new(ErrorCode::OffsetOutOfRange, message));
+        }
+        wanted.insert(CommitKey { collection: route.collection.id, partition }, offset);
+    }
+    let keys: Vec<CommitKey> = wanted.keys().copied().collect();
+    let by = (request.member, request.sequence);
+    let mut tries = 1;
+    loop {
+        // The group's row stores the owners. The commit is conditional on that row, and on the
+        // commits that it replaces.
+        let group = store::read_commits(node, &request.group, &keys).await?;
+        check_owner(&route, (&request.group, &group), &by.0, &keys)?;
+        let is_younger =
+            |commit: &Commit| by.0.is_empty() || commit.by.0 != by.0 || commit.by.1 < by.1;
+        let commits: Vec<Change> = wanted
+            .iter()
+            .filter(|(key, _)| group.commits.get(key).is_none_or(is_younger))
+            .map(|(key, offset)| Change { key: *key, offset: Some(*offset) })
+            .collect();
+        if commits.is_empty() {
+            return Ok(v1::CommitOffsetsReply {});
+        }
+        // The clone is of a short name.
+        let edit = Edit { commits, by: by.clone(), ..Edit::default() };
+        match write(node, &request.group, (&group, &keys), edit).await {
+            Ok(()) => return Ok(v1::CommitOffsetsReply {}),
+            Err(failure) if failure.code == ErrorCode::VersionMismatch && tries < TRIES => {
+                tries += 1;
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+/// Deletes a group without members, and its commits.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::GroupNotFound`], [`ErrorCode::GroupActive`].
+pub async fn delete(context: &Context, name: &str) -> Result<v1::DeleteGroupReply, Failure> {
+    admit(context, Action::Delete, name)?;
+    let node = &context.node;
+    let group = read(node, name).await?;
+    if group.version.is_none() {
+        return Err(not_found(name));
+    }
+    check_inactive(name, &group)?;
+    let commits = group.commits.keys().map(|key| Change { key: *key, offset: None }).collect();
+    let edit = Edit { commits, row: RowEdit::Remove, ..Edit::default() };
+    write(node, name, (&group, &[]), edit).await?;
+    Ok(v1::DeleteGroupReply {})
+}
+
+/// Deletes commits of a group without members.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::GroupNotFound`], [`ErrorCode::GroupActive`].
+pub async fn delete_offsets(
+    context: &Context,
+    request: v1::DeleteOffsetsRequest,
+) -> Result<v1::DeleteOffsetsReply, Failure> {
+    let v1::DeleteOffsetsRequest { group: name, collection, partitions } = request;
+    admit(context, Action::Delete, &name)?;
+    let route = context.route(Action::Read, &collection)?;
+    for partition in &partitions {
+        route.place(*partition)?;
+    }
+    let node = &context.node;
+    let group = read(node, &name).await?;
+    if group.version.is_none() {
+        return Err(not_found(&name));
+    }
+    check_inactive(&name, &group)?;
+    let is_asked = |key: &&CommitKey| partitions.is_empty() || partitions.contains(&key.partition);
+    let committed = of_collection(&group, route.collection.id).map(|(key, _)| key);
+    let keys: Vec<CommitKey> = committed.filter(is_asked).copied().collect();
+    if !keys.is_empty() {
+        let commits = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
+        let is_all = keys.len() == of_collection(&group, route.collection.id).count();
+        let forgotten = is_all.then_some(route.collection.id).into_iter().collect();
+        let edit = Edit { commits, forgotten, ..Edit::default() };
+        write(node, &name, (&group, &[]), edit).await?;
+    }
+    let partitions = keys.iter().map(|key| key.partition).collect();
+    Ok(v1::DeleteOffsetsReply { partitions })
+}
+
+/// Refuses a commit from a caller that does not own the partitions. Without members, anybody may commit.
+fn check_owner(
+    route: &Route,
+    (name, group): (&str, &Group),
+    member: &str,
+    keys: &[CommitKey],
+) -> Result<(), Failure> {
+    if member.is_empty() {
+        return check_inactive(name, group);
+    }
+    let is_own = |key: &&CommitKey| group.roster.owners.get(key).is_some_and(|own| own == member);
+    match keys.iter().find(|key| !is_own(key)) {
+        None => Ok(()),
+        Some(key) => {
+            let (name, partition) = (route.collection.name.as_str(), key.partition);
+            let message = format!("{name}/{partition} is not the member's; nothing was committed");
+            Err(Failure::new(ErrorCode::NotOwner, message).with_hint("join the group again"))
+        }
+    }
+}
+
+/// Refuses a collection whose id differs from the expected one.
+pub(super) fn check_same(route: &Route, collection_id: u32) -> Result<(), Failure> {
+    if collection_id == 0 || collection_id == route.collection.id {
+        return Ok(());
+    }
+    let name = route.collection.name.as_str();
+    let message = format!("collection '{name}' was dropped, and another one has its name");
+    Err(Failure::new(ErrorCode::CollectionNotFound, message))
+}
+
+fn of_collection(group: &Group, collection: u32) -> impl Iterator<Item = (&CommitKey, &Commit)> {
+    let key = |partition| CommitKey { collection, partition };
+    group.commits.range(key(0)..=key(u32::MAX))
+}
+
+/// Returns the routes of the collections that a group has committed to and that are there still, by name.
+pub(super) fn committed_to(node: &Node, group: &Group) -> Result<Vec<Arc<Route>>, Failure> {
+    let catalog = node.catalog();
+    let mut routes = BTreeMap::new();
+    for id in group.commits.keys().map(|key| key.collection) {
+        if let Some(row) = catalog.collections.get(&id).filter(|row| !row.is_dropped) {
+            routes.insert(row.name.as_str(), node.route(row.name.as_str())?);
+        }
+    }
+    Ok(routes.into_values().collect())
+}

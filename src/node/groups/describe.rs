@@ -1,0 +1,134 @@
+//! Converts consumer groups into messages.
+
+use std::collections::BTreeSet;
+
+use prkdb_proto::v1;
+
+use super::{
+    CommitKey, Group, Member, Roster, check_coordinates,
+    classic::Phase,
+    collections_of,
+    commits::{catch_up, committed_to, not_found, read},
+    join::sets,
+    lag, store,
+};
+use crate::node::{
+    Node,
+    outcome::Failure,
+    read::{Position, resolve},
+    security::{Action, Resource},
+    service::Context,
+};
+
+/// Returns the state of a group.
+pub(super) fn state(node: &Node, group: &Group) -> &'static str {
+    if let Some(classic) = &group.roster.classic {
+        return if classic.phase() == Phase::Stable { "stable" } else { "balancing" };
+    }
+    // Balance a copy, to see whether partitions would move.
+    let mut roster: Roster = group.roster.clone();
+    if roster.members.is_empty() {
+        return "empty";
+    }
+    let collections = collections_of(&node.catalog(), &roster);
+    if roster.balance(&collections).is_settled() { "stable" } else { "balancing" }
+}
+
+/// Describes groups, all of them if none is named.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`], [`ErrorCode::GroupNotFound`], and the errors of reading a group.
+pub async fn describe_all(
+    context: &Context,
+    names: Vec<String>,
+) -> Result<v1::DescribeGroupsReply, Failure> {
+    if names.is_empty() {
+        context.authorise(Action::Observe, Resource::Cluster)?;
+    }
+    for name in &names {
+        context.authorise(Action::Observe, Resource::Group(name))?;
+    }
+    let node = &context.node;
+    check_coordinates(node, names.first().map(String::as_str))?;
+    let (is_all, names) =
+        if names.is_empty() { (true, store::names(node).await?) } else { (false, names) };
+    let (mut named, mut described) = (BTreeSet::new(), Vec::new());
+    for name in names {
+        // Each group once, however often it is named.
+        if !context.lists(Resource::Group(&name)) || !named.insert(name.clone()) {
+            continue;
+        }
+        let group = read(node, &name).await?;
+        match (group.version, is_all) {
+            (Some(_), _) => described.push(describe(node, name, &group).await?),
+            // The group was deleted while the others were read.
+            (None, true) => {}
+            (None, false) => return Err(not_found(&name)),
+        }
+    }
+    Ok(v1::DescribeGroupsReply { groups: described })
+}
+
+/// Describes a group, partition by partition.
+///
+/// # Errors
+/// The errors of reading the ends of its partitions.
+async fn describe(
+    node: &Node,
+    name: String,
+    group: &Group,
+) -> Result<v1::GroupDescription, Failure> {
+    let catalog = node.catalog();
+    let idle_times = node.coordinator().idle_times(&name);
+    let member = |(id, member): (&String, &Member)| v1::GroupMember {
+        collections: member
+            .collections
+            .iter()
+            .filter_map(|collection| catalog.collections.get(collection))
+            .map(|row| row.name.as_str().to_owned())
+            .collect(),
+        owned: sets(
+            node,
+            group.roster.owners.iter().filter(|(_, owner)| *owner == id).map(|(key, _)| key),
+        ),
+        id: id.clone(),
+        instance_id: member.instance.clone(),
+        client: member.client.clone(),
+        session_ms: u32::try_from(member.session.as_millis()).unwrap_or(u32::MAX),
+        silent_ms: idle_times
+            .get(id)
+            .map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
+    };
+    let members: Vec<v1::GroupMember> = group.roster.members.iter().map(member).collect();
+    let mut partitions = Vec::new();
+    let mut collections = Vec::new();
+    for route in committed_to(node, group)? {
+        catch_up(node, (0..route.table.partitions()).map(|number| (&route, number))).await?;
+        let collection = route.collection.name.as_str().to_owned();
+        for place in &route.collection.partitions {
+            let key = CommitKey { collection: route.collection.id, partition: place.number };
+            let commit = group.commits.get(&key);
+            let bounds = resolve(node, *place, Position::Latest)?.bounds;
+            partitions.push(v1::GroupPartition {
+                collection: collection.clone(),
+                partition: place.number,
+                committed: commit.map(|commit| commit.offset),
+                log_start: bounds.log_start,
+                log_end: bounds.high_watermark,
+                lag: lag(commit.map(|commit| commit.offset), group.is_added(key), bounds),
+                committed_ms: commit.map(|commit| commit.committed_ms),
+            });
+        }
+        collections.push(collection);
+    }
+    let summary = v1::Group {
+        coordinator: node.coordinator_of(&name).unwrap_or_default(),
+        name,
+        state: state(node, group).to_owned(),
+        members: u32::try_from(members.len()).unwrap_or(u32::MAX),
+        collections,
+        lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
+        last_commit_ms: group.commits.values().map(|commit| commit.committed_ms).max(),
+    };
+    Ok(v1::GroupDescription { group: Some(summary), partitions, members })
+}

@@ -1,0 +1,375 @@
+//! Resets the offsets of consumer groups. The server makes a plan, and carries it out with one entry, which is refused
+//! if the offsets have changed since.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use prkdb_proto::v1::{
+    self,
+    plan_offset_reset_request::{Destination, Scope, Target},
+};
+use prkdb_types::ErrorCode;
+
+use super::{
+    Change, CommitKey, Edit, Group, ResetOffset, ResetRow, Roster, RowEdit,
+    commits::{
+        TRIES, admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write,
+    },
+    describe::state,
+    plan::{OutOfRange, Wanted, plan},
+    store,
+};
+use crate::node::{
+    Node,
+    outcome::Failure,
+    read::{Position, Resolved, resolve},
+    router::Route,
+    security::{Action, Resource},
+    service::Context,
+};
+
+/// Largest number of partitions of a plan.
+const PARTITIONS_MAX: usize = 4096;
+
+/// Longest reason of a reset in bytes.
+const REASON_MAX: usize = 1024;
+
+/// The state that a plan is computed from.
+struct Planner<'a> {
+    node: &'a Arc<Node>,
+    group: Group,
+    out_of_range: OutOfRange,
+    offsets: BTreeMap<(String, u32), v1::PlannedOffset>,
+}
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(ErrorCode::InvalidArgument, message.into())
+}
+
+/// Plans a reset.
+///
+/// # Errors
+/// The errors of missing groups, collections and partitions, and [`ErrorCode::ResetRefused`].
+pub async fn plan_reset(
+    context: &Context,
+    request: v1::PlanOffsetResetRequest,
+) -> Result<v1::PlanOffsetResetReply, Failure> {
+    admit(context, Action::Observe, &request.group)?;
+    if let Some(Destination::GroupLike(other)) = &request.destination {
+        context.authorise(Action::Observe, Resource::Group(other))?;
+    }
+    let node = &context.node;
+    let group = read(node, &request.group).await?;
+    let state = state(node, &group).to_owned();
+    if group.version.is_none() && !request.allow_new {
+        return Err(not_found(&request.group).with_hint("--allow-new creates it"));
+    }
+    let out_of_range = if request.strict { OutOfRange::Refuse } else { OutOfRange::Clamp };
+    let created_ms = group.created_ms;
+    let mut planner = Planner { node, group, out_of_range, offsets: BTreeMap::new() };
+    let destination = request.destination.ok_or_else(|| invalid("a destination is missing"))?;
+    let timestamp_ms = match &destination {
+        Destination::TimestampMs(time_ms) => Some(*time_ms),
+        Destination::BackMs(back_ms) => {
+            let back_ms = i64::try_from(*back_ms).unwrap_or(i64::MAX);
+            Some(node.clock().wall_ms().saturating_sub(back_ms))
+        }
+        _ => None,
+    };
+    if let Destination::Targets(targets) = destination {
+        planner.add_targets(context, targets.targets).await?;
+    } else {
+        let scopes = planner.scopes(context, &request.scopes)?;
+        if !request.allow_new {
+            planner.check_known(&request.group, &scopes)?;
+        }
+        planner.add_scopes(scopes, &destination, timestamp_ms).await?;
+    }
+    Ok(v1::PlanOffsetResetReply {
+        state,
+        created_ms,
+        offsets: planner.offsets.into_values().collect(),
+        timestamp_ms,
+    })
+}
+
+impl Planner<'_> {
+    /// Plans partitions that each have a target of their own.
+    async fn add_targets(
+        &mut self,
+        context: &Context,
+        targets: Vec<Target>,
+    ) -> Result<(), Failure> {
+        let mut wanted = Vec::with_capacity(targets.len());
+        for Target { collection, partition, offset } in targets {
+            let route = context.route(Action::Observe, &collection)?;
+            wanted.push((route, partition, offset.map_or(Wanted::Nothing, Wanted::Offset)));
+        }
+        catch_up(self.node, wanted.iter().map(|(route, number, _)| (route, *number))).await?;
+        for (route, partition, wanted) in wanted {
+            self.add(&route, partition, wanted)?;
+        }
+        Ok(())
+    }
+
+    /// Plans the same destination for all partitions. `time_ms` is the time that the destination means.
+    async fn add_scopes(
+        &mut self,
+        scopes: Vec<(Arc<Route>, u32)>,
+        destination: &Destination,
+        time_ms: Option<i64>,
+    ) -> Result<(), Failure> {
+        let node = self.node;
+        catch_up(node, scopes.iter().map(|(route, partition)| (route, *partition))).await?;
+        let like = match destination {
+            Destination::GroupLike(name) => {
+                let like = store::read(node, name).await?;
+                Some(like.version.map(|_| like).ok_or_else(|| not_found(name))?)
+            }
+            _ => None,
+        };
+        for (route, partition) in scopes {
+            let wanted = match destination {
+                Destination::Earliest(_) => Wanted::Earliest,
+                Destination::Latest(_) => Wanted::Latest,
+                Destination::Current(_) => Wanted::Current,
+                Destination::Offset(offset) => Wanted::Offset(*offset),
+                Destination::Shift(by) => Wanted::Shift(*by),
+                Destination::TimestampMs(_) | Destination::BackMs(_) => {
+                    let position = Position::Time(time_ms.unwrap_or_default());
+                    let found = resolve(node, route.place(partition)?, position)?;
+                    Wanted::Time(found.timestamp_ms.map(|_| found.offset))
+                }
+                Destination::GroupLike(_) | Destination::Targets(_) => {
+                    let key = CommitKey { collection: route.collection.id, partition };
+                    let commit = like.as_ref().and_then(|like| like.commits.get(&key));
+                    // The other group has no committed offset here.
+                    let Some(commit) = commit else { continue };
+                    Wanted::Offset(commit.offset)
+                }
+            };
+            self.add(&route, partition, wanted)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the named partitions; without names, those of all collections with committed offsets of the group.
+    fn scopes(
+        &self,
+        context: &Context,
+        scopes: &[Scope],
+    ) -> Result<Vec<(Arc<Route>, u32)>, Failure> {
+        let mut named = Vec::new();
+        if scopes.is_empty() {
+            for route in committed_to(self.node, &self.group)? {
+                named.extend(
+                    (0..route.table.partitions()).map(|number| (Arc::clone(&route), number)),
+                );
+            }
+        }
+        for Scope { collection, partitions } in scopes {
+            let route = context.route(Action::Observe, collection)?;
+            let all: Vec<u32> = (0..route.table.partitions()).collect();
+            let partitions = if partitions.is_empty() { &all } else { partitions };
+            for number in partitions {
+                route.place(*number)?;
+                named.push((Arc::clone(&route), *number));
+            }
+        }
+        Ok(named)
+    }
+
+    /// Refuses collections without committed offsets of the group.
+    fn check_known(&self, group: &str, scopes: &[(Arc<Route>, u32)]) -> Result<(), Failure> {
+        let is_known = |route: &Route| {
+            self.group.commits.keys().any(|key| key.collection == route.collection.id)
+        };
+        match scopes.iter().find(|(route, _)| !is_known(route)) {
+            None => Ok(()),
+            Some((route, _)) => {
+                let name = route.collection.name.as_str();
+                let message = format!("group '{group}' has never committed to collection '{name}'");
+                Err(Failure::new(ErrorCode::ResetRefused, message)
+                    .with_hint("--allow-new commits to it anyway"))
+            }
+        }
+    }
+
+    fn add(&mut self, route: &Route, partition: u32, wanted: Wanted) -> Result<(), Failure> {
+        let name = route.collection.name.as_str();
+        let collection_id = route.collection.id;
+        let Resolved { bounds, .. } =
+            resolve(self.node, route.place(partition)?, Position::Latest)?;
+        let commit = self.group.commits.get(&CommitKey { collection: collection_id, partition });
+        let current = commit.map(|commit| commit.offset);
+        let called = format!("{name}/{partition}");
+        let planned = plan(&called, wanted, current, bounds, self.out_of_range)?;
+        let offset = v1::PlannedOffset {
+            collection: name.to_owned(),
+            collection_id,
+            partition,
+            current,
+            new: planned.new,
+            log_start: bounds.log_start,
+            log_end: bounds.high_watermark,
+            clamped_from: planned.clamped_from,
+            note: planned.note,
+        };
+        if self.offsets.len() >= PARTITIONS_MAX {
+            let message = format!("more than {PARTITIONS_MAX} partitions (reset-partitions)");
+            return Err(Failure::new(ErrorCode::MessageTooLarge, message));
+        }
+        match self.offsets.insert((name.to_owned(), partition), offset.clone()) {
+            Some(other) if other.new != offset.new => {
+                Err(invalid(format!("{called} is named twice, with two offsets")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Carries out a plan completely, or not at all.
+///
+/// # Errors
+/// [`ErrorCode::OffsetsMoved`] if the group or one of its offsets has changed since the plan.
+pub async fn reset(
+    context: &Context,
+    request: v1::ResetConsumerOffsetRequest,
+) -> Result<v1::ResetConsumerOffsetReply, Failure> {
+    admit(context, Action::Reset, &request.group)?;
+    if request.reason.len() > REASON_MAX {
+        return Err(invalid(format!("the reason is longer than {REASON_MAX} bytes")));
+    }
+    let node = &context.node;
+    let mut tries = 1;
+    loop {
+        let group = read(node, &request.group).await?;
+        if !request.force {
+            check_inactive(&request.group, &group)?;
+        }
+        if request.created_ms.is_some_and(|planned| planned != group.created_ms) {
+            let message = format!("group '{}' is not the one of the plan", request.group);
+            return Err(moved(&message));
+        }
+        let mut routes = Vec::with_capacity(request.offsets.len());
+        for planned in &request.offsets {
+            let route = context.route(Action::Read, &planned.collection)?;
+            check_same(&route, planned.collection_id)?;
+            routes.push((route, planned));
+        }
+        catch_up(node, routes.iter().map(|(route, planned)| (route, planned.partition))).await?;
+        let (mut keys, mut changes, mut before) = (Vec::new(), Vec::new(), Vec::new());
+        for (route, planned) in &routes {
+            let key = CommitKey { collection: route.collection.id, partition: planned.partition };
+            let current = group.commits.get(&key).map(|commit| commit.offset);
+            if !request.force {
+                check_current(route, planned, current)?;
+            }
+            check_there(node, route, planned)?;
+            keys.push(key);
+            if planned.new != current {
+                changes.push(Change { key, offset: planned.new });
+            }
+            before.push(v1::PlannedOffset { current, ..(*planned).clone() });
+        }
+        let changed = u32::try_from(changes.len()).unwrap_or(u32::MAX);
+        // Members must not commit what they have read: they are removed, and own nothing.
+        let is_active = group.roster != Roster::default();
+        if changes.is_empty() && !is_active {
+            return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
+        }
+        let row = if is_active { RowEdit::Roster(Roster::default()) } else { RowEdit::Keep };
+        let reset = reset_row(node, &request.reason, &group, &changes);
+        let edit = Edit { commits: changes, row, reset, ..Edit::default() };
+        match write(node, &request.group, (&group, &keys), edit).await {
+            Ok(()) => {
+                if is_active {
+                    Box::pin(node.coordinator().dismiss(node, &request.group)).await?;
+                }
+                return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
+            }
+            // The group has changed meanwhile. The next attempt finds the reason, or finds that the offsets are the
+            // same.
+            Err(failure) if failure.code == ErrorCode::VersionMismatch && tries < TRIES => {
+                tries += 1;
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+}
+
+/// Returns the row for the history of resets; `None` if no offset changes.
+fn reset_row(node: &Node, reason: &str, group: &Group, changes: &[Change]) -> Option<ResetRow> {
+    let offset = |Change { key, offset }: &Change| ResetOffset {
+        collection: key.collection,
+        partition: key.partition,
+        before: group.commits.get(key).map(|commit| commit.offset),
+        after: *offset,
+    };
+    (!changes.is_empty()).then(|| ResetRow {
+        time_ms: node.clock().wall_ms(),
+        reason: reason.to_owned(),
+        offsets: changes.iter().map(offset).collect(),
+    })
+}
+
+/// Returns the stored history of resets of a group.
+///
+/// # Errors
+/// [`ErrorCode::GroupNotFound`].
+pub async fn list_resets(context: &Context, name: &str) -> Result<v1::ListResetsReply, Failure> {
+    admit(context, Action::Observe, name)?;
+    let node = &context.node;
+    if store::read_commits(node, name, &[]).await?.version.is_none() {
+        return Err(not_found(name));
+    }
+    let catalog = node.catalog();
+    let offset = |of: ResetOffset| {
+        let row = catalog.collections.get(&of.collection);
+        v1::offset_reset::Offset {
+            collection: row.map(|row| row.name.as_str().to_owned()).unwrap_or_default(),
+            partition: of.partition,
+            before: of.before,
+            after: of.after,
+        }
+    };
+    let reset = |row: ResetRow| v1::OffsetReset {
+        time_ms: row.time_ms,
+        reason: row.reason,
+        offsets: row.offsets.into_iter().map(offset).collect(),
+    };
+    let resets = store::resets(node, name).await?.into_iter().map(reset).collect();
+    Ok(v1::ListResetsReply { resets })
+}
+
+fn moved(message: &str) -> Failure {
+    Failure::new(ErrorCode::OffsetsMoved, format!("{message}; nothing was changed"))
+        .with_hint("plan it again")
+}
+
+/// Refuses an offset whose partition has another committed offset than in the plan.
+fn check_current(
+    route: &Route,
+    planned: &v1::PlannedOffset,
+    current: Option<u64>,
+) -> Result<(), Failure> {
+    if current == planned.current {
+        return Ok(());
+    }
+    let shown = |offset: Option<u64>| offset.map_or("no commit".to_owned(), |o| o.to_string());
+    let (before, now) = (shown(planned.current), shown(current));
+    let called = format!("{}/{}", route.collection.name.as_str(), planned.partition);
+    Err(moved(&format!("offset of {called} moved from {before} to {now} since the plan")))
+}
+
+/// Refuses an offset whose record was removed.
+fn check_there(node: &Node, route: &Route, planned: &v1::PlannedOffset) -> Result<(), Failure> {
+    let bounds = resolve(node, route.place(planned.partition)?, Position::Latest)?.bounds;
+    let there = bounds.log_start..=bounds.high_watermark;
+    match planned.new.filter(|new| !there.contains(new)) {
+        None => Ok(()),
+        Some(new) => {
+            let called = format!("{}/{}", route.collection.name.as_str(), planned.partition);
+            Err(moved(&format!("{called} has no offset {new} any more")))
+        }
+    }
+}

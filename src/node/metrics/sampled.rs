@@ -1,0 +1,122 @@
+//! The table of the metrics that are read from the node at each scrape. Their series end with what they describe.
+
+use std::{
+    fmt::{self, Write as _},
+    sync::atomic::Ordering::Relaxed,
+};
+
+use prometheus_client::metrics::MetricType;
+
+use super::{
+    Description, process,
+    scrape::{Samples, Scrape, labelled, problem_samples, single},
+};
+use crate::node::{COMMIT, Node, VERSION, condition::not_ready, shard_handle::ShardHandle};
+
+type Read = fn(&Scrape<'_>) -> Samples;
+type Labels = &'static [&'static str];
+
+const fn gauge(
+    name: &'static str,
+    labels: Labels,
+    help: &'static str,
+    read: Read,
+) -> (Description, Read) {
+    (Description { name, kind: MetricType::Gauge, labels, help }, read)
+}
+
+const fn counter(
+    name: &'static str,
+    labels: Labels,
+    help: &'static str,
+    read: Read,
+) -> (Description, Read) {
+    (Description { name, kind: MetricType::Counter, labels, help }, read)
+}
+
+fn certificate_samples(scrape: &Scrape<'_>) -> Samples {
+    let keys = scrape.node.security().keys();
+    let expiries = keys.iter().flat_map(|keys| &keys.expiries);
+    labelled(expiries.map(|(name, ms)| ([name], ms.unsigned_abs() / 1000)))
+}
+
+const SHARD: Labels = &["shard"];
+const COLLECTION: Labels = &["collection"];
+
+#[rustfmt::skip]
+const TABLE: &[(Description, Read)] = &[
+    gauge("prkdb_ready", &[], "1 while the node accepts reads and writes", |it| single(Some(not_ready(it.node).is_none()))),
+    gauge("prkdb_problem", &["code", "severity"], "1 while a reason of prkdb status holds", problem_samples),
+    gauge("prkdb_build_info", &["version", "commit"], "Always 1", |_| labelled([([VERSION, COMMIT.unwrap_or("")], true)])),
+    gauge("prkdb_certificate_expiry_timestamp_seconds", &["certificate"], "When a certificate expires: authority, node or file",
+        certificate_samples),
+
+    counter("prkdb_collection_records", COLLECTION, "Records that this node appended as leader",
+        |it| it.by_collection(|figures| figures.records)),
+    counter("prkdb_collection_append_bytes", COLLECTION, "Bytes of batches that this node appended as leader",
+        |it| it.by_collection(|figures| figures.append_bytes)),
+    counter("prkdb_collection_fetch_bytes", COLLECTION, "Bytes of batches that this node sent to readers",
+        |it| it.by_collection(|figures| figures.fetch_bytes)),
+    gauge("prkdb_collection_size_bytes", COLLECTION, "Bytes of retained batches on this node, before compaction",
+        |it| it.by_collection(|figures| figures.size_bytes)),
+
+    gauge("prkdb_group_lag", &["group"], "Records that a consumer group has not read",
+        |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.records)))),
+    gauge("prkdb_group_collection_lag", &["group", "collection"], "Records of one collection that a group has not read",
+        |it| labelled(it.lags.by_collection.iter().map(|(names, records)| (names.each_ref(), *records)))),
+    gauge("prkdb_group_lag_seconds", &["group"], "Age of the oldest unread batch of a group, by its first timestamp",
+        |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.age)))),
+
+    gauge("prkdb_term", SHARD, "Term of a shard: each election raises it", |it| it.by_shard(ShardHandle::current_term)),
+    gauge("prkdb_leads", SHARD, "1 where this node leads the shard", |it| it.by_shard(ShardHandle::is_leading)),
+    gauge("prkdb_replica_lag", &["shard", "node"], "Log entries that a follower has not confirmed to this leader",
+        |it| it.by_follower(|follower| follower.lag)),
+    gauge("prkdb_replica_silent_seconds", &["shard", "node"], "Time since a follower last answered this leader",
+        |it| it.by_follower(|follower| follower.silence)),
+    gauge("prkdb_waiting_writes", SHARD, "Writes in the queue of a shard", |it| it.by_shard(|shard| shard.queue.waiting())),
+    gauge("prkdb_log_bytes", SHARD, "Bytes of a log", |it| it.of_stats(|stats| stats.log_bytes)),
+    gauge("prkdb_segment_count", SHARD, "Segments of a log", |it| it.of_stats(|stats| stats.segment_count)),
+    gauge("prkdb_prepared_bytes", SHARD, "Bytes ready to be written to", |it| it.of_stats(|stats| stats.prepared_bytes)),
+    gauge("prkdb_tail_cache_bytes", SHARD, "Bytes of entries held in memory", |it| it.of_stats(|stats| stats.tail_cache_bytes)),
+    gauge("prkdb_keys", SHARD, "Keys with a value", |it| it.of_stats(|stats| stats.keys)),
+    gauge("prkdb_index_bytes", SHARD, "Bytes of the key index", |it| it.of_stats(|stats| stats.index_bytes)),
+    gauge("prkdb_producers", SHARD, "Producers remembered", |it| it.of_stats(|stats| stats.producers)),
+    gauge("prkdb_stream_index_bytes", SHARD, "Bytes of memory of the index of streams",
+        |it| it.of_stats(|stats| stats.stream_index_bytes)),
+    gauge("prkdb_damaged_places", SHARD, "Damaged places that the last reading of a log found",
+        |it| it.by_shard(|shard| it.node.damage().of(shard.number).places)),
+
+    gauge("prkdb_open_connections", &[], "gRPC and Kafka connections", |it| single(Some(it.node.limits().open_connections()))),
+    gauge("prkdb_kafka_connections", &[], "Kafka connections", |it| single(Some(it.node.kafka_connections().load(Relaxed)))),
+    gauge("prkdb_in_flight_bytes", &[], "Bytes of requests in flight", |it| single(Some(it.node.limits().in_flight_bytes()))),
+    gauge("prkdb_disk_free_bytes", &[], "Free bytes of the disk of the data directory", |it| single(it.space.unzip().0)),
+    gauge("prkdb_disk_bytes", &[], "Size of the disk of the data directory", |it| single(it.space.unzip().1)),
+
+    counter("process_cpu_seconds", &[], "User and system CPU time", |_| single(process::cpu_time())),
+    gauge("process_resident_memory_bytes", &[], "Resident memory, with mapped segments", |_| single(process::resident_bytes())),
+    gauge("process_open_fds", &[], "Open file descriptors", |_| single(process::open_files())),
+    gauge("process_max_fds", &[], "Limit of open file descriptors", |_| single(process::max_files())),
+    gauge("process_start_time_seconds", &[], "Time of the start, since 1970", |it| single(Some(process::start_time(it.node)))),
+];
+
+pub(super) fn descriptions() -> impl Iterator<Item = Description> {
+    TABLE.iter().map(|(description, _)| *description)
+}
+
+/// Appends all of them as `OpenMetrics` text.
+pub(super) fn write(node: &Node, out: &mut String) -> fmt::Result {
+    let scrape = Scrape::of(node);
+    for (Description { name, kind, labels, help }, read) in TABLE {
+        writeln!(out, "# HELP {name} {help}.\n# TYPE {name} {}", kind.as_str())?;
+        let suffix = if matches!(kind, MetricType::Counter) { "_total" } else { "" };
+        for (values, number) in read(&scrape) {
+            write!(out, "{name}{suffix}")?;
+            for (position, (label, value)) in labels.iter().zip(values).enumerate() {
+                let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+                write!(out, "{}{label}=\"{value}\"", if position == 0 { '{' } else { ',' })?;
+            }
+            writeln!(out, "{} {number}", if labels.is_empty() { "" } else { "}" })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! The problems of a node. `prkdb status` and the metric `prkdb_problem` report the same reasons.
+
+use std::time::Duration;
+
+use prkdb_proto::v1;
+
+use super::{Node, condition::lacks_room};
+
+/// `status` reports a disk with less free space than this.
+const DISK_LOW_PERCENT: u64 = 10;
+
+/// `status` reports a clock that is ahead of a shard's time by more than this.
+const CLOCK_SKEW_MS: i64 = 1000;
+
+/// A follower that has not answered for this long counts as down.
+const DOWN_AFTER: Duration = Duration::from_secs(5);
+
+/// The reasons that only a client can find.
+pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
+
+/// A kind of reason.
+#[derive(Debug)]
+pub struct Problem {
+    /// Its name in `status`, and the label `code`.
+    pub code: &'static str,
+    /// The severities that it can have.
+    pub severities: &'static [&'static str],
+    /// Its meaning and remedy.
+    pub advice: &'static str,
+}
+
+const fn critical(code: &'static str, advice: &'static str) -> Problem {
+    Problem { code, severities: &["critical"], advice }
+}
+
+const fn degraded(code: &'static str, advice: &'static str) -> Problem {
+    Problem { code, severities: &["degraded"], advice }
+}
+
+/// Every kind of reason.
+#[rustfmt::skip]
+pub const PROBLEMS: &[Problem] = &[
+    critical("no_quorum", "Writes need a majority: start the nodes that are down."),
+    critical("leaderless_shard", "Wait for the election. If it lasts, read the logs of the nodes."),
+    critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
+    critical("damaged", "A log has damaged records: see [inspect a log](../guide/inspect-a-log.md)."),
+    Problem {
+        code: "disk_full",
+        severities: &["critical", "degraded"],
+        advice: "Free space on the node's disk. One full follower only degrades the cluster.",
+    },
+    degraded("disk_low", "Less than 10 % of the disk is free: free space."),
+    degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
+    degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
+    degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
+    degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
+    degraded("clock_skew", "Check the machine's clock. [Values expire on time](../guide/expiry.md#what-you-can-rely-on)."),
+    degraded("certificate_expiring", "Renew the certificate that `prkdb status` names."),
+    degraded("insecure_callers", "Give clients a token and nodes the key, then remove `allow_insecure`."),
+    degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk."),
+];
+
+/// Another replica of a shard that this node leads.
+pub(super) struct Follower {
+    pub(super) shard: u32,
+    pub(super) node: u64,
+    /// Entries that it has not confirmed; `None` if no leader has heard from it.
+    pub(super) lag: Option<u64>,
+    /// `None` if it has not answered this leader yet.
+    pub(super) silence: Option<Duration>,
+    pub(super) is_down: bool,
+}
+
+pub(super) fn followers(node: &Node) -> Vec<Follower> {
+    let mut followers = Vec::new();
+    for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+        // A node that is being replaced has two replicas, and must have one series.
+        let mut seen = std::collections::BTreeSet::from([0, node.node_id()]);
+        for replica in handle.replicas().into_iter().filter(|it| seen.insert(it.member.node_id)) {
+            let matched = replica.matched.or_else(|| node.known_end(handle.number, replica.id));
+            followers.push(Follower {
+                shard: handle.number,
+                node: replica.member.node_id,
+                lag: matched.map(|matched| handle.group.last_index().saturating_sub(matched)),
+                silence: replica.silence,
+                is_down: !replica.is_getting_snapshot
+                    && replica.silence.is_none_or(|it| it > DOWN_AFTER),
+            });
+        }
+    }
+    followers
+}
+
+/// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.
+pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
+    let mut reasons = Vec::new();
+    let mut tell = |severity: v1::Severity, code: &str, shard, message: String, hint: &str| {
+        reasons.push(v1::Reason {
+            severity: severity.into(),
+            code: code.to_owned(),
+            node: Some(node.node_id()),
+            shard,
+            message,
+            hint: hint.to_owned(),
+        });
+    };
+    for handle in node.shards() {
+        let shard = Some(handle.number);
+        let number = handle.number;
+        if !handle.has_leader() {
+            let message = format!("shard {number} has no leader");
+            tell(v1::Severity::Critical, "leaderless_shard", shard, message, "");
+        }
+        if handle.lacks_quorum() {
+            let message = format!("shard {number}: no majority of its nodes answers");
+            let hint = "start the nodes that are down";
+            tell(v1::Severity::Critical, "no_quorum", shard, message, hint);
+        }
+        if let Some(message) = lacks_room(handle) {
+            let hint = "free space on the disk of the data directory";
+            // The shard works without one follower: a majority still accepts writes.
+            let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
+            let is_needed = handle.is_leading() || !handle.has_leader() || voters < 3;
+            let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
+            tell(severity, "disk_full", shard, message, hint);
+        }
+        let damage = node.damage().of(number);
+        if damage.places > 0 {
+            let message =
+                format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
+            let hint = "the log of the node names them; an earlier backup may have what is lost, and so may other nodes";
+            tell(v1::Severity::Critical, "damaged", shard, message, hint);
+        }
+        let skew_ms = handle.clock_skew_ms();
+        if skew_ms.abs() >= CLOCK_SKEW_MS {
+            let side = if skew_ms > 0 { "behind" } else { "ahead of" };
+            let message = format!(
+                "the clock was set: the time of shard {number} is {} ms {side} it. Values expire when they should",
+                skew_ms.abs()
+            );
+            let hint = "check the machine's clock. To let the shard's time jump to it, which ends values by as much, \
+                        stop the node, remove the file CLOCK in its data directory, and start it";
+            tell(v1::Severity::Degraded, "clock_skew", shard, message, hint);
+        }
+        let index_bytes = handle.shard.stats().index_bytes;
+        if index_bytes > node.config().index_memory {
+            let message = format!("the key index of shard {number} has {index_bytes} bytes");
+            let hint = "prkdb serve --index-memory SIZE";
+            tell(v1::Severity::Degraded, "index_memory", shard, message, hint);
+        }
+    }
+    if node.shards().iter().any(|handle| handle.is_drained()) {
+        let message = format!("node {} is drained: it leads nothing", node.node_id());
+        let hint = format!("prkdb drain {} --undo", node.node_id());
+        tell(v1::Severity::Degraded, "drained", None, message, &hint);
+    }
+    if let Some((free, total)) = space.filter(is_low) {
+        let message = format!("{free} of {total} bytes are free on the disk of the data directory");
+        let hint = "free space on it: writes are refused once it is full";
+        tell(v1::Severity::Degraded, "disk_low", None, message, hint);
+    }
+    for warning in node.security().warnings() {
+        tell(v1::Severity::Degraded, warning.code, None, warning.message, warning.hint);
+    }
+    reasons
+}
+
+/// Returns whether so little of a disk is free that `status` reports it.
+fn is_low((free, total): &(u64, u64)) -> bool {
+    *free < total / 100 * DISK_LOW_PERCENT
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_low_below_a_tenth() {
+        assert_eq!([9, 10, 100].map(|free| is_low(&(free << 30, 100 << 30))), [true, false, false]);
+    }
+}

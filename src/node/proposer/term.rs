@@ -1,0 +1,144 @@
+//! The writes and answers that are in progress during one term of a leader.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{
+    no_leader,
+    progress::{Progress, Waiters},
+};
+use crate::{
+    node::{
+        core::Submission,
+        outcome::{Reply, Written, WrittenKind},
+    },
+    storage::sequencer::{Answer, Sequencer},
+};
+
+/// With fewer pending entries than this, waiting writes are proposed at once.
+const ENTRIES_UNDER_WAY: usize = 2;
+/// With more bytes waiting than this, they are proposed in any case.
+pub(super) const BYTES_WAITING: u64 = 256 << 10;
+
+/// One term's work.
+pub(super) struct Term {
+    pub(super) number: u64,
+    pub(super) sequencer: Sequencer,
+    pub(super) progress: Arc<Progress>,
+    /// Callbacks of the entry that is being gathered.
+    pub(super) gathering: Waiters,
+    /// Answers that depend on an entry in flight, by entry.
+    pub(super) waiting_answers: BTreeMap<u64, Vec<(Reply, Answer)>>,
+    /// A write that cannot be decided yet; nothing overtakes it.
+    pub(super) blocked: Option<Blocked>,
+    /// The last entry known to be applied.
+    pub(super) resolved: u64,
+}
+
+/// A write that waits.
+pub(super) enum Blocked {
+    /// For the entry being gathered to be proposed: it has no room.
+    Room(Submission),
+    /// For this entry to be applied.
+    Entry(Submission, u64),
+}
+
+impl Blocked {
+    pub(super) fn into_submission(self) -> Submission {
+        match self {
+            Self::Room(write) | Self::Entry(write, _) => write,
+        }
+    }
+}
+
+impl Term {
+    pub(super) fn new(number: u64, sequencer: Sequencer, resolved: u64) -> Self {
+        Self {
+            number,
+            sequencer,
+            progress: Arc::new(Progress::default()),
+            gathering: Waiters::default(),
+            waiting_answers: BTreeMap::new(),
+            blocked: None,
+            resolved,
+        }
+    }
+
+    /// Collects newly applied entries, and sends the answers that depended on them.
+    pub(super) fn resolve(&mut self) {
+        for (sequence, revision) in self.progress.take_resolved() {
+            self.resolved = sequence;
+            self.sequencer.resolved(sequence);
+            // Answers are not ordered by the entry that they depend on: a retry of an old write can
+            // follow a refusal caused by a new one.
+            while let Some(entry) =
+                self.waiting_answers.first_entry().filter(|e| *e.key() <= sequence)
+            {
+                for (to, answer) in entry.remove() {
+                    reply(to, answer, revision);
+                }
+            }
+        }
+    }
+
+    /// Takes the write that waited, if it need not wait any more.
+    pub(super) fn take_held(&mut self) -> Option<Submission> {
+        let is_ready = match &self.blocked {
+            None => false,
+            Some(Blocked::Room(_)) => self.sequencer.pending_bytes() == 0,
+            Some(Blocked::Entry(_, entry)) => self.resolved >= *entry,
+        };
+        if is_ready { self.blocked.take().map(Blocked::into_submission) } else { None }
+    }
+
+    pub(super) fn must_propose(&self) -> bool {
+        let waiting = self.sequencer.pending_bytes();
+        let (under_way, _) = self.sequencer.in_flight();
+        let is_full = waiting >= BYTES_WAITING || matches!(self.blocked, Some(Blocked::Room(_)));
+        waiting > 0 && self.sequencer.has_room() && (under_way < ENTRIES_UNDER_WAY || is_full)
+    }
+
+    /// Returns whether nothing is gathered, blocked or in progress.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.blocked.is_none() && self.sequencer.pending_bytes() == 0 && self.progress.is_idle()
+    }
+
+    /// Refuses the writes that were not proposed.
+    pub(super) fn close(&mut self) {
+        for to in std::mem::take(&mut self.gathering).into_replies() {
+            to(Err(no_leader()));
+        }
+        if let Some(blocked) = self.blocked.take() {
+            (blocked.into_submission().reply)(Err(no_leader()));
+        }
+    }
+
+    /// Answers the writes that depended on entries that were not applied.
+    pub(super) fn refuse_resting(&mut self) {
+        for (to, _) in std::mem::take(&mut self.waiting_answers).into_values().flatten() {
+            to(Err(no_leader()));
+        }
+    }
+}
+
+/// Sends an answer that appends nothing.
+pub(super) fn reply(to: Reply, answer: Answer, revision_of_rest: u64) {
+    to(match answer {
+        Answer::Duplicate { partition, base_offset, revision, append_time_ms } => Ok(Written {
+            partition,
+            base_offset,
+            revision: revision.unwrap_or(revision_of_rest),
+            append_time_ms,
+            replaced: None,
+            kind: WrittenKind::Duplicate,
+        }),
+        Answer::Absent { partition } => Ok(Written {
+            partition,
+            base_offset: 0,
+            revision: revision_of_rest,
+            append_time_ms: 0,
+            replaced: None,
+            kind: WrittenKind::Absent,
+        }),
+        Answer::Refused(refusal) => Err(refusal.into()),
+    });
+}

@@ -1,0 +1,186 @@
+//! A node's connections to its peers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU8, Ordering},
+    },
+    time::Duration,
+};
+
+use hyper_util::rt::TokioIo;
+use prkdb_proto::v1::peer_client::PeerClient;
+use tokio::time::Instant;
+use tonic::transport::{Channel, Endpoint};
+use tracing::{info, warn};
+
+use super::membership::Member;
+use crate::node::{config::WINDOW_BYTES, security::Security};
+
+/// Time limit for connecting.
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
+/// Interval of keep-alive pings, and their time limit.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// Largest message between nodes: an entry and what it is wrapped in, and entries of a mebibyte at once.
+const MESSAGE_BYTES_MAX: usize = 80 << 20;
+
+/// Maximum number of nodes whose announced address is remembered.
+const ANNOUNCED_MAX: usize = 1024;
+
+/// The purpose of a connection between two nodes. Each has its own, so that no heartbeat waits behind entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    /// Entries of logs.
+    Log,
+    /// Heartbeats, votes, questions.
+    Control,
+    /// Snapshots.
+    Snapshot,
+    /// Forwarded requests of clients; one of [`REQUEST_CONNECTIONS`].
+    Requests(u8),
+}
+
+/// Number of connections to a node for forwarded requests: each has at most 1024 streams.
+const REQUEST_CONNECTIONS: u8 = 4;
+
+/// A node's connections to its peers, shared by its shards.
+#[derive(Debug, Default)]
+pub(crate) struct PeerConnections {
+    /// Opens the connections; `None` for replicas in tests, which have no node.
+    security: Option<Arc<Security>>,
+    /// Addresses that override those in the membership.
+    addresses: Mutex<BTreeMap<u64, String>>,
+    /// Addresses that nodes announced; not verified.
+    announced: Mutex<BTreeMap<u64, String>>,
+    channels: Mutex<BTreeMap<(String, Purpose), Channel>>,
+    /// Counts forwarded requests.
+    requests: AtomicU8,
+    /// Nodes that answer nowhere.
+    down: Mutex<BTreeSet<u64>>,
+    /// When a node did not answer in time.
+    silences: Mutex<BTreeMap<String, Instant>>,
+    /// Nodes that accept no entries; each is logged once.
+    silent: Mutex<BTreeSet<String>>,
+}
+
+impl PeerConnections {
+    /// Creates an empty set of connections to nodes at these addresses.
+    pub(crate) fn new(addresses: BTreeMap<u64, String>, security: Arc<Security>) -> Self {
+        Self { security: Some(security), addresses: Mutex::new(addresses), ..Self::default() }
+    }
+
+    /// Returns a client of the node at an address. It connects when it is used.
+    pub(crate) fn at(&self, address: &str, purpose: Purpose) -> io::Result<PeerClient<Channel>> {
+        self.channel(address, purpose).map(of_peer)
+    }
+
+    /// Returns a connection for forwarding a client's request.
+    pub(crate) fn for_requests(&self, address: &str) -> io::Result<Channel> {
+        let turn = self.requests.fetch_add(1, Ordering::Relaxed) % REQUEST_CONNECTIONS;
+        self.channel(address, Purpose::Requests(turn))
+    }
+
+    fn channel(&self, address: &str, purpose: Purpose) -> io::Result<Channel> {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (address.to_owned(), purpose);
+        if let Some(channel) = channels.get(&key) {
+            return Ok(channel.clone());
+        }
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?
+            .initial_connection_window_size(WINDOW_BYTES)
+            .initial_stream_window_size(WINDOW_BYTES)
+            .connect_timeout(CONNECT_TIME_MAX)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE)
+            .keep_alive_while_idle(true);
+        let security = self.security.clone().ok_or(io::ErrorKind::NotConnected)?;
+        let address = address.to_owned();
+        let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+            let dialled = Arc::clone(&security).dial(address.clone());
+            async { dialled.await.map(TokioIo::new) }
+        }));
+        channels.insert(key, channel.clone());
+        Ok(channel)
+    }
+
+    /// Logs when a node stops or resumes accepting entries.
+    pub(super) fn heard<T>(&self, address: &str, reply: Result<T, String>) -> Result<T, String> {
+        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        match &reply {
+            Err(reason) if !silent.contains(address) => {
+                silent.insert(address.to_owned());
+                warn!(address, reason, "a node takes no entries");
+            }
+            Ok(_) if silent.remove(address) => info!(address, "the node takes entries again"),
+            _ => {}
+        }
+        reply
+    }
+
+    /// Returns where a member answers its peers.
+    pub(crate) fn address(&self, member: &Member) -> String {
+        let known = self.addresses().get(&member.node_id).cloned();
+        known.unwrap_or_else(|| member.address.clone())
+    }
+
+    /// Changes the address of a node.
+    pub(crate) fn set_address(&self, node_id: u64, address: String) {
+        self.addresses().insert(node_id, address);
+    }
+
+    /// Notes whether a node answers.
+    pub(crate) fn set_down(&self, node_id: u64, is_down: bool) {
+        let mut down = self.down.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_down {
+            down.insert(node_id);
+        } else {
+            down.remove(&node_id);
+        }
+    }
+
+    /// Returns whether a node answers nowhere.
+    pub(super) fn is_down(&self, node_id: u64) -> bool {
+        self.down.lock().unwrap_or_else(PoisonError::into_inner).contains(&node_id)
+    }
+
+    /// Stores the address that a node announced.
+    pub(crate) fn announce(&self, node_id: u64, address: &str) {
+        let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+        if announced.len() < ANNOUNCED_MAX || announced.contains_key(&node_id) {
+            announced.insert(node_id, address.to_owned());
+        }
+    }
+
+    /// Returns the address that a node announced.
+    pub(crate) fn announced(&self, node_id: u64) -> Option<String> {
+        self.announced.lock().unwrap_or_else(PoisonError::into_inner).get(&node_id).cloned()
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives up the connections to a node that did not answer in time. TCP would wait for minutes where a firewall has
+    /// forgotten them, or packets were lost for a while; a new connection gets through at once.
+    pub(super) fn give_up(&self, address: &str) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        channels.retain(|(to, _), _| to != address);
+        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        silences.insert(address.to_owned(), Instant::now());
+    }
+
+    /// Returns when a node did not answer in time, most recently.
+    pub(super) fn silent_at(&self, address: &str) -> Option<Instant> {
+        self.silences.lock().unwrap_or_else(PoisonError::into_inner).get(address).copied()
+    }
+}
+
+/// Returns a client of another node.
+pub(crate) fn of_peer(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}

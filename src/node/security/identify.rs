@@ -1,0 +1,177 @@
+//! Authentication: from a credential to a principal, forevery protocol.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use prkdb_tls::{Holder, Token};
+use prkdb_types::ErrorCode;
+use tokio::time::timeout;
+
+use super::{
+    Action, Caller, Credential, Login, Origin, Policy as _, Principal, Proof, Resource, Users,
+    keys::Keys, rights::unknown_token, unauthenticated,
+};
+use crate::node::{Node, core::Phase, limits::names, outcome::Failure};
+
+/// How long a new connection waits for the newest users. Without a leader, those of this replica count.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(250);
+
+impl Users {
+    /// Returns who makes a call. On a node without a cluster key, every caller is anonymous.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Unauthenticated`], which is written to the audit log; [`ErrorCode::Overloaded`];
+    /// [`ErrorCode::Replaying`] and [`ErrorCode::NoLeader`] if this node may not have the credential yet.
+    pub async fn identify(
+        node: &Node,
+        origin: &Origin,
+        credential: Credential,
+        call: &str,
+    ) -> Result<Caller, Failure> {
+        let security = node.security();
+        let here = |principal| Caller { principal, address: Some(origin.address) };
+        let found = match (security.keys.load_full(), credential) {
+            (None, _) => Ok(here(Principal::Anonymous)),
+            (_, Credential::Forwarded(caller))
+                if matches!(origin.certificate, Some((Holder::Node, _))) =>
+            {
+                if let Some(login) = caller.principal.login()
+                    && security.users.load().find(login, security.now_ms()).is_err()
+                {
+                    let _as_known = catch_up(node).await;
+                }
+                return Ok(caller);
+            }
+            (Some(keys), credential) => {
+                Box::pin(principal(node, &keys, origin, credential)).await.map(here)
+            }
+        };
+        let admitted = found.and_then(|caller| {
+            security.authorise(&caller.principal, Action::Observe, Resource::Cluster)?;
+            Ok(caller)
+        });
+        match &admitted {
+            Ok(Caller { principal: Principal::Anonymous, .. }) => {
+                origin.anonymous_call.get_or_init(|| call.to_owned());
+                security.note_insecure(origin.address, call);
+            }
+            Err(failure) if failure.code == ErrorCode::Unauthenticated => {
+                security.audit(&here(Principal::Anonymous), call, &failure.message, Some(failure));
+            }
+            _ => {}
+        }
+        admitted
+    }
+}
+
+async fn principal(
+    node: &Node,
+    keys: &Keys,
+    origin: &Origin,
+    credential: Credential,
+) -> Result<Principal, Failure> {
+    let has_secret = matches!(credential, Credential::Token(_) | Credential::Password(..));
+    if !origin.is_private() && (has_secret || !keys.config.allow_insecure) {
+        return Err(unauthenticated(
+            "this cluster takes only encrypted connections from other machines",
+        )
+        .with_hint("connect with TLS: set PRKDB_TOKEN, with a client that knows tokens"));
+    }
+    let is_user = has_secret || matches!(origin.certificate, Some((Holder::User(_), _)));
+    // So a role that was granted a moment ago holds on every node.
+    let is_first = is_user && !origin.has_caught_up.swap(true, Ordering::Relaxed);
+    let caught_up = if is_first { Some(catch_up(node).await) } else { None };
+    let login = match (credential, &origin.certificate) {
+        (Credential::Unreadable, _) => return Err(Credential::unreadable()),
+        (Credential::Token(token), _) => match by_token(node, keys, &token) {
+            Some(login) => login,
+            None => {
+                match caught_up {
+                    Some(result) => result?,
+                    None => catch_up(node).await?,
+                }
+                by_token(node, keys, &token).ok_or_else(|| unknown_token(token.id()))?
+            }
+        },
+        (_, _) if is_user && node.phase() == Phase::Replaying => return Err(node.not_open()),
+        (Credential::Password(name, password), _) => by_password(node, name, &password).await?,
+        (_, Some((Holder::User(name), expires_ms))) => {
+            Login { name: name.clone(), proof: Proof::Certificate, expires_ms: *expires_ms }
+        }
+        (_, Some((Holder::Node, _))) => return Ok(Principal::Node),
+        (_, Some((Holder::Admin, _))) => return Ok(Principal::KeyHolder),
+        (_, None) => return Ok(Principal::Anonymous),
+    };
+    Ok(Principal::User(Box::new(login)))
+}
+
+async fn catch_up(node: &Node) -> Result<(), Failure> {
+    Users::refresh(node)?;
+    if node.phase() == Phase::Replaying {
+        return Err(node.not_open());
+    }
+    let late =
+        |_| Failure::new(ErrorCode::NoLeader, "no leader answers, so new tokens are not known");
+    timeout(CATCH_UP_TIME_MAX, Box::pin(Users::latest(node))).await.map_err(late)?.map(drop)
+}
+
+fn by_token(node: &Node, keys: &Keys, token: &Token) -> Option<Login> {
+    let users = node.security().users.load();
+    let name = users.by_token.get(token.id())?;
+    let row = users.by_name.get(name)?.row.tokens.get(token.id())?;
+    // The time of this comparison can give away only a part of a hash, which is of no use.
+    (row.hash == token.hash() && keys.trusted.contains(&token.authority())).then(|| Login {
+        name: name.clone(),
+        proof: Proof::Token(token.id().to_owned()),
+        expires_ms: row.expires_ms,
+    })
+}
+
+async fn by_password(node: &Node, name: String, password: &str) -> Result<Login, Failure> {
+    let users = node.security().users.load_full();
+    let stored = users.by_name.get(&name).and_then(|user| user.row.password.as_ref());
+    let checked = node.security().passwords.check(&name, stored, password).await;
+    let is_right = checked.inspect_err(|_| node.metrics().limit(names::PASSWORD_CHECKS))?;
+    let stored = stored.filter(|_| is_right);
+    let stored = stored.ok_or_else(|| unauthenticated("the user or the password is wrong"))?;
+    Ok(Login { name, proof: Proof::Password(stored.salt.clone()), expires_ms: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write as _, sync::Arc};
+
+    use prkdb_tls::ClusterKey;
+
+    use super::*;
+    use crate::{
+        node::{Config, security::SecurityConfig},
+        storage::clock::SystemClock,
+    };
+
+    #[tokio::test]
+    async fn another_machine_may_not_send_secrets_in_the_clear() {
+        let config = Config::new("unused".into(), 1 << 30);
+        let node = Node::new(config, String::new(), Arc::new(SystemClock::new()), Duration::ZERO);
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(
+            ClusterKey::generate(None, node.clock().wall_ms()).unwrap().expose().as_bytes(),
+        )
+        .unwrap();
+        let remote = Origin::new([192, 0, 2, 1].into(), false, None);
+        for (allow_insecure, credential, is_refused) in [
+            (true, Credential::Connection, false),
+            (true, Credential::of_login("ann", "secret"), true),
+            (false, Credential::Connection, true),
+        ] {
+            let cluster_key = Some(file.path().to_owned());
+            node.security()
+                .load(Some(SecurityConfig { cluster_key, allow_insecure, ..Default::default() }))
+                .unwrap();
+            let refusal = Users::identify(&node, &remote, credential, "Kv/Get").await.err();
+            assert_eq!(
+                refusal.map(|failure| failure.message.contains("only encrypted")),
+                is_refused.then_some(true)
+            );
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The cluster key and the certificates of a running node, and their reloading.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use prkdb_tls::{
+    Acceptor, Certificate, ClusterKey, Connector, FileError, Fingerprint, Holder, Identity,
+    Invalid, expiry_ms, read_file,
+};
+use tracing::{error, info};
+
+use super::{Security, lock};
+use crate::node::{Config, config::HttpListen};
+
+const NODE_LIFETIME: Duration = Duration::from_hours(90 * 24);
+/// The node replaces its certificate at this age.
+const REPLACE_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The security settings of a node. SIGHUP changes them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SecurityConfig {
+    /// The file of the cluster key; without it the node is open.
+    pub cluster_key: Option<PathBuf>,
+    /// The files of a certificate and its private key, for clients other than PrkDB's own.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// The file of other authorities whose client certificates are accepted.
+    pub client_authorities: Option<PathBuf>,
+    /// The file of the audit log. Only a node with a cluster key writes it.
+    pub audit_log: Option<PathBuf>,
+    /// Callers without credentials may do everything, from other machines too.
+    pub allow_insecure: bool,
+}
+
+/// The content of the files of a [`SecurityConfig`].
+#[derive(Clone, Debug, PartialEq)]
+struct Files {
+    key: ClusterKey,
+    certificate: Option<Identity>,
+    client_authorities: Option<Vec<Certificate>>,
+}
+
+impl Files {
+    /// Reads the files. A bad one is logged and replaced by its content in `old`, if that is given.
+    fn read(key: &Path, config: &SecurityConfig, old: Option<&Self>) -> Result<Self, FileError> {
+        fn or_old<T: Clone>(read: Result<T, FileError>, old: Option<&T>) -> Result<T, FileError> {
+            let (Err(error), Some(old)) = (&read, old) else { return read };
+            error!(%error, "a security file was not reloaded: its previous content stays in use");
+            Ok(old.clone())
+        }
+        let certificate = config.certificate.as_ref().map(|(certificate, key)| {
+            let pem = [read_file(certificate)?, read_file(key)?].join("\n");
+            Identity::parse(&pem).map_err(|invalid| invalid.in_file(certificate))
+        });
+        let authorities = config.client_authorities.as_ref().map(|path| {
+            prkdb_tls::certificates(&read_file(path)?).map_err(|invalid| invalid.in_file(path))
+        });
+        Ok(Self {
+            key: or_old(ClusterKey::read(key), old.map(|old| &old.key))?,
+            certificate: or_old(certificate.transpose(), old.map(|old| &old.certificate))?,
+            client_authorities: or_old(
+                authorities.transpose(),
+                old.map(|old| &old.client_authorities),
+            )?,
+        })
+    }
+}
+
+impl SecurityConfig {
+    /// Checks the files.
+    ///
+    /// # Errors
+    /// The first file that cannot be used.
+    pub fn check_files(&self) -> Result<(), FileError> {
+        self.cluster_key.as_ref().map_or(Ok(()), |key| Files::read(key, self, None).map(drop))
+    }
+}
+
+/// The state of a node that has a cluster key.
+#[derive(Debug)]
+pub struct Keys {
+    pub(super) config: SecurityConfig,
+    files: Files,
+    /// The key's authority, and those that it has renewed.
+    pub(super) trusted: Vec<Fingerprint>,
+    pub(super) acceptor: Acceptor,
+    /// Connects to other nodes with this node's certificate.
+    pub connector: Connector,
+    issued_ms: i64,
+    /// When each certificate expires, in milliseconds since 1970.
+    pub expiries: Vec<(&'static str, i64)>,
+}
+
+impl Keys {
+    fn new(
+        config: SecurityConfig,
+        files: Files,
+        hosts: &[String],
+        now_ms: i64,
+    ) -> Result<Self, Invalid> {
+        let Files { key, certificate, client_authorities } = &files;
+        let own = Identity::parse(&key.issue(&Holder::Node, hosts, now_ms, NODE_LIFETIME)?)?;
+        let of_file = certificate.as_ref().map(Identity::chain).unwrap_or_default();
+        let expiries = [("authority", key.chain()), ("node", own.chain()), ("file", of_file)]
+            .into_iter()
+            .filter_map(|(name, chain)| Some((name, expiry_ms(chain)?)))
+            .collect();
+        let trusted = key.fingerprints();
+        let connector = Connector::new(trusted.clone(), Some(&own))?;
+        let others = client_authorities.as_deref().unwrap_or_default();
+        let acceptor = Acceptor::new(key, own, certificate.clone(), others)?;
+        Ok(Self { config, files, trusted, acceptor, connector, issued_ms: now_ms, expiries })
+    }
+
+    /// Returns the cluster key.
+    pub fn cluster_key(&self) -> &ClusterKey {
+        &self.files.key
+    }
+}
+
+impl Security {
+    /// Reads the files of new settings, or those of the present ones again. Blocks.
+    pub(in crate::node) fn load(&self, new: Option<SecurityConfig>) -> Result<(), FileError> {
+        let _one_at_a_time = lock(&self.loading);
+        let old = self.keys();
+        let Some(config) = new.or_else(|| Some(old.as_ref()?.config.clone())) else {
+            return Ok(());
+        };
+        let Some(path) = config.cluster_key.clone() else {
+            if old.is_some() {
+                error!("cluster_key was removed: the node stays secured until it is restarted");
+            }
+            return Ok(());
+        };
+        let files = Files::read(&path, &config, old.as_ref().map(|old| &old.files))?;
+        let now_ms = self.now_ms();
+        if old.is_some_and(|old| {
+            old.config == config
+                && old.files == files
+                && now_ms.abs_diff(old.issued_ms) < REPLACE_AFTER_MS
+        }) {
+            return Ok(());
+        }
+        let allow_insecure = config.allow_insecure;
+        let keys =
+            Keys::new(config, files, &self.hosts, now_ms).map_err(|why| why.in_file(&path))?;
+        self.keys.store(Some(Arc::new(keys)));
+        self.needs_credentials.store(!allow_insecure, Ordering::Release);
+        self.keys_changed.send_replace(());
+        self.rights_changed.send_replace(());
+        info!(cluster_key = %path.display(), allow_insecure, "certificates loaded");
+        Ok(())
+    }
+}
+
+/// Returns the names and addresses for a node's certificate.
+pub(super) fn hosts(config: &Config) -> Vec<String> {
+    let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
+    hosts.push(rustix::system::uname().nodename().to_string_lossy().into_owned());
+    hosts.push(config.listen.ip().to_string());
+    if let HttpListen::At(http) = config.http {
+        hosts.push(http.ip().to_string());
+    }
+    hosts.extend(config.kafka.listen.map(|kafka| kafka.ip().to_string()));
+    let advertised = config.advertise.iter().chain(&config.kafka.advertise);
+    let advertised = advertised.filter_map(|address| address.rsplit_once(':'));
+    hosts.extend(advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
+    let is_name =
+        |host: &str| host.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c));
+    hosts.retain(|host| is_name(host) && !["", "0.0.0.0", "::"].contains(&host.as_str()));
+    hosts.sort_unstable();
+    hosts.dedup();
+    hosts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_certificate_names_the_hosts_that_kafka_clients_use() {
+        let mut config = Config::new("unused".into(), 1 << 30);
+        config.kafka.listen = Some(([192, 0, 2, 7], 9092).into());
+        config.kafka.advertise = Some("broker.example:9092".to_owned());
+        let hosts = hosts(&config);
+        for host in ["192.0.2.7", "broker.example"] {
+            assert!(hosts.iter().any(|named| named == host), "{hosts:?}");
+        }
+    }
+}

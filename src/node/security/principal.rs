@@ -1,0 +1,188 @@
+//! Callers and their credentials.
+
+use std::{
+    fmt,
+    net::IpAddr,
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use prkdb_tls::{Holder, Token};
+use serde::{Deserialize, Serialize};
+use tonic::codegen::http::HeaderValue;
+
+use super::unauthenticated;
+use crate::node::outcome::Failure;
+
+/// The caller's identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Principal {
+    /// A caller without credentials.
+    Anonymous,
+    /// Another node of the cluster.
+    Node,
+    /// A producer whose batches another node has admitted and forwarded.
+    Producer,
+    /// A person who has the cluster key.
+    KeyHolder,
+    /// A user.
+    User(Box<Login>),
+}
+
+/// A user, and the credential that they came with. Their rights end when it is revoked or expires.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The user's name.
+    pub name: String,
+    /// Which credential it was.
+    pub proof: Proof,
+    /// When the credential expires, in milliseconds since 1970.
+    pub expires_ms: Option<i64>,
+}
+
+/// Identifies a credential without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Proof {
+    /// The token with this id.
+    Token(String),
+    /// The password with this salt.
+    Password(Vec<u8>),
+    /// A certificate.
+    Certificate,
+}
+
+impl Principal {
+    /// Returns the name for messages and the audit log. Only a user's name has no space.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Anonymous => "anonymous caller",
+            Self::Node | Self::Producer => "cluster node",
+            Self::KeyHolder => "cluster key",
+            Self::User(login) => &login.name,
+        }
+    }
+
+    /// Returns the login, if the principal is a user.
+    pub fn login(&self) -> Option<&Login> {
+        if let Self::User(login) = self { Some(login) } else { None }
+    }
+}
+
+/// A principal and their address.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Caller {
+    /// The caller's identity.
+    pub principal: Principal,
+    /// The caller's address.
+    pub address: Option<IpAddr>,
+}
+
+impl From<Principal> for Caller {
+    fn from(principal: Principal) -> Self {
+        Self { principal, address: None }
+    }
+}
+
+impl Caller {
+    /// Returns the `authorization` header with which a node calls another one in this caller's name.
+    pub fn forwarded(&self) -> HeaderValue {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        HeaderValue::try_from(format!("Forwarded {}", BASE64_STANDARD.encode(json)))
+            .unwrap_or(HeaderValue::from_static("Forwarded"))
+    }
+}
+
+/// The credential of a request.
+pub enum Credential {
+    /// The request has none, so the certificate of its connection counts, if there is one.
+    Connection,
+    /// A token.
+    Token(Token),
+    /// A user's name and password.
+    Password(String, String),
+    /// A caller that another node has authenticated.
+    Forwarded(Caller),
+    /// Text that is none of these.
+    Unreadable,
+}
+
+impl Credential {
+    /// Reads an `authorization` header.
+    pub fn of_header(header: Option<&HeaderValue>) -> Self {
+        let Some(header) = header else { return Self::Connection };
+        let read = || {
+            let (scheme, rest) = header.to_str().ok()?.split_once(' ')?;
+            let decoded = || String::from_utf8(BASE64_STANDARD.decode(rest.trim()).ok()?).ok();
+            match scheme.to_ascii_lowercase().as_str() {
+                "bearer" => Token::parse(rest).ok().map(Self::Token),
+                "basic" => {
+                    decoded()?.split_once(':').map(|(name, word)| Self::of_login(name, word))
+                }
+                "forwarded" => serde_json::from_str(&decoded()?).ok().map(Self::Forwarded),
+                _ => None,
+            }
+        };
+        read().unwrap_or(Self::Unreadable)
+    }
+
+    /// Reads a name and a password. A token may take the place of the password; the name is then ignored.
+    pub fn of_login(name: &str, password: &str) -> Self {
+        Token::parse(password)
+            .map_or_else(|_| Self::Password(name.to_owned(), password.to_owned()), Self::Token)
+    }
+
+    pub(super) fn unreadable() -> Failure {
+        unauthenticated("the credentials cannot be read")
+            .with_hint("send the whole token in the header: authorization: Bearer TOKEN")
+    }
+}
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credential").finish_non_exhaustive()
+    }
+}
+
+/// The other end of a connection.
+#[derive(Debug)]
+pub struct Origin {
+    pub(super) address: IpAddr,
+    pub(super) is_encrypted: bool,
+    /// The owner of its certificate, and when that expires.
+    pub(super) certificate: Option<(Holder, Option<i64>)>,
+    /// Its first call that was admitted without credentials.
+    pub(super) anonymous_call: OnceLock<String>,
+    /// Whether the node has asked the leader for the newest users since the connection was opened.
+    pub(super) has_caught_up: AtomicBool,
+}
+
+impl Origin {
+    pub(crate) fn new(
+        address: IpAddr,
+        is_encrypted: bool,
+        certificate: Option<(Holder, Option<i64>)>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            address: address.to_canonical(),
+            is_encrypted,
+            certificate,
+            anonymous_call: OnceLock::new(),
+            has_caught_up: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the address of the other end.
+    pub fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Returns whether it has shown a trusted certificate.
+    pub fn has_certificate(&self) -> bool {
+        self.certificate.is_some()
+    }
+
+    /// Returns whether nobody on the network can read the connection.
+    pub(super) fn is_private(&self) -> bool {
+        self.is_encrypted || self.address.is_loopback()
+    }
+}

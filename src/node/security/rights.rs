@@ -1,0 +1,99 @@
+//! Authorisation: whether a principal may do something, and the refusal if not.
+
+use prkdb_types::ErrorCode;
+
+use super::{
+    Action, Login, Policy, Principal, Proof, Resource, Role, Security, Users, date, store::User,
+    unauthenticated,
+};
+use crate::node::outcome::Failure;
+
+impl Policy for Security {
+    fn authorise(
+        &self,
+        principal: &Principal,
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Result<(), Failure> {
+        let is_for_all = (action, resource) == (Action::Observe, Resource::Cluster);
+        let is_allowed = match principal {
+            Principal::Anonymous if self.needs_credentials() => return Err(no_credentials()),
+            Principal::Anonymous => true,
+            Principal::Node => matches!(action, Action::Replicate | Action::Monitor),
+            Principal::Producer => action == Action::Write,
+            Principal::KeyHolder => Role::Admin.allows(action, resource),
+            Principal::User(login) => {
+                let now_ms = login.expires_ms.map_or(0, |_| self.now_ms());
+                let users = self.users.load();
+                users.find(login, now_ms)?.roles.iter().any(|role| role.allows(action, resource))
+            }
+        };
+        if is_allowed || is_for_all { Ok(()) } else { Err(denied(principal, action, resource)) }
+    }
+}
+
+impl Users {
+    /// Returns the user of a login whose credential is still valid.
+    pub(super) fn find(&self, login: &Login, now_ms: i64) -> Result<&User, Failure> {
+        let Login { name, proof, expires_ms } = login;
+        let user = self.by_name.get(name);
+        let user = match proof {
+            Proof::Token(id) => user
+                .filter(|user| user.row.tokens.contains_key(id))
+                .ok_or_else(|| unknown_token(id)),
+            Proof::Password(salt) => user
+                .filter(|user| user.row.password.as_ref().is_some_and(|now| now.salt == *salt))
+                .ok_or_else(|| unauthenticated(format!("the password of {name} has changed"))),
+            Proof::Certificate => user.ok_or_else(|| {
+                unauthenticated(format!("the certificate is for '{name}', who is no user"))
+            }),
+        }?;
+        let Some(expired) = expires_ms.filter(|at| *at <= now_ms).map(date) else {
+            return Ok(user);
+        };
+        Err(match proof {
+            Proof::Token(id) => unauthenticated(format!(
+                "the token {id} of {name} expired on {expired}"
+            ))
+            .with_hint(format!("an admin can make another: prkdb token create --user {name}")),
+            _ => unauthenticated(format!("the certificate of {name} expired on {expired}")),
+        })
+    }
+}
+
+/// The refusal of a caller without credentials.
+pub fn no_credentials() -> Failure {
+    unauthenticated("this cluster asks who you are")
+        .with_hint("set PRKDB_TOKEN, or: prkdb profile create NAME --server ADDR")
+}
+
+pub(super) fn unknown_token(id: &str) -> Failure {
+    unauthenticated(format!("the token {id} is not known: it was revoked, or never was one"))
+}
+
+pub(super) fn denied(principal: &Principal, action: Action, resource: Resource<'_>) -> Failure {
+    let verb = match action {
+        Action::Read => "read",
+        Action::Write => "write to",
+        Action::Manage => "create, change or drop",
+        Action::Observe => "see",
+        Action::Monitor => "read the metrics of",
+        Action::Administer => "administer",
+        Action::Replicate => "act as a node of",
+        Action::Commit => "join or commit for",
+        Action::Reset => "reset",
+        Action::Delete => "delete",
+    };
+    let name = principal.name();
+    let failure =
+        Failure::new(ErrorCode::PermissionDenied, format!("{name} may not {verb} {resource}"));
+    let Some(role) = principal.login().and(Role::needed_for(action, resource)) else {
+        return failure;
+    };
+    // The caller chose the name in the role, and an admin will paste it into a shell.
+    let mut role = role.to_string();
+    if !role.chars().all(|c| c.is_ascii_alphanumeric() || ":._-".contains(c)) {
+        role = format!("'{}'", role.replace('\'', r"'\''"));
+    }
+    failure.with_hint(format!("an admin can allow it: prkdb user grant {name} {role}"))
+}

@@ -1,0 +1,139 @@
+//! Accepts and opens connections, encrypted or not, and closes those that new settings do not allow.
+
+use std::{io, sync::Arc, time::Duration};
+
+use prkdb_tls::{Certificate, ConnectError, Fingerprint, Stream, connect_plain, expiry_ms};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+
+use super::{Origin, Security, lock};
+use crate::node::limits::HANDSHAKE_TIME_MAX;
+
+/// The first byte of a TLS handshake. No request of HTTP, gRPC or Kafka begins with it.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// While a cluster is being secured, each connection without credentials is checked at this interval.
+const INSECURE_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+impl Security {
+    /// Waits for the first byte of a connection, and does the TLS handshake if the client begins one. `protocols` are
+    /// the names for ALPN.
+    ///
+    /// # Errors
+    /// The client is silent for too long, or the handshake fails.
+    pub async fn accept(
+        self: &Arc<Self>,
+        tcp: TcpStream,
+        protocols: &[&[u8]],
+    ) -> io::Result<(Stream, Arc<Origin>)> {
+        timeout(HANDSHAKE_TIME_MAX, Box::pin(self.handshake(tcp, protocols))).await?
+    }
+
+    async fn handshake(
+        self: &Arc<Self>,
+        mut tcp: TcpStream,
+        protocols: &[&[u8]],
+    ) -> io::Result<(Stream, Arc<Origin>)> {
+        tcp.set_nodelay(true)?;
+        let address = tcp.peer_addr()?.ip();
+        let mut first = [0];
+        tcp.peek(&mut first).await?;
+        let (is_encrypted, keys) = (first == [TLS_HANDSHAKE], self.keys());
+        let (stream, chain) = match &keys {
+            _ if !is_encrypted => (Stream::new(tcp), Vec::new()),
+            Some(keys) => keys.acceptor.accept(tcp, protocols).await?,
+            None => {
+                tcp.write_all(b"this node runs without --cluster-key\n").await?;
+                return Err(io::Error::other(
+                    "the client wants TLS, and the node has no cluster key",
+                ));
+            }
+        };
+        let holder = keys.as_ref().and_then(|keys| keys.acceptor.holder(&chain));
+        let origin =
+            Origin::new(address, is_encrypted, holder.map(|holder| (holder, expiry_ms(&chain))));
+        let key = keys.map(|keys| keys.cluster_key().fingerprint());
+        let closing = Arc::clone(self).distrusts(Arc::clone(&origin), key, chain);
+        Ok((stream.until(closing), origin))
+    }
+
+    /// Completes when an accepted connection must be closed.
+    async fn distrusts(
+        self: Arc<Self>,
+        origin: Arc<Origin>,
+        key: Option<Fingerprint>,
+        chain: Vec<Certificate>,
+    ) {
+        let mut changes = self.keys_changed.subscribe();
+        loop {
+            let is_revoked = self.keys().is_some_and(|keys| {
+                key.is_some_and(|key| !keys.trusted.contains(&key))
+                    || (!chain.is_empty() && keys.acceptor.holder(&chain).is_none())
+            });
+            let anonymous_call = origin.anonymous_call.get();
+            if is_revoked || (anonymous_call.is_some() && self.needs_credentials()) {
+                return;
+            }
+            if let Some(call) = anonymous_call {
+                self.note_still_insecure(origin.address, call);
+            }
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = sleep(INSECURE_CHECK_EVERY), if self.is_in_transition() && chain.is_empty() => {}
+            }
+        }
+    }
+
+    /// Connects to another node. The connection is plain only while insecure callers are allowed, and one of the two
+    /// nodes has no key.
+    pub(in crate::node) async fn dial(
+        self: Arc<Self>,
+        address: String,
+    ) -> Result<Stream, ConnectError> {
+        if let Some(keys) = self.keys() {
+            let connected = keys.connector.connect(&address).await;
+            if !(keys.config.allow_insecure && matches!(connected, Err(ConnectError::NotEncrypted)))
+            {
+                self.note_mismatch(address, connected.as_ref().err());
+                return Ok(connected?.until(self.replaces(keys.cluster_key().fingerprint())));
+            }
+        }
+        let stream = Stream::new(connect_plain(&address).await?);
+        Ok(stream.until(self.can_encrypt(address)))
+    }
+
+    /// Completes when the node has a key that is no renewal of this one.
+    async fn replaces(self: Arc<Self>, key: Fingerprint) {
+        let mut changes = self.keys_changed.subscribe();
+        while self.keys().is_some_and(|keys| keys.trusted.contains(&key)) {
+            let _sender_lives = changes.changed().await;
+        }
+    }
+
+    /// Completes when a plain connection to another node must give way to an encrypted one.
+    async fn can_encrypt(self: Arc<Self>, address: String) {
+        self.gets_key().await;
+        while let Some(keys) = self.keys().filter(|keys| keys.config.allow_insecure) {
+            let probe = timeout(INSECURE_CHECK_EVERY, Box::pin(keys.connector.connect(&address)));
+            if matches!(probe.await, Ok(Ok(_))) {
+                return;
+            }
+            sleep(INSECURE_CHECK_EVERY).await;
+        }
+    }
+
+    fn note_mismatch(&self, address: String, error: Option<&ConnectError>) {
+        let mut mismatches = lock(&self.mismatches);
+        match error {
+            None | Some(ConnectError::Io(_)) => mismatches.remove(&address),
+            Some(error) => mismatches.insert(address, error.to_string()),
+        };
+    }
+
+    /// Returns why the node at an address is not trusted, if that was so at the last attempt to connect.
+    pub(in crate::node) fn mismatch(&self, address: &str) -> Option<String> {
+        lock(&self.mismatches).get(address).cloned()
+    }
+}

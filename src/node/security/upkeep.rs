@@ -1,0 +1,53 @@
+//! The periodic work of a secured node: it reads users and files again, and writes the audit log.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::{SecurityConfig, Users};
+use crate::node::Node;
+
+const USERS_EVERY: Duration = Duration::from_millis(100);
+const AUDIT_EVERY: Duration = Duration::from_secs(1);
+const FILES_EVERY: Duration = Duration::from_mins(1);
+
+/// Runs until it is dropped. Does nothing while the node has no cluster key.
+pub(in crate::node) async fn run(node: Arc<Node>) {
+    node.security().gets_key().await;
+    let users = async {
+        loop {
+            let _shards_are_not_open_yet = Users::refresh(&node).is_err();
+            sleep(USERS_EVERY).await;
+        }
+    };
+    let audit = async {
+        loop {
+            sleep(AUDIT_EVERY).await;
+            write_audit_log(&node).await;
+        }
+    };
+    let files = async {
+        loop {
+            sleep(FILES_EVERY).await;
+            reload(&node, None).await;
+        }
+    };
+    tokio::join!(users, audit, files);
+}
+
+/// Writes the lines that wait.
+pub(in crate::node) async fn write_audit_log(node: &Node) {
+    // A new data directory must stay empty until the node has claimed it.
+    if node.identity().is_some() {
+        let (security, id) = (Arc::clone(node.security()), node.node_id());
+        let _stopped = spawn_blocking(move || security.write_audit_log(id)).await;
+    }
+}
+
+/// Applies new settings, or reads the files of the present ones again.
+pub(in crate::node) async fn reload(node: &Node, config: Option<SecurityConfig>) {
+    let security = Arc::clone(node.security());
+    if let Ok(Err(error)) = spawn_blocking(move || security.load(config)).await {
+        tracing::error!(%error, "security settings not reloaded: the previous ones stay");
+    }
+}

@@ -1,0 +1,95 @@
+//! The security problems that `status` reports.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use super::{Security, audit::shortened, date, lock};
+
+/// `status` warns this long before a certificate expires: 14 days.
+const EXPIRY_WARNING_MS: i64 = 14 * 24 * 60 * 60 * 1000;
+/// Callers without credentials that are remembered.
+const INSECURE_CALLERS_MAX: usize = 64;
+/// How long a client is named after its last call. Other nodes call all the time, so seconds are enough for them.
+const CLIENT_NAMED_FOR: Duration = Duration::from_mins(10);
+const NODE_NAMED_FOR: Duration = Duration::from_secs(3);
+
+/// By address and whether the caller is a node: the last call, and when the caller was last connected.
+pub(super) type InsecureCallers = BTreeMap<(IpAddr, bool), (String, Duration)>;
+
+/// A problem that leaves the node serving.
+#[derive(Debug)]
+pub struct Warning {
+    /// Its name in `status`.
+    pub code: &'static str,
+    /// The problem.
+    pub message: String,
+    /// The remedy.
+    pub hint: &'static str,
+}
+
+impl Security {
+    /// Notes a call without credentials to a node that has a key.
+    pub(super) fn note_insecure(&self, address: IpAddr, call: &str) {
+        self.update_insecure(address, call, |last| *last = shortened(call));
+    }
+
+    /// Notes that a connection without credentials is still open.
+    pub(super) fn note_still_insecure(&self, address: IpAddr, first_call: &str) {
+        self.update_insecure(address, first_call, |_| {});
+    }
+
+    fn update_insecure(&self, address: IpAddr, call: &str, update: impl FnOnce(&mut String)) {
+        if !self.is_in_transition() {
+            return;
+        }
+        let (mut callers, now) = (lock(&self.insecure_callers), self.clock.monotonic());
+        forget_old(&mut callers, now);
+        let key = (address, call.starts_with("Peer/"));
+        if callers.len() < INSECURE_CALLERS_MAX || callers.contains_key(&key) {
+            let (last, seen) = callers.entry(key).or_insert_with(|| (shortened(call), now));
+            update(last);
+            *seen = now;
+        }
+    }
+
+    /// Returns the present problems.
+    pub fn warnings(&self) -> Vec<Warning> {
+        let Some(keys) = self.keys() else { return Vec::new() };
+        let (mut warnings, now_ms) = (Vec::new(), self.now_ms());
+        for (name, at) in keys.expiries.iter().filter(|(_, at)| at - now_ms < EXPIRY_WARNING_MS) {
+            let verb = if *at < now_ms { "expired" } else { "expires" };
+            let (what, hint) = match *name {
+                "file" => ("--tls-cert", "replace the file: the node reads it within a minute"),
+                "node" => ("the node", "check the machine's clock, and reload the node"),
+                _ => ("the cluster key", "prkdb auth init --renew, then copy the key to each node"),
+            };
+            let message = format!("the certificate of {what} {verb} on {}", date(*at));
+            warnings.push(Warning { code: "certificate_expiring", message, hint });
+        }
+        let (mut callers, now) = (lock(&self.insecure_callers), self.clock.monotonic());
+        forget_old(&mut callers, now);
+        if keys.config.allow_insecure && !callers.is_empty() {
+            let named = callers.iter().map(|((address, _), (call, seen))| {
+                format!("{address} ({call}, {} s ago)", now.saturating_sub(*seen).as_secs())
+            });
+            warnings.push(Warning {
+                code: "insecure_callers",
+                message: format!("callers without credentials: {}", named.collect::<Vec<_>>().join(", ")),
+                hint: "give clients a token and nodes the key, then remove allow_insecure and reload",
+            });
+        }
+        if let lost @ 1.. = self.audit_log.lost() {
+            warnings.push(Warning {
+                code: "audit_lines_lost",
+                message: format!("{lost} lines of the audit log were lost since the node started"),
+                hint: "check the file of --audit-log and its disk, or find the caller who floods it",
+            });
+        }
+        warnings
+    }
+}
+
+fn forget_old(callers: &mut InsecureCallers, now: Duration) {
+    callers.retain(|(_, is_node), (_, seen)| {
+        now.saturating_sub(*seen) < if *is_node { NODE_NAMED_FOR } else { CLIENT_NAMED_FOR }
+    });
+}

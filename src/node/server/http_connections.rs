@@ -1,0 +1,111 @@
+//! The connections of the HTTP port: their number, and how long they may be idle.
+
+use std::{collections::VecDeque, convert::Infallible, pin::pin, sync::Arc, time::Duration};
+
+use http_body_util::BodyExt as _;
+use hyper::{server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::http::{HttpApi, respond};
+use crate::node::{
+    Node,
+    limits::{HTTP_CONNECTIONS_MAX, names},
+};
+
+/// A client has this long to send the head of a request, of at most this size.
+const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// A connection is closed when its client has taken nothing for this long. It is longer than any call.
+const STALL_TIME_MAX: Duration = Duration::from_secs(90);
+/// Requests that have begun when the server stops have this long to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// When a connection last made progress. Each request in progress holds a clone of the sender.
+type Progress = tokio::sync::watch::Sender<Instant>;
+
+/// Serves until `stop` is cancelled.
+pub(super) async fn serve(
+    node: Arc<Node>,
+    api: Option<Arc<dyn HttpApi>>,
+    listener: TcpListener,
+    stop: CancellationToken,
+) {
+    let mut connections = JoinSet::new();
+    let mut oldest_first: VecDeque<(AbortHandle, Arc<Progress>)> = VecDeque::new();
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+        while connections.try_join_next().is_some() {}
+        let Ok((stream, _)) = accepted else {
+            // No descriptor is free, perhaps: others need the processor to give one back.
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        oldest_first.retain(|(connection, _)| !connection.is_finished());
+        if oldest_first.len() == HTTP_CONNECTIONS_MAX {
+            node.metrics().limit(names::HTTP_CONNECTIONS);
+            // The API serves fewer requests at a time than there are connections, so one is idle.
+            let idle = oldest_first.iter().position(|(_, progress)| progress.sender_count() == 1);
+            if let Some((connection, _)) = oldest_first.remove(idle.unwrap_or(0)) {
+                connection.abort();
+            }
+        }
+        let progress = Arc::new(Progress::new(Instant::now()));
+        let served =
+            answer(Arc::clone(&node), api.clone(), stream, Arc::clone(&progress), stop.clone());
+        oldest_first.push_back((connections.spawn(served), progress));
+    }
+    let ending = async { while connections.join_next().await.is_some() {} };
+    if timeout(STOP_TIMEOUT, ending).await.is_err() {
+        debug!("http connections were open when the server stopped");
+    }
+}
+
+/// Answers the requests of a connection.
+async fn answer(
+    node: Arc<Node>,
+    api: Option<Arc<dyn HttpApi>>,
+    tcp: TcpStream,
+    progress: Arc<Progress>,
+    stop: CancellationToken,
+) {
+    let Ok((stream, origin)) = node.security().accept(tcp, &[b"http/1.1"]).await else { return };
+    let latest = progress.subscribe();
+    let service = service_fn(move |request| {
+        let (node, api, origin) = (Arc::clone(&node), api.clone(), Arc::clone(&origin));
+        let progress = Progress::clone(&progress);
+        progress.send_replace(Instant::now());
+        async move {
+            let response = respond(&node, api, origin, request).await;
+            Ok::<_, Infallible>(response.map(|body| {
+                body.map_frame(move |frame| {
+                    progress.send_replace(Instant::now());
+                    frame
+                })
+            }))
+        }
+    });
+    let mut served = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_TIME_MAX)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), service)
+    );
+    loop {
+        let Some(left) = STALL_TIME_MAX.checked_sub(latest.borrow().elapsed()) else { return };
+        tokio::select! {
+            _ = &mut served => return,
+            () = sleep(left) => {}
+            () = stop.cancelled() => break,
+        }
+    }
+    served.as_mut().graceful_shutdown();
+    let _closed = served.await;
+}

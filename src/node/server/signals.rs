@@ -1,0 +1,92 @@
+//! The signals that a node handles.
+
+use std::sync::Arc;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tracing::info;
+
+use super::boot;
+use crate::node::{
+    Node, NodeError,
+    security::{SecurityConfig, upkeep},
+};
+
+/// Reads the configuration again, and returns its security settings.
+pub(super) type Reload = Box<dyn Fn() -> Option<SecurityConfig> + Send>;
+
+/// Logs the state of the shards at every SIGUSR1.
+pub(super) async fn dump_on_signal(node: Arc<Node>, mut asked: Signal) {
+    while asked.recv().await.is_some() {
+        for handle in node.shards() {
+            let stats = handle.shard.stats();
+            info!(
+                shard = handle.number,
+                term = handle.term(),
+                revision = handle.shard.revision(),
+                lag = handle.lag(),
+                segments = stats.segment_count,
+                log_bytes = stats.log_bytes,
+                keys = stats.keys,
+                producers = stats.producers,
+                "state"
+            );
+        }
+        info!(phase = ?node.phase(), connections = node.limits().open_connections(), "state");
+    }
+}
+
+/// Reloads the configuration at every SIGHUP.
+pub(super) async fn reload_on_signal(node: Arc<Node>, mut on_reload: Reload, mut asked: Signal) {
+    while asked.recv().await.is_some() {
+        let reloaded = boot::off_runtime("reload", move || (on_reload(), on_reload));
+        let Ok((config, handler)) = reloaded.await else { return };
+        on_reload = handler;
+        upkeep::reload(&node, config).await;
+    }
+}
+
+/// SIGTERM and SIGINT.
+pub(super) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+    /// SIGUSR1, until a task takes it.
+    pub(super) dump: Option<Signal>,
+    /// SIGHUP, until a task takes it.
+    pub(super) hangup: Option<Signal>,
+}
+
+impl Signals {
+    pub(super) fn listen() -> Result<Self, NodeError> {
+        let on = |kind| {
+            signal(kind).map_err(|source| NodeError::Io {
+                action: "listen for signals",
+                path: "the process".into(),
+                source,
+            })
+        };
+        Ok(Self {
+            terminate: on(SignalKind::terminate())?,
+            interrupt: on(SignalKind::interrupt())?,
+            dump: Some(on(SignalKind::user_defined1())?),
+            hangup: Some(on(SignalKind::hangup())?),
+        })
+    }
+
+    /// Waits for the next one and returns its number.
+    ///
+    /// Cancel safety: a signal is not lost.
+    pub(super) async fn next(&mut self) -> i32 {
+        tokio::select! {
+            _ = self.terminate.recv() => SignalKind::terminate().as_raw_value(),
+            _ = self.interrupt.recv() => SignalKind::interrupt().as_raw_value(),
+        }
+    }
+}
+
+/// A shell's code for a process that a signal ended.
+const SIGNAL_EXIT_BASE: i32 = 128;
+
+#[expect(clippy::exit, reason = "a second signal asks for just this; the log recovers from it")]
+pub(super) fn exit_at_once(signal: i32) -> ! {
+    std::process::exit(SIGNAL_EXIT_BASE + signal)
+}

@@ -1,0 +1,97 @@
+//! The service `Watch`: the pages of a [`Watcher`] as a gRPC stream.
+
+use futures_util::stream;
+use prkdb_proto::v1::{self, watch_event::Type, watch_server::Watch};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+use super::{
+    context::{Admission, of_a_read},
+    kv::{Replies, stopping},
+    status::to_status,
+};
+use crate::node::{
+    metrics::Method,
+    security::{Action, Resource},
+    watch::{Event, EventKind, Page, Start, WatchOptions, Watcher},
+};
+
+/// The service.
+#[derive(Clone, Debug)]
+pub struct WatchService {
+    admission: Admission,
+    stop: CancellationToken,
+}
+
+impl WatchService {
+    /// Returns the service of a node. Its streams end when `stop` is cancelled.
+    pub fn new(admission: Admission, stop: CancellationToken) -> Self {
+        Self { admission, stop }
+    }
+}
+
+#[tonic::async_trait]
+impl Watch for WatchService {
+    type WatchStream = Replies<v1::WatchReply>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let context = self.admission.of(&request);
+        let v1::WatchRequest { collection, prefix, initial, token, prev_value } =
+            request.into_inner();
+        let start = match (token.is_empty(), initial) {
+            (false, _) => Start::Token(token),
+            (true, true) => Start::Initial,
+            (true, false) => Start::Now,
+        };
+        let opened = async {
+            context.wait_for_collection(&collection).await;
+            let route = context.route(Action::Read, &collection)?;
+            let options = WatchOptions { prefix, start, previous: prev_value };
+            let watcher = Watcher::open(&context.node, route, options).await?;
+            let state = Box::new((watcher, context.clone(), collection, self.stop.child_token()));
+            let replies = stream::try_unfold(state, async |mut state| {
+                let (watcher, context, collection, stop) = &mut *state;
+                let page = stop.run_until_cancelled(watcher.next()).await;
+                // A watch can last for days: it ends when its right is revoked.
+                let allowed = context.permits(Action::Read, Resource::Collection(collection));
+                match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
+                    Ok(page) => Ok(Some((reply(page), state))),
+                    Err(failure) => {
+                        context.node.damage().hear(&failure);
+                        Err(to_status(&of_a_read(failure)))
+                    }
+                }
+            });
+            let replies: Self::WatchStream = Box::pin(replies);
+            Ok(replies)
+        };
+        context.open_read(Method::Watch, opened).await
+    }
+}
+
+fn reply(page: Page) -> v1::WatchReply {
+    let event = |event: Event| v1::WatchEvent {
+        event_type: i32::from(match event.kind {
+            EventKind::Put => Type::Put,
+            EventKind::Delete => Type::Delete,
+            EventKind::Expired => Type::Expired,
+        }),
+        key: event.key,
+        value: event.value,
+        version: event.version,
+        partition: event.partition,
+        timestamp_ms: event.timestamp_ms,
+        prev_value: event.previous,
+        initial: event.is_initial,
+        token: event.token,
+    };
+    v1::WatchReply {
+        events: page.events.into_iter().map(event).collect(),
+        token: page.token,
+        synced: page.is_synced,
+        compacted: page.is_compacted,
+    }
+}

@@ -1,0 +1,282 @@
+//! One task for each watched collection decodes new batches once, and puts events into the inboxes of the watchers.
+//!
+//! An inbox has all matching events from its `since` offsets up to the hub's. A full inbox is emptied, and so is every
+//! inbox after a read that failed or had a gap. Their watchers then read the log themselves, and meet any error there.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use prkdb_types::RecordView;
+use tokio::{
+    sync::Notify,
+    task::AbortHandle,
+    time::{Instant, sleep},
+};
+
+use super::{
+    Event,
+    source::{READ_BYTES, Source, event},
+};
+use crate::node::{append_notifier::Subscriber, outcome::Failure};
+
+/// Events that wait for one watcher (`watch-inbox-bytes`).
+const INBOX_BYTES_MAX: usize = 1 << 20;
+/// How often the hub confirms that this node is up to date, and watchers report progress.
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Watches end if this node reaches no majority for this long, so that their clients try another node.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
+/// Each wake-up of a watcher costs a write to a socket. On average the hub wakes one watcher in this time, and events
+/// beyond that rate are sent together, so that watchers do not take the processors from writers.
+const WAKE_INTERVAL: Duration = Duration::from_micros(500);
+/// Wake-ups of so much time may happen at once.
+const WAKE_BURST: Duration = Duration::from_millis(100);
+/// No wake-up is deferred for longer.
+const WAKE_DELAY_MAX: Duration = Duration::from_millis(100);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic ends the process.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The hubs of a node, by the id of their collection.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Hubs(Mutex<BTreeMap<u32, Weak<Hub>>>);
+
+/// Ends its task when the last watcher has left.
+#[derive(Debug)]
+struct Hub {
+    state: Arc<Mutex<State>>,
+    task: AbortHandle,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Next offset of each partition.
+    offsets: Vec<u64>,
+    /// The log's time at the last confirmation, and the ends of the partitions after it.
+    confirmed: Option<Arc<(u64, Vec<u64>)>>,
+    failure: Option<Failure>,
+    next_id: u64,
+    inboxes: BTreeMap<u64, Inbox>,
+    /// Ids of the inboxes by the length of their prefix, and by the prefix.
+    by_prefix: BTreeMap<usize, BTreeMap<Bytes, BTreeSet<u64>>>,
+    /// Watchers to wake, and since when.
+    due: VecDeque<(Instant, Arc<Notify>)>,
+}
+
+#[derive(Debug, Default)]
+struct Inbox {
+    events: Vec<Event>,
+    bytes: usize,
+    /// `None`: events were dropped, and none are collected until the watcher asks again.
+    since: Option<Vec<u64>>,
+    wake: Arc<Notify>,
+}
+
+/// A watcher's place in a hub.
+#[derive(Debug)]
+pub(super) struct Subscription {
+    hub: Arc<Hub>,
+    id: u64,
+    prefix: Bytes,
+    pub(super) wake: Arc<Notify>,
+}
+
+/// What a watcher gets from its inbox.
+pub(super) enum Delivery {
+    /// The watcher must read these partitions from the log first.
+    Behind(Vec<u32>),
+    /// All matching events before these offsets. The watcher may have read some of them itself.
+    Events(Vec<Event>, Vec<u64>),
+}
+
+impl Hubs {
+    pub(super) fn subscribe(
+        &self,
+        source: &Arc<Source>,
+        prefix: Bytes,
+        ends: &[u64],
+    ) -> Subscription {
+        let mut hubs = lock(&self.0);
+        hubs.retain(|_, hub| hub.strong_count() > 0);
+        let known = hubs.entry(source.route.collection.id).or_default();
+        let hub = known.upgrade().unwrap_or_else(|| {
+            let state = Arc::new(Mutex::new(State { offsets: ends.to_vec(), ..State::default() }));
+            let (source, shared) = (Arc::clone(source), Arc::clone(&state));
+            let task = tokio::spawn(async move {
+                tokio::join!(follow(&source, &shared), confirm(&source, &shared));
+            });
+            Arc::new(Hub { state, task: task.abort_handle() })
+        });
+        *known = Arc::downgrade(&hub);
+        let mut state = lock(&hub.state);
+        // The new watcher has just reached a majority.
+        state.failure = None;
+        state.next_id += 1;
+        let id = state.next_id;
+        let wake = Arc::clone(&state.inboxes.entry(id).or_default().wake);
+        let of_length = state.by_prefix.entry(prefix.len()).or_default();
+        of_length.entry(prefix.clone()).or_default().insert(id);
+        drop(state);
+        Subscription { hub, id, prefix, wake }
+    }
+}
+
+impl Drop for Hub {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Subscription {
+    /// Takes the events for a watcher that is at `offsets`.
+    pub(super) fn take(&self, offsets: &[u64]) -> Result<Delivery, Failure> {
+        let state = &mut *lock(&self.hub.state);
+        if let Some(failure) = &state.failure {
+            return Err(failure.clone());
+        }
+        let inbox = state.inboxes.entry(self.id).or_default();
+        let since = inbox.since.get_or_insert_with(|| state.offsets.clone());
+        let behind = (0..).zip(offsets.iter().zip(&*since)).filter(|(_, (own, since))| own < since);
+        let behind: Vec<u32> = behind.map(|(number, _)| number).collect();
+        if !behind.is_empty() {
+            return Ok(Delivery::Behind(behind));
+        }
+        inbox.bytes = 0;
+        Ok(Delivery::Events(std::mem::take(&mut inbox.events), state.offsets.clone()))
+    }
+
+    /// Returns a time of the log, and offsets that are past every record that was appended before it.
+    pub(super) fn confirmed(&self) -> Option<Arc<(u64, Vec<u64>)>> {
+        lock(&self.hub.state).confirmed.clone()
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let mut state = lock(&self.hub.state);
+        state.inboxes.remove(&self.id);
+        let Some(of_length) = state.by_prefix.get_mut(&self.prefix.len()) else { return };
+        if of_length.get_mut(&self.prefix).is_some_and(|ids| ids.remove(&self.id) && ids.is_empty())
+        {
+            of_length.remove(&self.prefix);
+        }
+        if of_length.is_empty() {
+            state.by_prefix.remove(&self.prefix.len());
+        }
+    }
+}
+
+impl Inbox {
+    fn reset(&mut self) {
+        (self.events, self.bytes, self.since) = (Vec::new(), 0, None);
+        self.wake.notify_one();
+    }
+}
+
+impl State {
+    /// Reads one piece of a partition into the inboxes. Returns whether the partition has more.
+    fn read(&mut self, source: &Source, number: u32) -> bool {
+        let Some(&from) = self.offsets.get(number as usize) else { return false };
+        let read = source.read((number, from), READ_BYTES, |key, record| {
+            self.deliver(number, key, record);
+        });
+        let end = source.bounds(number).map_or(u64::MAX, |bounds| bounds.high_watermark);
+        let next = match read {
+            Ok(read) if read.gap_end.is_none() => read.next_offset,
+            _ => {
+                self.inboxes.values_mut().for_each(Inbox::reset);
+                end
+            }
+        };
+        if let Some(offset) = self.offsets.get_mut(number as usize) {
+            *offset = next;
+        }
+        next < end
+    }
+
+    fn deliver(&mut self, number: u32, key: &[u8], record: &RecordView<'_>) {
+        let lengths = self.by_prefix.range(..=key.len());
+        let ids = lengths.filter_map(|(length, prefixes)| prefixes.get(key.get(..*length)?));
+        let mut shared = None;
+        for id in ids.flatten() {
+            let inbox = self.inboxes.get_mut(id).filter(|inbox| inbox.since.is_some());
+            let Some(inbox) = inbox else { continue };
+            if inbox.bytes >= INBOX_BYTES_MAX {
+                inbox.reset();
+                continue;
+            }
+            let event: &Event = shared.get_or_insert_with(|| event(number, key, record));
+            if inbox.events.is_empty() {
+                self.due.push_back((Instant::now(), Arc::clone(&inbox.wake)));
+            }
+            inbox.bytes += event.bytes();
+            inbox.events.push(event.clone());
+            if inbox.bytes >= INBOX_BYTES_MAX / 4 {
+                inbox.wake.notify_one();
+            }
+        }
+    }
+
+    /// Wakes as many watchers as the rate allows; `spent` is the time up to which it is used. Returns when to continue.
+    fn wake(&mut self, spent: &mut Instant) -> Option<Instant> {
+        let now = Instant::now();
+        while let Some((since, watcher)) = self.due.front() {
+            if *spent < now + WAKE_BURST {
+                *spent = now.max(*spent) + WAKE_INTERVAL;
+            } else if now < *since + WAKE_DELAY_MAX {
+                return Some(now + WAKE_INTERVAL);
+            }
+            watcher.notify_one();
+            self.due.pop_front();
+        }
+        None
+    }
+}
+
+/// Reads what is appended to the collection.
+async fn follow(source: &Source, state: &Mutex<State>) {
+    let subscriber = Arc::new(Subscriber::default());
+    let places = &source.route.collection.partitions;
+    let listen = source.shards.values().map(|handle| {
+        let here = places.iter().filter(|place| place.shard == handle.number);
+        handle.append_notifier().listen(here.map(|place| place.partition).collect(), &subscriber)
+    });
+    let _listeners: Vec<_> = listen.collect();
+    let mut grown: BTreeSet<u32> = places.iter().map(|place| place.partition).collect();
+    let mut spent = Instant::now();
+    loop {
+        grown.retain(|partition| lock(state).read(source, source.route.number_of(*partition)));
+        let deferred = lock(state).wake(&mut spent);
+        match deferred {
+            _ if !grown.is_empty() => tokio::task::yield_now().await,
+            Some(until) => tokio::time::sleep_until(until).await,
+            None => subscriber.wait().await,
+        }
+        grown.append(&mut subscriber.take());
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+/// Checks that this node still gets the writes of the cluster: otherwise its watches would be silent.
+async fn confirm(source: &Source, state: &Mutex<State>) {
+    let mut last = Instant::now();
+    loop {
+        sleep(PROGRESS_INTERVAL).await;
+        match source.confirm().await.and_then(|time_s| Ok((time_s, source.ends()?))) {
+            Ok(confirmed) => {
+                last = Instant::now();
+                let mut state = lock(state);
+                (state.confirmed, state.failure) = (Some(Arc::new(confirmed)), None);
+            }
+            Err(failure) if last.elapsed() >= UNCONFIRMED_MAX => {
+                lock(state).failure = Some(failure);
+            }
+            Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Watching keys: a read of the log, filtered by a prefix.
+//!
+//! - `watcher`: one watch. It reads the log itself while it is behind, and takes events from the hub once it has caught
+//!   up.
+//! - `hub`: one task for each watched collection, which decodes new batches once for all watchers.
+//! - `source`: turns batches into events. `initial`: the current keys. `previous`: replaced values.
+//! - `token`: the position of a watch, as text.
+//!
+//! Does not know: gRPC, HTTP.
+
+mod hub;
+mod initial;
+mod previous;
+mod source;
+#[cfg(test)]
+mod tests;
+mod token;
+mod watcher;
+
+use bytes::Bytes;
+
+pub(super) use hub::Hubs;
+pub use watcher::Watcher;
+
+/// What to watch.
+#[derive(Clone, Debug, Default)]
+pub struct WatchOptions {
+    /// Only keys that start with these bytes.
+    pub prefix: Bytes,
+    /// Where to start.
+    pub start: Start,
+    /// Whether events carry the value that they replaced.
+    pub previous: bool,
+}
+
+/// Where a watch starts.
+#[derive(Clone, Debug, Default)]
+pub enum Start {
+    /// With the next change.
+    #[default]
+    Now,
+    /// With the current keys, followed by every later change.
+    Initial,
+    /// After the token of an event or a page.
+    Token(String),
+}
+
+/// What happened to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    /// The key got a value.
+    Put,
+    /// A client deleted the key.
+    Delete,
+    /// The key's time to live ended, or its record was trimmed.
+    Expired,
+}
+
+/// A change of a key.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// What happened.
+    pub kind: EventKind,
+    /// The key.
+    pub key: Bytes,
+    /// The new value; empty for a deletion.
+    pub value: Bytes,
+    /// Offset of the record.
+    pub version: u64,
+    /// Number of the partition in its collection.
+    pub partition: u32,
+    /// The writer's time, in milliseconds since 1970.
+    pub timestamp_ms: i64,
+    /// The replaced value, if it was requested and the log still has it.
+    pub previous: Option<Bytes>,
+    /// Whether the key existed when the watch started.
+    pub is_initial: bool,
+    /// Continues the watch after this event.
+    pub token: String,
+}
+
+impl Event {
+    /// Returns the memory that the event takes.
+    fn bytes(&self) -> usize {
+        let previous = self.previous.as_ref().map_or(0, Bytes::len);
+        size_of::<Self>() + self.key.len() + self.value.len() + previous + self.token.len()
+    }
+}
+
+/// Some events, or progress without any.
+#[derive(Clone, Debug)]
+pub struct Page {
+    /// The events, in order for each key.
+    pub events: Vec<Event>,
+    /// Continues the watch after this page.
+    pub token: String,
+    /// Whether everything that was written before the watch was opened has been returned.
+    pub is_synced: bool,
+    /// Whether compaction has removed replaced values before the watch read them.
+    pub is_compacted: bool,
+}

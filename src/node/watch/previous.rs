@@ -1,0 +1,146 @@
+//! The values that events replaced.
+//!
+//! The log does not link a record to the one before it, so a watch remembers the version of each of its keys. The key
+//! index has those of the keys that are unchanged since the token. The others are searched backwards from the token.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prkdb_types::ErrorCode;
+
+use super::{
+    Event, EventKind,
+    initial::Unchanged,
+    source::{READ_BYTES, Source},
+    token::Token,
+};
+use crate::node::outcome::Failure;
+
+/// Memory for the versions of one watch (`watch-previous-bytes`).
+const BYTES_MAX: usize = 64 << 20;
+/// Memory of a key beside its bytes.
+const KEY_OVERHEAD_BYTES: usize = 80;
+/// Offsets in one step of the backward search.
+const SEARCH_OFFSETS: u64 = 1024;
+
+#[derive(Debug)]
+pub(super) struct Previous {
+    prefix: Bytes,
+    /// Partition and offset of each key's value; `None` for a deleted key that the search could otherwise find.
+    versions: BTreeMap<Bytes, Option<(u32, u64)>>,
+    bytes: usize,
+    /// For each partition, the offset down to which the log was searched.
+    searched: Vec<u64>,
+    /// The ends of the partitions after the snapshot. A later record of an unknown key creates it.
+    ends: Vec<u64>,
+    /// The values of the batch that was read last.
+    batch: BTreeMap<(u32, u64), Bytes>,
+}
+
+impl Previous {
+    pub(super) fn new(source: &Source, prefix: Bytes, token: &Token) -> Result<Self, Failure> {
+        let mut unchanged = Unchanged::new(source, &prefix, b"")?;
+        let mut previous = Self {
+            prefix,
+            versions: BTreeMap::new(),
+            bytes: 0,
+            searched: token.offsets.clone(),
+            ends: source.ends()?,
+            batch: BTreeMap::new(),
+        };
+        while let Some((key, leaf, _)) = unchanged.next_key(source, token) {
+            previous.remember(
+                key.into(),
+                Some((source.route.number_of(leaf.partition), leaf.version)),
+            )?;
+        }
+        Ok(previous)
+    }
+
+    /// Takes one step of the search for the record before an event. Returns whether the search is over.
+    pub(super) fn search(&mut self, source: &Source, event: &Event) -> Result<bool, Failure> {
+        if self.versions.contains_key(&event.key) || !self.is_before_snapshot(event) {
+            return Ok(true);
+        }
+        let number = event.partition;
+        let Some(searched) = self.searched.get_mut(number as usize) else { return Ok(true) };
+        let to = *searched;
+        let mut from = to.saturating_sub(SEARCH_OFFSETS).max(source.bounds(number)?.log_start);
+        if from >= to {
+            return Ok(true);
+        }
+        *searched = from;
+        let (mut found, mut gap_end) = (Vec::new(), 0);
+        while from < to {
+            let read = source.read((number, from), READ_BYTES, |key, record| {
+                if record.offset < to && key.starts_with(&self.prefix) {
+                    found.push((
+                        Bytes::copy_from_slice(key),
+                        record.offset,
+                        record.value.is_some(),
+                    ));
+                }
+            })?;
+            (from, gap_end) = (read.next_offset, read.gap_end.unwrap_or(gap_end));
+        }
+        if gap_end > 0 {
+            // A record before a gap may have been replaced by one that compaction removed.
+            *searched = 0;
+        }
+        for (key, offset, has_value) in found.into_iter().rev() {
+            if offset >= gap_end && !self.versions.contains_key(&key) {
+                self.remember(key, has_value.then_some((number, offset)))?;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Notes an event, and returns the value that it replaced if the log still has it.
+    pub(super) fn replace(
+        &mut self,
+        source: &Source,
+        event: &Event,
+    ) -> Result<Option<Bytes>, Failure> {
+        let before = self.versions.remove(&event.key);
+        if before.is_some() {
+            self.bytes -= event.key.len() + KEY_OVERHEAD_BYTES;
+        }
+        let now = (event.kind == EventKind::Put).then_some((event.partition, event.version));
+        if now.is_some() || self.is_before_snapshot(event) {
+            self.remember(event.key.clone(), now)?;
+        }
+        let Some(place) = before.flatten() else { return Ok(None) };
+        if !self.batch.contains_key(&place) {
+            self.batch.clear();
+            let read = source.read(place, 1, |_, record| {
+                self.batch
+                    .extend(record.value_bytes().map(|value| ((place.0, record.offset), value)));
+            });
+            if let Some(failure) =
+                read.err().filter(|failure| failure.code != ErrorCode::TokenTooOld)
+            {
+                return Err(failure);
+            }
+        }
+        Ok(self.batch.get(&place).map(|value| Bytes::copy_from_slice(value)))
+    }
+
+    fn is_before_snapshot(&self, event: &Event) -> bool {
+        self.ends.get(event.partition as usize).is_some_and(|end| event.version < *end)
+    }
+
+    fn remember(&mut self, key: Bytes, version: Option<(u32, u64)>) -> Result<(), Failure> {
+        self.bytes += key.len() + KEY_OVERHEAD_BYTES;
+        self.versions.insert(key, version);
+        if self.bytes <= BYTES_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "a watch with previous values covers {} keys, which take more than {BYTES_MAX} bytes \
+             (watch-previous-bytes)",
+            self.versions.len()
+        );
+        Err(Failure::new(ErrorCode::InvalidArgument, message)
+            .with_hint("watch a longer prefix, or leave out --prev-value"))
+    }
+}

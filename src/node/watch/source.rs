@@ -1,0 +1,157 @@
+//! The partitions of a watched collection, and how their batches become events.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use prkdb_types::{
+    BatchError, DecompressLimit, ErrorCode, RecordView, batch::Batches, headers::Operation,
+    limits::MAX_DECOMPRESSED_BATCH,
+};
+
+use super::{Event, EventKind};
+use crate::{
+    node::{Node, outcome::Failure, router::Route, scrub, shard_handle::ShardHandle},
+    storage::{Bounds, Shard},
+};
+
+/// One read decodes about this many bytes.
+pub(super) const READ_BYTES: usize = 256 << 10;
+
+/// A collection with a key index; the number of its partitions never changes.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) route: Arc<Route>,
+    pub(super) shards: BTreeMap<u32, Arc<ShardHandle>>,
+}
+
+/// The result of one read.
+pub(super) struct Read {
+    pub(super) next_offset: u64,
+    /// The offset after the last record that compaction has removed from the range.
+    pub(super) gap_end: Option<u64>,
+}
+
+impl Source {
+    pub(super) fn new(node: &Node, route: Arc<Route>) -> Result<Self, Failure> {
+        let handle = |number| Ok((number, Arc::clone(node.shard(number)?)));
+        let shards = route.shards().into_iter().map(handle).collect::<Result<_, Failure>>()?;
+        Ok(Self { route, shards })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.route.collection.name.as_str()
+    }
+
+    /// Waits until this node has every acknowledged write. Returns the log's time before that, in seconds.
+    pub(super) async fn confirm(&self) -> Result<u64, Failure> {
+        let time_ms = self.shards.values().map(|handle| handle.log_time.now().ms).min();
+        for handle in self.shards.values() {
+            handle.read_barrier().await?;
+        }
+        Ok(u64::try_from(time_ms.unwrap_or_default() / 1000).unwrap_or_default())
+    }
+
+    /// Returns the shard of a partition, and the partition's number in frames.
+    pub(super) fn place(&self, number: u32) -> Result<(&Shard, u32), Failure> {
+        let place = self.route.place(number)?;
+        let shard = self.shards.get(&place.shard).map(|handle| &*handle.shard);
+        let shard = shard.filter(|shard| shard.hosts(place.partition));
+        Ok((shard.ok_or_else(|| self.not_hosted())?, place.partition))
+    }
+
+    /// The client opens the watch again after this error, and learns from the catalogue which case it is.
+    pub(super) fn not_hosted(&self) -> Failure {
+        let message = format!("collection '{}' is being created or dropped", self.name());
+        Failure::new(ErrorCode::NoLeader, message)
+    }
+
+    pub(super) fn bounds(&self, number: u32) -> Result<Bounds, Failure> {
+        self.place(number).map(|(shard, partition)| shard.stream_bounds(partition))
+    }
+
+    /// Returns the offset that the next record of each partition gets.
+    pub(super) fn ends(&self) -> Result<Vec<u64>, Failure> {
+        let numbers = 0..self.route.table.partitions();
+        numbers.map(|number| Ok(self.bounds(number)?.high_watermark)).collect()
+    }
+
+    /// Calls `see` with each record that has a key, from an offset on, for about `bytes_max` bytes.
+    pub(super) fn read(
+        &self,
+        (number, from): (u32, u64),
+        bytes_max: usize,
+        mut see: impl FnMut(&[u8], &RecordView<'_>),
+    ) -> Result<Read, Failure> {
+        let (shard, partition) = self.place(number)?;
+        let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
+            let next = shard.offset_behind(partition, from);
+            scrub::unreadable((self.name(), number, from), next, &error)
+        })?;
+        if from < fetched.bounds.log_start {
+            return Err(self.too_old(number, "retention or a truncation"));
+        }
+        let damaged = |error: BatchError| {
+            let place = format!("collection '{}', partition {number}, offset {from}", self.name());
+            Failure::new(ErrorCode::Corrupt, format!("{place}: {error}"))
+        };
+        let mut read = Read { next_offset: fetched.next_offset, gap_end: None };
+        let (mut expected, mut decoded) = (from, 0);
+        for batch in Batches::new(fetched.parts) {
+            let batch = batch.map_err(damaged)?;
+            batch.verify_crc().map_err(damaged)?;
+            let records =
+                batch.records(DecompressLimit::new(MAX_DECOMPRESSED_BATCH)).map_err(damaged)?;
+            for record in &records {
+                let record = record.map_err(damaged)?;
+                if record.offset < from {
+                    continue;
+                }
+                if record.offset > expected {
+                    read.gap_end = Some(record.offset);
+                }
+                expected = record.offset + 1;
+                if let Some(key) = record.key.filter(|key| !key.is_empty()) {
+                    see(key, &record);
+                }
+            }
+            // Compressed batches can grow far beyond the bytes that were fetched.
+            decoded += records.payload_len();
+            if decoded >= bytes_max {
+                read.next_offset = batch.next_offset();
+                break;
+            }
+        }
+        if read.next_offset > expected {
+            read.gap_end = Some(read.next_offset);
+        }
+        Ok(read)
+    }
+
+    pub(super) fn too_old(&self, number: u32, cause: &str) -> Failure {
+        let message = format!(
+            "the watch token is too old: {cause} has removed later changes from partition {number} of \
+             collection '{}'",
+            self.name()
+        );
+        Failure::new(ErrorCode::TokenTooOld, message).with_hint("start again with --initial")
+    }
+}
+
+/// Copies a record into an event, so that a waiting event does not keep its whole batch in memory.
+pub(super) fn event(partition: u32, key: &[u8], record: &RecordView<'_>) -> Event {
+    Event {
+        kind: match (record.value, Operation::of(record)) {
+            (Some(_), _) => EventKind::Put,
+            (None, None) => EventKind::Delete,
+            (None, Some(_)) => EventKind::Expired,
+        },
+        key: Bytes::copy_from_slice(key),
+        value: Bytes::copy_from_slice(record.value.unwrap_or_default()),
+        version: record.offset,
+        partition,
+        timestamp_ms: record.timestamp_ms,
+        previous: None,
+        is_initial: false,
+        token: String::new(),
+    }
+}

@@ -1,0 +1,100 @@
+//! The position of a watch, as text that is safe in URLs, headers and shells.
+//!
+//! `w1.CLUSTER.COLLECTION.TIME.OFFSET-OFFSET[.kKEY].CHECKSUM`, all in hexadecimal digits.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use prkdb_types::{ErrorCode, crc::crc32c};
+
+use crate::node::outcome::Failure;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Token {
+    /// Checksum of the cluster's id.
+    pub(super) cluster: u32,
+    /// Id of the collection.
+    pub(super) collection: u32,
+    /// Every unread record was appended at this time of the log or later, in seconds since 1970.
+    pub(super) time_s: u64,
+    /// Next offset of each partition.
+    pub(super) offsets: Vec<u64>,
+    /// While initial keys are sent: the last one so far, or empty.
+    pub(super) initial_after: Option<Bytes>,
+}
+
+impl Token {
+    pub(super) fn offset(&self, partition: u32) -> u64 {
+        self.offsets.get(partition as usize).copied().unwrap_or_default()
+    }
+
+    pub(super) fn has_reached(&self, offsets: &[u64]) -> bool {
+        self.offsets.iter().zip(offsets).all(|(own, other)| own >= other)
+    }
+
+    /// Moves a partition forward, never back.
+    pub(super) fn advance(&mut self, partition: u32, to: u64) {
+        if let Some(offset) = self.offsets.get_mut(partition as usize) {
+            *offset = to.max(*offset);
+        }
+    }
+
+    pub(super) fn text(&self) -> String {
+        let mut text = String::with_capacity(48 + 8 * self.offsets.len());
+        // Writing to a string cannot fail.
+        let _ = write!(text, "w1.{:x}.{:x}.{:x}", self.cluster, self.collection, self.time_s);
+        for (index, offset) in self.offsets.iter().enumerate() {
+            let _ = write!(text, "{}{offset:x}", if index == 0 { '.' } else { '-' });
+        }
+        if let Some(key) = &self.initial_after {
+            let _ = write!(text, ".k{key:x}");
+        }
+        let checksum = crc32c(text.as_bytes());
+        let _ = write!(text, ".{checksum:08x}");
+        text
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
+        Self::fields(text.trim()).ok_or_else(|| {
+            Failure::new(ErrorCode::InvalidArgument, "the watch token is incomplete or damaged")
+                .with_hint("pass the whole token of an event, or start again with --initial")
+        })
+    }
+
+    fn fields(text: &str) -> Option<Self> {
+        let number = |digits: &str| u64::from_str_radix(digits, 16).ok();
+        let (body, checksum) = text.rsplit_once('.')?;
+        number(checksum).filter(|checksum| *checksum == u64::from(crc32c(body.as_bytes())))?;
+        let mut fields = body.strip_prefix("w1.")?.splitn(5, '.');
+        let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
+        Some(Self {
+            cluster: number(fields.next()?)?.try_into().ok()?,
+            collection: number(fields.next()?)?.try_into().ok()?,
+            time_s: number(fields.next()?)?,
+            offsets: fields.next()?.split('-').map(number).collect::<Option<_>>()?,
+            initial_after: match fields.next() {
+                Some(key) => {
+                    let pairs = key.strip_prefix('k')?.as_bytes().chunks(2);
+                    Some(pairs.map(byte).collect::<Option<_>>()?)
+                }
+                None => None,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_reads_back_and_no_part_of_it_does() {
+        for initial_after in [None, Some(Bytes::new()), Some(Bytes::from_static(b"\0.\xff"))] {
+            let offsets = vec![0, u64::MAX, 7];
+            let token = Token { cluster: 9, collection: 2, time_s: 5, offsets, initial_after };
+            let text = token.text();
+            assert_eq!(Token::parse(&text), Ok(token));
+            assert!((0..text.len()).all(|end| Token::parse(&text[..end]).is_err()));
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! One watch: the initial keys, then the log up to the hub, then the hub's events.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use prkdb_types::{ErrorCode, crc::crc32c};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    Event, Page, Start, WatchOptions,
+    hub::{Delivery, PROGRESS_INTERVAL, Subscription},
+    initial::Unchanged,
+    previous::Previous,
+    source::{READ_BYTES, Source, event},
+    token::Token,
+};
+use crate::{
+    node::{Node, outcome::Failure, router::Route},
+    storage::{TOMBSTONE_GRACE_MS, bug::bug},
+};
+
+/// A page is full with this many bytes.
+const PAGE_BYTES: usize = 512 << 10;
+/// After a token of this age, compaction may have removed deletions. The hour covers clocks of nodes that differ.
+const TOKEN_AGE_MAX_S: u64 = TOMBSTONE_GRACE_MS / 1000 - 3600;
+
+/// A watch of the keys with a prefix. It reads only when its caller asks, so a slow caller delays nobody else.
+#[derive(Debug)]
+pub struct Watcher {
+    source: Arc<Source>,
+    subscription: Subscription,
+    prefix: Bytes,
+    /// The position after the last event that was returned.
+    token: Token,
+    initial: Option<Unchanged>,
+    previous: Option<Previous>,
+    /// Events that were read and not returned, and the offsets after them.
+    unsent: VecDeque<Event>,
+    read_to: Vec<u64>,
+    /// Counts reads of the log, so that partitions take turns.
+    turn: usize,
+    /// The ends of the partitions at the opening.
+    ends: Vec<u64>,
+    /// A time of the log that the token gets when it has reached the offsets.
+    next_time: Option<Arc<(u64, Vec<u64>)>>,
+    is_compacted: bool,
+    /// When the last page was returned, and whether it was synced.
+    last_page: Option<(Instant, bool)>,
+}
+
+impl Watcher {
+    /// Opens a watch. The caller has checked the right to read the collection.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidArgument`] for a damaged token or a collection without a key index,
+    /// [`ErrorCode::TokenTooOld`], and [`ErrorCode::NoLeader`].
+    pub async fn open(
+        node: &Node,
+        route: Arc<Route>,
+        options: WatchOptions,
+    ) -> Result<Self, Failure> {
+        let WatchOptions { prefix, start, previous } = options;
+        let source = Arc::new(Source::new(node, route)?);
+        if !source.route.is_keyed() {
+            let message = format!("collection '{}' has no key index", source.name());
+            return Err(Failure::new(ErrorCode::InvalidArgument, message)
+                .with_hint(format!("prkdb consume {} follows its records", source.name())));
+        }
+        let now = Token {
+            cluster: crc32c(&node.cluster_id()),
+            collection: source.route.collection.id,
+            time_s: source.confirm().await?,
+            offsets: source.ends()?,
+            initial_after: None,
+        };
+        let token = match start {
+            Start::Now => now,
+            Start::Initial => Token { initial_after: Some(Bytes::new()), ..now },
+            Start::Token(text) => checked(Token::parse(&text)?, &now, &source)?,
+        };
+        // The offsets are older than the snapshot, so no change falls between the two.
+        let after = token.initial_after.as_ref();
+        let initial = after.map(|after| Unchanged::new(&source, &prefix, after)).transpose()?;
+        let previous =
+            previous.then(|| Previous::new(&source, prefix.clone(), &token)).transpose()?;
+        let ends = source.ends()?;
+        Ok(Self {
+            subscription: node.watch_hubs.subscribe(&source, prefix.clone(), &ends),
+            read_to: token.offsets.clone(),
+            source,
+            prefix,
+            token,
+            initial,
+            previous,
+            unsent: VecDeque::new(),
+            turn: 0,
+            ends,
+            next_time: None,
+            is_compacted: false,
+            last_page: None,
+        })
+    }
+
+    /// Waits for the next page. The first one comes at once and has no events; later ones come at least every second.
+    ///
+    /// Cancel safety: dropping the future loses no event.
+    ///
+    /// # Errors
+    /// [`ErrorCode::TokenTooOld`]; [`ErrorCode::NoLeader`] if the watch must be opened again, perhaps on another node.
+    /// The watcher must not be used after an error.
+    pub async fn next(&mut self) -> Result<Page, Failure> {
+        let Some((last, was_synced)) = self.last_page else { return Ok(self.page(Vec::new())) };
+        let progress_at = last + PROGRESS_INTERVAL;
+        loop {
+            tokio::task::coop::consume_budget().await;
+            let is_live = self.initial.is_none() && self.unsent.is_empty() && self.read()?;
+            let events = self.take_events()?;
+            if !events.is_empty() || self.is_synced() != was_synced || Instant::now() >= progress_at
+            {
+                return Ok(self.page(events));
+            }
+            if is_live && self.unsent.is_empty() {
+                let _timed_out = timeout_at(progress_at, self.subscription.wake.notified()).await;
+            } else {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Reads more events. Returns whether they came from the hub.
+    fn read(&mut self) -> Result<bool, Failure> {
+        let mut behind = match self.subscription.take(&self.token.offsets)? {
+            Delivery::Behind(partitions) => partitions,
+            Delivery::Events(mut events, offsets) => {
+                events.retain(|event| event.version >= self.token.offset(event.partition));
+                (self.unsent, self.read_to) = (events.into(), offsets);
+                return Ok(true);
+            }
+        };
+        self.turn += 1;
+        let number = behind.swap_remove(self.turn % behind.len());
+        let read =
+            self.source.read((number, self.token.offset(number)), READ_BYTES, |key, record| {
+                if key.starts_with(&self.prefix) {
+                    self.unsent.push_back(event(number, key, record));
+                }
+            })?;
+        if read.gap_end.is_some() {
+            let (shard, _) = self.source.place(number)?;
+            let now_s = u64::try_from(shard.log_time_ms() / 1000).unwrap_or_default();
+            if now_s.saturating_sub(self.token.time_s) >= TOKEN_AGE_MAX_S {
+                return Err(self.source.too_old(number, "compaction"));
+            }
+            self.is_compacted = true;
+        }
+        if let Some(offset) = self.read_to.get_mut(number as usize) {
+            *offset = read.next_offset;
+        }
+        Ok(false)
+    }
+
+    fn take_events(&mut self) -> Result<Vec<Event>, Failure> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES
+            && let Some(mut event) = self.take_event()?
+        {
+            event.token = self.token.text();
+            bytes += event.bytes();
+            events.push(event);
+        }
+        if self.unsent.is_empty() {
+            (0..).zip(&self.read_to).for_each(|(number, to)| self.token.advance(number, *to));
+        }
+        Ok(events)
+    }
+
+    /// Takes one event, and moves the token past it.
+    fn take_event(&mut self) -> Result<Option<Event>, Failure> {
+        if let Some(initial) = &mut self.initial {
+            let event = initial.next_event(&self.source, &self.token)?;
+            self.token.initial_after = event.as_ref().map(|event| event.key.clone());
+            if event.is_none() {
+                self.initial = None;
+                if bug!(WatchFollowsAfterInitial) {
+                    self.token.offsets = self.source.ends()?;
+                }
+            }
+            return Ok(event);
+        }
+        let Some(event) = self.unsent.front_mut() else { return Ok(None) };
+        if let Some(previous) = &mut self.previous {
+            if !previous.search(&self.source, event)? {
+                return Ok(None);
+            }
+            event.previous = previous.replace(&self.source, event)?;
+        }
+        self.token.advance(event.partition, event.version + 1);
+        Ok(self.unsent.pop_front())
+    }
+
+    fn is_synced(&self) -> bool {
+        self.initial.is_none() && self.token.has_reached(&self.ends)
+    }
+
+    fn page(&mut self, events: Vec<Event>) -> Page {
+        self.next_time = self.next_time.take().or_else(|| self.subscription.confirmed());
+        if let Some(reached) = self.next_time.take_if(|next| self.token.has_reached(&next.1)) {
+            self.token.time_s = self.token.time_s.max(reached.0);
+        }
+        let is_synced = self.is_synced();
+        self.last_page = Some((Instant::now(), is_synced));
+        Page { events, token: self.token.text(), is_synced, is_compacted: self.is_compacted }
+    }
+}
+
+/// Refuses a token that the collection cannot continue.
+fn checked(token: Token, now: &Token, source: &Source) -> Result<Token, Failure> {
+    let origin = |token: &Token| (token.cluster, token.collection, token.offsets.len());
+    if origin(&token) != origin(now) || !now.has_reached(&token.offsets) {
+        let message = format!(
+            "the watch token is not from collection '{}' of this cluster, or the collection was dropped or \
+             restored since",
+            source.name()
+        );
+        return Err(Failure::new(ErrorCode::TokenTooOld, message)
+            .with_hint("name the token's collection, or start again with --initial"));
+    }
+    for (number, offset) in (0..).zip(&token.offsets) {
+        if *offset < source.bounds(number)?.log_start {
+            return Err(source.too_old(number, "retention or a truncation"));
+        }
+    }
+    Ok(token)
+}

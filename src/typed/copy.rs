@@ -1,0 +1,99 @@
+//! Copying records out of a store: to another store, or from the feed of commits.
+
+use std::{ops::Bound, sync::Arc};
+
+use bytes::Bytes;
+use prkdb_types::{ErrorCode, limits::MAX_TRANSACTION_WRITES};
+
+use super::{
+    Collection, Store,
+    limits::COMMIT_BYTES_MAX,
+    port::View,
+    schema::{Schema, Stored},
+};
+use crate::db::{DbError, Reply};
+
+impl Store {
+    /// Copies the records that a collection has now to another store. Returns how many. Records of the other store with
+    /// the same keys are replaced.
+    ///
+    /// A collection that fits into one commit is copied completely or not at all. A larger one takes several commits:
+    /// after an error a part of it may be there, and the call can be repeated.
+    ///
+    /// # Errors
+    /// The errors of [`Store::put`].
+    pub fn clone_to<T: Collection>(&self, other: &Self) -> Reply<usize> {
+        let (this, other) = (self.clone(), other.clone());
+        Reply::running(async move {
+            let (schema, view) = (this.schema::<T>()?, this.view()?);
+            other.open_collection::<T>().await?;
+            let (mut from, mut limit, mut copied) = (Bound::Unbounded, MAX_TRANSACTION_WRITES, 0);
+            loop {
+                let records = read_part(view.as_ref(), &schema, from.clone(), limit)?;
+                let Some(last) = records.last() else { return Ok(copied) };
+                match other.put_stored(&records)?.await {
+                    Ok(()) => {
+                        copied += records.len();
+                        from = Bound::Excluded(last.key.clone());
+                    }
+                    // The size of a commit depends on the other store's indexes, and on the records that it replaces.
+                    Err(error)
+                        if error.code() == ErrorCode::MessageTooLarge && records.len() > 1 =>
+                    {
+                        limit = records.len() / 2;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        })
+    }
+
+    fn put_stored<T: Collection>(&self, records: &[Stored<T>]) -> Result<Reply<()>, DbError> {
+        let records = records.iter().map(|found| (&found.record, found.header));
+        let records = self.schema::<T>()?.prepare_all(records)?;
+        Ok(self.write(move |draft, schema: &Arc<Schema<T>>| {
+            records.iter().try_for_each(|record| draft.put(schema, record).map(drop))
+        }))
+    }
+
+    /// Creates the collection of a type and its indexes if they are missing, as the first write would.
+    ///
+    /// # Errors
+    /// The errors of [`Store::put`].
+    pub fn open_collection<T: Collection>(&self) -> Reply<()> {
+        self.schema::<T>().map_or_else(|error| Reply::ready(Err(error)), |it| self.opened(&it))
+    }
+
+    /// Decodes a key and value that a feed or a scan of the type's collection returned. Returns `None` for a record that
+    /// is softly deleted.
+    ///
+    /// # Errors
+    /// The errors of [`Store::get`].
+    pub fn decode_record<T: Collection>(
+        &self,
+        key: Bytes,
+        value: &[u8],
+    ) -> Result<Option<T>, DbError> {
+        let stored = self.with_schema(|schema: &Schema<T>| schema.read(key, value))?;
+        Ok((!stored.header.is_soft_deleted).then_some(stored.record))
+    }
+}
+
+/// Reads at most `limit` records, and about as many bytes as one commit takes.
+fn read_part<T: Collection>(
+    view: &dyn View,
+    schema: &Schema<T>,
+    from: Bound<Bytes>,
+    limit: usize,
+) -> Result<Vec<Stored<T>>, DbError> {
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    for row in view.scan(Schema::<T>::RECORDS, (from, Bound::Unbounded))?.take(limit) {
+        let (key, stored) = row?;
+        records.push(schema.read(key, &stored)?);
+        bytes += stored.len();
+        if bytes > COMMIT_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(records)
+}

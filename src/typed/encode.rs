@@ -1,0 +1,403 @@
+//! Writes the fields of a record as `MessagePack`, and notes what serde may not read back.
+//!
+//! Some types are written and then read as something else, or not at all: a field that is left out and has no default, or
+//! binary values below serde's `flatten`, `untagged` and `tag`, which have no place for them. Nothing shows that but reading
+//! the record back. That is done once for each place in a type where one of these is met: see [`Places`].
+//!
+//! `Vec<u8>` is written as bytes, unless the type cannot read them.
+
+use std::{
+    any::type_name,
+    cell::{Cell, RefCell},
+};
+
+use rmp_serde::config::BytesMode;
+use serde::ser::{
+    Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
+    SerializeTupleStruct, SerializeTupleVariant, Serializer,
+};
+
+/// A construct that may not survive a round trip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// A field was left out.
+    LeftOut,
+    /// Bytes, integers of 128 bits, and types that have a form for people and another one for programs.
+    Binary,
+    /// `Some(None)`.
+    NoneInSome,
+    /// A struct with flattened fields, which does not tell which fields it leaves out.
+    Flattened,
+}
+
+const DOUBTS: usize = 4;
+
+/// A doubt, and the field that it is about.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    /// A number that other places of the type do not have.
+    id: u64,
+    pub(super) doubt: Doubt,
+    pub(super) field: &'static str,
+}
+
+/// The places in a type that have been read back.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Places(Vec<u64>);
+
+impl Places {
+    /// Adds places that have been read back. The fields that a flattened struct omits are never known.
+    pub(super) fn add(&mut self, places: &[Place]) {
+        let lasting = places.iter().filter(|place| place.doubt != Doubt::Flattened);
+        for id in lasting.map(|place| place.id) {
+            if !self.0.contains(&id) {
+                self.0.push(id);
+            }
+        }
+    }
+}
+
+/// The doubts collected while a record is written.
+pub(super) struct Notes<'p> {
+    known: &'p Places,
+    pub(super) writes_bytes: bool,
+    /// Places that are not known yet.
+    pub(super) new: RefCell<Vec<Place>>,
+    counts: Cell<[u32; DOUBTS]>,
+}
+
+impl<'p> Notes<'p> {
+    /// Begins to write a record; `writes_bytes` says whether `Vec<u8>` is written as bytes.
+    pub(super) fn new(known: &'p Places, writes_bytes: bool) -> Self {
+        Self { known, writes_bytes, new: RefCell::default(), counts: Cell::default() }
+    }
+
+    /// Returns how often a doubt was met. A record that is read back has the same counts.
+    pub(super) fn count(&self, doubt: Doubt) -> u32 {
+        self.counts.get().get(doubt as usize).copied().unwrap_or_default()
+    }
+
+    /// Appends a record.
+    pub(super) fn write<T: Serialize>(
+        &self,
+        record: &T,
+        out: &mut Vec<u8>,
+    ) -> Result<(), rmp_serde::encode::Error> {
+        let mut inner =
+            rmp_serde::Serializer::new(out).with_struct_map().with_bytes(BytesMode::ForceIterables);
+        record.serialize(Noting {
+            inner: &mut inner,
+            at: At { notes: self, path: 0, field: "", in_some: false },
+        })
+    }
+}
+
+/// Where in a record something is written.
+#[derive(Clone, Copy)]
+struct At<'n> {
+    notes: &'n Notes<'n>,
+    /// Made of the fields and variants that lead there.
+    path: u64,
+    field: &'static str,
+    in_some: bool,
+}
+
+impl At<'_> {
+    #[cold]
+    fn note(self, doubt: Doubt) {
+        let Notes { known, new, counts, .. } = self.notes;
+        let mut sums = counts.get();
+        if let Some(count) = sums.get_mut(doubt as usize) {
+            *count += 1;
+        }
+        counts.set(sums);
+        let id = step(self.path, doubt as u64);
+        let mut new = new.borrow_mut();
+        if !known.0.contains(&id) && new.iter().all(|place| place.id != id) {
+            new.push(Place { id, doubt, field: self.field });
+        }
+    }
+
+    fn below(self, step_to: u64) -> Self {
+        Self { path: step(self.path, step_to), in_some: false, ..self }
+    }
+
+    /// Returns the place of a field. Its name is compared by its address, which lasts as long as the program.
+    fn field(self, name: &'static str) -> Self {
+        Self { field: name, ..self.below(name.as_ptr().addr() as u64) }
+    }
+}
+
+fn step(path: u64, to: u64) -> u64 {
+    (path.rotate_left(23) ^ to).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Writes a value and notes what is met.
+struct Noting<'n, S> {
+    inner: S,
+    at: At<'n>,
+}
+
+/// A value below another one.
+struct Below<'n, 'v, T: ?Sized> {
+    value: &'v T,
+    at: At<'n>,
+}
+
+impl<T: Serialize + ?Sized> Serialize for Below<'_, '_, T> {
+    #[inline]
+    fn serialize<S: Serializer>(&self, inner: S) -> Result<S::Ok, S::Error> {
+        self.value.serialize(Noting { inner, at: self.at })
+    }
+}
+
+/// The parts of a value that has several.
+struct Parts<'n, C> {
+    inner: C,
+    at: At<'n>,
+}
+
+macro_rules! plain {
+    ($($write:ident($type:ty))+) => {$(
+        #[inline]
+        fn $write(self, value: $type) -> Result<S::Ok, S::Error> {
+            self.inner.$write(value)
+        }
+    )+};
+}
+
+macro_rules! binary {
+    ($($write:ident($type:ty))+) => {$(
+        fn $write(self, value: $type) -> Result<S::Ok, S::Error> {
+            self.at.note(Doubt::Binary);
+            self.inner.$write(value)
+        }
+    )+};
+}
+
+impl<'n, S: Serializer> Serializer for Noting<'n, S> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+    type SerializeSeq = Parts<'n, S::SerializeSeq>;
+    type SerializeTuple = Parts<'n, S::SerializeTuple>;
+    type SerializeTupleStruct = Parts<'n, S::SerializeTupleStruct>;
+    type SerializeTupleVariant = Parts<'n, S::SerializeTupleVariant>;
+    type SerializeMap = Parts<'n, S::SerializeMap>;
+    type SerializeStruct = Parts<'n, S::SerializeStruct>;
+    type SerializeStructVariant = Parts<'n, S::SerializeStructVariant>;
+
+    plain! {
+        serialize_bool(bool) serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
+        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
+        serialize_f32(f32) serialize_f64(f64) serialize_char(char) serialize_str(&str)
+    }
+    binary! { serialize_i128(i128) serialize_u128(u128) serialize_bytes(&[u8]) }
+
+    /// Asked by types that have two forms. Below `flatten` and the like they are read in the other one.
+    fn is_human_readable(&self) -> bool {
+        self.at.note(Doubt::Binary);
+        self.inner.is_human_readable()
+    }
+
+    fn serialize_none(self) -> Result<S::Ok, S::Error> {
+        if self.at.in_some {
+            self.at.note(Doubt::NoneInSome);
+        }
+        self.inner.serialize_none()
+    }
+
+    fn serialize_unit(self) -> Result<S::Ok, S::Error> {
+        if self.at.in_some {
+            self.at.note(Doubt::NoneInSome);
+        }
+        self.inner.serialize_unit()
+    }
+
+    #[inline]
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_some(&Below { value, at: At { in_some: true, ..self.at } })
+    }
+
+    fn serialize_unit_struct(self, name: &'static str) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_unit_struct(name)
+    }
+
+    #[inline]
+    fn serialize_unit_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+    ) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_unit_variant(name, index, variant)
+    }
+
+    #[inline]
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(
+        self,
+        name: &'static str,
+        value: &T,
+    ) -> Result<S::Ok, S::Error> {
+        self.inner.serialize_newtype_struct(name, &Below { value, at: self.at })
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Result<S::Ok, S::Error> {
+        let at = self.at.below(index.into());
+        self.inner.serialize_newtype_variant(name, index, variant, &Below { value, at })
+    }
+
+    fn collect_seq<I>(self, values: I) -> Result<S::Ok, S::Error>
+    where
+        I: IntoIterator<Item: Serialize>,
+    {
+        // If this name changes, bytes are stored as numbers again, which is larger but correct.
+        if self.at.notes.writes_bytes && type_name::<I::Item>() == "&u8" {
+            self.at.note(Doubt::Binary);
+            return self.inner.collect_seq(values);
+        }
+        let mut values = values.into_iter();
+        let count = match values.size_hint() {
+            (least, Some(most)) if least == most => Some(least),
+            _ => None,
+        };
+        let mut parts = self.serialize_seq(count)?;
+        values.try_for_each(|value| parts.serialize_element(&value))?;
+        parts.end()
+    }
+
+    #[inline]
+    fn serialize_seq(self, len: Option<usize>) -> Result<Self::SerializeSeq, S::Error> {
+        Ok(Parts { inner: self.inner.serialize_seq(len)?, at: self.at.below(0) })
+    }
+
+    #[inline]
+    fn serialize_tuple(self, len: usize) -> Result<Self::SerializeTuple, S::Error> {
+        Ok(Parts { inner: self.inner.serialize_tuple(len)?, at: self.at.below(0) })
+    }
+
+    fn serialize_tuple_struct(
+        self,
+        name: &'static str,
+        len: usize,
+    ) -> Result<Self::SerializeTupleStruct, S::Error> {
+        Ok(Parts { inner: self.inner.serialize_tuple_struct(name, len)?, at: self.at.below(0) })
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        len: usize,
+    ) -> Result<Self::SerializeTupleVariant, S::Error> {
+        let at = self.at.below(index.into());
+        let inner = self.inner.serialize_tuple_variant(name, index, variant, len)?;
+        Ok(Parts { inner, at })
+    }
+
+    fn serialize_map(self, len: Option<usize>) -> Result<Self::SerializeMap, S::Error> {
+        if len.is_none() {
+            self.at.note(Doubt::Flattened);
+        }
+        Ok(Parts { inner: self.inner.serialize_map(len)?, at: self.at.below(0) })
+    }
+
+    #[inline]
+    fn serialize_struct(
+        self,
+        name: &'static str,
+        len: usize,
+    ) -> Result<Self::SerializeStruct, S::Error> {
+        let at = At { in_some: false, ..self.at };
+        Ok(Parts { inner: self.inner.serialize_struct(name, len)?, at })
+    }
+
+    fn serialize_struct_variant(
+        self,
+        name: &'static str,
+        index: u32,
+        variant: &'static str,
+        len: usize,
+    ) -> Result<Self::SerializeStructVariant, S::Error> {
+        let at = self.at.below(index.into());
+        let inner = self.inner.serialize_struct_variant(name, index, variant, len)?;
+        Ok(Parts { inner, at })
+    }
+}
+
+macro_rules! unnamed_parts {
+    ($($of:ident $write:ident)+) => {$(
+        impl<C: $of> $of for Parts<'_, C> {
+            type Ok = C::Ok;
+            type Error = C::Error;
+
+            #[inline]
+            fn $write<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {
+                self.inner.$write(&Below { value, at: self.at })
+            }
+
+            fn end(self) -> Result<C::Ok, C::Error> {
+                self.inner.end()
+            }
+        }
+    )+};
+}
+
+unnamed_parts! {
+    SerializeSeq serialize_element
+    SerializeTuple serialize_element
+    SerializeTupleStruct serialize_field
+    SerializeTupleVariant serialize_field
+}
+
+macro_rules! named_parts {
+    ($($of:ident)+) => {$(
+        impl<C: $of> $of for Parts<'_, C> {
+            type Ok = C::Ok;
+            type Error = C::Error;
+
+            #[inline]
+            fn serialize_field<T: Serialize + ?Sized>(
+                &mut self,
+                name: &'static str,
+                value: &T,
+            ) -> Result<(), C::Error> {
+                self.inner.serialize_field(name, &Below { value, at: self.at.field(name) })
+            }
+
+            fn skip_field(&mut self, name: &'static str) -> Result<(), C::Error> {
+                self.at.field(name).note(Doubt::LeftOut);
+                self.inner.skip_field(name)
+            }
+
+            fn end(self) -> Result<C::Ok, C::Error> {
+                self.inner.end()
+            }
+        }
+    )+};
+}
+
+named_parts! { SerializeStruct SerializeStructVariant }
+
+impl<C: SerializeMap> SerializeMap for Parts<'_, C> {
+    type Ok = C::Ok;
+    type Error = C::Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), C::Error> {
+        self.inner.serialize_key(&Below { value: key, at: self.at.below(1) })
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), C::Error> {
+        self.inner.serialize_value(&Below { value, at: self.at })
+    }
+
+    fn end(self) -> Result<C::Ok, C::Error> {
+        self.inner.end()
+    }
+}

@@ -1,0 +1,110 @@
+//! Writing the fields of a record, and reading them back where a type may not be able to.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::ArcSwap;
+use prkdb_types::{ErrorCode, record::Key};
+
+use super::{
+    Collection, decode,
+    encode::{Doubt, Notes, Place, Places},
+    error::refused,
+    schema::Schema,
+};
+use crate::db::DbError;
+
+/// The results of read-back checks for a type.
+#[derive(Default)]
+pub(super) struct Writing {
+    /// The places that were read back.
+    places: ArcSwap<Places>,
+    /// Whether the type cannot read `Vec<u8>` as bytes.
+    has_no_bytes: AtomicBool,
+}
+
+impl<T: Collection> Schema<T> {
+    /// Appends the fields of a record.
+    pub(super) fn put_fields(&self, record: &T, out: &mut Vec<u8>) -> Result<(), DbError> {
+        let begin = out.len();
+        let has_no_bytes = self.writing.has_no_bytes.load(Ordering::Relaxed);
+        let outcome = self.put_fields_as(record, !has_no_bytes, out);
+        if outcome.is_ok() || has_no_bytes {
+            return outcome;
+        }
+        out.truncate(begin);
+        if self.put_fields_as(record, false, out).is_err() {
+            return outcome;
+        }
+        self.writing.has_no_bytes.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn put_fields_as(
+        &self,
+        record: &T,
+        writes_bytes: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DbError> {
+        let begin = out.len();
+        let known = self.writing.places.load();
+        let notes = Notes::new(&known, writes_bytes);
+        notes.write(record, out).map_err(|error| not_stored(record, &error.to_string()))?;
+        let new = notes.new.take();
+        if new.is_empty() {
+            return Ok(());
+        }
+        let written = out.get(begin..).unwrap_or_default();
+        if let Some(problem) = problem_of::<T>(written, &notes, &new) {
+            return Err(not_stored(record, &problem));
+        }
+        self.writing.places.rcu(|known| {
+            let mut known = Places::clone(known);
+            known.add(&new);
+            known
+        });
+        Ok(())
+    }
+}
+
+fn not_stored<T: Collection>(record: &T, problem: &str) -> DbError {
+    let (name, id) = (T::DESCRIPTOR.name, record.id().text());
+    let message = format!("collection '{name}': record '{id}' cannot be stored: {problem}");
+    refused(ErrorCode::InvalidArgument, message)
+}
+
+/// Reads a record back. Returns what is wrong with it.
+fn problem_of<T: Collection>(written: &[u8], notes: &Notes<'_>, new: &[Place]) -> Option<String> {
+    let record: T = match decode::read(written) {
+        Ok(record) => record,
+        Err(error) => {
+            let help = if new.iter().any(|place| place.doubt == Doubt::Binary) {
+                "serde's `flatten`, `untagged` and `tag` cannot read bytes and integers of 128 bits"
+            } else {
+                "give a field that `skip_serializing_if` leaves out #[serde(default)]"
+            };
+            return Some(format!("its type could not read it: {error}. Hint: {help}"));
+        }
+    };
+    let (none, mut scratch) = (Places::default(), Vec::with_capacity(written.len()));
+    let again = Notes::new(&none, notes.writes_bytes);
+    again.write(&record, &mut scratch).err().map(|error| error.to_string()).or_else(|| {
+        let lost = [Doubt::LeftOut, Doubt::Binary, Doubt::NoneInSome]
+            .into_iter()
+            .find(|doubt| notes.count(*doubt) != again.count(*doubt))?;
+        let mut fields: Vec<&str> =
+            new.iter().filter(|place| place.doubt == lost).map(|place| place.field).collect();
+        fields.dedup();
+        let fields = fields.join("`, `");
+        Some(match lost {
+            Doubt::NoneInSome => format!(
+                "`{fields}` is `Some(None)`, which is read as `None`: use an enum instead"
+            ),
+            Doubt::LeftOut => format!(
+                "`{fields}` is left out by `skip_serializing_if`, and its default is another value"
+            ),
+            Doubt::Binary | Doubt::Flattened => format!(
+                "`{fields}` is read as another value: serde's `flatten`, `untagged` and `tag` have no place for bytes and integers of 128 bits"
+            ),
+        })
+    })
+}

@@ -1,0 +1,112 @@
+//! Partitions that are added while somebody reads: each record comes, and waits until it is read.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::{Child, ChildStdout, Command},
+};
+
+use crate::{serve::Node, support::lines};
+
+/// The lag of the only group, as the node measures it.
+const METRIC: &str = "metrics --match prkdb_group_lag$ --no-headers --columns value";
+
+/// A reader that follows, and the values that it printed.
+struct Following {
+    child: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Following {
+    fn start(node: &Node, flags: &str) -> Self {
+        let line = format!("consume t --no-headers --columns value {flags}");
+        let mut child = node.follow(&line.split_whitespace().collect::<Vec<_>>());
+        let output = BufReader::new(child.stdout.take().unwrap());
+        Self { child, output }
+    }
+
+    /// Waits for so many records; returns their values in order.
+    fn take(&mut self, count: usize) -> Vec<u32> {
+        let mut numbers = Vec::new();
+        while numbers.len() < count {
+            let mut line = String::new();
+            assert!(self.output.read_line(&mut line).unwrap() > 0, "it ended after {numbers:?}");
+            numbers.push(line.trim_end().parse().unwrap());
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+
+    fn stop(mut self) {
+        let pid = self.child.id().to_string();
+        assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+        assert_eq!(self.child.wait().unwrap().code(), Some(130));
+    }
+}
+
+/// Produces the numbers `from..from + 30`, ten to each of the partitions `first..first + 3`.
+fn produce(node: &Node, from: u32, first: u32) {
+    let record = |n| {
+        let (partition, value) = (first + n % 3, from + n);
+        format!("{{\"partition\":{partition},\"value\":\"{value}\"}}")
+    };
+    node.write("numbers.jsonl", lines(30, record));
+    node.done("produce t numbers.jsonl");
+}
+
+#[test]
+fn whoever_reads_all_partitions_reads_those_that_are_added() {
+    let node = Node::start();
+    node.done("collection create t --partitions 3 --no-index");
+    produce(&node, 0, 0);
+    let mut readers = ["", "--last 1", "--group g"].map(|flags| Following::start(&node, flags));
+    let [all, last, group] = &mut readers;
+    assert_eq!(all.take(30), (0..30).collect::<Vec<_>>());
+    assert_eq!(last.take(3), [27, 28, 29]);
+    assert_eq!(group.take(30).len(), 30);
+    for (partitions, from) in [(6, 100), (9, 200)] {
+        node.done(&format!("collection alter t --partitions {partitions}"));
+        produce(&node, from, partitions - 3);
+        let expected: Vec<u32> = (from..from + 30).collect();
+        assert_eq!(all.take(30), expected);
+        assert_eq!(last.take(30), expected);
+        assert_eq!(group.take(30), expected);
+    }
+    // Those that are named are all that is read.
+    let named = node.done("consume t --partition 0,1,2 --exit-at-end --no-headers");
+    assert_eq!(named.lines().count(), 30);
+    for reader in readers {
+        reader.stop();
+    }
+}
+
+#[test]
+fn the_end_is_where_a_group_began_and_not_where_it_meets_a_new_partition() {
+    let node = Node::start();
+    node.done("collection create t --partitions 3 --no-index");
+    produce(&node, 0, 0);
+    let read = "consume t --group g --from latest --exit-at-end --no-headers --columns value";
+    assert_eq!(node.done(read), "");
+    // Nobody reads while they are added.
+    node.done("collection alter t --partitions 6");
+    produce(&node, 100, 3);
+    let lag = "consumer lag g --no-headers --columns current,lag";
+    assert_eq!(node.done(lag), "10\t0\n10\t0\n10\t0\n-\t10\n-\t10\n-\t10\n");
+    assert_eq!(node.done(METRIC), "30\n");
+    assert_eq!(node.done(read).lines().count(), 30);
+    assert_eq!(node.done("consumer lag g --no-headers --columns lag"), "0\n".repeat(6));
+    // A group that forgets the collection begins anew.
+    node.done("consumer delete-offsets g --topic t --yes");
+    assert_eq!(node.done(read), "");
+}
+
+#[test]
+fn records_that_were_removed_do_not_wait() {
+    let node = Node::start();
+    node.write("n.log", lines(20, |n| n.to_string()));
+    node.done("produce t n.log --create=1");
+    node.done("consume t --group g -n 10");
+    node.done("collection truncate t --before 15 --yes");
+    assert_eq!(node.done("consumer lag g --no-headers --columns lag"), "5\n");
+    assert_eq!(node.done("consumer list --no-headers --columns lag"), "5\n");
+    assert_eq!(node.done(METRIC), "5\n");
+}

@@ -1,0 +1,47 @@
+//! `prkdb watch`.
+
+use crate::serve::Node;
+
+fn token(node: &Node) -> String {
+    let said = node.run("watch --exit-at-end");
+    said.stderr.split_whitespace().last().unwrap().to_owned()
+}
+
+#[test]
+fn a_watch_continues_after_its_token_and_a_restart() {
+    let node = Node::start();
+    node.done("put user:1 a");
+    let from = token(&node);
+    for line in ["put user:1 b", "put other x", "delete user:1", "put user:1 c --ttl 1ms"] {
+        node.done(line);
+    }
+    let node = node.restart("-KILL", None);
+    let watch = format!("watch user: --from {from} -o csv --no-headers");
+    let printed = node.done(&format!("{watch} -n 4 --prev-value --columns type,value,prev-value"));
+    assert_eq!(printed.replace('\r', ""), "put,b,a\ndelete,,b\nput,c,\nexpired,,c\n");
+    let printed = node.done(&format!("{watch} -n 2 --events delete,expired --columns type"));
+    assert_eq!(printed.replace('\r', ""), "delete\nexpired\n");
+    assert_eq!(node.done("watch --initial --exit-at-end --columns key"), "other\n");
+    assert_eq!(node.done("watch --events progress -n 1 --columns type"), "progress\n");
+}
+
+#[test]
+fn a_token_that_cannot_be_continued_is_refused_by_name() {
+    let node = Node::start();
+    let from = token(&node);
+    node.done("put k v");
+    node.done("collection create other");
+    node.done("collection create events --no-index");
+    node.done("collection truncate default --before 1 --yes");
+    for (line, code, words) in [
+        (format!("watch --from {from}"), 3, "--initial"),
+        (format!("watch --from {from} -o json"), 3, "token_too_old"),
+        (format!("watch --from {from} -c other"), 3, "not from collection 'other'"),
+        (format!("watch --from {}", &from[..20]), 1, "incomplete"),
+        ("watch -c events".to_owned(), 1, "prkdb consume events"),
+        ("watch -c nope".to_owned(), 3, "nope"),
+    ] {
+        let said = node.run(&line);
+        assert!(said.code == code && said.stderr.contains(words), "{line}: {}", said.stderr);
+    }
+}

@@ -1,0 +1,252 @@
+//! Shards that several nodes lead.
+
+use std::{collections::BTreeMap, io::Write as _, sync::Arc, time::Instant};
+
+use prkdb_client::{Isolation, Transport};
+use prkdb_types::{PartitionTable, Partitioner};
+use tokio::time::timeout;
+
+use crate::{
+    clients::client_of,
+    ledger::{Ledger, find},
+    nodes::{Cluster, PATIENCE, refused_start},
+    readers,
+    writers::Writers,
+};
+
+const ALL: [usize; 3] = [0, 1, 2];
+/// So often a leadership is handed over while a client writes.
+const HANDOVERS: usize = 50;
+
+/// Returns the node that leads each shard, counted from 0; `None` while one has no leader.
+fn leaders(cluster: &Cluster, node: usize) -> Option<BTreeMap<u32, usize>> {
+    let list = ["shard", "list", "--columns", "shard,leader", "--no-headers"];
+    let listed = cluster.prkdb(node, &list);
+    let listed = String::from_utf8(listed.stdout).unwrap();
+    let row = |line: &str| {
+        let (shard, leader) = line.split_once('\t')?;
+        Some((shard.parse().ok()?, leader.parse::<usize>().ok()?.checked_sub(1)?))
+    };
+    listed.lines().map(row).collect::<Option<BTreeMap<_, _>>>().filter(|shards| !shards.is_empty())
+}
+
+/// Starts three nodes, of which each leads one of three data shards.
+fn spread() -> Cluster {
+    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
+    cluster.start_again(&ALL);
+    let balanced = cluster.prkdb(1, &["rebalance", "--wait"]);
+    assert!(balanced.status.success(), "{balanced:?}");
+    let shards = leaders(&cluster, 2).unwrap();
+    let data: std::collections::BTreeSet<usize> = (1..4).map(|shard| shards[&shard]).collect();
+    assert_eq!(data.len(), 3, "{shards:?}");
+    let again = cluster.prkdb(0, &["rebalance", "--dry-run", "--no-headers"]);
+    assert_eq!(again.stdout, b"", "{again:?}");
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ten_kills_lose_nothing_where_every_node_leads() {
+    let mut cluster = spread();
+    let ledger = Arc::new(Ledger::new());
+    let writers = Writers::start(&cluster.addresses, &ledger, false).await;
+    let (addresses, home) = (cluster.addresses.clone(), cluster.home());
+    let mut kills = 0;
+    let disturb = async || {
+        for _ in 0..5 {
+            let killed = kills % 3;
+            cluster.kill(&[killed]);
+            timeout(PATIENCE, ledger.wait_for(100)).await.expect("the others go on");
+            tokio::task::block_in_place(|| cluster.start_again(&[killed]));
+            kills += 1;
+        }
+    };
+    readers::churn(&addresses, home, disturb).await;
+    timeout(PATIENCE, writers.finish()).await.expect("writers end");
+    for address in &addresses {
+        let one = client_of(&[*address], Transport::Unary, u32::MAX).await;
+        ledger.judge(&find(&one).await).unwrap();
+    }
+    let figures =
+        format!("{kills} kills, {} records acknowledged and kept\n", ledger.acked().len());
+    std::io::stdout().write_all(figures.as_bytes()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_work_through_any_node() {
+    let cluster = spread();
+    for address in &cluster.addresses {
+        let client = client_of(&[*address], Transport::Stream, u32::MAX).await;
+        // One key for each shard.
+        for key in ["a", "b", "c", "d", "e", "f"] {
+            let added = client.transact(Isolation::Serializable, async |tx| {
+                let mut value = tx.get("default", key).await?.unwrap_or_default().to_vec();
+                value.push(b'x');
+                tx.put("default", key, value)
+            });
+            timeout(PATIENCE, added).await.expect("it is committed").unwrap();
+        }
+    }
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        assert_eq!(cluster.prkdb(0, &["get", key]).stdout, b"xxx\n", "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_writes_wait_for_an_election_and_rebalance_returns_the_shard() {
+    let mut cluster = spread();
+    let before = leaders(&cluster, 0).unwrap();
+    let (witness, killed) = (before[&0], (before[&0] + 1) % 3);
+    let (keys, file) = (["a", "b", "c", "d", "e", "f"], cluster.home().join("keys"));
+    std::fs::write(&file, keys.map(|key| format!("{key},v\n")).concat()).unwrap();
+    let load = ["batch-put", file.to_str().unwrap(), "--format", "delimited", "--retries", "1"];
+    let client = &client_of(&[cluster.addresses[witness]], Transport::Stream, 1).await;
+    // Twice: the second time, the shard would return by itself only after ten minutes.
+    for _ in 0..2 {
+        cluster.kill(&[killed]);
+        let mut loading =
+            cluster.client(witness, &load).args(["--timeout", "60s"]).spawn().unwrap();
+        let transactions = keys.map(|key| {
+            client.transact(Isolation::Serializable, async move |tx| tx.get("default", key).await)
+        });
+        let read = timeout(PATIENCE, futures_util::future::try_join_all(transactions)).await;
+        assert!(loading.wait().unwrap().success());
+        read.unwrap().unwrap();
+
+        cluster.start_again(&[killed]);
+        let balanced = cluster.prkdb(witness, &["rebalance", "--wait", "20s"]);
+        assert!(balanced.status.success(), "{balanced:?}");
+        assert_eq!(leaders(&cluster, witness).unwrap(), before);
+    }
+}
+
+#[test]
+fn the_list_of_groups_names_the_coordinator_of_each() {
+    let cluster = spread();
+    for number in 0..12 {
+        let group = format!("readers-{number}");
+        let commit = ["consumer", "reset-offset", &group, "--topic", "default", "--to-earliest"];
+        let committed = cluster.prkdb(0, &[&commit[..], &["--allow-new", "--yes"]].concat());
+        assert!(committed.status.success(), "{committed:?}");
+    }
+    let list = ["consumer", "list", "--columns", "coordinator", "--no-headers"];
+    let listed = String::from_utf8(cluster.prkdb(1, &list).stdout).unwrap();
+    let coordinators: std::collections::BTreeSet<&str> = listed.lines().collect();
+    assert_eq!(coordinators.into_iter().collect::<Vec<_>>(), ["1", "2", "3"], "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_returns_to_its_node_and_one_node_leads_all_again_if_asked() {
+    let mut cluster = spread();
+    let before = leaders(&cluster, 0).unwrap();
+    let stopped = before[&3];
+    let witness = (stopped + 1) % 3;
+    cluster.signal(stopped, "TERM");
+    assert_eq!(cluster.ended(stopped), Some(0));
+    let until = async |what: &str, is_so: &dyn Fn() -> bool| {
+        let began = Instant::now();
+        while !is_so() {
+            assert!(began.elapsed() < PATIENCE, "never: {what}");
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    let has_leaders = || leaders(&cluster, witness).is_some_and(|now| now[&3] != stopped);
+    until("another node leads the shard", &has_leaders).await;
+    cluster.start_again(&[stopped]);
+    // It is left in peace for half a minute first.
+    until("the shard returns", &|| {
+        leaders(&cluster, witness).is_some_and(|now| now[&3] == stopped)
+    })
+    .await;
+
+    let moved = cluster.prkdb(witness, &["leader", "transfer", "--to", "2"]);
+    assert!(moved.status.success(), "{moved:?}");
+    assert_eq!(cluster.leader_among(&ALL).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_change_where_every_node_leads() {
+    let mut cluster = Cluster::new(4).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
+    let first = cluster.addresses[0].to_string();
+    cluster.start_alone(0, &[]);
+    for node in [1, 2] {
+        cluster.start_alone(node, &["--join", &first]);
+    }
+    let done = |cluster: &Cluster, args: &[&str]| {
+        let output = cluster.prkdb(1, args);
+        assert!(output.status.success(), "{args:?}: {output:?}");
+    };
+    done(&cluster, &["rebalance", "--wait"]);
+    cluster.start_alone(3, &["--join", &first]);
+    done(&cluster, &["member", "remove", "4", "--yes"]);
+    assert_eq!(cluster.ended(3), Some(7));
+    done(&cluster, &["put", "k", "v"]);
+}
+
+/// The leader of the metadata shard does not know how far the replicas of other shards are.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
+    let mut cluster = spread();
+    let shards = leaders(&cluster, 0).unwrap();
+    let table = PartitionTable::shared(Partitioner::Ring, 3);
+    // Partition N lies in shard N + 1; one that neither this node nor the metadata shard's leader leads.
+    let metadata = shards[&0];
+    let shard = (1..4).find(|shard| shards[shard] != metadata).unwrap();
+    let node = ALL.into_iter().find(|node| ![metadata, shards[&shard]].contains(node)).unwrap();
+    let mut keys = (0u32..).map(|number| number.to_string());
+    let key = keys.find(|key| table.partition(key.as_bytes()) == shard - 1).unwrap();
+
+    cluster.kill(&[node]);
+    let copy = cluster.home().join("copy");
+    let copied = std::process::Command::new("cp")
+        .args(["-r".as_ref(), cluster.data(node).as_os_str(), copy.as_os_str()])
+        .status();
+    assert!(copied.unwrap().success());
+    cluster.start_again(&[node]);
+    assert!(cluster.prkdb(node, &["put", &key, "acknowledged by two of three"]).status.success());
+    let shard_number = shard.to_string();
+    let lags = ["shard", "describe", &shard_number, "--columns", "lag", "--no-headers"];
+    let began = Instant::now();
+    // Its leader has heard that every replica has the write, and has told the others.
+    while String::from_utf8(cluster.prkdb(metadata, &lags).stdout).unwrap() != "0\n0\n0\n" {
+        assert!(began.elapsed() < PATIENCE, "a replica does not have the write");
+    }
+    cluster.kill(&[node]);
+    std::fs::remove_dir_all(cluster.data(node)).unwrap();
+    std::fs::rename(&copy, cluster.data(node)).unwrap();
+    let output = refused_start(&mut cluster.command(node));
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(7), "{said}");
+    assert!(said.contains(&format!("is an old copy: shard {shard} ends")), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leadership_that_is_handed_over_is_a_short_pause() {
+    let cluster = Cluster::start(3);
+    let client = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
+    let (stop, stopped) = tokio::sync::watch::channel(0_usize);
+    let writer = tokio::spawn(async move {
+        // The longest write of each handover.
+        let mut longest: BTreeMap<usize, std::time::Duration> = BTreeMap::new();
+        while *stopped.borrow() <= HANDOVERS {
+            let (began, round) = (Instant::now(), *stopped.borrow());
+            client.put(prkdb_client::Put::new("default", "k", "v")).await.unwrap();
+            let pause = longest.entry(round).or_default();
+            *pause = began.elapsed().max(*pause);
+        }
+        longest
+    });
+    for round in 1..=HANDOVERS {
+        stop.send_replace(round);
+        let to = (1 + round % 3).to_string();
+        let moved = cluster.prkdb(round % 3, &["leader", "transfer", "--to", &to]);
+        assert!(moved.status.success(), "{moved:?}");
+    }
+    stop.send_replace(HANDOVERS + 1);
+    let mut pauses: Vec<_> = writer.await.unwrap().into_values().skip(1).collect();
+    pauses.sort_unstable();
+    let (half, most) = (pauses[pauses.len() / 2], pauses[pauses.len() - 1]);
+    let figures =
+        format!("{HANDOVERS} handovers, longest write {half:?} (p50), {most:?} (largest)\n");
+    std::io::stdout().write_all(figures.as_bytes()).unwrap();
+    assert!(most < std::time::Duration::from_secs(5), "{pauses:?}");
+}
