@@ -1,0 +1,188 @@
+//! Runs statements: on any connection of the pool, or on that of a transaction.
+
+use std::{
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use prkdb_types::ErrorCode;
+
+use super::transaction::{Level, Open};
+use crate::{
+    driver::{self, Connection, Mode, Output, Pool, SqlOptions},
+    error::{Result, SqlError},
+    retry::Conflicts,
+    sql::{Dialect, Statement},
+};
+
+/// The calls on rows, which [`SqlDb`](crate::SqlDb) and [`SqlTransaction`](crate::SqlTransaction) both have. A function
+/// that takes a `&Session` works with either.
+#[derive(Clone)]
+pub struct Session {
+    pub(super) server: Arc<Server>,
+    pub(super) transaction: Option<Arc<tokio::sync::Mutex<Open>>>,
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.server.name)
+    }
+}
+
+pub(super) struct Server {
+    pub(super) name: String,
+    pub(super) dialect: Dialect,
+    pub(super) pool: Box<dyn Pool>,
+    pub(super) options: SqlOptions,
+    pub(super) statements: AtomicU64,
+}
+
+/// A connection that returns to the pool only by [`Lease::release`]. A call that is cancelled therefore leaves neither
+/// an open transaction nor half a statement to the next caller.
+pub(super) struct Lease {
+    server: Arc<Server>,
+    connection: Option<Box<dyn Connection>>,
+    is_awaiting_answer: bool,
+}
+
+impl Lease {
+    pub(super) async fn take(server: &Arc<Server>) -> Result<Self> {
+        let connection = server.pool.connection().await;
+        let connection =
+            connection.map_err(|error| driver::classify(&error).about(&server.name))?;
+        Ok(Self {
+            server: Arc::clone(server),
+            connection: Some(connection),
+            is_awaiting_answer: false,
+        })
+    }
+
+    pub(super) async fn run(&mut self, mut statement: Statement, mode: Mode) -> Result<Output> {
+        let Some(connection) = self.connection.as_mut().filter(|_| !self.is_awaiting_answer) else {
+            return Err(SqlError::invalid(
+                "the transaction has ended, or one of its calls was interrupted",
+            ));
+        };
+        let Server { name, options, statements, .. } = self.server.as_ref();
+        let (table, at_least) = (statement.table, statement.at_least.take());
+        let named = |error: SqlError| match table {
+            Some(table) => error.about(table),
+            None => error,
+        };
+        statement.check().map_err(named)?;
+        let limit = if statement.may_take_long { Duration::MAX } else { options.statement_timeout };
+        statements.fetch_add(1, Ordering::Relaxed);
+        self.is_awaiting_answer = true;
+        let Ok(answer) = tokio::time::timeout(limit, connection.run(statement, mode)).await else {
+            let message = format!("{name}: no answer within {limit:?} (statement_timeout)");
+            return Err(SqlError::new(ErrorCode::Unreachable, message));
+        };
+        let answer = match (answer.map_err(|error| driver::classify(&error)), at_least) {
+            (Err(error), _) if error.code() == ErrorCode::Unreachable => {
+                return Err(error.about(name));
+            }
+            (Ok(output), Some((rows, error))) if output.affected < rows => Err(error),
+            (answer, _) => answer.map_err(named),
+        };
+        self.is_awaiting_answer = false;
+        answer
+    }
+
+    pub(super) fn release(&mut self) {
+        if self.is_awaiting_answer {
+            self.abandon();
+        }
+        self.connection = None;
+    }
+
+    pub(super) fn abandon(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            connection.abandon();
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}
+
+impl Session {
+    pub(crate) fn dialect(&self) -> Dialect {
+        self.server.dialect
+    }
+
+    pub(crate) fn sql(&self, text: &'static str) -> Statement {
+        Statement::new(self.dialect(), text)
+    }
+
+    pub(crate) fn run(
+        &self,
+        statement: Statement,
+        mode: Mode,
+    ) -> prkdb_types::adapter::BoxFuture<'_, Result<Output>> {
+        // Boxed, to keep the futures of all calls small.
+        Box::pin(async move {
+            if let Some(transaction) = &self.transaction {
+                return transaction.lock().await.run(statement, mode).await;
+            }
+            let mut lease = Lease::take(&self.server).await?;
+            let output = lease.run(statement, mode).await;
+            lease.release();
+            output.map_err(|error| if mode == Mode::Read { error } else { error.in_commit() })
+        })
+    }
+
+    /// Runs statements in order, and returns the number of affected rows.
+    pub(crate) async fn execute(&self, statements: Vec<Statement>) -> Result<usize> {
+        let mut affected = 0;
+        if let Some(transaction) = &self.transaction {
+            // Under one lock, a cancellation always interrupts a statement, and half a batch cannot be committed.
+            let mut open = transaction.lock().await;
+            for statement in statements {
+                affected += open.run(statement, Mode::Write).await?.affected;
+            }
+        } else {
+            for statement in statements {
+                affected += self.run(statement, Mode::Write).await?.affected;
+            }
+        }
+        Ok(affected)
+    }
+
+    /// Runs `work` in the connection's open transaction. Without one, runs it in a new transaction, and again after a conflict.
+    pub(crate) async fn atomically<R, F>(&self, mut work: impl FnMut(Self) -> F) -> Result<R>
+    where
+        F: Future<Output = Result<R>>,
+    {
+        if self.transaction.is_some() {
+            return work(self.clone()).await;
+        }
+        self.until_committed(Level::ReadCommitted, |transaction| work(Self::clone(&transaction)))
+            .await
+    }
+
+    /// Runs the statements for some rows atomically. One row needs no transaction.
+    pub(crate) async fn write(&self, rows: usize, statements: Vec<Statement>) -> Result<usize> {
+        if self.transaction.is_some() {
+            return self.execute(statements).await;
+        }
+        if rows > 1 {
+            return self
+                .atomically(async |session: Self| session.execute(statements.clone()).await)
+                .await;
+        }
+        let mut conflicts = Conflicts::default();
+        loop {
+            match self.execute(statements.clone()).await {
+                Err(error) => conflicts.pause(error).await?,
+                done => return done,
+            }
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Transactions and savepoints.
+
+use std::{
+    ops::Deref,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use prkdb_types::{Isolation, limits::MAX_SAVEPOINTS};
+
+use super::{Published, Session, SqlDb, session::Lease};
+use crate::{
+    driver::{Mode, Output},
+    error::{Result, SqlError},
+    retry::Conflicts,
+    sql::{Dialect, Statement},
+};
+
+#[derive(Clone, Copy)]
+pub(super) enum Level {
+    ReadCommitted,
+    /// Several reads of one moment, without locks.
+    ReadOnly,
+    Isolated(Isolation),
+}
+
+impl Level {
+    fn begin(self, dialect: Dialect) -> &'static str {
+        match (dialect, self) {
+            (Dialect::Sqlite, Self::ReadOnly) | (Dialect::MySql, Self::ReadCommitted) => "BEGIN",
+            // A reader that becomes a writer could only fail.
+            (Dialect::Sqlite, _) => "BEGIN IMMEDIATE",
+            (Dialect::Postgres, Self::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
+            (Dialect::Postgres, Self::Isolated(Isolation::Serializable)) => {
+                "BEGIN ISOLATION LEVEL SERIALIZABLE"
+            }
+            (Dialect::Postgres, _) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
+            (Dialect::MySql, Self::ReadOnly) => {
+                "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; BEGIN"
+            }
+            // MySQL's repeatable read loses updates.
+            (Dialect::MySql, Self::Isolated(_)) => {
+                "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE; BEGIN"
+            }
+        }
+    }
+}
+
+/// The state of an open transaction.
+pub(super) struct Open {
+    lease: Lease,
+    /// After a deadlock MySQL has rolled back, and would commit each later statement by itself.
+    failure: Option<SqlError>,
+    /// The name of each savepoint, and how many changes were published before it.
+    savepoints: Vec<(String, usize)>,
+}
+
+impl Open {
+    fn check(&self) -> Result<()> {
+        let failure = self.failure.clone();
+        failure.map_or(Ok(()), |it| {
+            Err(it.about("the transaction can only be rolled back after this error"))
+        })
+    }
+
+    pub(super) async fn run(&mut self, statement: Statement, mode: Mode) -> Result<Output> {
+        self.check()?;
+        self.lease
+            .run(statement, mode)
+            .await
+            .inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    /// Returns the depth of the latest savepoint with a name, and how many changes were published before it.
+    fn savepoint(&self, name: &str) -> Result<(usize, usize)> {
+        let found = self.savepoints.iter().enumerate().rfind(|(_, (known, _))| known == name);
+        let found = found.map(|(depth, (_, published))| (depth, *published));
+        found.ok_or_else(|| SqlError::invalid(format!("the transaction has no savepoint '{name}'")))
+    }
+}
+
+/// A transaction, with the calls of [`Session`]. It is rolled back when it is dropped.
+///
+/// After a statement has failed, it refuses all calls but a rollback, as a whole or to a savepoint.
+#[derive(Debug)]
+#[must_use = "nothing is stored before the commit"]
+pub struct SqlTransaction {
+    session: Session,
+    published: Arc<Mutex<Vec<Published>>>,
+}
+
+impl Deref for SqlTransaction {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.session
+    }
+}
+
+impl SqlDb {
+    /// Begins a transaction at the level `READ COMMITTED`. To change a row that others change too, use
+    /// [`Session::update`], which locks it, or [`SqlDb::transact`].
+    pub async fn begin(&self) -> Result<SqlTransaction> {
+        self.begin_at(Level::ReadCommitted).await
+    }
+
+    /// Runs a transaction and commits it. After a conflict it runs again, up to 64 times.
+    pub async fn transact<R, F>(
+        &self,
+        isolation: Isolation,
+        run: impl FnMut(SqlTransaction) -> F,
+    ) -> Result<R>
+    where
+        F: Future<Output = Result<R>>,
+    {
+        self.until_committed(Level::Isolated(isolation), run).await
+    }
+}
+
+impl Session {
+    pub(super) async fn begin_at(&self, level: Level) -> Result<SqlTransaction> {
+        let mut lease = Lease::take(&self.server).await?;
+        lease.run(self.sql(level.begin(self.dialect())), Mode::Write).await?;
+        let open = Open { lease, failure: None, savepoints: Vec::new() };
+        let session =
+            Self { server: Arc::clone(&self.server), transaction: Some(Arc::new(open.into())) };
+        Ok(SqlTransaction { session, published: Arc::default() })
+    }
+
+    pub(super) async fn until_committed<R, F>(
+        &self,
+        level: Level,
+        mut run: impl FnMut(SqlTransaction) -> F,
+    ) -> Result<R>
+    where
+        F: Future<Output = Result<R>>,
+    {
+        let mut conflicts = Conflicts::default();
+        loop {
+            let transaction = self.begin_at(level).await?;
+            let outcome = run(transaction.handle()).await;
+            match transaction.finish(outcome).await {
+                Ok(result) => return Ok(result),
+                Err(error) => conflicts.pause(error).await?,
+            }
+        }
+    }
+}
+
+impl SqlTransaction {
+    /// Returns another handle of the transaction. A closure that owns its handle can be spawned whatever it borrows.
+    pub(crate) fn handle(&self) -> Self {
+        Self { session: self.session.clone(), published: Arc::clone(&self.published) }
+    }
+
+    async fn open(&self) -> tokio::sync::MutexGuard<'_, Open> {
+        self.transaction.as_ref().expect("begin_at sets the state").lock().await
+    }
+
+    pub(super) fn published(&self) -> MutexGuard<'_, Vec<Published>> {
+        self.published.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// In SQL, savepoints are named by their depth.
+    fn on_savepoint(&self, verb: &'static str, depth: usize) -> Statement {
+        let mut sql = self.sql(verb);
+        sql.push("SAVEPOINT prkdb_").number(depth as u64);
+        sql
+    }
+
+    /// Sets a savepoint. It hides an earlier one with the same name.
+    pub async fn savepoint(&self, name: &str) -> Result<()> {
+        let mut open = self.open().await;
+        let depth = open.savepoints.len();
+        if depth == MAX_SAVEPOINTS {
+            return Err(SqlError::invalid(format!(
+                "a transaction has at most {MAX_SAVEPOINTS} savepoints"
+            )));
+        }
+        open.run(self.on_savepoint("", depth), Mode::Write).await?;
+        open.savepoints.push((name.to_owned(), self.published().len()));
+        Ok(())
+    }
+
+    /// Undoes what was written and published since a savepoint, which stays. A conflict cannot be undone this way.
+    pub async fn rollback_to_savepoint(&self, name: &str) -> Result<()> {
+        let mut open = self.open().await;
+        let (depth, published) = open.savepoint(name)?;
+        open.failure.take_if(|failure| !failure.is_conflict());
+        open.run(self.on_savepoint("ROLLBACK TO ", depth), Mode::Write).await?;
+        open.savepoints.truncate(depth + 1);
+        self.published().truncate(published);
+        Ok(())
+    }
+
+    /// Removes a savepoint and all later ones. The writes stay.
+    pub async fn release_savepoint(&self, name: &str) -> Result<()> {
+        let mut open = self.open().await;
+        let (depth, _) = open.savepoint(name)?;
+        open.run(self.on_savepoint("RELEASE ", depth), Mode::Write).await?;
+        open.savepoints.truncate(depth);
+        Ok(())
+    }
+
+    /// Stores everything that was written and published, or nothing.
+    pub async fn commit(self) -> Result<()> {
+        // The outbox row comes last: the transaction holds all its locks by then, so rows about one record get their
+        // ids in the order of the commits.
+        let published = std::mem::take(&mut *self.published());
+        let prepared = self.write_outbox_row(&published).await;
+        let mut open = self.open().await;
+        prepared.and_then(|()| open.check()).inspect_err(|_| open.lease.abandon())?;
+        self.end(&mut open, "COMMIT").await.map_err(SqlError::in_commit)
+    }
+
+    /// Undoes everything that was written and published.
+    pub async fn rollback(self) -> Result<()> {
+        // If the statement fails, closing the connection has the same effect.
+        drop(self.end(&mut *self.open().await, "ROLLBACK").await);
+        Ok(())
+    }
+
+    async fn end(&self, open: &mut Open, verb: &'static str) -> Result<()> {
+        open.lease.run(self.sql(verb), Mode::Write).await.inspect_err(|_| open.lease.abandon())?;
+        open.lease.release();
+        Ok(())
+    }
+
+    /// Commits after a success, and rolls back after an error.
+    pub(crate) async fn finish<R>(self, outcome: Result<R>) -> Result<R> {
+        if outcome.is_ok() { self.commit().await } else { self.rollback().await }.and(outcome)
+    }
+}

@@ -1,0 +1,156 @@
+//! Calls that write rows. Each stores all of its rows or none.
+
+use std::{
+    collections::HashSet,
+    hash::Hash,
+    slice,
+    sync::{Mutex, PoisonError},
+};
+
+use prkdb_types::ErrorCode;
+
+use super::Session;
+use crate::{
+    Like, Table,
+    driver::Mode,
+    error::{Result, SqlError},
+    model::Row,
+    sql::{
+        Dialect,
+        rows::{self, IfTaken},
+    },
+};
+
+impl Session {
+    /// Stores a row whose key is free. Fails with `already_exists` or `unique_violation`.
+    pub async fn insert<T: Table>(&self, row: &T) -> Result<()> {
+        self.insert_batch(slice::from_ref(row)).await.map(drop)
+    }
+
+    /// Stores rows whose keys are free. Returns how many.
+    pub async fn insert_batch<T: Table>(&self, rows: &[T]) -> Result<usize> {
+        let encoded = rows.iter().map(T::encode_row).collect::<Result<_>>()?;
+        self.write(
+            rows.len(),
+            rows::insert(self.dialect(), T::table_info(), encoded, IfTaken::Refuse)?,
+        )
+        .await
+    }
+
+    /// Stores a row under a key that the database chooses, and sets the key in `row`. The key needs `#[column(auto)]`.
+    pub async fn insert_new<T: Table>(&self, row: &mut T) -> Result<()> {
+        let insert = rows::insert_new(self.dialect(), T::table_info(), row.encode_row()?)?;
+        let mode = if self.dialect() == Dialect::MySql { Mode::Write } else { Mode::Returning };
+        let key = self.run(insert, mode).await?.rows.pop().unwrap_or_default();
+        row.set_row_key(T::decode_key(key)?);
+        Ok(())
+    }
+
+    /// Stores a row in place of the one with the same key. Columns that the struct does not have keep their values.
+    pub async fn put<T: Table>(&self, row: &T) -> Result<()> {
+        let put = rows::insert(
+            self.dialect(),
+            T::table_info(),
+            vec![row.encode_row()?],
+            IfTaken::Replace,
+        )?;
+        self.write(1, put).await.map(drop)
+    }
+
+    /// Stores a row. Returns `true` if it replaced one.
+    pub async fn upsert<T: Table>(&self, row: &T) -> Result<bool> {
+        Ok(self.upsert_batch(slice::from_ref(row)).await? > 0)
+    }
+
+    /// Stores rows in place of those with the same keys. Returns how many replaced one.
+    pub async fn upsert_batch<T: Table>(&self, rows: &[T]) -> Result<usize> {
+        let (table, dialect) = (T::table_info(), self.dialect());
+        let keyed = rows.iter().map(|row| row.encode_row().map(|row| (table.key_of(&row), row)));
+        let keyed = last_of_each_key(keyed.collect::<Result<_>>()?);
+        // A key that another writer inserts meanwhile makes the count wrong. Only a transaction of our own can run again.
+        let if_raced = if self.transaction.is_some() { IfTaken::Replace } else { IfTaken::Refuse };
+        self.atomically(async |session: Self| {
+            let keys = keyed.iter().map(|(key, _)| key.clone()).collect();
+            let stored = session.rows_by_key::<T>(keys, true).await?;
+            let (mut old, mut new) = (Vec::<Row>::new(), Vec::new());
+            for (key, row) in &keyed {
+                if stored.contains_key(key) { &mut old } else { &mut new }.push(row.clone());
+            }
+            let replaced = rows.len() - new.len();
+            let mut statements = rows::insert(dialect, table, old, IfTaken::Replace)?;
+            statements.extend(rows::insert(dialect, table, new, if_raced)?);
+            match session.execute(statements).await {
+                Err(error) if error.code() == ErrorCode::AlreadyExists => {
+                    Err(SqlError::new(ErrorCode::ConflictDetected, error.to_string()))
+                }
+                done => done.map(|_| replaced),
+            }
+        })
+        .await
+    }
+
+    /// Locks the row with a key, changes it and returns it; `None` if there is none. `change` runs again after a
+    /// deadlock. Fails with `key_changed` if it changes the key.
+    pub async fn update<T: Table, F: FnMut(&mut T)>(
+        &self,
+        key: &(impl Like<T::Key, T::KeyShape> + ?Sized),
+        change: F,
+    ) -> Result<Option<T>> {
+        let (table, key, change) = (T::table_info(), key.to_own(), Mutex::new(change));
+        self.atomically(async |session: Self| {
+            let Some(mut row) = session.lock::<T>(&key).await? else { return Ok(None) };
+            let old_key = T::encode_key(&row.row_key())?;
+            change.lock().unwrap_or_else(PoisonError::into_inner)(&mut row);
+            let values = row.encode_row()?;
+            if table.key_of(&values) != old_key {
+                let message = format!(
+                    "{table}: an update changed the key; delete the row and insert another"
+                );
+                return Err(SqlError::new(ErrorCode::KeyChanged, message));
+            }
+            session.execute(Vec::from_iter(rows::update(self.dialect(), table, values)?)).await?;
+            Ok(Some(row))
+        })
+        .await
+    }
+
+    /// Deletes the row with a key. Returns whether it was there.
+    pub async fn delete<T: Table>(
+        &self,
+        key: &(impl Like<T::Key, T::KeyShape> + ?Sized),
+    ) -> Result<bool> {
+        Ok(self.delete_keys::<T>(&[key.to_own()]).await? > 0)
+    }
+
+    /// Deletes the rows with the keys of these rows. Returns how many were there.
+    pub async fn delete_batch<T: Table>(&self, rows: &[T]) -> Result<usize> {
+        let keys: Vec<_> = rows.iter().map(T::row_key).collect();
+        self.delete_keys::<T>(&keys).await
+    }
+
+    pub(crate) async fn delete_keys<T: Table>(&self, keys: &[T::Key]) -> Result<usize> {
+        let encoded = keys.iter().map(T::encode_key).collect::<Result<_>>()?;
+        self.write(keys.len(), rows::delete(self.dialect(), T::table_info(), encoded)).await
+    }
+
+    /// Inserts a row unless its key is taken, and returns the stored row.
+    pub(crate) async fn get_or_insert<T: Table>(&self, row: T) -> Result<T> {
+        loop {
+            if let Some(stored) = self.lock(&row.row_key()).await? {
+                return Ok(stored);
+            }
+            match self.insert(&row).await {
+                Err(error) if error.code() == ErrorCode::AlreadyExists => {}
+                inserted => return inserted.map(|()| row),
+            }
+        }
+    }
+}
+
+/// Removes each pair whose key comes again later.
+pub(crate) fn last_of_each_key<K: Eq + Hash, V>(mut pairs: Vec<(K, V)>) -> Vec<(K, V)> {
+    let mut seen = HashSet::with_capacity(pairs.len());
+    let mut is_last: Vec<bool> = pairs.iter().rev().map(|(key, _)| seen.insert(key)).collect();
+    pairs.retain(|_| is_last.pop() == Some(true));
+    pairs
+}

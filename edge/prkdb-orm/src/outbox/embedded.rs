@@ -1,0 +1,163 @@
+//! Delivers to an embedded database.
+//!
+//! The records are committed together with a receipt that names their rows. Each step first deletes the rows of the last
+//! receipt. Of two outboxes that read the same receipt, only one can commit.
+
+use std::collections::{HashMap, HashSet};
+
+use prkdb::{Collection, Key as _, PrkDb, db::Reply, typed::RecordTransaction};
+use prkdb_types::{ErrorCode, adapter::BoxFuture};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+
+use super::{
+    Outbox,
+    target::{Courier, Target, next_group},
+};
+use crate::{
+    OutboxTable, SqlDb,
+    db::Published,
+    error::{Result, SqlError},
+};
+
+impl Outbox<PrkDb> {
+    /// Adds a collection that transactions publish to.
+    pub fn collection<T: Collection<Id: DeserializeOwned>>(mut self) -> Self {
+        let known = Known { open: |db| db.open_collection::<T>(), decode: decode::<T> };
+        self.courier.collections.insert(T::DESCRIPTOR.name, known);
+        self
+    }
+}
+
+impl Target for PrkDb {
+    type Courier = Embedded;
+
+    fn courier(&self) -> Embedded {
+        Embedded { db: self.clone(), collections: HashMap::new() }
+    }
+}
+
+pub struct Embedded {
+    db: PrkDb,
+    collections: HashMap<&'static str, Known>,
+}
+
+struct Known {
+    open: fn(&PrkDb) -> Reply<()>,
+    decode: fn(&Published) -> serde_json::Result<Write>,
+}
+
+struct Write {
+    /// The collection, and the key in it.
+    record: (&'static str, Vec<u8>),
+    add: Box<dyn FnOnce(&mut RecordTransaction) -> Result<(), prkdb::db::DbError>>,
+}
+
+/// The rows that are delivered and may still be in SQL.
+#[derive(Collection, Serialize, Deserialize)]
+#[collection(name = "prkdb_outbox_receipts")]
+struct Receipt {
+    /// The identity of the outbox.
+    id: i64,
+    rows: Vec<i64>,
+}
+
+fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json::Result<Write> {
+    let name = T::DESCRIPTOR.name;
+    if let Some(json) = &change.put {
+        let record: T = serde_json::from_str(json.get())?;
+        return Ok(Write {
+            record: (name, record.id().record_key()),
+            add: Box::new(move |it| it.put(&record)),
+        });
+    }
+    let key: T::Id = serde_json::from_str(change.delete.as_deref().map_or("", RawValue::get))?;
+    Ok(Write {
+        record: (name, key.record_key()),
+        add: Box::new(move |it| it.delete_key::<T>(&key)),
+    })
+}
+
+impl Courier for Embedded {
+    fn step<'a>(
+        &'a self,
+        sql: &'a SqlDb,
+        identity: i64,
+        last: Option<i64>,
+    ) -> BoxFuture<'a, Result<Option<usize>>> {
+        Box::pin(async move {
+            self.db.open_collection::<Receipt>().await?;
+            for known in self.collections.values() {
+                (known.open)(&self.db).await?;
+            }
+            let mut limit = usize::MAX;
+            loop {
+                let mut transaction = self.db.transaction();
+                let delivered =
+                    transaction.get::<Receipt>(&identity)?.map_or_else(Vec::new, |it| it.rows);
+                if !delivered.is_empty() {
+                    // With relaxed durability, SQL has the only safe copy until the sync.
+                    self.db.sync().await?;
+                    sql.delete_keys::<OutboxTable>(&delivered).await?;
+                }
+                let mut rows = next_group(sql, last).await?;
+                if rows.is_empty() && delivered.is_empty() {
+                    return Ok(None);
+                }
+                rows.truncate(limit);
+                // Without rows this empties the receipt, so that its ids cannot hit the rows of a new table.
+                match (self.commit(transaction, identity, &rows).await, rows.as_slice()) {
+                    (Ok(count), _) => return Ok(Some(count)),
+                    (Err(error), _) if error.is_conflict() => return Ok(Some(0)),
+                    (Err(error), []) => return Err(error),
+                    (Err(error), [row]) => return Err(row.named(error)),
+                    // The group is too large, or has a bad row: deliver the rows before that one.
+                    (Err(_), _) => limit = rows.len() / 2,
+                }
+            }
+        })
+    }
+}
+
+impl Embedded {
+    /// Commits the first rows with their receipt, and returns how many. Stops before a row that changes a record again,
+    /// so that the log gets every version.
+    async fn commit(
+        &self,
+        mut transaction: RecordTransaction,
+        identity: i64,
+        rows: &[OutboxTable],
+    ) -> Result<usize> {
+        let (mut receipt, mut written) =
+            (Receipt { id: identity, rows: Vec::new() }, HashSet::new());
+        for row in rows {
+            let writes = row
+                .parse()?
+                .iter()
+                .map(|change| self.decode(change))
+                .collect::<Result<Vec<_>>>()?;
+            if writes.iter().any(|write| written.contains(&write.record)) {
+                break;
+            }
+            for Write { record, add } in writes {
+                add(&mut transaction)?;
+                written.insert(record);
+            }
+            receipt.rows.push(row.id);
+        }
+        transaction.put(&receipt)?;
+        transaction.commit().await?;
+        Ok(receipt.rows.len())
+    }
+
+    fn decode(&self, change: &Published) -> Result<Write> {
+        let name = change.collection.as_str();
+        let known = self.collections.get(name).ok_or_else(|| {
+            let message =
+                format!("the outbox has no collection '{name}': add its type with `collection`");
+            SqlError::new(ErrorCode::CollectionNotFound, message)
+        })?;
+        (known.decode)(change)
+            .map_err(|error| SqlError::invalid(format!("collection '{name}': {error}")))
+    }
+}

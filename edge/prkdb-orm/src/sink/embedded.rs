@@ -1,0 +1,296 @@
+//! Follows typed collections of an embedded database: a copy of one snapshot, then the feed of commits.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chrono::{DateTime, NaiveDate};
+use prkdb::{
+    Collection, Key as _, PrkDb,
+    db::{self, Feed, Reply, Scan},
+};
+use prkdb_types::{
+    ErrorCode,
+    adapter::BoxFuture,
+    crc32c,
+    record::{KeyPart, key_parts},
+};
+use serde::{Deserialize, Serialize};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::{
+    RowChange, Sink,
+    changes::{Change, Writes, clear},
+    source::{Follower, STEP_BYTES, STEP_CHANGES, Source, Step},
+};
+use crate::{
+    Kind, SqlTransaction, Table, Value,
+    error::{Result, SqlError},
+    model::TableInfo,
+    sql::{Dialect, rows},
+};
+
+/// A transaction of a sink that lags behind writes so many parts, and reads each while the server stores the last.
+const PARTS_PER_STEP: usize = 8;
+
+impl Sink<PrkDb> {
+    /// Adds the table of a collection. Records that expire or are softly deleted leave the table.
+    pub fn table<T: Collection + Table<Key = T::Id>>(mut self) -> Self {
+        let (table, followed) = (T::table_info(), &mut self.follower_mut().followed);
+        if followed.iter().all(|known| !std::ptr::eq(known.table, table)) {
+            followed.push(Followed {
+                table,
+                open: |db| db.open_collection::<T>(),
+                decode: decode::<T>,
+            });
+            followed.sort_by_key(|it| it.table.name);
+        }
+        self
+    }
+}
+
+impl Source for PrkDb {
+    type Follower = Embedded;
+
+    fn follower(&self) -> Embedded {
+        Embedded {
+            db: self.clone(),
+            followed: Vec::new(),
+            collections: Vec::new(),
+            goal: Position::default(),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Followed {
+    table: &'static TableInfo,
+    open: fn(&PrkDb) -> Reply<()>,
+    decode: fn(&PrkDb, &Bytes, Option<&[u8]>) -> Result<Option<Change>>,
+}
+
+#[derive(Clone)]
+pub struct Embedded {
+    db: PrkDb,
+    followed: Vec<Followed>,
+    /// In the order of `followed`.
+    collections: Vec<db::Collection>,
+    goal: Position,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Position {
+    revision: u64,
+    /// A checksum of collections, tables and columns. If it changes, the tables are copied again.
+    layout: u32,
+}
+
+impl Follower for Embedded {
+    fn tables(&self) -> Vec<&'static TableInfo> {
+        self.followed.iter().map(|it| it.table).collect()
+    }
+
+    fn identity(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async { Ok(self.db.id()) })
+    }
+
+    fn without(&self, position: &str, tables: &[&str]) -> String {
+        if tables.is_empty() { position.to_owned() } else { String::new() }
+    }
+
+    fn set_goal(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            let (mut collections, mut layout) = (Vec::new(), Vec::new());
+            for Followed { table, open, .. } in &self.followed {
+                open(&self.db).await?;
+                let collection = self.db.collection(table.collection)?;
+                let columns: Vec<_> = table.all_names().collect();
+                layout.push(format!("{} {} {}", collection.id(), table.name, columns.join(" ")));
+                collections.push(collection);
+            }
+            self.collections = collections;
+            self.goal = Position {
+                revision: self.db.stats().revision,
+                layout: crc32c(layout.join("\n").as_bytes()),
+            };
+            Ok(())
+        })
+    }
+
+    fn is_done(&self, position: &str) -> bool {
+        self.revision(position).is_some_and(|revision| revision >= self.goal.revision)
+    }
+
+    fn step<'a>(
+        &'a mut self,
+        sql: &'a SqlTransaction,
+        position: &'a str,
+    ) -> BoxFuture<'a, Result<Step>> {
+        Box::pin(async {
+            let this = Arc::new(self.clone());
+            let (revision, rows) = match self.revision(position) {
+                Some(after) => this.follow_or_copy(sql, after).await?,
+                None => this.copy(sql).await?,
+            };
+            // With relaxed durability, a power cut could take back commits that the tables have.
+            self.db.sync().await?;
+            let position = serde_json::to_string(&Position { revision, ..self.goal });
+            Ok(Step { position: position.map_err(SqlError::invalid)?, rows })
+        })
+    }
+
+    fn changed(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            self.db.feed(&self.collections, self.goal.revision)?.changed().await?;
+            // Commits that follow each other closely then share a SQL transaction.
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+            Ok(())
+        })
+    }
+}
+
+impl Embedded {
+    fn revision(&self, position: &str) -> Option<u64> {
+        let position: Position = serde_json::from_str(position).ok()?;
+        (position.layout == self.goal.layout).then_some(position.revision)
+    }
+
+    /// Copies the collections again where the log is of no use: it was cleaned, or it has a version that the tables
+    /// refuse and that may be replaced by now. An expired record gives up its unique values before the log says so.
+    async fn follow_or_copy(
+        self: &Arc<Self>,
+        sql: &SqlTransaction,
+        after: u64,
+    ) -> Result<(u64, usize)> {
+        use ErrorCode::{InvalidArgument, OffsetOutOfRange, UniqueViolation};
+        sql.savepoint("feed").await?;
+        match self.follow(sql, after).await {
+            Err(error)
+                if matches!(error.code(), OffsetOutOfRange | UniqueViolation | InvalidArgument) =>
+            {
+                tracing::warn!(%error, "the sink copies its collections again");
+                sql.rollback_to_savepoint("feed").await?;
+                self.copy(sql).await
+            }
+            followed => followed,
+        }
+    }
+
+    /// Writes whole commits after a revision. Returns the revision reached, and the number of rows.
+    async fn follow(self: &Arc<Self>, sql: &SqlTransaction, after: u64) -> Result<(u64, usize)> {
+        let read = |mut feed: Feed| {
+            let (this, dialect) = (Arc::clone(self), sql.dialect());
+            spawn_blocking(move || Ok((this.read_commits(&mut feed, dialect)?, feed)))
+        };
+        let (mut revision, mut rows, mut parts) = (after, 0, 0);
+        let mut next = Some(read(self.db.feed(&self.collections, after)?));
+        while let Some(reading) = next {
+            let (writes, feed) = joined(reading).await?;
+            (revision, parts) = (feed.revision(), parts + 1);
+            next = (revision < self.goal.revision && parts < PARTS_PER_STEP).then(|| read(feed));
+            rows += writes.run(sql).await?;
+        }
+        Ok((revision, rows))
+    }
+
+    fn read_commits(&self, feed: &mut Feed, dialect: Dialect) -> Result<Writes> {
+        let mut tables: Vec<_> = self.followed.iter().map(|it| (it, Vec::new())).collect();
+        let (mut count, mut bytes) = (0, 0);
+        while feed.revision() < self.goal.revision && count < STEP_CHANGES && bytes < STEP_BYTES {
+            for change in feed.read()?.into_iter().flat_map(|commit| commit.changes) {
+                let Some((followed, changes)) = tables.get_mut(change.collection) else { continue };
+                let Some(decoded) =
+                    (followed.decode)(&self.db, &change.key, change.value.as_deref())?
+                else {
+                    let reason =
+                        "the key of a deleted record cannot be decoded: derive `Key` for its type";
+                    return Err(SqlError::invalid(reason).about(followed.table));
+                };
+                changes.push(decoded);
+                count += 1;
+                bytes += change.value.map_or(0, |value| value.len());
+            }
+        }
+        let mut writes = Writes::default();
+        for (followed, changes) in tables {
+            writes.replace(dialect, followed.table, changes)?;
+        }
+        Ok(writes)
+    }
+
+    /// Replaces all rows by the records of one snapshot. Returns its revision, and the number of rows.
+    async fn copy(self: &Arc<Self>, sql: &SqlTransaction) -> Result<(u64, usize)> {
+        let (snapshot, mut rows) = (self.db.feed_snapshot(), 0);
+        for (&followed, collection) in self.followed.iter().zip(&self.collections) {
+            let read = |mut scan: Scan| {
+                let (this, dialect) = (Arc::clone(self), sql.dialect());
+                spawn_blocking(move || Ok((this.read_records(followed, &mut scan, dialect)?, scan)))
+            };
+            clear(sql, followed.table).await?;
+            let mut next = Some(read(snapshot.scan_prefix(collection, b"")));
+            while let Some(reading) = next {
+                let (writes, scan) = joined(reading).await?;
+                next = (writes.rows > 0).then(|| read(scan));
+                rows += writes.run(sql).await?;
+            }
+        }
+        Ok((snapshot.revision(), rows))
+    }
+
+    fn read_records(
+        &self,
+        followed: Followed,
+        scan: &mut Scan,
+        dialect: Dialect,
+    ) -> Result<Writes> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while rows.len() < STEP_CHANGES && bytes < STEP_BYTES {
+            let Some((key, stored)) = scan.next().transpose()? else { break };
+            if let Some((_, Some(row))) = (followed.decode)(&self.db, &key, Some(&stored.value))? {
+                bytes += stored.value.len();
+                rows.push(row);
+            }
+        }
+        Ok(Writes { rows: rows.len(), statements: rows::load(dialect, followed.table, rows)? })
+    }
+}
+
+async fn joined<R>(task: JoinHandle<Result<R>>) -> Result<R> {
+    task.await.map_err(|error| SqlError::new(ErrorCode::Internal, error.to_string()))?
+}
+
+/// Returns the change of a row; `None` if the record is deleted and its key cannot be decoded.
+fn decode<T: Collection + Table<Key = T::Id>>(
+    db: &PrkDb,
+    key: &Bytes,
+    value: Option<&[u8]>,
+) -> Result<Option<Change>> {
+    let record = value.map(|value| db.decode_record::<T>(key.clone(), value)).transpose()?;
+    match record.flatten() {
+        Some(record) => RowChange::Put(record).encode(),
+        None => decode_key::<T>(key).map_or(RowChange::<T>::Skip, RowChange::Delete).encode(),
+    }
+}
+
+fn decode_key<T: Collection + Table<Key = T::Id>>(bytes: &[u8]) -> Option<T::Id> {
+    const NANOS: i128 = 1_000_000_000;
+    let table = T::table_info();
+    let value = |(part, position): (KeyPart, &usize)| match (part, table.column(*position).kind) {
+        (KeyPart::Int(days), Kind::Date) => {
+            NaiveDate::from_num_days_from_ce_opt(days.try_into().ok()?).map(Value::Date)
+        }
+        (KeyPart::Int(nanos), Kind::Timestamp) => {
+            let (seconds, nanos) = (nanos.div_euclid(NANOS), nanos.rem_euclid(NANOS));
+            DateTime::from_timestamp(seconds.try_into().ok()?, nanos.try_into().ok()?)
+                .map(Value::Timestamp)
+        }
+        (KeyPart::Int(number), _) => Some(Value::Int(number)),
+        (KeyPart::Float(number), _) => Some(Value::Float(number)),
+        (KeyPart::Bytes(bytes), _) => Some(Value::Bytes(bytes)),
+        _ => None,
+    };
+    let parts = key_parts(T::DESCRIPTOR.key_kind, bytes)?.into_iter().zip(table.key);
+    // A type of the user's own may encode its key and its column differently.
+    T::decode_key(parts.map(value).collect::<Option<_>>()?)
+        .ok()
+        .filter(|key| key.record_key() == bytes)
+}

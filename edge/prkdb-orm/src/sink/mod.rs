@@ -1,0 +1,180 @@
+//! The sink: follows collections into tables.
+//!
+//! One SQL transaction holds some changes and the position after them, so a crash neither repeats nor loses a change.
+//! The sink's row in `prkdb_sinks` also names its owner: the last sink that started under that name.
+
+mod changes;
+#[cfg(feature = "engine")]
+mod embedded;
+#[cfg(feature = "client")]
+mod node;
+mod source;
+
+use std::time::Duration;
+
+use prkdb_types::ErrorCode;
+
+pub use self::changes::RowChange;
+use self::source::{Follower, Source, Step};
+use crate::{
+    Plan, SqlDb, SqlTransaction, Table,
+    error::{Result, SqlError},
+    retry::{Outage, RECONNECT_TIMEOUT},
+};
+
+/// Keeps tables equal to the collections of a `PrkDb`, or fills them from the collections of a `Client`.
+///
+/// The tables belong to the sink: it creates them without foreign keys, and its first run deletes their rows. Its calls
+/// may be cancelled at any time.
+#[must_use = "a sink does nothing before `run` or `catch_up`"]
+pub struct Sink<S: Source> {
+    name: String,
+    sql: SqlDb,
+    follower: S::Follower,
+    reconnect_timeout: Duration,
+    owner: i64,
+    role: Role,
+    /// The position in SQL; `None` while it is in doubt.
+    position: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    New,
+    Owner,
+    Replaced,
+}
+
+/// What [`Sink::catch_up`] did.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CaughtUp {
+    /// Rows that were written or deleted.
+    pub rows: usize,
+}
+
+#[derive(Table)]
+#[table(name = "prkdb_sinks")]
+struct SinkRow {
+    #[key]
+    name: String,
+    /// The id of the database or cluster.
+    source: String,
+    owner: i64,
+    /// JSON of the follower; empty before the first step.
+    position: String,
+}
+
+impl<S: Source> Sink<S> {
+    /// Makes a sink without tables. It continues where the last sink with this name stopped.
+    pub fn new(name: &str, source: &S, sql: &SqlDb) -> Self {
+        Self {
+            name: name.to_owned(),
+            sql: sql.clone(),
+            follower: source.follower(),
+            reconnect_timeout: RECONNECT_TIMEOUT,
+            owner: crate::retry::random_id(),
+            role: Role::New,
+            position: None,
+        }
+    }
+
+    /// Sets how long [`Sink::run`] keeps trying while a server is away. Default: 5 minutes.
+    pub fn reconnect_timeout(self, timeout: Duration) -> Self {
+        Self { reconnect_timeout: timeout, ..self }
+    }
+
+    /// Returns when everything that was committed before the call is in the tables. It can be repeated after an error.
+    ///
+    /// Fails with `conflict_detected` if another sink with this name has started since, and with `identity_mismatch` if
+    /// the tables follow another database.
+    pub async fn catch_up(&mut self) -> Result<CaughtUp> {
+        self.follow(&mut Outage::default()).await.map_err(|error| self.named(error))
+    }
+
+    /// Follows the collections until an error occurs that waiting does not mend, or until the future is dropped.
+    pub async fn run(&mut self) -> Result<()> {
+        let mut outage = Outage::default();
+        loop {
+            match self.follow(&mut outage).await.map_err(|error| self.named(error)) {
+                Ok(_) => self.follower.changed().await.map_err(|error| self.named(error))?,
+                Err(error) if self.role == Role::Replaced => return Err(error),
+                Err(error) => outage.pause(error, self.reconnect_timeout).await?,
+            }
+        }
+    }
+
+    fn named(&self, error: SqlError) -> SqlError {
+        error.about(format_args!("sink '{}'", self.name))
+    }
+
+    /// Returns the follower to add a table to it. The next call then creates the table.
+    fn follower_mut(&mut self) -> &mut S::Follower {
+        (self.role, self.position) = (Role::New, None);
+        &mut self.follower
+    }
+
+    async fn follow(&mut self, outage: &mut Outage) -> Result<CaughtUp> {
+        if self.role == Role::New {
+            self.take_over().await?;
+        }
+        self.follower.set_goal().await?;
+        let mut rows = 0;
+        while !self.position.as_ref().is_some_and(|position| self.follower.is_done(position)) {
+            self.position = None;
+            let transaction = self.sql.begin().await?;
+            let mut row = self.lock_row(&transaction).await?;
+            let step: Step = self.follower.step(&transaction, &row.position).await?;
+            row.position = step.position;
+            transaction.put(&row).await?;
+            transaction.commit().await?;
+            self.position = Some(row.position);
+            rows += step.rows;
+            outage.end();
+        }
+        outage.end();
+        Ok(CaughtUp { rows })
+    }
+
+    /// The lock also waits for a commit whose answer was lost, so the position is the true one.
+    async fn lock_row(&mut self, transaction: &SqlTransaction) -> Result<SinkRow> {
+        let row = transaction.lock::<SinkRow>(&self.name).await?;
+        row.filter(|row| row.owner == self.owner).ok_or_else(|| {
+            self.role = Role::Replaced;
+            SqlError::new(ErrorCode::ConflictDetected, "another sink with this name has taken over")
+        })
+    }
+
+    async fn take_over(&mut self) -> Result<()> {
+        let (sql, owner, tables) = (&self.sql, self.owner, self.follower.tables());
+        if tables.is_empty() {
+            return Err(SqlError::invalid("it has no table: add one with `table` or `rows`"));
+        }
+        let source = self.follower.identity().await?;
+        sql.migrate::<SinkRow>().await?;
+        let new = SinkRow {
+            name: self.name.clone(),
+            source: source.clone(),
+            owner,
+            position: String::new(),
+        };
+        let known = sql.get_or_insert(new).await?.source;
+        if known != source {
+            let message = format!(
+                "its tables follow the database {known}, and this is {source}; to replace their rows, delete the sink's row in prkdb_sinks"
+            );
+            return Err(SqlError::new(ErrorCode::IdentityMismatch, message));
+        }
+        let plan = Plan::make(sql, &tables, false).await?;
+        // Reset before creating: after a crash in between, an empty table must not count as filled.
+        let follower = &self.follower;
+        let claim = |row: &mut SinkRow| {
+            row.owner = owner;
+            row.position = follower.without(&row.position, plan.new_tables());
+        };
+        sql.update(&self.name, claim).await?;
+        sql.apply(&plan).await?;
+        self.role = Role::Owner;
+        Ok(())
+    }
+}

@@ -1,0 +1,232 @@
+//! Statements that insert rows, and that read, change or delete them by their keys.
+
+use std::fmt::Write as _;
+
+use prkdb_types::ErrorCode;
+
+use super::{Dialect, Statement};
+use crate::{
+    error::{Result, SqlError},
+    model::{Row, TableInfo, Value},
+};
+
+/// Below 1,000 keys, from which MariaDB turns a list into a subquery and may scan the table.
+const CHUNK_ROWS: usize = 500;
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// What an insert does with a row whose key is taken.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfTaken {
+    Refuse,
+    Replace,
+}
+
+/// Cuts rows into chunks that fit into a statement, and builds a statement for each.
+fn chunked(
+    dialect: Dialect,
+    rows: Vec<Row>,
+    build: impl Fn(Vec<Row>) -> Statement,
+) -> Vec<Statement> {
+    let rows_max = CHUNK_ROWS.min(dialect.values_max() / rows.first().map_or(1, Vec::len));
+    let mut chunks: Vec<(usize, Vec<Row>)> = Vec::new();
+    for row in rows {
+        let size: usize = row.iter().map(Value::size).sum();
+        match chunks.last_mut() {
+            Some((bytes, chunk)) if chunk.len() < rows_max && *bytes + size <= CHUNK_BYTES => {
+                *bytes += size;
+                chunk.push(row);
+            }
+            _ => chunks.push((size, vec![row])),
+        }
+    }
+    let statement = |(_, chunk): (usize, Vec<Row>)| {
+        // Other lengths rarely come again, and would fill the cache.
+        let is_cached = chunk.len() == 1 || chunk.len() == rows_max;
+        let mut statement = build(chunk);
+        statement.is_cached = is_cached;
+        statement
+    };
+    chunks.into_iter().map(statement).collect()
+}
+
+pub(crate) fn insert(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    rows: Vec<Row>,
+    if_taken: IfTaken,
+) -> Result<Vec<Statement>> {
+    rows.iter().try_for_each(|row| dialect.check_row(table, row))?;
+    Ok(chunked(dialect, rows, |rows| {
+        let mut sql = Statement::on(dialect, "INSERT INTO ", table);
+        if if_taken == IfTaken::Refuse {
+            let message = match rows.as_slice() {
+                [row] => format!("{} exists already", table.describe(row)),
+                _ => format!("{table}: a row with one of the keys exists already"),
+            };
+            sql.at_least = Some((rows.len(), SqlError::new(ErrorCode::AlreadyExists, message)));
+        }
+        sql.push(" (").names(table.all_names()).push(") VALUES ").join(",", rows, Statement::tuple);
+        on_conflict(&mut sql, table, if_taken);
+        sql
+    }))
+}
+
+fn on_conflict(sql: &mut Statement, table: &TableInfo, if_taken: IfTaken) {
+    let key = table.names(table.key);
+    let others: Vec<_> = table.all_names().filter(|name| !key.contains(name)).collect();
+    if sql.dialect != Dialect::MySql {
+        sql.push(" ON CONFLICT (").names(key).push(") DO ");
+        if if_taken == IfTaken::Refuse || others.is_empty() {
+            // A taken key shows in the count of rows, so every error is one of another unique index.
+            sql.push("NOTHING");
+        } else {
+            sql.push("UPDATE SET ")
+                .join(", ", others, |sql, it| sql.name(it).push(" = excluded.").name(it));
+        }
+    } else if if_taken == IfTaken::Replace {
+        // MySQL updates the row that collides in any unique index. If that row has another key, the subquery fails.
+        sql.push(" ON DUPLICATE KEY UPDATE ").join(", ", key, |sql, it| {
+            sql.name(it).push(" = IF(").name(it).push(" = VALUES(").name(it).push("), ");
+            sql.name(it).push(", (SELECT 1 UNION SELECT 2))")
+        });
+        for name in others {
+            sql.push(", ").name(name).push(" = VALUES(").name(name).push(")");
+        }
+    }
+}
+
+/// Inserts rows whose keys are known to be free, in the server's fastest way.
+pub(crate) fn load(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    rows: Vec<Row>,
+) -> Result<Vec<Statement>> {
+    if dialect != Dialect::Postgres || rows.len() < 2 {
+        return insert(dialect, table, rows, IfTaken::Refuse);
+    }
+    let mut data = String::new();
+    for row in rows {
+        dialect.check_row(table, &row)?;
+        for value in &row {
+            let written = match value {
+                Value::Null(_) => data.write_str("\\N"),
+                Value::Bytes(_) => write!(data, "\\{value}"),
+                Value::Text(text) | Value::Json(text) => escape_for_copy(text, &mut data),
+                value => write!(data, "{value}"),
+            };
+            written.map_err(SqlError::invalid)?;
+            data.push('\t');
+        }
+        data.pop();
+        data.push('\n');
+    }
+    let mut sql = Statement::on(dialect, "COPY ", table);
+    sql.push(" (").names(table.all_names()).push(") FROM STDIN").copy_data = Some(data);
+    Ok(vec![sql])
+}
+
+fn escape_for_copy(text: &str, out: &mut String) -> std::fmt::Result {
+    text.chars().try_for_each(|character| match character {
+        '\\' => out.write_str("\\\\"),
+        '\t' => out.write_str("\\t"),
+        '\n' => out.write_str("\\n"),
+        '\r' => out.write_str("\\r"),
+        other => out.write_char(other),
+    })
+}
+
+/// Inserts a row without its key, and returns the key that the database chooses.
+pub(crate) fn insert_new(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    row: Row,
+) -> Result<Statement> {
+    if !table.columns.iter().any(|column| column.is_auto) {
+        return Err(SqlError::invalid("insert_new needs a key with #[column(auto)]").about(table));
+    }
+    dialect.check_row(table, &row)?;
+    let mut sql = Statement::on(dialect, "INSERT INTO ", table);
+    sql.push(" (").names(table.all_names()).push(") VALUES (");
+    sql.join(", ", table.columns.iter().zip(row), |sql, (column, value)| match dialect {
+        _ if !column.is_auto => sql.bind(value),
+        Dialect::Postgres => sql.push("DEFAULT"),
+        Dialect::Sqlite | Dialect::MySql => sql.push("NULL"),
+    });
+    sql.push(")");
+    if dialect != Dialect::MySql {
+        sql.push(" RETURNING ").names(table.names(table.key));
+    }
+    Ok(sql)
+}
+
+/// Sets the columns of an existing row; `None` if the table has only a key.
+pub(crate) fn update(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    row: Row,
+) -> Result<Option<Statement>> {
+    dialect.check_row(table, &row)?;
+    let key = table.key_of(&row);
+    let others = row.into_iter().enumerate().filter(|(position, _)| !table.key.contains(position));
+    let mut sql = Statement::on(dialect, "UPDATE ", table);
+    sql.push(" SET ").join(", ", others, |sql, (at, value)| {
+        sql.name(table.column(at).name).push(" = ").bind(value)
+    });
+    where_key_in(&mut sql, table, vec![key]);
+    Ok((table.columns.len() > table.key.len()).then_some(sql))
+}
+
+/// Begins `SELECT columns FROM table`.
+pub(crate) fn select<'n>(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    columns: impl IntoIterator<Item = &'n str>,
+) -> Statement {
+    let mut sql = Statement::new(dialect, "SELECT ");
+    sql.names(columns).push(" FROM ").name(table.name).table = Some(table);
+    sql
+}
+
+/// Limits a `SELECT` or `DELETE` to the rows with some keys. Keys that the server cannot store have no row.
+pub(crate) fn by_keys(
+    begin: &Statement,
+    table: &TableInfo,
+    mut keys: Vec<Row>,
+    locks: bool,
+) -> Vec<Statement> {
+    let dialect = begin.dialect;
+    keys.retain(|key| key.iter().all(|value| dialect.objection(value).is_none()));
+    chunked(dialect, keys, |keys| {
+        let mut sql = begin.clone();
+        where_key_in(&mut sql, table, keys);
+        // On SQLite, a transaction has the only write lock already.
+        sql.push_if(locks && dialect != Dialect::Sqlite, " FOR UPDATE");
+        sql
+    })
+}
+
+pub(crate) fn delete(
+    dialect: Dialect,
+    table: &'static TableInfo,
+    keys: Vec<Row>,
+) -> Vec<Statement> {
+    by_keys(&Statement::on(dialect, "DELETE FROM ", table), table, keys, false)
+}
+
+fn where_key_in(sql: &mut Statement, table: &TableInfo, keys: Vec<Row>) {
+    let names = table.names(table.key);
+    sql.push(" WHERE ");
+    if let [name] = names.as_slice() {
+        sql.name(name).push(" IN ").tuple(keys.into_iter().flatten());
+    } else if sql.dialect == Dialect::MySql || keys.len() == 1 {
+        sql.join(" OR ", keys, |sql, key| {
+            sql.join(" AND ", names.iter().zip(key), |sql, (name, value)| {
+                sql.name(name).push(" = ").bind(value)
+            })
+        });
+    } else {
+        // SQLite uses the index only with the inner SELECT.
+        sql.push("(").names(names).push(") IN (SELECT * FROM (VALUES ");
+        sql.join(",", keys, Statement::tuple).push(") AS wanted)");
+    }
+}

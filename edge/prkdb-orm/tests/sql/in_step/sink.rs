@@ -1,0 +1,49 @@
+//! Collections, followed into tables: reports ask SQL, and PrkDB stays where records are written.
+
+use std::time::Duration;
+
+use prkdb_orm::prelude::*;
+use tokio::time::Instant;
+
+use crate::shop::{Customer, Order, collections, fresh, six};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sink() -> anyhow::Result<()> {
+    let (_dir, db) = collections()?;
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    db.insert_batch(&six()).await?;
+
+    // It makes the tables, and copies what is there.
+    let mut reports = Sink::new("reports", &db, &sql).table::<Customer>().table::<Order>();
+    reports.catch_up().await?;
+    assert_eq!(sql.snapshot::<Customer>().await?, six());
+
+    // Then it follows. Two records exchange a unique value in one commit.
+    db.update::<Customer, _>(&1, |ada| ada.age += 1).await?;
+    db.delete::<Customer>(&2).await?;
+    let mut tx = db.transaction();
+    tx.put(&Customer { email: "emma@example.com".into(), ..six()[5].clone() })?;
+    tx.put(&Customer { email: "farid@example.com".into(), ..six()[4].clone() })?;
+    tx.insert(&Order { id: 1, customer: 5, total: 3.0 })?;
+    tx.commit().await?;
+    reports.catch_up().await?;
+    assert_eq!(sql.snapshot::<Customer>().await?, db.snapshot::<Customer>().await?);
+    assert_eq!(sql.count::<Customer>().await?, 5);
+    assert_eq!(sql.count::<Order>().await?, 1);
+
+    // In a service it runs beside the rest. A record that expires goes from the table, too.
+    let running = tokio::spawn(async move { reports.run().await });
+    let short = Order { id: 2, customer: 5, total: 4.0 };
+    db.put_with_ttl(&short, Duration::from_secs(5)).await?;
+    let begun = Instant::now();
+    for is_there in [true, false] {
+        while sql.exists::<Order>(&2).await? != is_there {
+            assert!(begun.elapsed() < Duration::from_secs(90), "waited for {is_there}");
+            assert!(!running.is_finished(), "the sink has ended");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+    running.abort();
+    Ok(())
+}

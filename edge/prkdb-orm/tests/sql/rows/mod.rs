@@ -1,0 +1,22 @@
+//! Typed rows, transactions and plans.
+
+mod batches;
+mod column_types;
+mod decimals;
+mod errors;
+mod existing_table;
+mod keys;
+mod like_records;
+mod lost_updates;
+mod pages;
+mod plans;
+mod put_and_upsert;
+mod queries;
+mod raw_sql;
+mod refusals;
+mod relations;
+mod run_once;
+mod same_calls;
+mod sets;
+mod text;
+mod transactions;

@@ -1,0 +1,41 @@
+//! A change of the data itself runs once, whoever starts first.
+
+use prkdb_orm::prelude::*;
+
+use crate::shop::{Customer, fresh, six};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_once() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let db = SqlDb::connect(&place.url).await?;
+    db.migrate::<Customer>().await?;
+    db.insert_batch(&six()).await?;
+
+    let mut starts = tokio::task::JoinSet::new();
+    for _ in 0..4 {
+        let db = SqlDb::connect(&place.url).await?;
+        starts.spawn(async move {
+            db.run_once("2026-12 a present for all", async |tx| {
+                tx.query::<Customer>().update([Customer::BALANCE.add(5.0)]).await.map(drop)
+            })
+            .await
+        });
+    }
+    let mut runs = 0;
+    for has_run in starts.join_all().await {
+        runs += usize::from(has_run?);
+    }
+    assert_eq!(runs, 1);
+    assert_eq!(db.get::<Customer>(&6).await?.expect("there").balance, 17.0);
+
+    // One that fails leaves nothing, and runs again.
+    let failed = db.run_once("later", async |tx| {
+        tx.query::<Customer>().delete().await?;
+        tx.insert(&six()[0]).await?;
+        tx.insert(&six()[0]).await
+    });
+    assert_eq!(failed.await.expect_err("the key is taken").code().name(), "already_exists");
+    assert_eq!(db.count::<Customer>().await?, 6);
+    assert!(db.run_once("later", async |_| Ok(())).await?);
+    Ok(())
+}

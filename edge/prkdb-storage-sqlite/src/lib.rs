@@ -1,0 +1,147 @@
+//! A storage adapter on one SQLite file: `IndexedStorage::new(SqliteStorage::open("app.db")?)`.
+//!
+//! Keys and values are rows of the table `prkdb_keys`. Other tables of the file are left alone.
+
+mod snapshot;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use prkdb_storage_common::{Engine, Group, Writer, failed};
+use prkdb_types::{
+    ErrorCode,
+    adapter::{
+        AdapterError, AdapterInfo, Applied, BoxFuture, Commit, LogLimit, Revision, Snapshot,
+        StorageAdapter, WriteBatch,
+    },
+};
+use rusqlite::Connection;
+
+use self::snapshot::Readers;
+
+const INFO: AdapterInfo = prkdb_storage_common::info("SqliteStorage");
+
+/// How long a write waits for the write of another process.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+const SET_UP: &str = "
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = FULL;
+    PRAGMA fullfsync = ON;
+    BEGIN IMMEDIATE;
+    CREATE TABLE IF NOT EXISTS prkdb_keys (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS prkdb_revision (id INTEGER PRIMARY KEY, revision INTEGER NOT NULL);
+    INSERT OR IGNORE INTO prkdb_revision VALUES (1, 0);
+    COMMIT;";
+
+/// Keys in a SQLite file. An acknowledged batch survives a kill and a power cut. Several processes may open the file.
+#[derive(Debug)]
+pub struct SqliteStorage {
+    readers: Arc<Readers>,
+    writer: Writer,
+}
+
+impl SqliteStorage {
+    /// Opens a file, and creates it and its directory if they are missing.
+    ///
+    /// # Errors
+    /// `io` if the file cannot be opened, or is no SQLite database.
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, AdapterError> {
+        let path = path.as_ref();
+        Self::open_file(path).map_err(|error| AdapterError::Refused {
+            code: ErrorCode::Io,
+            message: format!("cannot open the SQLite file '{}': {error}", path.display()),
+        })
+    }
+
+    fn open_file(path: &Path) -> Result<Self, Box<dyn std::error::Error>> {
+        if path == Path::new(":memory:") {
+            return Err("this storage needs a file; use MemoryStorage".into());
+        }
+        // Readers connect later, when the program may have changed its directory.
+        let path = std::path::absolute(path)?;
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        let connection = connect(&path)?;
+        connection.execute_batch(SET_UP)?;
+        let revision = stored_revision(&connection)?;
+        let writer = Writer::start(INFO, SqliteEngine(connection), revision)?;
+        Ok(Self { readers: Arc::new(Readers::new(path)), writer })
+    }
+}
+
+impl StorageAdapter for SqliteStorage {
+    fn info(&self) -> AdapterInfo {
+        INFO
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn Snapshot>, AdapterError> {
+        Ok(Box::new(self.readers.snapshot(self.writer.hold()).map_err(failed)?))
+    }
+
+    fn apply(&self, batch: WriteBatch) -> BoxFuture<'_, Result<Applied, AdapterError>> {
+        Box::pin(self.writer.apply(batch))
+    }
+
+    fn log(&self, _from: Revision, _limit: LogLimit) -> Result<Vec<Commit>, AdapterError> {
+        Err(AdapterError::unsupported(&INFO, "reading a log"))
+    }
+
+    fn trim_log(&self, _before: Revision) -> Result<(), AdapterError> {
+        Err(AdapterError::unsupported(&INFO, "trimming a log"))
+    }
+
+    fn sync(&self) -> BoxFuture<'_, Result<(), AdapterError>> {
+        // Every batch is synced before it is answered.
+        Box::pin(std::future::ready(Ok(())))
+    }
+}
+
+fn connect(path: &Path) -> rusqlite::Result<Connection> {
+    let connection = Connection::open(path)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    Ok(connection)
+}
+
+fn stored_revision(connection: &Connection) -> rusqlite::Result<Revision> {
+    let mut select = connection.prepare_cached("SELECT revision FROM prkdb_revision")?;
+    select.query_row([], |row| row.get(0)).map(i64::cast_unsigned)
+}
+
+struct SqliteEngine(Connection);
+
+impl SqliteEngine {
+    fn write(&self, group: &Group, revision: Revision) -> rusqlite::Result<()> {
+        let mut put = self.0.prepare_cached("INSERT OR REPLACE INTO prkdb_keys VALUES (?, ?)")?;
+        let mut delete = self.0.prepare_cached("DELETE FROM prkdb_keys WHERE key = ?")?;
+        for (key, value) in group {
+            match value {
+                Some(value) => put.execute([&**key, &**value])?,
+                None => delete.execute([&**key])?,
+            };
+        }
+        let advance = "UPDATE prkdb_revision SET revision = ?1 WHERE revision <> ?1";
+        self.0.prepare_cached(advance)?.execute([revision.cast_signed()])?;
+        self.0.execute_batch("COMMIT")
+    }
+
+    /// Releases the file's lock after an error.
+    fn abort(&self, error: rusqlite::Error) -> AdapterError {
+        drop(self.0.execute_batch("ROLLBACK"));
+        if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy) {
+            let message =
+                format!("another process has locked the SQLite file for {BUSY_TIMEOUT:?}");
+            return AdapterError::Refused { code: ErrorCode::Locked, message };
+        }
+        failed(error)
+    }
+}
+
+impl Engine for SqliteEngine {
+    fn begin(&mut self) -> Result<Revision, AdapterError> {
+        let begun = self.0.execute_batch("BEGIN IMMEDIATE");
+        begun.and_then(|()| stored_revision(&self.0)).map_err(|error| self.abort(error))
+    }
+
+    fn commit(&mut self, group: Group, revision: Revision) -> Result<(), AdapterError> {
+        self.write(&group, revision).map_err(|error| self.abort(error))
+    }
+}
