@@ -1,0 +1,39 @@
+"""The librdkafka worker of test_failover.py: worker.py BOOTSTRAP TOPIC."""
+
+import os
+import select
+import sys
+import threading
+
+from confluent_kafka import Consumer, Producer
+
+CONFIG = {"bootstrap.servers": sys.argv[1], "reconnect.backoff.max.ms": 500, "log_level": 2}
+TOPIC = sys.argv[2]
+
+
+def say(line):
+    os.write(1, f"{line}\n".encode())
+
+
+def consume():
+    group = {"group.id": TOPIC, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 200, "heartbeat.interval.ms": 500}
+    consumer = Consumer(CONFIG | group)
+    consumer.subscribe([TOPIC])
+    while True:
+        one = consumer.poll()
+        say(f"error {one.error()}" if one.error() else f"read {one.partition()} {one.offset()} {int(one.value())}")
+
+
+def delivered(error, message):
+    say(f"failed {error}" if error else f"acked {int(message.value())}")
+
+
+for _ in range(2):
+    threading.Thread(target=consume).start()
+producer, count = Producer(CONFIG | {"enable.idempotence": True}), 0
+while not select.select([sys.stdin], [], [], 0.01)[0]:
+    producer.produce(TOPIC, str(count), partition=count % 3, on_delivery=delivered)
+    producer.poll(0)
+    count += 1
+producer.flush()
+say(f"sent {count}")

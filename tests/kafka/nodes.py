@@ -1,0 +1,121 @@
+"""Nodes with a Kafka listener, and librdkafka clients for them."""
+
+import json
+import os
+import random
+import socket
+import subprocess
+import time
+
+from confluent_kafka import Consumer, Producer
+from confluent_kafka.admin import AdminClient, NewTopic
+
+PRKDB = os.environ["PRKDB"]
+PATIENCE = 120
+
+
+def until(what, look):
+    """Returns the first true result of `look`."""
+    end = time.monotonic() + PATIENCE
+    while not (found := look()):
+        assert time.monotonic() < end, f"never happened: {what}"
+        time.sleep(0.02)
+    return found
+
+
+def run(*command, code=0, **options):
+    """Returns stdout, or stderr if the command is expected to fail."""
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, **options)
+    assert code in (None, done.returncode), f"{command}: {done.returncode}\n{done.stdout}\n{done.stderr}"
+    return done.stderr if code else done.stdout
+
+
+def result(futures):
+    """Waits for the one result of an admin call."""
+    (future,) = futures.values()
+    return future.result(PATIENCE)
+
+
+def free_addresses():
+    """Yields ports below the ephemeral range, which no client takes while their node restarts."""
+    for port in random.sample(range(20000, 32000), 1000):
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        yield f"127.0.0.1:{port}"
+
+
+class Cluster:
+    def __init__(self, home, count, options):
+        free = free_addresses()
+        self.home, self.options, self.processes, self.consumers = home, options, {}, []
+        self.grpc = {node: next(free) for node in range(1, count + 1)}
+        self.kafka = {node: next(free) for node in self.grpc}
+        self.bootstrap = ",".join(self.kafka.values())
+        self.config = {"bootstrap.servers": self.bootstrap}
+        self.environment = {**os.environ, "HOME": str(home), "PRKDB_SERVER": ",".join(self.grpc.values())}
+        self._admin = None
+
+    def start(self, *nodes, kafka=True):
+        for node in nodes:
+            peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
+            (self.home / f"ready{node}").unlink(missing_ok=True)
+            command = [PRKDB, "serve", f"--node-id={node}", f"--listen={self.grpc[node]}", "--http=none", *self.options]
+            command += [f"--peers={peers}", f"--data-dir=node{node}", f"--ready-file=ready{node}"]
+            command += [f"--kafka={self.kafka[node]}"] if kafka else []
+            self.processes[node] = subprocess.Popen([*command, "--log-level=error,prkdb::kafka=warn"], cwd=self.home)
+        for node in nodes:
+            until(f"node {node} is ready", (self.home / f"ready{node}").exists)
+
+    def kill(self, *nodes):
+        for node in nodes:
+            self.processes[node].kill()
+            self.processes.pop(node).wait()
+
+    def stop(self):
+        try:
+            for consumer in self.consumers:
+                consumer.close()
+        finally:
+            self._admin = None
+            self.kill(*self.processes)
+
+    def prkdb(self, line, **options):
+        return run(PRKDB, *line.split(), "--timeout=60s", env=self.environment, cwd=self.home, **options)
+
+    def rows(self, line):
+        return [json.loads(row) for row in self.prkdb(f"{line} -o ndjson").splitlines()]
+
+    @property
+    def admin(self):
+        if self._admin is None:
+            self._admin = AdminClient(self.config)
+        return self._admin
+
+    def create(self, topic, partitions=1, config=None):
+        result(self.admin.create_topics([NewTopic(topic, partitions, config=config or {})]))
+
+    def produce(self, topic, records, config=None):
+        """Returns the errors of the records that were refused."""
+        errors = []
+        producer = Producer(self.config | (config or {}))
+        for record in records:
+            producer.produce(topic, on_delivery=lambda error, _: error and errors.append(error), **record)
+        assert producer.flush(PATIENCE) == 0
+        return errors
+
+    def member(self, topic, config=None):
+        """Returns a member of the group `g`."""
+        usual = {"group.id": "g", "auto.offset.reset": "earliest", "enable.auto.commit": False, "heartbeat.interval.ms": 200}
+        consumer = Consumer(self.config | usual | (config or {}))
+        consumer.subscribe([topic])
+        self.consumers.append(consumer)
+        return consumer
+
+
+def read(consumer, count):
+    messages = consumer.consume(count, PATIENCE)
+    assert [message.error() for message in messages] == [None] * count
+    return messages

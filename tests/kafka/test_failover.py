@@ -1,0 +1,81 @@
+"""An idempotent producer and a group of two in each client, while leaders are killed. PRKDB_KAFKA_KILLS sets how often.
+
+A worker produces 0, 1, 2, ... until a line arrives on stdin. It prints `acked N`, `failed WHY`, `sent COUNT`, and
+`read PARTITION OFFSET N`.
+"""
+
+import collections
+import os
+import subprocess
+import threading
+from pathlib import Path
+
+from nodes import until
+
+CLIENTS = Path(__file__).parent / "clients"
+WORKERS = {
+    "librdkafka": ["python", CLIENTS / "worker.py"],
+    "java": ["java", CLIENTS / "Worker.java"],
+    "franz-go": ["franz-worker"],
+}
+KILLS = int(os.environ.get("PRKDB_KAFKA_KILLS", "3"))
+
+
+class Worker:
+    def __init__(self, cluster, name):
+        self.cluster, self.name, self.lines = cluster, name, collections.defaultdict(list)
+        cluster.prkdb(f"collection create {name} --no-index --partitions 3")
+        command = [*WORKERS[name], cluster.bootstrap, name]
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        threading.Thread(target=self.listen, daemon=True).start()
+
+    def listen(self):
+        for line in self.process.stdout:
+            kind, _, rest = line.strip().partition(" ")
+            self.lines[kind].append(rest)
+
+    def has_settled(self):
+        shown = self.cluster.prkdb(f"consumer describe {self.name} --no-headers --columns current", code=None).split()
+        has_commits = len(shown) == 3 and all(offset.isdigit() and offset != "0" for offset in shown)
+        return has_commits and len(self.cluster.rows(f"consumer members {self.name}")) == 2
+
+    def read(self):
+        return {int(line.split()[2]) for line in self.lines["read"]}
+
+    def wait_for_progress(self):
+        goal = set(range(len(self.lines["acked"]) + 30))
+        until(f"{self.name} continues", lambda: self.lines["failed"] or self.read() >= goal)
+        assert not self.lines["failed"]
+
+    def check(self, settled_at):
+        print(file=self.process.stdin, flush=True)
+        count = int(until(f"{self.name} flushes", lambda: self.lines["sent"])[0])
+        until(f"{self.name} reads everything", lambda: self.lines["failed"] or len(self.read()) == count)
+        assert (self.lines["failed"], len(self.lines["acked"])) == ([], count)
+        stored = self.cluster.rows(f"consume {self.name} --exit-at-end")
+        # Record N goes to partition N % 3: a loss, a double or another order would shift the offsets.
+        assert sorted((int(row["value"]), row["offset"]) for row in stored) == [(number, number // 3) for number in range(count)]
+        later = self.lines["read"][settled_at:]
+        assert not [line for line in later if line.split()[1] == "0"], "read from the beginning again"
+        print(f"{self.name}: {count} records through {KILLS} kills, {len(later) - len(set(later))} read twice")
+
+
+def test_nothing_is_lost_doubled_or_read_from_the_beginning(start, request):
+    cluster = start(3, "--shards=3")
+    until("leaders on every node", lambda: cluster.prkdb("rebalance --wait -o json", code=None))
+    workers = []
+    for name in WORKERS:
+        workers.append(Worker(cluster, name))
+        request.addfinalizer(workers[-1].process.kill)
+    for worker in workers:
+        until(f"{worker.name} has two members and commits", worker.has_settled)
+        worker.wait_for_progress()
+    settled_at = [len(worker.lines["read"]) for worker in workers]
+    for kill in range(KILLS):
+        leader = until("a leader", lambda shard=1 + kill % 3: cluster.rows("shard list")[shard]["leader"])
+        cluster.kill(leader)
+        for worker in workers:
+            worker.wait_for_progress()
+        cluster.start(leader)
+    for worker, lines in zip(workers, settled_at, strict=True):
+        worker.check(lines)

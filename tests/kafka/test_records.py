@@ -1,0 +1,65 @@
+"""Records pass between Kafka clients and PrkDB's own."""
+
+import os
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import OffsetSpec
+from nodes import PATIENCE, read, result, until
+
+CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
+
+
+def test_each_side_reads_every_codec_of_the_other(node):
+    node.create("t")
+    for codec in CODECS:
+        assert not node.produce("t", [{"value": codec * 50}] * 20, {"compression.type": codec, "enable.idempotence": True})
+        node.prkdb(f"produce t - --format lines --compression {codec}", input=f"{codec * 50}\n" * 20)
+    expected = [codec * 50 for codec in CODECS for _ in range(40)]
+    assert [row["value"] for row in node.rows("consume t --exit-at-end")] == expected
+    member = node.member("t", {"check.crcs": True, "max.partition.fetch.bytes": 10})
+    assert [message.value().decode() for message in read(member, 200)] == expected
+
+
+def test_offsets_by_time_and_after_a_deletion(node):
+    node.create("t")
+    node.produce("t", [{"value": "x", "timestamp": time} for time in (10, 30, 90, 20, 90)])
+    assert result(node.admin.delete_records([TopicPartition("t", 0, 1)])).low_watermark == 1
+    specs = [OffsetSpec.earliest(), OffsetSpec.latest(), OffsetSpec.max_timestamp(), *map(OffsetSpec.for_timestamp, (31, 91))]
+    assert [result(node.admin.list_offsets({TopicPartition("t", 0): spec})).offset for spec in specs] == [1, 5, 2, 2, -1]
+
+
+def test_a_key_stays_in_the_partition_that_its_producer_chose(node):
+    node.create("t", 3, {"cleanup.policy": "compact"})
+    assert not node.produce("t", [{"key": f"k{n % 6}", "value": str(n), "partition": 2} for n in range(6000)], {"linger.ms": 500})
+    for number in range(6):
+        assert node.prkdb(f"get -c t k{number}").strip() == str(5994 + number)
+        node.prkdb([f"put -c t k{number} new", f"delete -c t k{number}", f"expire -c t k{number} --in 1h"][number % 3])
+    assert [row["partition"] for row in node.rows("consume t --exit-at-end")] == [2] * 6006
+    assert [error.code() for error in node.produce("t", [{"value": "no key"}])] == [KafkaError.INVALID_RECORD]
+
+
+def test_a_collection_takes_any_partition_after_it_was_told_to(node):
+    records = [{"key": f"k{number}", "value": "v", "partition": 0} for number in range(20)]
+    assert {error.code() for error in node.produce("default", records)} == {KafkaError.INVALID_RECORD}
+    node.prkdb("collection alter default --partitioner client")
+    assert '"client"' in node.prkdb("collection describe default -o json")
+    assert not node.produce("default", [*records, {"key": "", "value": "an event"}])
+    assert node.prkdb("scan --count").strip() == "20"
+
+
+def test_a_consumer_reaches_the_end_of_a_partition_that_compaction_has_emptied(start):
+    node = start(1, "--segment-bytes=2MiB", "--checkpoint-bytes=1MiB")
+    node.create("t", 2, {"cleanup.policy": "compact"})
+    for partition in (0, 1):
+        node.produce("t", [{"key": "k", "value": os.urandom(500_000), "partition": partition}] * 20)
+    until("compaction", lambda: node.prkdb("snapshot create") and not node.prkdb("consume t --partition 0 --exit-at-end -f %o"))
+    member = node.member("t", {"enable.partition.eof": True, "check.crcs": True})
+    (end,) = until("the end", lambda: [one for one in member.consume(1, 0.1) if one.partition() == 0])
+    assert (end.error().code(), end.offset()) == (KafkaError._PARTITION_EOF, 20)
+
+
+def test_transactions_are_refused_for_good(node):
+    with pytest.raises(KafkaException) as refusal:
+        Producer(node.config | {"transactional.id": "x"}).init_transactions(PATIENCE)
+    assert refusal.value.args[0].code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED

@@ -1,0 +1,58 @@
+"""What client libraries hide: repeats, the order of answers, and bad requests."""
+
+import socket
+import struct
+
+import pytest
+from aiokafka.record.default_records import DefaultRecordBatchBuilder
+from nodes import PATIENCE
+
+
+def request(key, version, number, body):
+    return struct.pack(">ihhih", 10 + len(body), key, version, number, -1) + body
+
+
+def batch(producer, epoch, sequence, time=1):
+    builder = DefaultRecordBatchBuilder(2, 0, False, producer, epoch, sequence, 1 << 20)
+    builder.append(0, time, None, b"value", [])
+    return bytes(builder.build())
+
+
+def exchange(node, data):
+    """Sends bytes, and returns the answers until the node closes the connection."""
+    with socket.create_connection(tuple(node.bootstrap.split(":")), PATIENCE) as connection:
+        connection.sendall(data)
+        connection.shutdown(socket.SHUT_WR)
+        stream, answers = connection.makefile("rb"), []
+        while length := stream.read(4):
+            answers.append(stream.read(int.from_bytes(length)))
+        return answers
+
+
+def test_batches_of_a_connection_are_judged_and_answered_in_order(node):
+    node.create("t")
+    cases = [
+        (batch(7, 0, 0), 0, 0),
+        (batch(7, 0, 0, time=2), 0, 0),  # KafkaJS encodes a repeat anew.
+        (batch(7, 0, 5), 45, -1),
+        (batch(7, 1, 0), 0, 1),
+        (batch(7, 0, 1), 47, -1),
+        (batch(8, 0, 3), 59, -1),
+        (batch(-1, 0, 0), 0, 2),  # A sequence without a producer.
+        (batch(-1, 0, 0).replace(b"value", b"Value"), 2, -1),
+        *((batch(9, 0, number), 0, 3 + number) for number in range(100)),
+    ]
+    head = struct.pack(">hhiih1sii", -1, -1, 60_000, 1, 1, b"t", 1, 0)
+    sent = b"".join(request(0, 3, number, head + len(data).to_bytes(4) + data) for number, (data, *_) in enumerate(cases))
+    answers = [struct.unpack_from(">i15xhq", answer) for answer in exchange(node, sent)]
+    assert answers == [(number, error, offset) for number, (_, error, offset) in enumerate(cases)]
+    assert len(node.rows("consume t --exit-at-end")) == 103
+
+
+@pytest.mark.parametrize(
+    "bad", [b"GET / HTTP/1.1\r\n\r\n", b"\xff" * 4, bytes(4), request(999, 0, 1, b""), request(3, 1, 1, b"\x7f\xff\xff\xff")]
+)
+def test_a_bad_request_closes_its_connection_after_the_answers_before_it(node, bad):
+    from_the_future = request(18, 99, 5, b"")
+    assert [answer[:6] for answer in exchange(node, from_the_future + bad + from_the_future)] == [struct.pack(">ih", 5, 35)]
+    node.prkdb("put k v")
