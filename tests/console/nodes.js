@@ -1,0 +1,41 @@
+// Starts nodes for a test, and runs commands against them.
+
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { promisify } from "node:util";
+
+export const run = promisify(execFile);
+const binary = process.env.PRKDB_BIN;
+
+/** Starts a node that ends with the test `t`. With `secured`, commands act as the admin. */
+export async function start(t, { secured = false, args = [], http = "127.0.0.1:0" } = {}) {
+  const cwd = mkdtempSync(join(tmpdir(), "prkdb-http-"));
+  const env = { HOME: cwd, ...(secured && { PRKDB_CLUSTER_KEY: "cluster.key" }) };
+  async function prkdb(line, input = "") {
+    const running = run(binary, Array.isArray(line) ? line : line.split(" "), { cwd, env, maxBuffer: 2 ** 28 });
+    running.child.stdin.on("error", () => {}).end(input);
+    return (await running).stdout.trim();
+  }
+  if (secured) await prkdb("auth init");
+  const serve = ["serve", "--listen", "127.0.0.1:0", "--http", http, "--data-dir", "data", "--log-level", "error", ...args];
+  const child = spawn(binary, serve, { cwd, env, stdio: ["ignore", "pipe", "inherit"] });
+  const ended = once(child, "exit");
+  const stop = async (signal = "SIGKILL") => (child.kill(signal), (await ended)[0]);
+  t.after(() => stop().then(() => rmSync(cwd, { recursive: true })));
+  const [ready] = await Promise.race([once(createInterface(child.stdout), "line"), ended]);
+  const [, grpc, port] = /grpc=(\S+) http=\S+:(\d+)/.exec(ready);
+  env.PRKDB_SERVER = grpc;
+  const url = `http://127.0.0.1:${port}`;
+  const api = (path, options) => fetch(`${url}/v1/${path}`, options);
+  const json = async (path, options) => (await api(path, options)).json();
+  const append = (path, records) => api(`collections/${path}`, {
+    method: "POST",
+    headers: { "Content-Type": "application/x-ndjson" },
+    body: records.map((record) => JSON.stringify(record)).join("\n"),
+  });
+  return { url, grpc, cwd, prkdb, api, json, append, stop };
+}

@@ -1,0 +1,142 @@
+// The HTTP API, through clients that are not ours. `scripts/http-check.sh` runs it.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { connect } from "node:net";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { run, start } from "../console/nodes.js";
+
+const EVENTS = { Accept: "text/event-stream" };
+const numbered = (count, from = 0) => Array.from({ length: count }, (_, n) => ({ key: `k${from + n}`, value: `${from + n}` }));
+const passes = (running) => running.catch((error) => assert.fail(error.stdout + error.stderr));
+
+/** Reads so many events, and leaves the stream. */
+async function events(response, count) {
+  let text = "";
+  const blocks = () => text.split("\n\n").slice(0, -1).filter((block) => block.includes("data: "));
+  for await (const chunk of response.body.pipeThrough(new TextDecoderStream())) {
+    text += chunk;
+    if (blocks().length >= count) break;
+  }
+  const field = (block, name) => new RegExp(`^${name}: (.*)$`, "m").exec(block)?.[1];
+  return blocks().slice(0, count).map((block) => ({ id: field(block, "id"), event: field(block, "event"), ...JSON.parse(field(block, "data")) }));
+}
+
+test("a follower answers every request of requests.jsonl, and goes on when the leader dies", async (t) => {
+  const leader = await start(t);
+  const node = await start(t, { args: ["--join", leader.grpc] });
+  await start(t, { args: ["--join", leader.grpc] });
+  t.diagnostic((await passes(run("python3", [join(import.meta.dirname, "run.py"), node.url]))).stdout.trim());
+  const stream = await node.api("collections/default/records", { headers: EVENTS });
+  assert.equal((await node.append("default/records", numbered(10))).status, 200);
+  await leader.stop();
+  assert.equal((await node.append("default/records", numbered(10, 10))).status, 200);
+  assert.equal(new Set((await events(stream, 20)).map((event) => event.value)).size, 20);
+});
+
+test("schemathesis finds no answer that the description does not allow", async (t) => {
+  const node = await start(t);
+  const config = join(import.meta.dirname, "schemathesis.toml");
+  const { stdout } = await passes(run("schemathesis", ["--config-file", config, "run", `${node.url}/v1/openapi.json`], { cwd: node.cwd }));
+  t.diagnostic(/\d+ generated.*/.exec(stdout)?.[0] ?? stdout);
+});
+
+test("documents are those of the command line", async (t) => {
+  const node = await start(t);
+  await node.append("c/records?create=1", [...numbered(3), { key_b64: "/w==", value_b64: "/g==", headers: [["h", "1"]] }]);
+  await node.prkdb("consume c --group g --exit-at-end");
+  for (const [path, line] of [
+    ["collections", "collection list"],
+    ["collections/c", "collection describe c"],
+    ["collections/c/keys?ints=string", "scan -c c --json-int-strings"],
+    ["collections/c/keys/k1", "get -c c k1 --with-meta"],
+    ["collections/c/records", "consume c --exit-at-end"],
+    ["groups", "consumer list"],
+    ["groups/g", "consumer describe g"],
+  ]) {
+    const { next, members, ...document } = await node.json(path, { headers: { Accept: "application/json" } });
+    assert.deepEqual(document, JSON.parse(await node.prkdb(`${line} -o json`)), path);
+  }
+});
+
+test("pages and streams go on without a gap or a repeat", async (t) => {
+  const node = await start(t);
+  await node.append("default/records", numbered(50));
+  const all = numbered(50).map((record) => record.key).sort();
+  for (const query of ["records?", "keys?", "keys?reverse&prefix=k&"]) {
+    const keys = [];
+    for (let page = { next: "" }; page.next !== undefined && page.items?.length !== 0; ) {
+      page = await node.json(`collections/default/${query}limit=7&after=${page.next}`);
+      keys.push(...page.items.map((item) => item.key));
+    }
+    assert.deepEqual(keys.sort(), all, query);
+  }
+  for (const path of ["records", "keys"]) {
+    const seen = [];
+    while (seen.length < 50) {
+      const headers = { ...EVENTS, "Last-Event-ID": seen.at(-1)?.id ?? "" };
+      seen.push(...(await events(await node.api(`collections/default/${path}`, { headers }), 10)));
+    }
+    assert.deepEqual(seen.map((event) => event.key).sort(), all, path);
+  }
+  const { next } = await node.json("collections/default/records?from=latest");
+  const waiting = node.json(`collections/default/records?after=${next}&wait=50s`);
+  const watching = await node.api("collections/default/keys?prefix=k49", { headers: EVENTS });
+  await node.prkdb("delete k49");
+  assert.deepEqual((await waiting).items.map((item) => item.key), ["k49"]);
+  assert.deepEqual((await events(watching, 2)).map((event) => event.event), ["put", "delete"]);
+});
+
+test("a bad line appends nothing, and a collection that was made again takes records", async (t) => {
+  const node = await start(t);
+  for (const [bad, status] of [[{ key: "", value: "v" }, 400], [{ value: "x".repeat(2 ** 20 + 1) }, 413], [{ value: "v", partition: 9 }, 404]]) {
+    const response = await node.append("c/records?create=3", [...numbered(9), bad]);
+    assert.equal(response.status, status);
+    assert.match((await response.json()).error.message, /^line 10: /);
+  }
+  assert.deepEqual((await node.json("collections/c/records")).items, []);
+  await node.append("c/records", numbered(9));
+  await node.prkdb("collection drop c --confirm c");
+  await node.prkdb("collection create c --partitions 5");
+  assert.equal((await node.append("c/records", numbered(20))).status, 200);
+  assert.equal((await node.json("collections/c/records")).items.length, 20);
+});
+
+test("limits are named, and silent connections end no stream", async (t) => {
+  const node = await start(t);
+  const open = () => node.api("collections/default/records", { headers: EVENTS });
+  const streams = await Promise.all(Array.from({ length: 64 }, open));
+  const refused = await open();
+  assert.equal(refused.status, 429);
+  assert.match((await refused.json()).error.message, /\(http-streams\)/);
+  for (let count = 0; count < 300; count++) {
+    await once(connect(new URL(node.url).port, "127.0.0.1").on("error", () => {}).unref(), "connect");
+  }
+  await node.prkdb("put k v");
+  assert.equal((await events(streams[0], 1))[0].value, "v");
+  assert.equal(await node.stop("SIGTERM"), 0);
+});
+
+test("each caller has their own rights, in open streams too", async (t) => {
+  const node = await start(t, { secured: true });
+  const user = async (name, role) => ({ Authorization: `Bearer ${await node.prkdb(`user create ${name} --role ${role}`)}` });
+  const [writer, reader] = [await user("w", "writer:default"), await user("r", "reader:default")];
+  for (const [headers, status] of [[writer, 200], [reader, 403], [{}, 401]]) {
+    for (const [method, path] of [["PUT", "keys/k"], ["POST", "records"]]) {
+      assert.equal((await node.api(`collections/default/${path}`, { method, headers, body: "v" })).status, status, path);
+    }
+  }
+  assert.equal((await node.api("history", { headers: writer })).status, 403);
+  const paths = ["records?from=latest", "keys?prefix=none"];
+  const streams = await Promise.all(paths.map((path) => node.api(`collections/default/${path}`, { headers: { ...reader, ...EVENTS } })));
+  await node.api("session", { method: "DELETE", headers: reader });
+  for (const stream of streams) assert.equal((await events(stream, 1))[0].error.code, "unauthenticated");
+});
+
+test("an address that was opened for metrics serves no data", async (t) => {
+  const node = await start(t, { http: "0.0.0.0:0", args: ["--allow-insecure"] });
+  assert.equal((await fetch(`${node.url}/metrics`)).status, 200);
+  assert.equal((await node.json("collections")).error.hint, "prkdb serve --http-api on");
+});
