@@ -1,0 +1,168 @@
+#!/usr/bin/env python3
+"""Runs Prometheus with the files of docker/ on three secured nodes under load; see monitoring-check.sh."""
+
+import contextlib
+import json
+import math
+import os
+import re
+import shlex
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.parse
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import top_check
+
+PROJECT = Path(__file__).resolve().parent.parent
+RECORDS_PER_SECOND = 1000
+PATIENCE_SECONDS = 90
+
+
+def wait_until_none(problem: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> float:
+    """Waits until a function reports no problem, and returns how long that took."""
+    begun = time.monotonic()
+    while True:
+        try:
+            found = problem()
+        except OSError as error:
+            found = error
+        if not found:
+            return time.monotonic() - begun
+        if time.monotonic() - begun > seconds:
+            sys.exit(f"FAILED after {seconds} s: {found}")
+        time.sleep(0.5)
+
+
+class Rig(contextlib.ExitStack):
+    """Nodes, their load and Prometheus. All of them end with the `with` block."""
+
+    def __init__(self, binary: str) -> None:
+        super().__init__()
+        self.binary = binary
+        self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.grpc = [self.reserve_address() for _ in range(3)]
+        self.http = [self.reserve_address() for _ in range(3)]
+        self.prometheus = self.reserve_address()
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.home), "PRKDB_SERVER": ",".join(self.grpc)}
+
+    def reserve_address(self) -> str:
+        """Binds a free port without listening: a server can still take it, and an outgoing connection cannot."""
+        holder = self.enter_context(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{holder.getsockname()[1]}"
+
+    def run(self, line: str) -> str:
+        """Runs a prkdb command, and returns its output."""
+        command = [self.binary, "--timeout=60s", *shlex.split(line)]
+        return subprocess.check_output(command, cwd=self.home, env=self.environment, text=True)
+
+    def start(self, program: str, line: str) -> subprocess.Popen[bytes]:
+        """Starts a program in the background."""
+        process = subprocess.Popen([program, *line.split()], cwd=self.home, env=self.environment, stdout=subprocess.DEVNULL)
+        self.callback(process.wait)
+        self.callback(process.kill)
+        return process
+
+    def start_nodes(self) -> list[subprocess.Popen[bytes]]:
+        """Starts a cluster with a key, so that certificates and the monitor's token are checked too."""
+        self.run("auth init")
+        self.environment["PRKDB_CLUSTER_KEY"] = str(self.home / "cluster.key")
+        nodes = []
+        for node, (grpc, http) in enumerate(zip(self.grpc, self.http, strict=True), 1):
+            peers = ",".join(f"{other}={address}" for other, address in enumerate(self.grpc, 1) if other != node)
+            line = f"serve --node-id {node} --listen {grpc} --http {http} --peers {peers} --data-dir node{node}"
+            nodes.append(self.start(self.binary, f"{line} --ready-file ready{node} --log-level error"))
+        wait_until_none(lambda: len(list(self.home.glob("ready?"))) < 3 and "the nodes are not ready")
+        return nodes
+
+    def start_load(self) -> None:
+        """Starts a producer and a consumer group."""
+        (self.home / "events.log").write_text("door opened\n" * RECORDS_PER_SECOND * 600)
+        self.run("collection create events --no-index")
+        self.start(self.binary, f"produce events events.log --rate {RECORDS_PER_SECOND} --batch-size 50 --timeout 10m -q")
+        self.start(self.binary, "consume events --group billing -q")
+
+    def start_prometheus(self) -> None:
+        """Starts Prometheus with the project's configuration, its lines for users enabled and a shorter interval."""
+        configuration = (PROJECT / "docker/prometheus.yml").read_text().replace("interval: 5s", "interval: 2s")
+        (self.home / "prometheus.yml").write_text(re.sub(r"# (?=\w+: )", "", configuration))
+        (self.home / "targets.yml").write_text(json.dumps([{"targets": self.http}]))
+        (self.home / "monitor.token").write_text(self.run("user create prometheus --role monitor"))
+        (self.home / "ca.pem").write_text(self.run("auth ca"))
+        shutil.copy(PROJECT / "docker/alerts.yml", self.home)
+        paths = f"--config.file={self.home}/prometheus.yml --storage.tsdb.path=tsdb"
+        self.start("prometheus", f"{paths} --web.listen-address={self.prometheus} --log.level=error")
+
+    def ask(self, path: str, **parameters: str) -> dict[str, Any]:
+        """Calls the API of Prometheus."""
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://{self.prometheus}/api/v1/{path}?{urllib.parse.urlencode(parameters)}", timeout=30) as answer:
+            return dict(json.load(answer)["data"])
+
+    def has_values(self, expression: str) -> bool:
+        """Returns whether an expression has series, all with finite values."""
+        series = self.ask("query", query=expression)["result"]
+        return bool(series) and all(math.isfinite(float(one["value"][1])) for one in series)
+
+
+def panel_expressions() -> list[str]:
+    """Returns the expressions of all panels, with values for Grafana's variables."""
+    boards = [json.loads(path.read_text()) for path in (PROJECT / "docker/grafana").glob("*.json")]
+    found = [target["expr"] for board in boards for panel in board["panels"] for target in panel["targets"]]
+    return [it.replace("$job", "prkdb").replace("$instance", ".*").replace("$__rate_interval", "1m") for it in found]
+
+
+def check_expressions(rig: Rig) -> None:
+    """Checks that every panel and rule has values, uses documented metrics, and names a command that exists."""
+    wait_until_none(lambda: not rig.has_values("sum(up) == 3") and rig.ask("targets"))
+    rules = [rule for group in rig.ask("rules")["groups"] for rule in group["rules"]]
+    # With `bool`, the comparison of an alert has a value while all is well.
+    expressions = panel_expressions() + [re.sub(r" ([<>]=?|==) ", r" \1 bool ", rule["query"]) for rule in rules]
+    reference = (PROJECT / "docs/reference/metrics.md").read_text()
+    for name in re.findall(r"\b((?:prkdb|process)_\w+?)(?:_total|_bucket)?\b", " ".join(expressions)):
+        assert f"| {name} |" in reference, f"{name} is not in the reference"
+    for runbook in {rule["annotations"]["runbook"] for rule in rules if rule["type"] == "alerting"}:
+        rig.run(runbook.removeprefix("prkdb") + " --help")
+
+    def empty() -> list[str]:
+        rig.run("put greeting hello")
+        rig.run("get greeting")
+        return [expression for expression in expressions if not rig.has_values(expression)]
+
+    wait_until_none(empty)
+    print(f"all {len(expressions)} expressions have values")
+
+
+def check_kill(rig: Rig, node: subprocess.Popen[bytes]) -> None:
+    """Checks that two alerts are pending soon after a node is killed, and not before."""
+    alerts = ['ALERTS{alertname="PrkdbNodeDown"}', 'ALERTS{alertname="PrkdbDegraded",code="node_down"}']
+    wait_until_none(lambda: [alert for alert in alerts if rig.has_values(alert)])
+    node.kill()
+    seconds = wait_until_none(lambda: [f"no {alert}" for alert in alerts if not rig.has_values(alert)])
+    print(f"a killed node is seen after {seconds:.1f} s")
+
+
+def main() -> None:
+    """Runs the checks."""
+    with Rig(str(Path(sys.argv[1]).resolve())) as rig:
+        nodes = rig.start_nodes()
+        rig.start_load()
+        rig.start_prometheus()
+        check_expressions(rig)
+        environment = {**rig.environment, "PRKDB_TOKEN_FILE": str(rig.home / "monitor.token")}
+        top_check.check_rate(rig.binary, environment, RECORDS_PER_SECOND)
+        check_kill(rig, nodes[2])
+        top_check.check_down(rig.binary, environment, node=3)
+
+
+if __name__ == "__main__":
+    main()
