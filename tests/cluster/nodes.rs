@@ -54,6 +54,11 @@ fn first_line(node: &mut Child) -> String {
     })
 }
 
+fn send_signal(process: u32, signal: &str) {
+    let status = Command::new("kill").args([format!("-{signal}"), process.to_string()]).status();
+    assert!(status.unwrap().success());
+}
+
 /// Runs a node that should refuse to start, and returns its output. Kills a node that starts.
 pub(crate) fn refused_start(serve: &mut Command) -> Output {
     let mut node = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -232,19 +237,20 @@ impl Cluster {
 
     /// Sends a signal to a node, such as `STOP`.
     pub(crate) fn signal(&self, node: usize, signal: &str) {
-        let id = self.pid(node);
-        let status = Command::new("kill").args([format!("-{signal}"), id.to_string()]).status();
-        assert!(status.unwrap().success());
+        send_signal(self.pid(node), signal);
     }
 
     /// Waits for the end of a node that was asked to stop; returns its exit code.
     pub(crate) fn ended(&mut self, node: usize) -> Option<i32> {
-        let (process, began) = (self.nodes.get_mut(node).unwrap(), Instant::now());
-        while process.as_mut().unwrap().try_wait().unwrap().is_none() {
-            assert!(began.elapsed() < PATIENCE, "node {} does not end", node + 1);
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        process.take().unwrap().wait().unwrap().code()
+        let mut process = self.nodes.get_mut(node).unwrap().take().unwrap();
+        let id = process.id();
+        let (send, status) = std::sync::mpsc::channel();
+        std::thread::spawn(move || send.send(process.wait().unwrap()));
+        let Ok(status) = status.recv_timeout(PATIENCE) else {
+            send_signal(id, "KILL");
+            panic!("node {} does not end", node + 1);
+        };
+        status.code()
     }
 
     /// Waits until one of these nodes leads every shard; returns it.
