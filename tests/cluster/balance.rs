@@ -223,26 +223,23 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
 async fn a_leadership_that_is_handed_over_is_a_short_pause() {
     let cluster = Cluster::start(3);
     let client = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
-    let (stop, stopped) = tokio::sync::watch::channel(0_usize);
-    let writer = tokio::spawn(async move {
-        // The longest write of each handover.
-        let mut longest: BTreeMap<usize, std::time::Duration> = BTreeMap::new();
-        while *stopped.borrow() <= HANDOVERS {
-            let (began, round) = (Instant::now(), *stopped.borrow());
-            client.put(prkdb_client::Put::new("default", "k", "v")).await.unwrap();
-            let pause = longest.entry(round).or_default();
-            *pause = began.elapsed().max(*pause);
-        }
-        longest
-    });
+    let mut pauses = Vec::new();
     for round in 1..=HANDOVERS {
-        stop.send_replace(round);
         let to = (1 + round % 3).to_string();
-        let moved = cluster.prkdb(round % 3, &["leader", "transfer", "--to", &to]);
+        let mut transfer = cluster.client(round % 3, &["leader", "transfer", "--to", &to]);
+        let moving = tokio::task::spawn_blocking(move || transfer.output().unwrap());
+        // The last write begins after the handover, so that no write spans two of them.
+        let (mut longest, mut has_moved) = (std::time::Duration::ZERO, false);
+        while !has_moved {
+            has_moved = moving.is_finished();
+            let began = Instant::now();
+            client.put(prkdb_client::Put::new("default", "k", "v")).await.unwrap();
+            longest = longest.max(began.elapsed());
+        }
+        let moved = moving.await.unwrap();
         assert!(moved.status.success(), "{moved:?}");
+        pauses.push(longest);
     }
-    stop.send_replace(HANDOVERS + 1);
-    let mut pauses: Vec<_> = writer.await.unwrap().into_values().skip(1).collect();
     pauses.sort_unstable();
     let (half, most) = (pauses[pauses.len() / 2], pauses[pauses.len() - 1]);
     let figures =

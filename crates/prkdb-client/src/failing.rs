@@ -53,15 +53,16 @@ impl FailingServers {
     }
 
     /// As [`FailingServers::contains`], for a server that is said to lead: now and then one caller may try whether it
-    /// works again.
+    /// works again. A server that only knew no leader is not held back, since it may have been elected meanwhile.
     pub(crate) fn holds_back(&self, leader: &Endpoint) -> bool {
         let now = Instant::now();
         let mut known = self.known();
         let Some(failing) = known.get_mut(leader) else { return false };
+        let Some(next_try) = failing.next_try else { return false };
         if failing.until.is_none_or(|until| until <= now) {
             return false;
         }
-        if failing.next_try.is_some_and(|at| at <= now) {
+        if next_try <= now {
             failing.next_try = Some(now + TRY_EVERY);
             return false;
         }
@@ -151,6 +152,7 @@ mod tests {
         assert!(failing.contains(&one) && !failing.contains(&other));
         failing.leaderless(&other);
         assert!(failing.contains(&other));
+        assert!(!failing.holds_back(&other), "a new leader is asked at once");
         assert!(failing.holds_back(&one));
         tokio::time::advance(Duration::from_secs(2)).await;
         assert!(!failing.holds_back(&one), "one finds out whether it is back");
