@@ -33,16 +33,9 @@ impl LogClock {
     /// Returns the time, which is never before the one given before.
     pub fn now(&mut self, wall_ms: i64, monotonic: Duration) -> LogTime {
         let wall = i128::from(wall_ms) * NANOS;
-        let now = match self.last {
+        let now = match self.bounds(monotonic) {
             None => wall,
-            Some((last, then)) => {
-                let passed = monotonic.saturating_sub(then);
-                let slew = passed / SLEW;
-                let after = |span: Duration| {
-                    last.saturating_add(i128::try_from(span.as_nanos()).unwrap_or(i128::MAX))
-                };
-                wall.clamp(after(passed.saturating_sub(slew)), after(passed.saturating_add(slew)))
-            }
+            Some((earliest, latest)) => wall.clamp(earliest, latest),
         };
         self.last = Some((now, monotonic));
         // It is a time of the wall, or between two.
@@ -50,15 +43,27 @@ impl LogClock {
         LogTime { ms, clock_offset_ms: wall_ms.saturating_sub(ms) }
     }
 
+    /// Returns the earliest and the latest time that can follow the last one, in nanoseconds.
+    fn bounds(&self, monotonic: Duration) -> Option<(i128, i128)> {
+        let (last, then) = self.last?;
+        let passed = monotonic.saturating_sub(then);
+        let slew = passed / SLEW;
+        let after = |span: Duration| {
+            last.saturating_add(i128::try_from(span.as_nanos()).unwrap_or(i128::MAX))
+        };
+        Some((after(passed.saturating_sub(slew)), after(passed.saturating_add(slew))))
+    }
+
     /// Jumps to a time: nothing that the log has depends on how much time has passed.
     pub fn set(&mut self, wall_ms: i64, monotonic: Duration) {
         self.last = Some((i128::from(wall_ms) * NANOS, monotonic));
     }
 
-    /// Advances to a time that another replica just assigned. Earlier times are ignored.
+    /// Advances to a time that another replica assigned. A time that has passed is ignored: an entry may be
+    /// applied long after it was written.
     pub fn observe(&mut self, ms: i64, monotonic: Duration) {
         let seen = i128::from(ms) * NANOS;
-        if self.last.is_none_or(|(last, _)| last < seen) {
+        if self.bounds(monotonic).is_none_or(|(earliest, _)| earliest < seen) {
             self.last = Some((seen, monotonic));
         }
     }
@@ -120,5 +125,14 @@ mod tests {
         assert_eq!(clock.now(5 * HOUR + 10, at(10)).ms, 5 * HOUR + 10);
         clock.observe(6 * HOUR, at(20));
         assert_eq!(clock.now(5 * HOUR + 20, at(20)).ms, 6 * HOUR);
+    }
+
+    #[test]
+    fn an_entry_that_is_applied_late_does_not_set_the_time_back() {
+        let mut clock = LogClock::default();
+        clock.observe(HOUR, at(0));
+        // The leader died after this entry, and the next leader committed it.
+        clock.observe(HOUR + 500, at(2000));
+        assert_eq!(clock.now(HOUR + 2000, at(2000)).clock_offset_ms, 0);
     }
 }
