@@ -137,6 +137,11 @@ async fn a_damaged_old_record_keeps_another_node_away_and_ends_nobody() {
     second.kill().unwrap();
     second.wait().unwrap();
     assert!(put.status.success(), "{put:?}");
+    // The second node has all of shard 0. With a vote there, its end would leave that shard without a majority.
+    for command in [&["collection", "create", "later"][..], &["member", "remove", "2", "--yes"]] {
+        let output = cluster.prkdb(0, command);
+        assert!(output.status.success(), "{output:?}");
+    }
 }
 
 /// Two of three nodes are gone for good, and the third was restarted: it never serves again.

@@ -251,8 +251,9 @@ pub(in crate::node) async fn admit_candidates(node: Arc<Node>, stop: Cancellatio
                 // A replica that was alone has no name yet.
                 reached.insert(own, member);
             }
+            let caught_up = caught_up(&node, &reached, &mut goals);
             for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
-                if let Err(reason) = take_in(handle, &reached, &mut goals).await {
+                if let Err(reason) = take_in(handle, &reached, &caught_up).await {
                     // Another change is in progress, or the leader changed: it is tried again.
                     debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
                 }
@@ -338,11 +339,30 @@ async fn reached(node: &Node, candidates: Vec<Candidate>) -> BTreeMap<u64, Membe
 /// there. One that cannot be sent an entry never gets that far, and with a vote it would hold up every write.
 type Goals = BTreeMap<(u32, u64), u64>;
 
+/// Returns the replicas that have caught up in every shard. A vote in one shard alone would make the cluster depend on a
+/// node that is not ready, and that its operator may give up.
+fn caught_up(node: &Node, reached: &BTreeMap<u64, Member>, goals: &mut Goals) -> BTreeSet<u64> {
+    goals.retain(|(_, replica), _| reached.contains_key(replica));
+    let mut has_caught_up = |handle: &ShardHandle, replica: &Replica| {
+        handle.is_near(replica) && {
+            let goal = goals.entry((handle.number, replica.id));
+            replica.matched >= Some(*goal.or_insert(handle.group.last_index()))
+        }
+    };
+    let mut ids: BTreeSet<u64> = reached.keys().copied().collect();
+    for handle in node.shards() {
+        let mut replicas = handle.replicas();
+        replicas.retain(|replica| replica.is_voter || has_caught_up(handle, replica));
+        ids.retain(|id| replicas.iter().any(|replica| replica.id == *id));
+    }
+    ids
+}
+
 /// Takes the next step with a shard's replicas.
 async fn take_in(
     handle: &ShardHandle,
     reached: &BTreeMap<u64, Member>,
-    goals: &mut Goals,
+    caught_up: &BTreeSet<u64>,
 ) -> Result<(), String> {
     let replicas = handle.replicas();
     let is_new = |id: &u64| replicas.iter().all(|replica| replica.id != *id);
@@ -364,24 +384,16 @@ async fn take_in(
         return handle.group.rename(moved).await;
     }
     let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-    let last = handle.group.last_index();
-    let mut has_its_goal = |replica: &&Replica| {
-        let goal = goals.entry((handle.number, replica.id)).or_insert(last);
-        replica.matched.is_some_and(|matched| matched >= *goal)
-    };
     let ready: BTreeSet<u64> = replicas
         .iter()
         .filter(|replica| !replica.is_voter && !replica.member.is_standby)
-        .filter(|replica| reached.contains_key(&replica.id))
-        .filter(|replica| handle.is_near(replica))
-        .filter(&mut has_its_goal)
+        .filter(|replica| caught_up.contains(&replica.id))
         .take(VOTERS_MAX.saturating_sub(voters))
         .map(|replica| replica.id)
         .collect();
     if ready.is_empty() {
         return Ok(());
     }
-    goals.retain(|(shard, replica), _| *shard != handle.number || !ready.contains(replica));
     info!(shard = handle.number, replicas = ready.len(), "replicas get a vote");
     handle.group.add_voters(ready).await
 }

@@ -1,4 +1,4 @@
-//! Authentication: from a credential to a principal, forevery protocol.
+//! Authentication: from a credential to a principal, for every protocol.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
