@@ -34,10 +34,15 @@ async fn sink() -> anyhow::Result<()> {
 
     // In a service it runs beside the rest. A record that expires goes from the table, too.
     let running = tokio::spawn(async move { reports.run().await });
-    let short = Order { id: 2, customer: 5, total: 4.0 };
-    db.put_with_ttl(&short, Duration::from_secs(5)).await?;
+    let order = Order { id: 2, customer: 5, total: 4.0 };
     let begun = Instant::now();
+    // The record gets its time to live once it is in the table: a slow sink could miss a short life.
     for is_there in [true, false] {
+        if is_there {
+            db.put(&order).await?;
+        } else {
+            db.put_with_ttl(&order, Duration::from_millis(200)).await?;
+        }
         while sql.exists::<Order>(&2).await? != is_there {
             assert!(begun.elapsed() < Duration::from_secs(90), "waited for {is_there}");
             assert!(!running.is_finished(), "the sink has ended");
