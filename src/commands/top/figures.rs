@@ -182,7 +182,7 @@ impl Figures {
             summary: format!("{cluster_id:.8}  {}  {} node{plural}", state.name(), asked.len()),
             totals: totals.join("  "),
             time_ms: SystemClock.now_ms(),
-            problems: reasons.iter().map(|it| format!("{}: {}", it.code, it.message)).collect(),
+            problems: reasons.iter().map(problem_line).collect(),
             tables: [
                 Table {
                     names: const { &[text("NODE"), text("ROLE")] },
@@ -194,5 +194,38 @@ impl Figures {
                 table(const { &[text("GROUP")] }, GROUPS, &groups),
             ],
         }
+    }
+}
+
+/// Names the node before the message, whose end a narrow terminal cuts off.
+fn problem_line(reason: &wire::Reason) -> String {
+    let wire::Reason { code, message, .. } = reason;
+    match reason.node {
+        Some(node) if !message.starts_with(&format!("node {node} ")) => {
+            format!("{code}: node {node}: {message}")
+        }
+        _ => format!("{code}: {message}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_names_its_node_once() {
+        let reasons = [("disk_low", "1 of 20 bytes are free"), ("drained", "node 2 is drained")];
+        let reasons = reasons.map(|(code, message)| wire::Reason {
+            code: code.into(),
+            node: Some(2),
+            message: message.into(),
+            ..Default::default()
+        });
+        let reply = wire::StatusReply { reasons: reasons.into(), ..Default::default() };
+        let asked = [Asked::new(2, "n2:9090".into(), Ok(reply))];
+        assert_eq!(
+            Figures::of("", &asked, &[&Reading::default()]).problems,
+            ["disk_low: node 2: 1 of 20 bytes are free", "drained: node 2 is drained"]
+        );
     }
 }
