@@ -25,6 +25,10 @@ pub(crate) fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
                     node.address,
                     failure.message()
                 ),
+                hint: format!(
+                    "start the node; if its data is lost: prkdb member replace {}",
+                    node.id
+                ),
                 ..Default::default()
             }],
         };
@@ -209,6 +213,7 @@ mod tests {
         assert_eq!(found.len(), 1, "two of three are a majority: {found:?}");
         assert_eq!(found[0].code, "node_down");
         assert!(found[0].message.contains("n2:9090"));
+        assert!(found[0].hint.ends_with("prkdb member replace 2"));
         let cells = row(&asked[1], &found);
         assert_eq!(cells.len(), NODES.columns.len());
         assert_eq!(cells[3], Cell::from("down"));
