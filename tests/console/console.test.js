@@ -123,6 +123,42 @@ test("a node with the flights, and a group that is behind", async (t) => {
   assert.deepEqual(complaints, []);
 });
 
+test("keys that arrive at once keep their order", async (t) => {
+  const { page, go } = await browse(t, await start(t));
+  await go("cluster");
+  const focused = await page.evaluate(async () => {
+    for (const key of "gg/") document.body.dispatchEvent(new KeyboardEvent("keydown", { key, bubbles: true }));
+    await fetch("version");
+    return document.activeElement.ariaLabel;
+  });
+  assert.equal(focused, "Search groups");
+  await page.goBack();
+  await page.waitForSelector("h1 >> text=Cluster");
+});
+
+test("every page shows the problems of the cluster, with their nodes and hints", async (t) => {
+  const node = await start(t);
+  await node.append("default/records", Array.from({ length: 200 }, (_, n) => ({ key: `key ${n}`, value: "v" })));
+  await start(t, { args: ["--join", node.grpc, "--index-memory", "1KiB"] });
+  const third = await start(t, { args: ["--join", node.grpc] });
+  const { page, go } = await browse(t, node);
+  await page.setViewportSize({ width: 400, height: 760 });
+  await go("cluster", "tbody tr:nth-child(3)");
+  await page.waitForSelector("text=degraded on node 2: the key index");
+  await third.stop();
+  const banner = page.locator("[role=status] .problem", { hasText: `degraded: node 3 (${third.grpc}) does not answer` });
+  await banner.waitFor();
+  for (const address of ["", "collections/default/tail", "groups", "cluster"]) {
+    await go(address, "h1");
+    assert.match(await banner.locator("code").textContent(), /prkdb member replace 3$/, address);
+    assert.ok(!(await scrollsSideways(page)), address);
+  }
+  await page.waitForSelector("td .badge >> text=down");
+  await page.screenshot({ path: join(process.env.PRKDB_PICTURES ?? node.cwd, "node-down.png") });
+  await node.stop();
+  await page.waitForSelector("text=The node does not answer.");
+});
+
 test("the tail merges partitions by time, and a chart draws single points", async (t) => {
   const node = await start(t);
   // Partition 1 has most of the newest records.

@@ -6,7 +6,7 @@ import { count, duration, size, time } from "./format.js";
 import { poll } from "./view.js";
 
 /** @typedef {{ node: string, health: string } & Record<string, string | null | undefined>} Member */
-/** @typedef {{ severity: string, message: string, hint: string | null }} Reason */
+/** @typedef {{ severity: string, node: string | null, message: string, hint: string | null }} Reason */
 /** @typedef {{ cluster: Record<"id" | "state" | "shards" | "version", string>, nodes: Member[], reasons: Reason[] }} Status */
 
 /** @param {Member} member */

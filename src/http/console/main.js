@@ -47,11 +47,17 @@ function show() {
   document.title = `${section?.title ?? "Not found"} · PrkDB`;
 }
 
+/** @param {import("./cluster.js").Reason} reason */
+function banner({ severity, node, message, hint }) {
+  const place = node === null || message.startsWith(`node ${node} `) ? "" : ` on node ${node}`;
+  return problem(severity, `${severity}${place}: ${message}`, hint);
+}
+
 async function showProblems() {
   try {
     /** @type {import("./cluster.js").Status} */
     const { reasons } = await call("status");
-    refresh(problems, ...reasons.map(({ severity, message, hint }) => problem(severity, `${severity}: ${message}`, hint)));
+    refresh(problems, ...reasons.map(banner));
   } catch (error) {
     refresh(problems);
     if (!(error instanceof ApiError && error.code === "unauthenticated")) throw error;
@@ -59,6 +65,21 @@ async function showProblems() {
     shown.abort();
     replace(page, h("h1", {}, "This cluster asks who you are"), isSignedIn() && problem("degraded", error.message), signInForm());
   }
+}
+
+function showFromTop() {
+  show();
+  scrollTo(0, 0);
+  page.focus({ preventScroll: true });
+}
+
+/**
+ * Opens a section at once. The event of a changed address could come after the next key, and take the focus from the search.
+ * @param {string} path
+ */
+function open(path) {
+  if (location.hash !== `#/${path}`) history.pushState(null, "", `#/${path}`);
+  showFromTop();
 }
 
 let previousKey = "";
@@ -72,14 +93,11 @@ function onKey(event) {
   }
   const section = previousKey === "g" && SECTIONS.find((section) => section.key === event.key);
   previousKey = section ? "" : event.key;
-  if (section) location.hash = `#/${section.path}`;
+  if (section) open(section.path);
   if (event.key !== "/") return;
   event.preventDefault();
   const searchBox = () => /** @type {HTMLElement | null} */ (page.querySelector("[type=search]"));
-  if (!searchBox()) {
-    history.pushState(null, "", "#/collections");
-    show();
-  }
+  if (!searchBox()) open("collections");
   searchBox()?.focus();
 }
 
@@ -92,9 +110,5 @@ document.body.append(
   h("footer", {}, shortcut("/", "Search"), ...SECTIONS.map(({ key, title }) => shortcut(`g ${key}`, title)), shortcut("Esc", "Close"),
     h("a", { href: "v1/openapi.json" }, "API")));
 addEventListener("keydown", onKey);
-addEventListener("hashchange", () => {
-  show();
-  scrollTo(0, 0);
-  page.focus({ preventScroll: true });
-});
+addEventListener("hashchange", showFromTop);
 show();
