@@ -17,7 +17,7 @@ if [ ! -e "$clients/installed" ]; then
   mvn -q -B -f clients/pom.xml dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$clients/jars"
   touch "$clients/installed"
 fi
-command -v kcat >/dev/null || { apt-get update -qq && apt-get install -y -qq kcat; } >/dev/null
+command -v kcat >/dev/null || ../../scripts/debian-install.sh kcat
 go build -C clients -o "$clients/bin/franz-worker" worker.go
 
 # Maven has the classes of Kafka's tools, and not their scripts.
