@@ -11,6 +11,9 @@ use super::{Answer, Caller, ClassicGroup, ClassicMember, Join, Phase, Refusal, R
 
 /// Members of one group (`kafka-group-members`).
 const MEMBERS_MAX: usize = 1000;
+/// Wait before the first generation of an empty group, like Kafka's `group.initial.rebalance.delay.ms`. Clients rely on
+/// it: a kafka-python consumer that leads before it has the metadata of its topics can stay without partitions.
+const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
 /// A group. `Ticket` says where the answer to a request goes.
 #[derive(Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Machine<Ticket> {
     sessions: BTreeMap<String, Duration>,
     /// When joining or syncing continues without the missing members.
     phase_end: Option<Duration>,
+    /// When the first generation of a group that was empty may start.
+    delay_end: Option<Duration>,
     now: Duration,
 }
 
@@ -47,6 +52,7 @@ impl<Ticket> Machine<Ticket> {
             answers: Vec::new(),
             waiting: BTreeMap::new(),
             phase_end: None,
+            delay_end: None,
             now,
         };
         if machine.group.phase() != Phase::Stable {
@@ -57,7 +63,7 @@ impl<Ticket> Machine<Ticket> {
 
     /// Returns when [`Machine::tick`] has work; `None` if the group has no members and expects none.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
-        self.sessions.values().copied().chain(self.phase_end).min()
+        self.sessions.values().copied().chain(self.phase_end).chain(self.delay_end).min()
     }
 
     pub(super) fn handle(
@@ -89,6 +95,7 @@ impl<Ticket> Machine<Ticket> {
     /// Removes members whose session has ended, or that have not joined or synced in time.
     pub(super) fn tick(&mut self, now: Duration) {
         self.now = now;
+        self.delay_end.take_if(|end| *end <= now);
         let is_late = self.phase_end.is_some_and(|end| end <= now);
         let is_joining = self.group.phase() == Phase::Joining;
         // A static member keeps its place until its session ends.
@@ -121,6 +128,7 @@ impl<Ticket> Machine<Ticket> {
             return Err(Refusal::MemberIdRequired(new_id));
         }
         let id = if is_new { new_id } else { caller.member.clone() };
+        let was_empty = self.group.members.is_empty();
         let before = match &replaced {
             Some(replaced) => self.remove(replaced, Refusal::Fenced),
             None => self.group.members.remove(&id),
@@ -141,6 +149,9 @@ impl<Ticket> Machine<Ticket> {
         self.is_changed = true;
         if !keeps_generation {
             self.rebalance();
+            if was_empty {
+                self.delay_end = Some(self.now + INITIAL_DELAY);
+            }
             return Ok(Step::Waits(id));
         }
         self.extend_session(&id);
@@ -227,6 +238,7 @@ impl<Ticket> Machine<Ticket> {
         let longest = self.group.members.values().map(|member| member.rebalance_ms).max();
         let end = longest.map(|ms| self.now + Duration::from_millis(ms.into()));
         self.phase_end = end.filter(|_| phase != Phase::Stable);
+        self.delay_end = None;
         for (id, ticket) in mem::take(&mut self.waiting) {
             self.extend_session(&id);
             let answer = if phase == Phase::Joining {
@@ -248,6 +260,9 @@ impl<Ticket> Machine<Ticket> {
             // Either no member is left, or only static ones that are away.
             return self.enter(if is_complete { Phase::Stable } else { Phase::Joining });
         };
+        if self.delay_end.is_some() && !is_late {
+            return;
+        }
         if !self.waiting.contains_key(&self.group.leader) {
             self.group.leader.clone_from(first);
         }

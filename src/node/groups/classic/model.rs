@@ -203,3 +203,16 @@ fn neither_a_new_coordinator_nor_a_restart_of_a_static_member_causes_a_rebalance
     assert_eq!((world.stored.generation, &world.clients[1].owned), (generation, &before.owned));
     assert_eq!(world.stored.check_commit(&before.caller), Err(Refusal::Fenced));
 }
+
+#[test]
+fn members_that_start_together_share_the_first_generation() {
+    let mut world = World::new();
+    for number in 1..CLIENTS {
+        world.act(number);
+        world.pass(300);
+    }
+    assert_eq!(world.unanswered.len(), 3, "the first member is not answered at once");
+    world.pass(100);
+    assert!(world.unanswered.is_empty());
+    assert_eq!((world.stored.generation, world.stored.members.len()), (1, 3));
+}
