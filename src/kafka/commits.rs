@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use kafka_protocol::messages::{
@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
         OffsetFetchResponseTopic, OffsetFetchResponseTopics,
     },
 };
+use tokio::sync::OnceCell;
 
 use super::{
     call::{Call, distinct, int32, text},
@@ -22,13 +23,80 @@ use super::{
     members::caller,
 };
 use crate::node::{
-    groups::{CommitKey, CommitNote, Group, classic},
+    groups::{
+        CommitKey, CommitNote, Group,
+        classic::{self, Caller, Offset},
+    },
     router::Route,
     security::{Action, Resource},
 };
 
 /// Length of the text of a commit.
 const METADATA_BYTES_MAX: usize = 4096;
+/// Commits are merged up to this many partitions, so that the result still fits into one write.
+const MERGED_PARTITIONS_MAX: usize = 256;
+
+type Offsets = BTreeMap<CommitKey, Offset>;
+
+/// Consecutive commits of one member, which share a write. A client that commits without waiting would otherwise queue
+/// one sync for each commit, and its heartbeats behind them.
+struct Merged {
+    group: GroupId,
+    caller: Caller,
+    /// `None` once the write has begun.
+    offsets: Mutex<Option<Offsets>>,
+    result: OnceCell<Result<()>>,
+}
+
+/// The commits of a connection that the next one may join.
+#[derive(Default)]
+pub(super) struct OpenCommits(Mutex<Weak<Merged>>);
+
+/// A commit that was read, and its answer without the result of the write.
+pub(super) struct Submitted(OffsetCommitResponse, Arc<Merged>);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl OpenCommits {
+    /// Keeps later commits out, because another request lies between them and the earlier ones.
+    pub(super) fn close(&self) {
+        *lock(&self.0) = Weak::new();
+    }
+
+    fn add(&self, group: GroupId, caller: Caller, offsets: Offsets) -> Arc<Merged> {
+        let mut open = lock(&self.0);
+        if let Some(merged) =
+            open.upgrade().filter(|open| open.group == group && open.caller == caller)
+            && let Some(earlier) = lock(&merged.offsets).as_mut()
+            && earlier.len() + offsets.len() <= MERGED_PARTITIONS_MAX
+        {
+            earlier.extend(offsets);
+            return Arc::clone(&merged);
+        }
+        let (offsets, result) = (Mutex::new(Some(offsets)), OnceCell::new());
+        let merged = Arc::new(Merged { group, caller, offsets, result });
+        *open = Arc::downgrade(&merged);
+        merged
+    }
+}
+
+impl Submitted {
+    /// Writes the offsets, unless an earlier commit has written them with its own.
+    pub(super) async fn finish(self, call: &Call) -> OffsetCommitResponse {
+        let Self(mut response, merged) = self;
+        let write = || async {
+            let offsets = lock(&merged.offsets).take().unwrap_or_default();
+            let committed = classic::commit(&call.context, &merged.group, &merged.caller, offsets);
+            Box::pin(committed).await.map_err(Error::from)
+        };
+        let code = call.code(merged.result.get_or_init(write).await);
+        let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions.filter(|one| one.error_code == 0).for_each(|one| one.error_code = code);
+        response
+    }
+}
 
 fn key_of(route: &Result<Arc<Route>>, index: i32) -> Result<CommitKey> {
     let route = route.clone()?;
@@ -38,7 +106,13 @@ fn key_of(route: &Result<Arc<Route>>, index: i32) -> Result<CommitKey> {
     })
 }
 
+/// Both steps at once. A connection takes them separately, and reads on between them.
 pub(super) async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    submit(call, request).await.finish(call).await
+}
+
+/// Checks the partitions of a commit, and adds it to the commits before it if their write has not begun.
+pub(super) async fn submit(call: &Call, request: OffsetCommitRequest) -> Submitted {
     let (mut response, mut offsets) = (OffsetCommitResponse::default(), BTreeMap::new());
     for topic in request.topics {
         let route = call.topic(Action::Read, &topic.name).await;
@@ -65,11 +139,7 @@ pub(super) async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetC
         request.group_instance_id.as_ref(),
         request.generation_id_or_member_epoch,
     );
-    let committed = classic::commit(&call.context, &request.group_id, &caller, offsets).await;
-    let code = call.code(&committed.map_err(Error::from));
-    let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    partitions.filter(|one| one.error_code == 0).for_each(|one| one.error_code = code);
-    response
+    Submitted(response, call.session.commits.add(request.group_id, caller, offsets))
 }
 
 pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {

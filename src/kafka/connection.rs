@@ -19,6 +19,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    commits::OpenCommits,
     errors::Closed,
     frame::Frame,
     login::{Login, State},
@@ -52,6 +53,7 @@ pub(super) struct Session {
     pub(super) host: IpAddr,
     pub(super) login: Login,
     pub(super) batches: Arc<Semaphore>,
+    pub(super) commits: OpenCommits,
     /// Cancelled when no more requests are read. Requests then stop waiting for records or members.
     pub(super) closing: CancellationToken,
 }
@@ -70,6 +72,7 @@ impl Session {
             host: origin.address(),
             login: Login::new(origin),
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
+            commits: OpenCommits::default(),
             closing,
         }
     }

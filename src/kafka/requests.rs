@@ -148,7 +148,7 @@ impl Request {
         Ok(())
     }
 
-    /// Begins a request. Batches are submitted now, so that those of several requests share a sync.
+    /// Begins a request. Batches and commits are submitted now, so that those of several requests share a sync.
     pub(super) async fn begin(self, session: &Arc<Session>) -> Result<Pending, Closed> {
         let Self { api, version, correlation_id, client_id, message } = self;
         let mut frame = Frame::new(correlation_id, api.key.response_header_version(version) >= 1);
@@ -156,6 +156,9 @@ impl Request {
             versions().with_error_code(Code::UnsupportedVersion.code()).write(0, &mut frame)?;
             return Ok(Box::pin(ready(Ok(Some(frame)))));
         };
+        if !matches!(api.key, ApiKey::OffsetCommit | ApiKey::Heartbeat) {
+            session.commits.close();
+        }
         let is_login = matches!(
             api.key,
             ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate
@@ -184,6 +187,14 @@ impl Request {
             count(&call);
             session.login.check_decided()?;
             return Ok(Box::pin(ready(Ok(Some(frame)))));
+        }
+        if let Message::OffsetCommit(request) = message {
+            let submitted = commits::submit(&call, *request).await;
+            return Ok(Box::pin(async move {
+                let response = submitted.finish(&call).await;
+                count(&call);
+                response.write(version, &mut frame).map(|()| Some(frame))
+            }));
         }
         let Message::Produce(request) = message else {
             return Ok(Box::pin(async move {

@@ -49,6 +49,23 @@ def test_batches_of_a_connection_are_judged_and_answered_in_order(node):
     assert len(node.rows("consume t --exit-at-end")) == 103
 
 
+def test_consecutive_commits_share_a_write_and_keep_their_order(node):
+    def commit(partition, offset, generation=-1):
+        return 8, 2, struct.pack(">h1sihqih1siiqh", 1, b"g", generation, 0, -1, 1, 1, b"t", 1, partition, offset, 0)
+
+    def fetch(partition):
+        return 9, 1, struct.pack(">h1sih1sii", 1, b"g", 1, 1, b"t", 1, partition)
+
+    node.create("t", 2)
+    # The commit of an unknown generation and that of a missing partition fail alone. A later commit may go back.
+    requests = [commit(offset % 2, offset) for offset in range(200)]
+    requests += [fetch(0), commit(0, 5), commit(0, 9, generation=3), commit(7, 1), commit(1, 8), commit(1, 6), fetch(0), fetch(1)]
+    answers = exchange(node, b"".join(request(key, version, 0, body) for key, version, body in requests))
+    assert [int.from_bytes(answer[-2:]) for answer in answers] == [0] * 202 + [25, 3, 0, 0, 0, 0]
+    assert [int.from_bytes(answers[index][-12:-4]) for index in (200, 206, 207)] == [198, 5, 6]
+    assert len(node.rows("consume __consumer_offsets --exit-at-end")) < 200
+
+
 @pytest.mark.parametrize(
     "bad", [b"GET / HTTP/1.1\r\n\r\n", b"\xff" * 4, bytes(4), request(999, 0, 1, b""), request(3, 1, 1, b"\x7f\xff\xff\xff")]
 )

@@ -13,7 +13,7 @@ class Worker {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> System.out.println("failed " + error));
         String topic = args[1];
         Map<String, Object> config = Map.of("bootstrap.servers", args[0], "group.id", topic,
-            "auto.offset.reset", "earliest", "auto.commit.interval.ms", 200, "heartbeat.interval.ms", 500);
+            "auto.offset.reset", "earliest", "auto.commit.interval.ms", 2000, "heartbeat.interval.ms", 500);
         for (int member = 0; member < 2; member++) {
             new Thread(() -> consume(config, topic)).start();
         }

@@ -23,7 +23,7 @@ func connect(options ...kgo.Opt) *kgo.Client {
 
 func consume(topic string) {
 	client := connect(kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
-		kgo.AutoCommitInterval(200*time.Millisecond), kgo.HeartbeatInterval(500*time.Millisecond))
+		kgo.AutoCommitInterval(2*time.Second), kgo.HeartbeatInterval(500*time.Millisecond))
 	for {
 		client.PollFetches(context.Background()).EachRecord(func(record *kgo.Record) {
 			fmt.Println("read", record.Partition, record.Offset, string(record.Value))

@@ -16,7 +16,8 @@ def say(line):
 
 
 def consume():
-    group = {"group.id": TOPIC, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 200, "heartbeat.interval.ms": 500}
+    # With more frequent commits, many fail at once in a failover, and librdkafka reconnects after each of them.
+    group = {"group.id": TOPIC, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 2000, "heartbeat.interval.ms": 500}
     consumer = Consumer(CONFIG | group)
     consumer.subscribe([TOPIC])
     while True:

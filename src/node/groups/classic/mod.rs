@@ -23,7 +23,7 @@ use super::{COLLECTION, check_coordinates, commits::admit, settings};
 use crate::node::{collections, outcome::Failure, security::Action, service::Context};
 
 /// How a member names itself.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
     /// Member id; empty at the first join.
     pub member: String,
