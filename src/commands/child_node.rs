@@ -35,11 +35,16 @@ impl Node {
         let log: PathBuf = dir.join("node.log");
         let log_file = File::options().create(true).append(true).open(&log).map_err(failed)?;
         let program = std::env::current_exe().map_err(failed)?;
-        let mut child = Command::new(program)
+        let mut command = Command::new(program);
+        // Settings for another node must not reach this one: with `PRKDB_PEERS` it would contact that node's cluster.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("PRKDB_") {
+                command.env_remove(name);
+            }
+        }
+        let mut child = command
             .args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir"])
             .arg(dir.join("data"))
-            .env_remove("PRKDB_SERVER_CONFIG")
-            .env_remove(super::access::credentials::CLUSTER_KEY)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log_file)

@@ -289,3 +289,33 @@ fn one_collection_of_a_backup_is_copied_into_a_running_cluster() {
     let about = node.done("collection describe a -o json");
     assert!(about.contains("\"partitioner\": \"kafka\""), "{about}");
 }
+
+#[test]
+fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() {
+    let node = Node::start();
+    node.done("collection create a --partitions 2");
+    node.done("collection alter a --partitioner client");
+    // In whichever order the partitions are copied, one key of each pair ends with its older record.
+    for (partition, text) in [
+        (0, "up,old\nup-deleted,old\nup-again,-\n"),
+        (1, "up,new\nup-deleted,-\nup-again,new\ndown,old\ndown-deleted,old\ndown-again,-\n"),
+        (0, "down,new\ndown-deleted,-\ndown-again,new\n"),
+    ] {
+        node.write("keys", text);
+        node.done(&format!(
+            "produce a keys --format delimited --tombstone=- --partition {partition}"
+        ));
+    }
+    node.done("backup create b.backup");
+    // The temporary node must not take the settings of the node that runs on the same machine.
+    let mut restore =
+        node.home.command("backup restore b.backup --collection a --as copy".split(' '));
+    restore.env("PRKDB_SERVER", &node.address).env("PRKDB_NODE_ID", "2");
+    let restored = crate::support::said(&mut restore);
+    assert_eq!(restored.code, 0, "{}", restored.stderr);
+    assert_eq!(
+        node.done("scan -c copy --no-headers --columns key,value"),
+        "down\tnew\ndown-again\tnew\nup\tnew\nup-again\tnew\n"
+    );
+    assert!(node.done("collection describe copy -o json").contains("\"partitioner\": \"client\""));
+}

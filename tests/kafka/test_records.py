@@ -59,6 +59,22 @@ def test_a_consumer_reaches_the_end_of_a_partition_that_compaction_has_emptied(s
     assert (end.error().code(), end.offset()) == (KafkaError._PARTITION_EOF, 20)
 
 
+def test_topics_are_restored_from_a_backup_with_records_that_only_kafka_clients_write(node):
+    node.create("events", 2)
+    node.create("table", 2, {"cleanup.policy": "compact"})
+    assert not node.produce("events", [{"key": "", "value": "v"}, {"key": None, "value": None}])
+    assert not node.produce("table", [{"key": f"k{number}", "value": "v", "partition": 1} for number in range(20)])
+    assert not node.produce("default", [{"key": "", "value": "v"}])
+    node.prkdb("backup create b")
+    for topic in ("events", "table", "default"):
+        node.prkdb(f"backup restore b --collection {topic} --as {topic}2")
+    columns = "--exit-at-end --columns partition,offset,timestamp,key,value"
+    for topic, count in (("events", 2), ("table", 20)):
+        before, after = (sorted(node.rows(f"consume {name} {columns}"), key=str) for name in (topic, f"{topic}2"))
+        assert (after, len(after)) == (before, count)
+    assert [(row["key"], row["value"]) for row in node.rows(f"consume default2 {columns}")] == [(None, "v")]
+
+
 def test_transactions_are_refused_for_good(node):
     with pytest.raises(KafkaException) as refusal:
         Producer(node.config | {"transactional.id": "x"}).init_transactions(PATIENCE)

@@ -61,6 +61,11 @@ impl Partitions {
         self.table.partitions()
     }
 
+    /// Returns whether producers may send a key to any partition, and not only to that of [`Self::of`].
+    pub fn has_client_partitioner(&self) -> bool {
+        self.has_client_partitioner
+    }
+
     /// Returns the number of the key's partition.
     pub fn of(&self, key: &[u8]) -> u32 {
         self.table.partition(key)

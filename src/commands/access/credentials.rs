@@ -4,7 +4,6 @@ use std::{
     env,
     ffi::OsString,
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
@@ -93,28 +92,6 @@ impl Source {
             }
         };
         Ok(Some(credentials.map_err(|error| session::failure(&error))?))
-    }
-
-    /// Returns a `prkdb` command that has these credentials, and no others.
-    pub fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new(program);
-        command.env("PRKDB_CONFIG", "none");
-        for name in [TOKEN, TOKEN_FILE, CLUSTER_KEY, "PRKDB_PROFILE"] {
-            command.env_remove(name);
-        }
-        match self {
-            Self::None => &mut command,
-            Self::TokenVariable => command.envs(variable(TOKEN).map(|token| (TOKEN, token))),
-            Self::TokenFile(path) => command.env(TOKEN_FILE, path),
-            Self::Token(token) => command.env(TOKEN, token.expose()),
-            Self::ClusterKey(path) => command.env(CLUSTER_KEY, path),
-            Self::Certificate(own, authority) => command
-                .arg("--tls-cert")
-                .arg(own)
-                .arg("--tls-ca")
-                .arg(authority.as_ref().unwrap_or(own)),
-        };
-        command
     }
 }
 

@@ -1,21 +1,25 @@
 //! Copies one collection of a backup to a running cluster.
 //!
-//! A backup only contains whole shards. It is restored to a temporary directory, a node serves that, and two
-//! processes copy the records: `consume` reads them there, and `produce` writes them to the cluster.
+//! A backup only contains whole shards. It is restored to a temporary directory, a node serves that, and the command
+//! reads the records there and writes them to the cluster.
 
-use std::process::Stdio;
+use std::time::Duration;
 
-use prkdb_client::ErrorCode;
+use prkdb_client::{
+    Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Producer, ProducerOptions,
+    Put, Record, Scan, wire::KeyIndex,
+};
 
 use super::restore::{RestoreArgs, restored};
 use crate::commands::{
-    access::credentials::Source,
     child_node::Node,
-    exit,
-    failure::{Failure, Result, Stop},
+    failure::{Failure, Result},
     output::Object,
     session::{self, Session},
 };
+
+/// A collection, and a client of its cluster.
+type Place<'a> = (&'a Client, &'a str);
 
 /// Copies a collection of a backup to the cluster of the session.
 ///
@@ -41,56 +45,88 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
     restored(session, args, &dir.path().join("data")).await?;
     let node = Node::start(dir.path())?;
     let backup = node.connect(session).await?;
-    let state = backup.describe_collection(name).await.map_err(|error| {
+    let partitions = backup.partitions(name).await.map_err(|error| {
         failed(error).context("the backup").hint("prkdb backup inspect lists its content")
     })?;
-    let settings = state.collection.and_then(|collection| collection.settings).unwrap_or_default();
+    let settings = partitions.collection().settings.unwrap_or_default();
     // Copying a large backup took a while.
     let cluster = cluster.with_deadline(session.deadline());
     let created = session.writing(cluster.create_collection(target, settings)).await;
     created.map_err(failed)?;
-    let records = copy(session, (&node.address, name), target)?;
+    let unlimited = cluster.with_deadline(None);
+    let records = Box::pin(copy((&backup, name), (&unlimited, target))).await.map_err(|error| {
+        failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
+    })?;
     let mut document = Object::document("prkdb.backup-restore-collection/1");
     document.add("collection", target).add("records", records);
     session.output.done(&document, &format!("restored collection {target}, {records} records"))
 }
 
-/// Copies all records; returns their number.
-fn copy(session: &Session, (from, name): (&str, &str), target: &str) -> Result<u64> {
-    let program = std::env::current_exe()
-        .map_err(|error| Failure::io("find the program that runs", &error))?;
-    let started = |error: std::io::Error| Failure::io("start the copy", &error);
-    let mut reading = Source::None
-        .command(&program)
-        .args(["--server", from, "consume", name, "--exit-at-end", "-o", "ndjson"])
-        .env_remove("PRKDB_TIME")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(started)?;
-    let servers: Vec<String> = session.options.servers.iter().map(ToString::to_string).collect();
-    let written = session
-        .credentials
-        .command(&program)
-        .args(["--server", &servers.join(","), "produce", target])
-        .args(["--format", "jsonl", "--allow-empty", "-o", "json"])
-        .stdin(reading.stdout.take().map_or_else(Stdio::null, Stdio::from))
-        .stderr(Stdio::inherit())
-        .output();
-    let read = reading.wait().map_err(started)?;
-    let written = written.map_err(started)?;
-    let code = match (read.code(), written.status.code()) {
-        (Some(0), Some(0)) => {
-            let report: serde_json::Value =
-                serde_json::from_slice(&written.stdout).unwrap_or_default();
-            return Ok(report
-                .get("produced")
-                .and_then(serde_json::Value::as_u64)
-                .unwrap_or_default());
+/// Fills a new collection; returns the number of records.
+async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, ClientError> {
+    let ((backup, name), (cluster, target)) = (from, to);
+    let partitions = backup.partitions(name).await?;
+    let is_keyed = partitions.collection().settings.unwrap_or_default().key_index() == KeyIndex::On;
+    if partitions.has_client_partitioner() {
+        cluster.use_client_partitioner(target).await?;
+    }
+    let bounds = backup.list_offsets(name, Vec::new()).await?;
+    let until = bounds.iter().map(|bound| (bound.partition, bound.log_end)).collect();
+    let options = ConsumerOptions { until, ..ConsumerOptions::default() };
+    let mut consumer = Consumer::open(backup, name, options).await?;
+    let producer = Producer::open(cluster, target, ProducerOptions::default()).await?;
+    while let Some(record) = consumer.next().await.transpose()? {
+        let headers: Vec<_> =
+            record.headers().map(|(name, value)| (name, value.unwrap_or_default())).collect();
+        let copied = Record {
+            // Kafka clients may send an empty key, which a key index takes for no key.
+            key: record.key.as_deref().filter(|key| !(is_keyed && key.is_empty())),
+            value: record.value.as_deref(),
+            headers: &headers,
+            timestamp_ms: Some(record.timestamp_ms),
+            partition: Some(record.partition),
+        };
+        producer.send(copied).await?;
+    }
+    producer.close().await?;
+    if let Some(failure) = (0..partitions.count()).find_map(|number| producer.failure(number)) {
+        return Err(failure);
+    }
+    if partitions.has_client_partitioner() {
+        Box::pin(correct_keys(from, to)).await?;
+    }
+    Ok(producer.counts().records)
+}
+
+/// Gives each key of the copy the value that it has in the backup. With the partitioner `client` a key can have records
+/// in several partitions, and copying does not keep the order between partitions.
+async fn correct_keys(
+    (backup, name): Place<'_>,
+    (cluster, target): Place<'_>,
+) -> std::result::Result<(), ClientError> {
+    let mut originals = backup.scan(Scan::new(name)).await?;
+    let mut copies = cluster.scan(Scan::new(target)).await?;
+    let mut copied = copies.next_row().await?;
+    loop {
+        let original = originals.next_row().await?;
+        let end = original.as_ref().map(|row| &row.key);
+        while let Some(deleted) = copied.take_if(|row| end.is_none_or(|end| row.key < *end)) {
+            cluster.delete(Delete::new(target, deleted.key)).await?;
+            copied = copies.next_row().await?;
         }
-        // The failed process has printed its own error.
-        (Some(0), code) | (code, _) => code.and_then(|code| u8::try_from(code).ok()),
-    };
-    session.stderr.hint(&format!("the copy is incomplete: prkdb collection drop {target}"));
-    Err(Stop::Quiet(code.unwrap_or(exit::FAILURE)))
+        let Some(original) = original else { return Ok(()) };
+        if let Some(row) = copied.take_if(|row| row.key == original.key) {
+            copied = copies.next_row().await?;
+            if row.value == original.value {
+                continue;
+            }
+        }
+        let put =
+            Put::new(target, original.key, original.value).timestamp_ms(original.timestamp_ms);
+        let put = match original.ttl_ms {
+            Some(ms) => put.ttl(Duration::from_millis(ms.max(1))),
+            None => put,
+        };
+        cluster.put(put).await?;
+    }
 }

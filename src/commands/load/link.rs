@@ -65,7 +65,7 @@ impl Link {
         let own = partitions.of(record.key.as_ref()?);
         let settings = partitions.collection().settings.unwrap_or_default();
         let is_keyed = settings.key_index() != wire::KeyIndex::Off;
-        (is_keyed && own != named)
+        (is_keyed && own != named && !partitions.has_client_partitioner())
             .then(|| format!("partition {named}: the key belongs to partition {own}"))
     }
 }

@@ -95,7 +95,9 @@ impl Settings {
     fn check_keyed(&self, record: &Record<'_>) -> Result<(), InputError> {
         if let Some(key) = record.key {
             check_key(key, self.key_bytes_max)?;
-            if let Some(partition) = record.partition {
+            if let Some(partition) = record.partition
+                && !self.partitions.has_client_partitioner
+            {
                 check_partition(partition, self.partitions.of(key))?;
             }
         }
