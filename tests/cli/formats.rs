@@ -55,6 +55,7 @@ fn json_that_is_not_on_lines_is_refused_with_the_command_that_makes_lines() {
     let on_one_line = "[{\"id\":1},{\"id\":2}]\n";
     for (name, bytes, command) in [
         ("array.json", ARRAY, "jq -c '.[]' array.json | prkdb "),
+        ("array.csv", ARRAY, "jq -c '.[]' array.csv | prkdb "),
         ("array", ARRAY, "jq -c '.[]' array | prkdb "),
         ("line.json", on_one_line, "jq -c '.[]' line.json | prkdb "),
         ("one.json", "{\n  \"key\": \"a\",\n  \"value\": 1\n}\n", "jq -c . one.json | prkdb "),
@@ -107,9 +108,43 @@ fn lines_of_json_that_are_no_text_are_rejected() {
         assert!(said.stderr.contains(&why), "{name} {flags}: {}", said.stderr);
         assert!(said.stderr.contains("iconv -f WINDOWS-1252"), "{}", said.stderr);
     }
+    // Lines of a log or a pipe need not be JSON, so they are stored with a warning.
+    let said = node.piped("produce in", latin);
+    assert!(said.code == 0 && said.stderr.contains("not UTF-8"), "{}", said.stderr);
     node.write("other.jsonl", VALUES);
     let said = node.run("produce in other.jsonl");
     assert!(said.stderr.contains("--format lines"), "{}", said.stderr);
+    let said = node.run("batch-put other.jsonl");
+    assert!(said.code == 1 && said.stderr.contains("--key-field"), "{}", said.stderr);
+}
+
+#[test]
+fn both_loaders_read_the_lines_of_every_command_that_prints_keys() {
+    let node = Node::start();
+    let started = node.run("watch --exit-at-end").stderr;
+    let token = started.split_whitespace().last().unwrap();
+    for line in ["put a 1", "put b --value-encoding hex ff00", "put c 3", "delete c"] {
+        node.done(line);
+    }
+    let keys = |name: &str| node.done(&format!("scan -c {name} --columns key,value"));
+    let watch = format!("watch --from {token} --exit-at-end --prev-value");
+    for (number, printer) in
+        ["get a b", "scan", &watch, "consume default --exit-at-end"].into_iter().enumerate()
+    {
+        let printed = node.done(&format!("{printer} -o ndjson --json-int-strings"));
+        for (name, loader) in [("put", "batch-put -c"), ("produced", "produce")] {
+            let name = format!("{name}{number}");
+            node.done(&format!("collection create {name}"));
+            let said = node.piped(&format!("{loader} {name} --format jsonl"), printed.as_bytes());
+            assert_eq!(said.code, 0, "{printer} | {loader}: {}", said.stderr);
+            assert_eq!(keys(&name), keys("default"), "{printer} | {loader}");
+        }
+    }
+    // A key that was not found is no deletion, and another program's `type` is not understood.
+    for printed in [node.run("get c -o ndjson").text(), r#"{"key":"a","type":"delete"}"#.to_owned()]
+    {
+        assert_eq!(node.piped("batch-put --format jsonl", printed.as_bytes()).code, 1, "{printed}");
+    }
 }
 
 #[test]

@@ -48,7 +48,13 @@ pub(crate) fn inspect(
     }
     let begin = input.fill_buf().map_err(|error| failed(&error))?;
     match &job.parsing {
-        Parsing::Table(options) => table(name, begin, options, job.input),
+        Parsing::Table(options) => match JsonLayout::of(begin) {
+            Some(JsonLayout::Array | JsonLayout::ArrayOnOneLine) => {
+                Err(refused(name, from, job, WHOLE_ARRAY).into())
+            }
+            Some(JsonLayout::Object) => Err(refused(name, from, job, WHOLE_OBJECT).into()),
+            Some(JsonLayout::Lines { .. }) | None => table(name, begin, options, job.input),
+        },
         Parsing::Delimited { .. } if job.is_guessed => json((name, from), begin, job),
         _ => Ok(None),
     }
@@ -124,7 +130,15 @@ fn json((name, from): (&str, &From<'_>), begin: &[u8], job: &Job<'_>) -> Result<
             .hint("write a JSON value on each line; --format lines stores lines as they are")
             .into());
     }
+    // The end of the buffer may split a character.
+    let is_other_encoding = str::from_utf8(begin).is_err_and(|error| error.error_len().is_some());
     let kind = match layout {
+        Some(JsonLayout::Lines { is_consumed: false }) if is_event && is_other_encoding => {
+            return Ok(Some(Warning {
+                message: "the lines look like JSON but are not UTF-8, and are stored unchanged",
+                hint: "iconv -f WINDOWS-1252 -t UTF-8 converts a file of an older Windows program",
+            }));
+        }
         None | Some(JsonLayout::Lines { is_consumed: false }) if is_event => return Ok(None),
         None => return Ok(None),
         Some(JsonLayout::Lines { .. }) if is_event => {

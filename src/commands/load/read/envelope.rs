@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::{Item, Reader, Scanner, TimestampFormat, jsonl::Lines};
+use super::{Item, Reader, Scanner, TimestampFormat, jsonl::Lines, printed::or_printed};
 use crate::documents::envelope::parse;
 pub(super) use crate::documents::envelope::timestamp;
 
@@ -26,10 +26,8 @@ impl Envelopes {
 impl Reader for Envelopes {
     fn next(&mut self) -> io::Result<Option<Item>> {
         let format = &self.format;
-        // With an unknown field, the file probably contains other JSON objects.
-        let with_hint =
-            |why: String| if why.starts_with("unknown field") { why + OTHER_OBJECTS } else { why };
-        self.lines.next(|line| parse(line, format).map_err(with_hint))
+        self.lines
+            .next(|line| parse(line, format).or_else(|why| or_printed(line, why, OTHER_OBJECTS)))
     }
 
     fn skipped(&self) -> u64 {

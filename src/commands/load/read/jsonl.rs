@@ -13,9 +13,13 @@ use super::{
     Header, Item, Reader, Record, Scanner,
     delimited::too_long,
     json::{self, FROM_WINDOWS, present, wrong},
+    printed::or_printed,
     scanner::Terminator,
 };
 use crate::commands::lenient::Integer;
+
+const OTHER_OBJECTS: &str =
+    "; prkdb produce COLLECTION FILE --key-field F stores each line under the key in its field F";
 
 /// Reader of such lines.
 pub struct JsonLines {
@@ -65,7 +69,7 @@ impl JsonLines {
 
 impl Reader for JsonLines {
     fn next(&mut self) -> io::Result<Option<Item>> {
-        self.lines.next(parse)
+        self.lines.next(|line| parse(line).or_else(|why| or_printed(line, why, OTHER_OBJECTS)))
     }
 
     fn skipped(&self) -> u64 {
@@ -129,7 +133,7 @@ fn not_text(valid: usize) -> String {
     format!("not UTF-8 at column {}{FROM_WINDOWS}", valid + 1)
 }
 
-fn ttl_header(ttl_ms: u64) -> Result<Header, String> {
+pub(super) fn ttl_header(ttl_ms: u64) -> Result<Header, String> {
     if ttl_ms > MAX_TTL_MS {
         return Err(format!("'ttl_ms' is {ttl_ms}, limit {MAX_TTL_MS}"));
     }

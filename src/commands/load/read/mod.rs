@@ -12,6 +12,7 @@ mod jsonl;
 mod kind;
 mod names;
 mod objects;
+mod printed;
 mod scanner;
 mod shape;
 mod sniff;
