@@ -235,4 +235,7 @@ fn a_reset_prints_its_plan_and_the_way_back_before_it_acts() {
     let printed = node.done("reset-offset g --topic t --to-latest -o json");
     let document: serde_json::Value = serde_json::from_str(&printed).unwrap();
     assert_eq!(document["changed"], true);
+    node.done("collection create wide --partitions 40");
+    let said = node.run("reset-offset g --topic wide --to-latest --allow-new");
+    assert!(said.stderr.contains("wide,39,-\\n' | prkdb reset-offset g"), "{}", said.stderr);
 }
