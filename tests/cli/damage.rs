@@ -66,6 +66,11 @@ fn every_damaged_record_is_named_and_none_is_served() {
     assert_eq!(checked.code, 12, "{}", checked.stderr);
     assert_eq!(offsets(&checked.text()), all);
     assert!(checked.text().starts_with("shard 0: sound, "), "{}", checked.text());
+    let checked = home.run("serve --check --data-dir d -o json");
+    let document: serde_json::Value = serde_json::from_str(&checked.text()).unwrap();
+    assert_eq!((checked.code, document["state"].as_str()), (12, Some("checked")));
+    assert_eq!(document["logs"][0]["damaged"], serde_json::json!([]));
+    assert_eq!(offsets(&document["logs"][1]["damaged"].to_string()), all);
     let looked = home.run(&format!("doctor -s {NOBODY} --data-dir d --columns check,status"));
     assert_eq!(
         (looked.code, looked.text().contains("logs\tFAIL")),

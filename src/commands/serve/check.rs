@@ -1,9 +1,6 @@
 //! `serve --check`: prints a line for each log and for each damaged place.
 
-use std::{
-    io::{self, Write as _},
-    path::Path,
-};
+use std::path::Path;
 
 use prkdb_types::ErrorCode;
 
@@ -11,7 +8,8 @@ use super::config;
 use crate::{
     commands::{
         failure::{Failure, Result},
-        output::readable_size,
+        global::Global,
+        output::{Format, Object, Output, OutputOptions, readable_size},
     },
     node::{Checked, CheckedLog, Config, check},
 };
@@ -20,21 +18,32 @@ use crate::{
 ///
 /// # Errors
 /// Errors of a start; 12 if a log is damaged.
-pub(super) fn run(node: &Config) -> Result {
+pub(super) fn run(node: &Config, global: &Global) -> Result {
     let dir = node.data_dir.display();
-    let logs = match check(node).map_err(|error| config::failure(&error))? {
-        Checked::New => return print(&format!("{dir}: no data yet\n")),
+    let (state, text, logs) = match check(node).map_err(|error| config::failure(&error))? {
+        Checked::New => ("new", format!("{dir}: no data yet\n"), Vec::new()),
         Checked::InUse(holder) => {
             let pid = holder.pid.unwrap_or_default();
             tracing::warn!(pid, "the data directory is in use: its logs were not checked");
-            return Ok(());
+            ("in_use", String::new(), Vec::new())
         }
-        Checked::Read(logs) => logs,
+        Checked::Read(logs) => ("checked", logs.iter().map(lines).collect(), logs),
     };
-    for log in &logs {
-        print(&lines(log))?;
-    }
-    judge(&node.data_dir, &logs)
+    let format = global.output.unwrap_or(Format::Plain);
+    let has_int_strings = global.json_int_strings;
+    let mut output =
+        Output::stdout(OutputOptions { format, has_int_strings, ..OutputOptions::plain() });
+    let printed = if format.is_json() {
+        let mut document = Object::document("prkdb.serve-check/1");
+        document.add("data_dir", dir.to_string()).add("state", state);
+        document.add("logs", logs.iter().map(object).collect::<Vec<_>>());
+        output.document(&document)
+    } else {
+        output.bytes(text.as_bytes())
+    };
+    let printed = printed.and_then(|()| output.flush());
+    // Damage decides the exit code, also if stdout is closed.
+    judge(&node.data_dir, &logs).and(printed)
 }
 
 /// Checks the logs of a stopped node; returns a summary, or `None` if there are no logs.
@@ -80,12 +89,13 @@ fn lines(log: &CheckedLog) -> String {
     damaged.iter().map(damaged_at).chain([sum]).collect()
 }
 
-fn print(lines: &str) -> Result {
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(lines.as_bytes()).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::io("write standard output", &error).into())
-        }
-        _ => Ok(()),
-    }
+fn object(log: &CheckedLog) -> Object {
+    let mut object = Object::default();
+    object
+        .add("shard", log.shard)
+        .add("entries", log.read.entries)
+        .add("size_bytes", log.read.bytes)
+        .add("damaged", log.damaged.clone())
+        .add("refused", log.refused.as_ref().map(ToString::to_string));
+    object
 }

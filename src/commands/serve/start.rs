@@ -18,6 +18,7 @@ use crate::{
     admin,
     commands::{
         failure::{Failure, Result, Stop},
+        global::Global,
         logging::{self, Refilter},
         panic,
     },
@@ -56,13 +57,13 @@ pub(in crate::commands) fn check_file(path: &Path) -> Result {
 ///
 /// # Errors
 /// As the table of exit codes says.
-pub fn run(flags: &Args, file: Option<&Path>) -> Result {
+pub fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
     panic::end_process();
     let args = with_file(flags, file)?;
     let config = config::config(&args)?;
     let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
     if args.check {
-        return check::run(&config);
+        return check::run(&config, global);
     }
     let _signs = supervisor::SignsOfLife::begin()
         .map_err(|error| Failure::io("start a thread for the supervisor", &error))?;
