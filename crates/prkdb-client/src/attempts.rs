@@ -136,6 +136,8 @@ pub(crate) struct Attempts {
     pause: Duration,
     /// An attempt was sent whose outcome is not known.
     in_doubt: bool,
+    /// The error of the last attempt, if it reached no server that serves.
+    not_reached: Option<Box<ClientError>>,
 }
 
 impl Attempts {
@@ -162,6 +164,7 @@ impl Attempts {
             follows: 0,
             pause: PAUSE_MIN,
             in_doubt: false,
+            not_reached: None,
         }
     }
 
@@ -234,11 +237,14 @@ impl Attempts {
     /// Decides what follows on a fault, and waits before another attempt.
     pub(crate) async fn next(&mut self, fault: Fault) -> Result<Next, ClientError> {
         let (is_away, is_unreachable) = (self.is_away(&fault), is_unreachable(&fault));
+        let not_reached = self.not_reached.take();
         let last = match fault {
             Fault::Final(error) => return Err(error),
             Fault::Expired { sent } => {
                 self.in_doubt |= sent && self.effect != Effect::None;
-                return Err(self.expired());
+                // An attempt that begins just before the deadline has no time to learn the reason again.
+                let reason = not_reached.filter(|_| !sent);
+                return Err(reason.map_or_else(|| self.expired(), |error| *error));
             }
             Fault::Refused(refusal) => {
                 self.note(&refusal);
@@ -273,7 +279,10 @@ impl Attempts {
             tracing::debug!(operation = self.operation, reason = %last, "waits for a server");
             self.pause = self.pause.min(ELECTION_PAUSE_MAX);
             return match self.rest().await {
-                Ok(()) => Ok(Next::Again),
+                Ok(()) => {
+                    self.not_reached = is_unreachable.then(|| Box::new(last));
+                    Ok(Next::Again)
+                }
                 // That nobody could be reached, or serves yet, says more than that the time is over.
                 Err(_) if is_unreachable => Err(last),
                 Err(expired) => Err(expired),
@@ -399,5 +408,22 @@ fn is_unreachable(fault: &Fault) -> bool {
             matches!(refusal.code, ErrorCode::Replaying | ErrorCode::Stopping)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deadline_while_connecting_again_keeps_the_reason() {
+        for (sent, code) in [(false, "unreachable"), (true, "unknown_outcome")] {
+            let deadline = Instant::now() + Duration::from_secs(1);
+            let mut attempts = Attempts::new("put", Effect::Repeatable, Some(deadline), 3);
+            let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+            attempts.next(Fault::Unreachable(vec![refused])).await.unwrap();
+            let error = attempts.next(Fault::Expired { sent }).await.unwrap_err();
+            assert_eq!(error.code().name(), code);
+        }
     }
 }
