@@ -54,20 +54,21 @@ prkdb() { "$binary" "$@"; }
 
 prkdb put before full
 head -c 900000 /dev/urandom >"$work/value"
-refused=0
+last=0
+# After a refusal the node may still find room for a smaller segment, and take a few more values.
 for n in $(seq 400); do
-  if ! prkdb put "key-$n" --value-file "$work/value" --retries 0 >/dev/null 2>"$work/error"; then
-    refused=$n
-    break
+  if prkdb put "key-$n" --value-file "$work/value" --retries 0 >/dev/null 2>"$work/error"; then
+    last=$n
+  else
+    grep -q 'no room' "$work/error" || fail "refused for another reason: $(cat "$work/error")"
+    code=0
+    prkdb status >"$work/status" 2>&1 || code=$?
+    if [ "$code" -eq 10 ] && grep -q disk_full "$work/status"; then break; fi
   fi
+  [ "$n" -lt 400 ] || fail "status never reported a full disk: $(prkdb status 2>&1)"
 done
-[ "$refused" -gt 0 ] || fail "the disk was never full"
-grep -q 'no room' "$work/error" || fail "refused for another reason: $(cat "$work/error")"
 [ "$(prkdb get before)" = full ] || fail "reads do not go on"
-code=0
-prkdb status >"$work/status" 2>&1 || code=$?
-[ "$code" -eq 10 ] && grep -q disk_full "$work/status" || fail "status ($code): $(cat "$work/status")"
-echo "full after $refused values: refused by name, reads go on, status 10"
+echo "full after $last values: refused by name, reads go on, status 10"
 
 for n in 1 2 3; do
   start_again "the node did not start on the full disk, start $n"
@@ -82,7 +83,6 @@ for n in $(seq 100); do
   sleep 0.1
 done
 [ "$(prkdb get after | cut -d' ' -f1)" = room ] || fail "the write after it is not there"
-last=$((refused - 1))
 start_again "the node did not start again"
 prkdb get "key-$last" --raw | cmp - "$work/value" || fail "an acknowledged value is gone"
 echo "space came back: writes went on by themselves; all there after kill -9"
