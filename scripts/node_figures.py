@@ -25,8 +25,8 @@ from pathlib import Path
 from leaders_figures import free_addresses
 
 KILLS = 20
-BUSY_TRIES = 5
-TIMES = "--duration 2s --warmup 300ms"
+BUSY_TRIES = 20
+TIMES = "--duration 1s --warmup 200ms"
 
 
 class Nodes(ExitStack):
@@ -68,9 +68,7 @@ class Nodes(ExitStack):
         return subprocess.check_output([self.binary, *line.split()], cwd=self.home, env=self.env, text=True)
 
     def bench(self, line: str) -> float:
-        """Returns the first figure of a measurement. Builds without `--allow-busy` may need several tries."""
-        if "--allow-busy" in self.run("bench put --help"):
-            line += " --allow-busy"
+        """Returns the first figure of a measurement. It begins when the machine is quiet, which may need several tries."""
         for _ in range(BUSY_TRIES):
             with suppress(subprocess.CalledProcessError):
                 return float(json.loads(self.run(f"-q -o json bench {line}"))["figures"][0]["value"])
@@ -94,15 +92,17 @@ def compare(binary: str, other: str | None, rounds: int) -> None:
     """Runs the same loads on each kind of node in turn."""
     kinds = [("open", binary, False), ("with a key", binary, True), *([("other build", other, False)] if other else [])]
     put = f"put --clients 64 {TIMES}"
-    loads = [(1, put), (1, f"get --clients 64 {TIMES}"), (1, "produce --bytes 1GiB"), (1, "consume --bytes 1GiB"), (3, put)]
+    loads = [(1, put), (1, f"get --clients 64 {TIMES}"), (1, "produce --bytes 512MiB"), (1, "consume --bytes 512MiB"), (3, put)]
     for count, load in loads:
         figures = defaultdict(list)
         for turn in range(rounds):
             for name, build, has_key in kinds[:: (-1) ** turn]:
                 with Nodes(build, count, has_key) as nodes:
                     figures[name].append(nodes.bench(load))
-        cells = (f"{name} {statistics.median(each):,.0f} ({min(each):,.0f}-{max(each):,.0f})" for name, each in figures.items())
-        print(f"{load.split()[0]} on {count}:", "; ".join(cells), flush=True)
+        for name, each in figures.items():
+            ratio = statistics.median(plain / own for plain, own in zip(figures["open"], each, strict=True))
+            spread = f"{statistics.median(each):,.0f} ({min(each):,.0f}-{max(each):,.0f})"
+            print(f"{load.split()[0]} on {count}, {name}: {spread}; open is {ratio:.2f} of it", flush=True)
 
 
 def http(binary: str) -> None:
