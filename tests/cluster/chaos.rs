@@ -143,6 +143,30 @@ async fn leader_cut_one_way() {
     judge("leader deaf 3 times", &told, &mut pauses);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deaf_leader_is_replaced_by_followers_with_longer_timeouts() {
+    let mut cluster = Cluster::with_wires(3).await;
+    // A node lengthens its timeouts by itself if its disk is slow.
+    for node in [1, 2] {
+        cluster.kill(&[node]);
+        let slow = cluster.command(node).args(["--election-timeout", "3s..3300ms"]).spawn();
+        tokio::task::block_in_place(|| cluster.await_ready(vec![(node, slow.unwrap())]));
+    }
+    let transferred = tokio::task::block_in_place(|| {
+        cluster.prkdb(0, &["leader", "transfer", "--to", "1", "--timeout", "60s"])
+    });
+    assert!(transferred.status.success(), "{transferred:?}");
+    cluster.leader_among(&[0]).await;
+    let calls = Calls::start(&cluster.addresses).await;
+    calls.pause().await;
+    cluster.wires().cut([(1, 0), (2, 0)]);
+    // Their first election begins after 8 s; three more fit.
+    let pause = calls.pause().await;
+    assert!(pause < Duration::from_secs(20), "{pause:?}");
+    cluster.wires().cut([]);
+    calls.end().await;
+}
+
 /// Writes zeros until there is no room.
 fn fill(file: &std::path::Path) {
     let mut zeros = std::io::repeat(0).take(u64::MAX);

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::{ChangeMembers, ServerState};
+use openraft::ChangeMembers;
 use openraft_rt::Instant as _;
 
 use super::Group;
@@ -184,40 +184,6 @@ impl Group {
     pub(crate) fn term(&self) -> u64 {
         let metrics = self.raft.metrics();
         openraft_rt::WatchReceiver::borrow_watched(&metrics).current_term
-    }
-
-    /// Returns whether this replica leads, and a majority has not answered it so long that others
-    /// may elect another leader.
-    pub(crate) fn lacks_quorum(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
-        let acked = metrics.last_quorum_acked;
-        let is_leader = metrics.state == ServerState::Leader;
-        // Drop this guard before taking another: a writer waiting between the two would deadlock.
-        drop(metrics);
-        is_leader
-            && !self.is_alone()
-            && acked.is_none_or(|acked| acked.elapsed() > self.options.silence_max())
-    }
-
-    /// Pauses heartbeats while no majority answers, so that the others can elect a leader if the
-    /// link fails in one direction only. Never returns.
-    pub(crate) async fn yield_when_cut_off(&self) {
-        let (_, longest) = self.options.election_timeout;
-        loop {
-            tokio::time::sleep(longest).await;
-            if !self.lacks_quorum() {
-                continue;
-            }
-            // One that was elected just now has not been answered yet.
-            tokio::time::sleep(self.options.heartbeat).await;
-            if self.lacks_quorum() {
-                // Followers start no election while they receive heartbeats.
-                self.raft.runtime_config().heartbeat(false);
-                tokio::time::sleep(2 * longest).await;
-                self.raft.runtime_config().heartbeat(true);
-            }
-        }
     }
 
     /// Asks another voter to lead; whether it does is seen by [`Group::leader`].
