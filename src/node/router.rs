@@ -1,11 +1,17 @@
 //! From a collection's name and a key to a partition and its shard.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace};
 
 use super::outcome::Failure;
-use crate::storage::kv::catalog::{Catalog, CollectionEntry};
+use crate::storage::kv::{
+    catalog::{Catalog, CollectionEntry},
+    paged::PagedMap,
+};
 
 /// The property of a collection in which producers choose the partition of a key.
 pub(super) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
@@ -77,7 +83,7 @@ impl Route {
 
     /// Returns the shards that host it, each once.
     pub fn shards(&self) -> Vec<u32> {
-        let shards: std::collections::BTreeSet<u32> =
+        let shards: BTreeSet<u32> =
             self.collection.partitions.iter().map(|place| place.shard).collect();
         shards.into_iter().collect()
     }
@@ -109,16 +115,34 @@ pub(super) fn being_created(
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     catalog: Arc<Catalog>,
-    by_name: BTreeMap<String, Arc<Route>>,
+    by_name: PagedMap<String, Arc<Route>>,
 }
 
 impl Routes {
-    /// Returns the routes of a catalogue.
-    pub(super) fn new(catalog: Arc<Catalog>) -> Self {
-        let by_name = catalog
-            .live()
-            .map(|entry| (entry.name.folded(), Arc::new(Route::new(entry.clone(), &catalog))))
-            .collect();
+    /// Returns the routes of another version of the catalogue. Unchanged collections keep their routes.
+    pub(super) fn updated(&self, catalog: Arc<Catalog>) -> Self {
+        let mut by_name = self.by_name.clone();
+        let rows = catalog.collections.unshared(&self.catalog.collections);
+        let rows = rows
+            .map(|(id, _)| id)
+            .filter(|id| catalog.collections.get(*id) != self.catalog.collections.get(*id));
+        let properties = catalog.properties.unshared(&self.catalog.properties);
+        let properties = properties
+            .map(|(id, _)| id)
+            .filter(|id| catalog.properties.get(*id) != self.catalog.properties.get(*id));
+        for id in rows.chain(properties).collect::<BTreeSet<_>>() {
+            // A renamed collection has another name in each version.
+            for row in [&self.catalog, &catalog].into_iter().filter_map(|it| it.collections.get(id))
+            {
+                let name = row.name.folded();
+                match catalog.by_name(&row.name) {
+                    Some(live) => {
+                        by_name.insert(name, Arc::new(Route::new(live.clone(), &catalog)))
+                    }
+                    None => by_name.remove(&name),
+                };
+            }
+        }
         Self { catalog, by_name }
     }
 
@@ -145,5 +169,62 @@ impl Routes {
             )
             .with_hint(format!("prkdb collection create {}", name.as_str()))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_types::CollectionSettings;
+
+    use super::*;
+    use crate::storage::fuzz;
+
+    /// Returns the catalogue after rows were written: each has an id, a name, and whether it is dropped.
+    fn catalog(rows: &[(u32, &str, bool)]) -> Catalog {
+        let record = |(version, (id, name, is_dropped)): (u64, &(u32, &str, bool))| {
+            let row = CollectionEntry {
+                id: *id,
+                version,
+                name: CollectionName::parse(name).unwrap(),
+                settings: CollectionSettings::default(),
+                created_ms: 0,
+                partitions: Vec::new(),
+                is_dropped: *is_dropped,
+            };
+            row.command().to_record()
+        };
+        let records: Vec<_> = (1..).zip(rows).map(record).collect();
+        fuzz::catalog(records.iter().map(AsRef::as_ref))
+    }
+
+    #[test]
+    fn updated_routes_match_the_catalogue_from_any_other_version() {
+        // The first collection is renamed, and the second is dropped. Both names are then used again.
+        let rows = [
+            (1, "a", false),
+            (2, "b", false),
+            (1, "c", false),
+            (2, "b", true),
+            (3, "B", false),
+            (4, "a", false),
+        ];
+        let version = |count| Arc::new(catalog(&rows[..count]));
+        for from in 0..=rows.len() {
+            for to in (0..=rows.len()).map(version) {
+                let routes = Routes::default().updated(version(from)).updated(Arc::clone(&to));
+                assert!(routes.by_name.values().map(|route| &route.collection).eq(to.live()));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_changed_collection_gets_a_new_route() {
+        let mut catalog = catalog(&[(1, "a", false), (2, "b", false)]);
+        let before = Routes::default().updated(Arc::new(catalog.clone()));
+        let (name, value) = CLIENT_PARTITIONER;
+        catalog.properties.insert(2, BTreeMap::from([(name.to_owned(), value.to_owned())]));
+        let after = before.updated(Arc::new(catalog));
+        assert!(Arc::ptr_eq(&before.get("a").unwrap(), &after.get("a").unwrap()));
+        assert!(after.get("b").unwrap().has_client_partitioner());
     }
 }

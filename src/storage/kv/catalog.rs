@@ -15,6 +15,8 @@ use prkdb_types::{
     },
 };
 
+use super::paged::PagedMap;
+
 /// The partition of every shard that holds its metadata records.
 pub const CONTROL_PARTITION: u32 = 0;
 
@@ -98,15 +100,17 @@ enum Subject {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     /// Collections by id, dropped ones too.
-    pub collections: BTreeMap<u32, CollectionEntry>,
+    pub collections: PagedMap<u32, CollectionEntry>,
     /// Partitions that this shard hosts, by their number in frames.
-    pub partitions: BTreeMap<u32, PartitionPut>,
+    pub partitions: PagedMap<u32, PartitionPut>,
     /// The preferred leaders, by shard. Only the metadata shard has them.
     pub leaders: BTreeMap<u32, u64>,
     /// Named texts of collections, by collection id. Only the metadata shard has them.
-    pub properties: BTreeMap<u32, BTreeMap<String, String>>,
-    by_name: BTreeMap<String, u32>,
-    versions: BTreeMap<Subject, u64>,
+    pub properties: PagedMap<u32, BTreeMap<String, String>>,
+    by_name: PagedMap<String, u32>,
+    versions: PagedMap<Subject, u64>,
+    /// The highest partition number in the rows of `collections`; [`CONTROL_PARTITION`] if there is none.
+    last_partition: u32,
 }
 
 impl Catalog {
@@ -144,13 +148,12 @@ impl Catalog {
 
     /// Returns the first id that was never assigned.
     pub fn next_collection(&self) -> u32 {
-        self.collections.last_key_value().map_or(1, |(id, _)| id.saturating_add(1))
+        self.collections.keys().next_back().map_or(1, |id| id.saturating_add(1))
     }
 
     /// Returns the first partition number that was never assigned.
     pub fn next_partition(&self) -> u32 {
-        let given = self.collections.values().flat_map(|entry| &entry.partitions);
-        given.map(|place| place.partition.saturating_add(1)).max().unwrap_or(CONTROL_PARTITION + 1)
+        self.last_partition.saturating_add(1)
     }
 
     /// Returns whether this shard hosts a partition, or did.
@@ -208,6 +211,9 @@ impl Catalog {
                     is_dropped: put.dropped,
                 };
                 let folded = entry.name.folded();
+                // A row never loses a partition, not even when it is dropped.
+                let numbers = put.partitions.iter().map(|place| place.partition);
+                self.last_partition = numbers.fold(self.last_partition, u32::max);
                 // A name leads to a row that has it, whatever the rows were before.
                 if let Some(before) = self.collections.insert(put.collection, entry) {
                     let before = before.name.folded();
@@ -283,6 +289,18 @@ mod tests {
         assert_eq!(names(&[put(7, 1, "a", false), put(7, 2, "b", true)]), []);
         let taken = [put(7, 1, "a", false), put(8, 1, "a", false), put(7, 2, "a", true)];
         assert_eq!(names(&taken), [(8, "a".to_owned())]);
+    }
+
+    #[test]
+    fn a_new_collection_copies_few_rows_of_a_published_catalogue() {
+        let mut catalog = Catalog::default();
+        for id in 1..=2000 {
+            let published = catalog.clone();
+            catalog.apply(&put(id, 1, &format!("c{id}"), false)).unwrap();
+            let rows = published.collections.values().zip(catalog.collections.values());
+            let copied = rows.filter(|(before, now)| !std::ptr::eq(*before, *now)).count();
+            assert!(copied <= 64, "collection {id} copied {copied} rows");
+        }
     }
 
     #[test]

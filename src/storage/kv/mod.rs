@@ -3,6 +3,7 @@
 
 pub mod catalog;
 pub mod due;
+pub mod paged;
 pub mod range;
 pub mod removals;
 pub mod snapshot;

@@ -5,7 +5,7 @@ use prkdb_types::{
     command::{CollectionProperties, PartitionPut, PreferredLeader},
 };
 
-use super::{Catalog, Subject};
+use super::{Catalog, PagedMap, Subject};
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
 
 impl Catalog {
@@ -18,7 +18,8 @@ impl Catalog {
         for (shard, node) in &self.leaders {
             to.put_bytes(&PreferredLeader { shard: *shard, node: *node }.to_record());
         }
-        for (collection, properties) in self.properties.clone() {
+        for (collection, properties) in self.properties.entries() {
+            let (collection, properties) = (*collection, properties.clone());
             to.put_bytes(&CollectionProperties { collection, properties }.into_record());
         }
         to.put_number(self.partitions.len() as u64);
@@ -33,7 +34,7 @@ impl Catalog {
             to.put_number(put.retention_bytes);
         }
         to.put_number(self.versions.len() as u64);
-        for (subject, version) in &self.versions {
+        for (subject, version) in self.versions.entries() {
             let (kind, id) = match subject {
                 Subject::Collection(id) => (0, *id),
                 Subject::Partition(id) => (1, *id),
@@ -73,7 +74,7 @@ impl Catalog {
             };
             catalog.partitions.insert(put.partition, put);
         }
-        catalog.versions.clear();
+        catalog.versions = PagedMap::default();
         for _ in 0..from.count()? {
             let subject = match from.byte()? {
                 0 => Subject::Collection(from.number()?),

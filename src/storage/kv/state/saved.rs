@@ -135,9 +135,7 @@ impl State {
             if tree.len() as u64 != count {
                 return Err(Malformed);
             }
-            let index = Index { tree, due, is_changed: true, ..Index::default() };
-            state.index_bytes += index.bytes();
-            state.indexes.insert(collection, index);
+            state.add_index(collection, Index { tree, due, is_changed: true, ..Index::default() });
         }
         // Keys of a collection without an index are invalid.
         if !keys.is_empty() {
