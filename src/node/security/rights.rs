@@ -3,8 +3,8 @@
 use prkdb_types::ErrorCode;
 
 use super::{
-    Action, Login, Policy, Principal, Proof, Resource, Role, Security, Users, date, store::User,
-    unauthenticated,
+    Action, COLLECTION, Login, Policy, Principal, Proof, Resource, Role, Security, Users, date,
+    store::User, unauthenticated,
 };
 use crate::node::outcome::Failure;
 
@@ -87,6 +87,12 @@ pub(super) fn denied(principal: &Principal, action: Action, resource: Resource<'
     let name = principal.name();
     let failure =
         Failure::new(ErrorCode::PermissionDenied, format!("{name} may not {verb} {resource}"));
+    if let Resource::Collection(collection) = resource
+        && collection.eq_ignore_ascii_case(COLLECTION)
+        && action != Action::Observe
+    {
+        return failure.with_hint("no role allows it; an admin manages the users with: prkdb user");
+    }
     let Some(role) = principal.login().and(Role::needed_for(action, resource)) else {
         return failure;
     };

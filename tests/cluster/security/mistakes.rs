@@ -45,7 +45,9 @@ fn each_refusal_of_a_client_says_what_helps() {
     for line in ["scan -c __access", "consume __ACCESS --exit-at-end", "get -c __access user/shop"]
     {
         cluster.refused(ADMIN, line, 6, "no client may read");
+        cluster.refused(shop, line, 6, "hint: no role allows it");
     }
+    cluster.refused(shop, "put -c __access user/shop x", 6, "hint: no role allows it");
     cluster.refused(ADMIN, "put -c __access user/shop x", 1, "written by the node alone");
     cluster.refused(ADMIN, "user revoke shop writer:orders.eu", 1, "does not have the role");
     cluster.refused(ADMIN, "user create shop", 7, "user 'shop' exists");
