@@ -3,17 +3,19 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::{Client, ErrorCode, wire::LeaderMove};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::commands::{
     failure::{Failure, Result},
     output::{Cell, Column, Kind, Listing},
     session::{self, Session},
-    values,
+    status, values,
 };
 
 /// Interval at which `--wait` checks the leaders.
 const LOOKS: Duration = Duration::from_millis(200);
+/// How long `--wait` then waits for all nodes to know the new leaders.
+const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(5);
 
 const MOVES: Listing = Listing {
     schema: "prkdb.rebalance/1",
@@ -56,6 +58,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let moves = moves.map_err(|error| session::failure(&error))?;
     if let Some(limit) = wait {
         await_leaders(&client.with_deadline(None), &moves, limit).await?;
+        await_agreement(session, &moves).await;
     }
     session.output.list(MOVES, moves.iter().map(row).collect(), &session.stderr)
 }
@@ -75,6 +78,22 @@ async fn await_leaders(client: &Client, moves: &[LeaderMove], limit: Duration) -
         }
         sleep(LOOKS).await;
     }
+}
+
+/// Waits until no node reports a moved shard as leaderless: the nodes learn of a new leader one after the other.
+///
+/// A node that is cut off never learns of it. That is no failure of the move, so this only waits for a limited time.
+async fn await_agreement(session: &Session, moves: &[LeaderMove]) {
+    let is_moved = |shard| moves.iter().any(|step| step.shard == shard);
+    let agreed = async {
+        while !moves.is_empty()
+            && let Ok((_, reasons)) = status::examine(&session.options).await
+            && reasons.iter().any(|it| status::says_no_leader(it) && it.shard.is_some_and(is_moved))
+        {
+            sleep(LOOKS).await;
+        }
+    };
+    let _timed_out = timeout(AGREEMENT_TIME_MAX, agreed).await;
 }
 
 fn row(step: &LeaderMove) -> Vec<Cell> {

@@ -9,7 +9,7 @@ use crate::commands::{
     repeat::{WatchArgs, repeat},
     session::{self, Session},
 };
-pub(super) use crate::documents::status::{Asked, State, reasons};
+pub(super) use crate::documents::status::{Asked, State, reasons, says_no_leader};
 use crate::documents::status::{NODES, ask_others, cluster, document, row};
 
 const EXAMPLES: &str = "\

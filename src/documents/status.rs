@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use prkdb_client::{Client, ClientOptions, Endpoint, latest::wire};
 
-pub(crate) use self::reasons::reasons;
+pub(crate) use self::reasons::{reasons, says_no_leader};
 use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle},

@@ -86,7 +86,8 @@ fn without_kafka(asked: &[Asked]) -> Vec<wire::Reason> {
     reasons.collect()
 }
 
-fn says_no_leader(reason: &wire::Reason) -> bool {
+/// Returns whether a reason reports a shard without a working leader.
+pub(crate) fn says_no_leader(reason: &wire::Reason) -> bool {
     [NO_QUORUM, "leaderless_shard"].contains(&reason.code.as_str())
 }
 
