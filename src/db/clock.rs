@@ -51,8 +51,8 @@ impl ClockOffset {
         (own, corrected)
     }
 
-    /// Records how far the clock is ahead of the log since the opening, and saves it where the log has something that goes at
-    /// a time: otherwise the next opening may believe the clock.
+    /// Records how far the clock is ahead of the log since the opening, and saves it if the log has values that expire
+    /// or a retention by age: otherwise the next opening may trust the clock.
     pub(super) fn note(&mut self, ahead_ms: i64, shard: &Shard) {
         let offset_ms = self.first_ms.saturating_add(ahead_ms);
         if offset_ms.abs_diff(self.saved_ms) < CHANGE_MS {

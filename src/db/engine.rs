@@ -36,7 +36,7 @@ use crate::{
 
 /// Largest entry, and so the largest batch or transaction.
 pub(super) const ENTRY_BYTES_MAX: u64 = 64 << 20;
-/// Maximum bytes of entries appended and not applied. A larger one goes alone.
+/// Maximum bytes of entries appended and not applied. A larger entry is admitted when no other is pending.
 const IN_FLIGHT_BYTES_MAX: u64 = 128 << 20;
 /// Maximum number of entries appended and not applied.
 const IN_FLIGHT_ENTRIES_MAX: usize = 16 << 10;
@@ -53,7 +53,7 @@ pub(super) struct Done {
     pub(super) revision: u64,
     /// When it was accepted.
     pub(super) append_time_ms: i64,
-    /// Where it was placed; `None` if nothing was appended.
+    /// The write's position; `None` if nothing was appended.
     pub(super) frame: Option<AppliedFrame>,
 }
 
@@ -70,7 +70,7 @@ struct Core {
     sequencer: Sequencer,
     term: u64,
     next_index: u64,
-    /// The number in the log of the last entry.
+    /// The LSN of the last entry.
     last_lsn: Lsn,
     /// Writes that cannot be decided yet, in order. Nothing overtakes them.
     waiting: VecDeque<Submission>,
@@ -127,7 +127,7 @@ impl Engine {
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {
-        // Nothing that may panic leaves it half changed.
+        // No code that may panic leaves the state half changed.
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -24,7 +24,7 @@ use crate::storage::sequencer::{LogClock, WriteRequest};
 
 /// Interval of checks for due work.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two batches others get their turn: at most 50,000 keys a second.
+/// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The thread.
@@ -34,7 +34,7 @@ pub(super) struct Janitor {
 }
 
 impl Janitor {
-    /// Starts it.
+    /// Starts the thread.
     ///
     /// # Errors
     /// The system cannot create a thread.
@@ -57,8 +57,8 @@ impl Janitor {
     }
 }
 
-/// Appends tombstones for some of the keys that expired while the database was closed. The entry also carries the log's
-/// time on, so from then on nobody reads the other expired values either.
+/// Appends tombstones for some of the keys that expired while the database was closed. The entry also advances the
+/// log's time, which hides the other expired values from readers too.
 ///
 /// # Errors
 /// Errors of every write.

@@ -181,7 +181,7 @@ impl Kv {
     /// after a concurrent write; if the reply is dropped, the call may have no effect.
     ///
     /// # Errors
-    /// As [`Kv::put`]; `VersionMismatch` if the key is written to all the time.
+    /// As [`Kv::put`]; `VersionMismatch` if concurrent writes defeat every retry.
     pub fn expire(&self, key: impl Into<Bytes>, ttl: Duration) -> Reply<bool> {
         self.renew(key.into(), Ttl::of(ttl))
     }
@@ -318,7 +318,7 @@ impl Kv {
         self.db.shard().keys(self.collection.id())
     }
 
-    /// Returns where a key is written to: the number of the partition, and its number in frames.
+    /// Returns a key's partition: its number in the collection, and its number in frames.
     fn place(&self, key: &[u8]) -> Result<(u32, u32), DbError> {
         self.collection.check_keyed()?;
         self.db.typed().check_untyped(&self.collection)?;

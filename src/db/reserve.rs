@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// A log of this size has a reserve, which is as large.
+/// A log gets a reserve when it reaches this size, which is also the size of the reserve.
 const LOG_BYTES_MIN: u64 = BALLAST_BYTES;
 
 /// The reserve of a database.

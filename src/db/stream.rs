@@ -41,7 +41,7 @@ impl Event {
         Self { value: Some(value.into()), ..Self::default() }
     }
 
-    /// Gives it a key.
+    /// Sets the record's key.
     #[must_use]
     pub fn with_key(mut self, key: impl Into<Bytes>) -> Self {
         self.key = Some(key.into());
@@ -81,7 +81,7 @@ impl Stream {
     /// belong to the partition.
     ///
     /// # Errors
-    /// `BatchInvalid` for none or too many, `WrongPartition`, and the errors of [`super::Kv::put`].
+    /// `BatchInvalid` for no records or too many, `WrongPartition`, and the errors of [`super::Kv::put`].
     pub fn append(&self, partition: u32, events: &[Event]) -> Reply<Written> {
         let request = self.request(partition, events);
         match request {

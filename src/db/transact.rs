@@ -12,7 +12,7 @@ use super::{DbError, PrkDb, Transaction, TransactionConfig, engine::refused};
 /// Maximum number of runs of a conflicting transaction.
 const RUNS_MAX: usize = 64;
 
-/// The transaction of a closure that [`PrkDb::run_transaction`] runs. It has the calls of [`Transaction`].
+/// The transaction of a closure that [`PrkDb::run_transaction`] runs. It has the methods of [`Transaction`].
 #[derive(Debug)]
 pub struct TransactionHandle {
     /// There until the handle is dropped.
@@ -20,7 +20,7 @@ pub struct TransactionHandle {
     returned: Returned,
 }
 
-/// Where a transaction is put when its handle is dropped.
+/// Receives the transaction when its handle is dropped.
 type Returned = Arc<Mutex<Option<Transaction>>>;
 
 const IS_THERE: &str = "a handle has its transaction until it is dropped";
@@ -113,8 +113,8 @@ impl PrkDb {
         }
     }
 
-    /// Does what [`PrkDb::run_transaction`] does, with a borrowed transaction. If `run` borrows anything, the future cannot
-    /// be spawned.
+    /// Like [`PrkDb::run_transaction`], with a borrowed transaction. If `run` borrows anything, the future cannot be
+    /// spawned.
     ///
     /// # Errors
     /// The error of `run` or of the commit.
@@ -141,7 +141,7 @@ impl PrkDb {
         }
     }
 
-    /// Does what [`PrkDb::run_transaction`] does, on this thread.
+    /// Like [`PrkDb::run_transaction`], but blocks this thread.
     ///
     /// # Errors
     /// The error of `run` or of the commit.

@@ -21,7 +21,7 @@ pub(crate) enum NoCheckpoint {
     /// None may be taken now.
     #[error("{0}")]
     NotNow(&'static str),
-    /// It could not be written.
+    /// The checkpoint could not be written.
     #[error("{0}")]
     Failed(#[source] Arc<StorageError>),
 }

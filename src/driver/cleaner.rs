@@ -1,4 +1,4 @@
-//! Cleans a shard's log: on a thread of its own, at a pace that leaves the disk to the writers.
+//! Cleans a shard's log: on a thread of its own, slowly enough not to delay writers.
 
 use std::{fmt, sync::Arc, thread, time::Duration};
 
@@ -9,9 +9,9 @@ use crate::storage::{CleanJob, CleanStep, Shard, clock::Clock, log::entry::LogId
 
 /// Interval of checks for garbage.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// A reader that found a place in a segment reads there within this time.
+/// The longest time between a reader's lookup of a position and its read.
 const READERS_LOOK_MAX: Duration = Duration::from_secs(5);
-/// After a cleaning, or a sidecar, that failed.
+/// Pause after a failed cleaning or sidecar.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Bytes to read between two checks of the time.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -26,7 +26,7 @@ pub(crate) trait Purge: Send + Sync + fmt::Debug {
     /// Returns once the mark is on the disk.
     ///
     /// # Errors
-    /// Why it was not moved: it is tried again.
+    /// Why the mark was not moved. The cleaner retries later.
     fn purge(&self, up_to: LogId) -> Result<(), String>;
 }
 
@@ -86,7 +86,7 @@ impl Cleaner {
     pub(crate) fn stop(self) {
         let Self { stop, thread } = self;
         drop(stop);
-        // A panic of it has ended the process already.
+        // A panic of the thread has ended the process already.
         let _ended = thread.join();
     }
 }

@@ -45,7 +45,7 @@ impl Signal {
         }
     }
 
-    /// Waits for work, whether it is time to stop or not.
+    /// Waits for work, even if a stop was requested.
     pub(crate) fn work(&self) {
         let state = lock(&self.state);
         let mut state = self
@@ -61,7 +61,7 @@ impl Signal {
         self.changed.notify_one();
     }
 
-    /// Waits for a stop or the end of `limit`, whatever work there is.
+    /// Waits for a stop or the end of `limit`, even if there is work.
     pub(crate) fn pause(&self, limit: Duration) -> Wake {
         let state = lock(&self.state);
         let (mut state, _) = self

@@ -241,7 +241,7 @@ impl Driver {
         let signals = [&shared.flush, &shared.prepare, &shared.checkpoint];
         for (signal, thread) in signals.into_iter().zip(threads) {
             signal.stop();
-            // A panic of it has ended the process already.
+            // A panic of the thread has ended the process already.
             let _ended = thread.join();
         }
     }
@@ -337,7 +337,7 @@ pub(super) fn flush_all(
         }
     }
     if shared.shard.has_unflushed() {
-        // It waits for a segment.
+        // The next group waits for a segment.
         shared.prepare.wake();
     }
     Ok(count)

@@ -35,7 +35,7 @@ pub enum NodeError {
     Bind {
         /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -52,7 +52,7 @@ pub enum NodeError {
     Resolve {
         /// The given address.
         address: String,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -71,11 +71,11 @@ pub enum NodeError {
     /// A directory of a shard is missing or is not a directory.
     #[error("{action} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// On which path.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },

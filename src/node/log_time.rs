@@ -42,7 +42,7 @@ impl SharedLogTime {
     }
 
     fn log(&self) -> MutexGuard<'_, LogClock> {
-        // Two plain numbers are never half written.
+        // A panic cannot leave the two numbers half written.
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

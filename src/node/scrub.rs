@@ -115,7 +115,7 @@ impl Scrubber {
     /// Ends the thread.
     pub(super) fn stop(self) {
         self.node.damage.signal.stop();
-        // A panic of it has ended the process already.
+        // A panic of the thread has ended the process already.
         let _ended = self.thread.join();
     }
 }

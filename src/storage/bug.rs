@@ -1,8 +1,7 @@
 //! Defects that a test can plant, to show that its checks detect them.
 //!
-//! A defect is planted for the calling thread, in builds with `debug_assertions` alone: a release
-//! has none of this. If a test can plant one from outside, in a disk or a driver, it does, and no
-//! switch is needed.
+//! A defect is planted for the calling thread, and only in builds with `debug_assertions`. Defects that a test can
+//! plant from outside, in a disk or a driver, need no switch here.
 
 /// A defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +9,7 @@
 pub enum Bug {
     /// Checksums are computed and not compared.
     CrcNotChecked,
-    /// Headers say that one entry more is synced than is.
+    /// Headers report one more entry as synced than really is.
     WatermarkOffByOne,
     /// Damage below the watermark is cut like a torn tail.
     CorruptionCut,
@@ -18,7 +17,7 @@ pub enum Bug {
     SetAsideFirst,
     /// Entries that were perhaps never on disk are trusted without a copy.
     CopyNotMade,
-    /// The page of recovery's segment is written together with what it vouches for.
+    /// The header page of recovery's segment is written together with the entries that it declares synced.
     PageFirst,
     /// An existing sidecar is trusted without a comparison.
     SidecarNotCompared,
@@ -32,53 +31,53 @@ pub enum Bug {
     HistoryNotChecked,
     /// Inspection does not search past the end of a log for higher watermarks.
     BehindNotRead,
-    /// A sweep takes keys that are not expired.
+    /// Expiry deletes keys that are not expired.
     SweptUnexpired,
     /// A sweep ignores pending writes.
     SweptUnseen,
-    /// A sweep skips keys of a partition into which a batch is in progress.
+    /// Expiry skips the keys of a partition that has a pending batch.
     SweepPassesOver,
     /// Cleaning removes only trimmed records.
     CleanKeepsReplaced,
     /// Cleaning removes recent tombstones.
     CleanForgetsTombstones,
-    /// Cleaning does not point the key index elsewhere.
+    /// Cleaning does not update the positions in the key index.
     CleanForgetsKeys,
     /// Replaced segments are removed before a checkpoint commits the cleaning.
     RemovedBeforeCheckpoint,
     /// A history segment is not synced when it is finished.
     HistoryNotSynced,
-    /// A snapshot of another replica comes with the vote of that one.
+    /// Installing a snapshot also adopts the vote of the replica that sent it.
     InstallTakesVote,
     /// Installing a snapshot removes the entries after it.
     InstallDropsOwn,
     /// Truncated entries return with a snapshot that contains their segments.
     InstallRevives,
-    /// A checkpoint is taken while keys are pointed at a history segment.
+    /// A checkpoint is taken while cleaning updates the positions in the key index.
     CheckpointInRelocation,
-    /// Readers do not look at when a key expires.
+    /// Readers ignore the expiry of keys.
     ExpiryNotRead,
     /// A decoder trusts a length without checking that the bytes exist.
     LengthBelieved,
-    /// A transaction may write what was written since its snapshot.
+    /// A transaction may write a key that was written since its snapshot.
     WritesNotValidated,
     /// A serializable transaction may have read keys that were changed since its snapshot.
     ReadsNotValidated,
     /// A serializable transaction may have read ranges that were changed since its snapshot.
     RangesNotValidated,
-    /// A transaction is validated against what is applied, not against what is accepted.
+    /// A transaction is validated against applied writes only, and not against pending ones.
     OverlayNotConsulted,
-    /// A key without a value is taken for one that never had a value.
+    /// A deleted key is treated as one that never had a value.
     RemovalsIgnored,
     /// A repeat of a transaction is not known.
     RepeatNotKnown,
     /// Version conditions are ignored.
     VersionsNotCompared,
-    /// A replica forgets whom it voted for when it dies.
+    /// A replica forgets its vote in a crash.
     VoteForgotten,
-    /// A replica has the entries again that it truncated when it dies.
+    /// A replica's truncated entries return after a crash.
     TruncationForgotten,
-    /// A replica applies what a majority has, written here or not.
+    /// A replica applies committed entries before it has written them itself.
     AppliedUnwritten,
     /// An entry whose predecessor was lost is applied anyway.
     VoidApplied,
@@ -86,7 +85,7 @@ pub enum Bug {
     SequenceNotUsedUp,
     /// A leader answers without confirming its leadership.
     TermNotConfirmed,
-    /// A partition of a consumer group has its next owner before the last one has let it go.
+    /// A partition of a consumer group is assigned to its next owner before the previous one has released it.
     PartitionGivenTwice,
     /// A watch starts to follow the log only when its initial keys have ended.
     WatchFollowsAfterInitial,

@@ -1,8 +1,7 @@
 //! Sources of time and randomness.
 //!
-//! Nothing in storage asks the machine for the time or for random numbers but through these traits,
-//! so that a run with a [`ManualClock`] and a [`SeededRng`] repeats itself exactly. This is the one
-//! file of storage that may read the machine's clock.
+//! Storage gets the time and random numbers only through these traits, so that a run with a [`ManualClock`] and a
+//! [`SeededRng`] repeats itself exactly. This is the one file of storage that may read the machine's clock.
 
 use std::{
     fmt::Debug,
@@ -44,7 +43,7 @@ impl Default for SystemClock {
     }
 }
 
-/// Unlike `Instant`, it counts the time that the machine was suspended: the clock on the wall does, too.
+/// Unlike `Instant`, it counts the time that the machine was suspended: so does the wall clock.
 fn since_boot() -> Duration {
     // Neither part is ever negative.
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
@@ -90,7 +89,7 @@ impl ManualClock {
     }
 
     fn now(&self) -> MutexGuard<'_, (i64, Duration)> {
-        // Two plain numbers are never half written.
+        // A panic cannot leave the two numbers half written.
         self.now.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -121,7 +120,7 @@ pub trait Rng: Send + Debug {
     }
 }
 
-/// Numbers that follow from a seed. For simulation and tests; an onlooker can predict them.
+/// Numbers that follow from a seed. For simulation and tests; they are predictable.
 ///
 /// The generator is `SplitMix64` (Steele, Lea and Flood, 2014).
 #[derive(Clone, Debug)]

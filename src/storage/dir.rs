@@ -1,4 +1,5 @@
-//! The data directory: locked by one process, named by its `IDENTITY`, with a `BALLAST` to drop.
+//! The data directory: locked by one process, identified by its `IDENTITY`, with a `BALLAST` file that reserves disk
+//! space.
 //!
 //! | name | content |
 //! |---|---|
@@ -38,10 +39,10 @@ use super::{
     disk::{Access, Disk, Privacy},
 };
 
-/// The name of the file that keeps room for a full disk.
+/// The name of the file that reserves space for a full disk.
 pub const BALLAST: &str = "BALLAST";
 
-/// The room it keeps: votes and control entries of many hours.
+/// The reserved space: enough for the votes and control entries of many hours.
 pub const BALLAST_BYTES: u64 = 64 << 20;
 
 /// Names that a directory may contain and still count as empty.
@@ -52,7 +53,7 @@ const HARMLESS: [&str; 3] = ["lost+found", LOCK, IDENTITY_TEMP];
 pub struct Wanted {
     /// The use.
     pub kind: Kind,
-    /// The node; 0: whichever has it.
+    /// The node's id; 0 accepts the id that the directory has.
     pub node_id: u64,
     /// The cluster, where it is known. Without it a new directory starts a new cluster, and an
     /// existing one keeps its own.
@@ -62,9 +63,9 @@ pub struct Wanted {
 /// Whether a directory was used before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
-    /// It got its identity now.
+    /// The directory got its identity in this call.
     New,
-    /// It had one.
+    /// The directory had an identity already.
     Existing,
 }
 
@@ -90,9 +91,9 @@ impl DataDir {
     /// gives it an identity if it is empty. When it returns, the identity is durable.
     ///
     /// # Errors
-    /// `WrongDirectory` if it is not ours or of another kind; `IdentityMismatch` if it is another
-    /// node's or cluster's; `Locked`, `NewerFormat`, `Corrupt`; `Io` foreverything else, a missing
-    /// parent directory too. A directory that is not ours is unchanged.
+    /// `WrongDirectory` if it is not ours or of another kind; `IdentityMismatch` if it is another node's or cluster's;
+    /// `Locked`, `NewerFormat`, `Corrupt`; `Io` for everything else, a missing parent directory too. A directory that
+    /// is not ours is unchanged.
     pub fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -118,7 +119,7 @@ impl DataDir {
             sync_name(disk, &path.join(IDENTITY))?;
             (identity, Age::Existing)
         } else {
-            // First the directory's own name: once there is an identity nobody syncs it again.
+            // Sync the directory's own name first: once it has an identity, no later start syncs the name.
             sync_name(disk, path)?;
             remove_leftover(disk, path, &names)?;
             let identity = new_identity(wanted, clock, rng);
@@ -140,7 +141,7 @@ impl DataDir {
     ) -> Result<Option<Identity>, DirError> {
         let names = match disk.list(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // It would be created, if there is somewhere to create it.
+                // A missing directory would be created if its parent exists.
                 let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
                 let parent = parent.unwrap_or(Path::new("."));
                 disk.list(parent).map_err(|source| io_error("create", path, source))?;
@@ -160,8 +161,8 @@ impl DataDir {
         }
     }
 
-    /// Returns the name of something in a directory that is not taken for empty; `None` for one that is, and for
-    /// one that does not exist.
+    /// Returns the name of an entry that keeps a directory from counting as empty; `None` if the directory counts as
+    /// empty, or does not exist.
     ///
     /// # Errors
     /// `Io`.
@@ -191,17 +192,17 @@ impl DataDir {
         &self.identity
     }
 
-    /// Returns whether it was used before.
+    /// Returns whether the directory was used before.
     pub fn age(&self) -> Age {
         self.age
     }
 
-    /// Returns whether others could enter it until now, which deserves a warning.
+    /// Returns whether other users had access to the directory until now, which deserves a warning.
     pub fn privacy(&self) -> Privacy {
         self.privacy
     }
 
-    /// Makes sure, at a start, that the ballast is there; remembers that it is not.
+    /// Creates the ballast at a start if it is missing, and records a failure to do so.
     ///
     /// # Errors
     /// As [`DataDir::ensure_ballast`].
@@ -241,7 +242,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Gives the ballast up if the disk has no more room than that: a log that is opened may need some.
+    /// Removes the ballast if the disk has less free space than its size: opening a log may need some.
     ///
     /// # Errors
     /// `Io`.

@@ -18,7 +18,7 @@ pub enum StorageError {
         action: &'static str,
         /// On which file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -32,7 +32,7 @@ pub enum StorageError {
         path: PathBuf,
         /// Where in the file.
         position: u64,
-        /// What should be there.
+        /// The expected content.
         expected: String,
         /// The actual content.
         found: String,
@@ -42,7 +42,7 @@ pub enum StorageError {
     NewerFormat {
         /// The file.
         path: PathBuf,
-        /// The format it has.
+        /// The file's format version.
         found: u8,
         /// The newest this version reads.
         known: u8,

@@ -31,21 +31,21 @@ pub fn catalog<'a>(records: impl Iterator<Item = &'a [u8]>) -> Catalog {
     let mut catalog = Catalog::default();
     for record in records {
         if let Ok(command) = ShardCommand::parse_record(record) {
-            // One that is not understood changes nothing.
+            // A record that is not understood changes nothing.
             let _applied = catalog.apply(&command);
         }
     }
     catalog
 }
 
-/// Writes a catalogue as a checkpoint has it.
+/// Encodes a catalogue in the format of a checkpoint.
 pub fn save_catalog(catalog: &Catalog) -> Vec<u8> {
     let mut section = Vec::new();
     catalog.save(&mut section);
     section
 }
 
-/// Reads a catalogue as a checkpoint has it.
+/// Decodes a catalogue in the format of a checkpoint.
 pub fn load_catalog(section: &[u8]) -> Option<Catalog> {
     let mut from = Take(section);
     let catalog = Catalog::load(&mut from).ok()?;

@@ -1,8 +1,7 @@
 //! The storage engine: one log per shard, and the state that it produces.
 //!
-//! Synchronous and pure of threads, clocks and runtimes: blocking work is handed out as jobs that a
-//! driver runs. It can be used, tested and measured alone, and is the same code in a node and
-//! embedded.
+//! Synchronous and free of threads, clocks and runtimes: blocking work is handed out as jobs that a driver runs. It can
+//! be used, tested and measured alone, and is the same code in a node and embedded.
 //!
 //! Does not know: Raft, gRPC, terminals.
 

@@ -87,9 +87,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 struct Kept {
     value: Vec<u8>,
     version: u64,
-    /// How long it lasts.
+    /// The value's time to live.
     ttl_ms: Option<u8>,
-    /// The number of the entry it is in, from whose time on it does.
+    /// The number of the value's entry, from whose time the time to live counts.
     commit: usize,
 }
 
@@ -188,7 +188,7 @@ fn run(mut engine: Engine, steps: Vec<Step>) -> usize {
                         assert!(is_live);
                         model.remove(&vec![key]);
                     }
-                    // One that is expired waits for its sweep.
+                    // An expired key waits for its tombstone.
                     Verdict::Answered { answer: Answer::Absent { .. }, .. } => assert!(!is_live),
                     other => panic!("{other:?}"),
                 }
@@ -316,7 +316,7 @@ fn an_entry_of_a_broken_chain_is_void_for_ever() {
     let mut engine = Engine::new();
     engine.accept(&put(b"a", b"1", None, Condition::None));
     let lost = engine.sequencer.take_entry().unwrap();
-    // The entry before it was refused: this one was decided on what never came.
+    // The previous entry was refused, so this one depends on writes that were never applied.
     engine.accept(&put(b"b", b"2", None, Condition::None));
     let orphan = engine.sequencer.take_entry().unwrap();
     assert_eq!(orphan.sequence, lost.sequence + 1);

@@ -6,15 +6,14 @@
 //!
 //! - `apply`: the log becomes state.
 //! - `stream`: the batches of a partition from an offset on.
-//! - `checkpoint`: when one is due, and what a shard opens with.
+//! - `checkpoint`: when one is due, and the state that a shard is opened with.
 //! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention.
 //! - `jobs`: the log's calls.
-//! - `copy`: the files of the last one, for a backup. `install`: those of another replica, here.
-//! - `damage`: reads all of the log, to see what is damaged.
-//! - `read`: what readers see of the keys. `renewal`: another time to live for one.
+//! - `copy`: the files of the last checkpoint, for a backup. `install`: installs those of another replica.
+//! - `damage`: reads the whole log to find damage.
+//! - `read`: reads keys. `renewal`: changes a key's time to live.
 //!
-//! Owns the order of the locks (relocation, checkpoints, log, state,
-//! streams). Does not know who drives it.
+//! Owns the order of the locks (relocation, checkpoints, log, state, streams). Does not know its driver.
 
 mod apply;
 mod checkpoint;
@@ -82,8 +81,8 @@ pub struct ShardOptions {
     pub producer_bytes_max: u64,
     /// The least growth of the log from one checkpoint to the next.
     pub checkpoint_bytes: u64,
-    /// How long a tombstone is kept where records of keys that were written again go, in milliseconds of
-    /// the log's time: readers that follow more slowly may miss a deletion.
+    /// How long a tombstone is kept in a compacted partition, in milliseconds of the log's time: readers that follow
+    /// more slowly may miss a deletion.
     pub tombstone_grace_ms: u64,
 }
 
@@ -148,7 +147,7 @@ impl JudgedShard {
         Ok((shard, recovery))
     }
 
-    /// Returns the manifest or checkpoint that was of no use, so that the whole log was read.
+    /// Returns the manifest or checkpoint that was unusable, so that the whole log was read.
     pub fn damaged_checkpoint(&self) -> Option<&Path> {
         self.checkpoint.damaged.as_deref()
     }
@@ -168,11 +167,11 @@ pub struct Shard {
     state: Mutex<State>,
     stream: Mutex<StreamIndex>,
     checkpoints: Mutex<Checkpoints>,
-    /// Held while keys are pointed at a history segment that no manifest would name yet.
+    /// Held while the key index points at a history segment that no manifest names yet.
     relocation: Mutex<()>,
     segments: Arc<Segments>,
     roots: ArcSwap<Roots>,
-    /// Entries from this index on are read by it, and stay where they are.
+    /// Segments with entries from this index on are not cleaned: a reader needs them.
     keep_from: AtomicU64,
     /// Number of further groups that are published to readers as they are applied.
     groups_with_readers: AtomicU32,

@@ -11,7 +11,7 @@ use super::{
     log::{PinnedSegments, Segment},
 };
 
-/// Batches that a reader keeps. Neighbouring keys of one load lie in a batch for each partition.
+/// Batches that a reader keeps. Neighbouring keys of one load are in one batch per partition.
 const KEPT_MAX: usize = 16;
 /// Bytes of the batches that a reader keeps, beside the one it reads from.
 const KEPT_BYTES_MAX: usize = 2 << 20;

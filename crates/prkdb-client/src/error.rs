@@ -47,7 +47,7 @@ pub struct Attempt {
 pub struct Refusal {
     /// The code of the table.
     pub code: ErrorCode,
-    /// What failed, on what, and why.
+    /// The failed operation, its object, and the reason.
     pub message: String,
     /// A command or flag that helps, or empty.
     pub hint: String,
@@ -140,7 +140,7 @@ pub enum ClientError {
     /// The system gave no random bytes for a producer id.
     #[error("draw a producer id")]
     Random {
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: getrandom::Error,
     },
@@ -156,7 +156,7 @@ pub enum ClientError {
         /// The offset of the batch's first record; where not even that can be read, the offset that the
         /// partition was read up to.
         offset: u64,
-        /// What is wrong with it.
+        /// The cause.
         #[source]
         source: Arc<BatchError>,
     },
@@ -166,7 +166,7 @@ pub enum ClientError {
     /// The system gave no thread for the runtime of a blocking client.
     #[error("start the client's runtime")]
     Runtime {
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: Arc<io::Error>,
     },

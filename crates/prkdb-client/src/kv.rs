@@ -12,7 +12,7 @@ use prkdb_types::headers::Ttl;
 /// What must hold of a key for a write to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It has no value.
+    /// The key has no value.
     Absent,
     /// Its latest record has this offset.
     Version(u64),

@@ -1,17 +1,17 @@
-//! What may be changed of a collection that is there.
+//! The allowed changes of an existing collection.
 
 use crate::{
     Cleanup, CollectionSettings, ErrorCode, KeyIndex, Retention, SettingsError, headers::Ttl,
 };
 
-/// What is to change of a collection; what is `None` stays as it is.
+/// Changes of a collection's settings; a field that is `None` stays unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CollectionChanges {
-    /// How many partitions there are: more than now, and only without a key index.
+    /// The new number of partitions: more than now, and only without a key index.
     pub partitions: Option<u32>,
-    /// How long values last that are appended from then on and state nothing else.
+    /// The default time to live of values that are appended from then on.
     pub ttl: Option<Ttl>,
-    /// How old records get, in milliseconds; 0 = any age.
+    /// The maximum age of records, in milliseconds; 0 = unlimited.
     pub retention_ms: Option<u64>,
     /// How many bytes of a partition are kept; 0 = all.
     pub retention_bytes: Option<u64>,
@@ -20,16 +20,16 @@ pub struct CollectionChanges {
 /// Why a collection is not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AlterError {
-    /// Its keys would be looked for elsewhere.
+    /// The collection has a key index, and its keys would map to other partitions.
     #[error("it has a key index: other partitions would be other places for its keys")]
     Keyed,
-    /// What stands in the last ones would be gone.
+    /// Fewer partitions would lose the records of the last ones.
     #[error("it has {partitions} partitions: fewer would lose records")]
     Fewer {
         /// How many there are.
         partitions: u32,
     },
-    /// No collection can be so.
+    /// The resulting settings are invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
 }
@@ -43,7 +43,7 @@ impl AlterError {
         }
     }
 
-    /// Returns what helps; empty where there is nothing to say.
+    /// Returns a remedy; empty if there is none.
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Keyed => "create another collection with the partitions wanted, and copy",
@@ -56,7 +56,7 @@ impl AlterError {
 }
 
 impl CollectionChanges {
-    /// Returns what the settings become.
+    /// Returns the settings after the change.
     ///
     /// # Errors
     /// [`AlterError`].
@@ -64,7 +64,8 @@ impl CollectionChanges {
         self.with_cleanup(None, known)
     }
 
-    /// Returns what the settings become, with another cleanup policy. `None`: a retention decides it.
+    /// Returns the settings after the change, with another cleanup policy. For `None`, the retention determines the
+    /// policy.
     ///
     /// # Errors
     /// [`AlterError`].

@@ -1,4 +1,4 @@
-//! The metadata records of a shard: what partition 0 of its log holds.
+//! The metadata records of a shard, which partition 0 of its log holds.
 //!
 //! They are decided by the sequencer and folded by apply like any other record. The metadata shard
 //! folds [`CollectionPut`] into the catalogue; a shard with data folds [`PartitionPut`] and
@@ -26,19 +26,18 @@ pub use properties::CollectionProperties;
 /// One metadata record.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ShardCommand {
-    /// What it is about: the id of the collection or the partition. With `version` it makes a repeat
-    /// harmless.
+    /// The id of the collection or the partition. With `version` it makes a repeat harmless.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// Rises with every command about one id; one that does not rise is a repeat.
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    /// What changes. Absent only in a record written by a newer version.
+    /// The change. Absent only in a record written by a newer version.
     #[prost(oneof = "ShardChange", tags = "3, 4, 5, 6")]
     pub change: Option<ShardChange>,
 }
 
-/// What a [`ShardCommand`] changes.
+/// The change that a [`ShardCommand`] makes.
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub enum ShardChange {
     /// A collection of the catalogue.
@@ -50,7 +49,7 @@ pub enum ShardChange {
     /// A partition this shard no longer hosts.
     #[prost(message, tag = "5")]
     PartitionDrop(PartitionDrop),
-    /// The beginning of a partition goes. Not versioned: its start only rises.
+    /// Removes the oldest records of a partition. It needs no version: the log start only rises.
     #[prost(message, tag = "6")]
     Trim(Trim),
 }
@@ -65,13 +64,13 @@ pub struct CollectionPut {
     /// Its name.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// What it was created with.
+    /// The collection's settings.
     #[prost(message, optional, tag = "3")]
     pub settings: Option<SettingsRecord>,
     /// When it was created, in milliseconds since 1970.
     #[prost(int64, tag = "4")]
     pub created_ms: i64,
-    /// Where its partitions lie, by number.
+    /// The shards of its partitions, in the order of the partitions' numbers.
     #[prost(message, repeated, tag = "5")]
     pub partitions: Vec<PartitionPlace>,
     /// Whether it was dropped.
@@ -100,18 +99,18 @@ pub struct SettingsRecord {
     /// Number of the [`KeyIndex`].
     #[prost(uint32, tag = "6")]
     pub key_index: u32,
-    /// How long values last that state nothing else, in milliseconds; 0 = for ever.
+    /// The default time to live of values, in milliseconds; 0 = none.
     #[prost(uint64, tag = "7")]
     pub ttl_ms: u64,
-    /// Records appended longer ago than this go, in milliseconds; 0 = none do.
+    /// The maximum age of records, in milliseconds since their append; 0 = unlimited.
     #[prost(uint64, tag = "8")]
     pub retention_ms: u64,
-    /// The oldest records of each partition beyond so many bytes go; 0 = none do.
+    /// The oldest records of each partition beyond this many bytes are removed; 0 = unlimited.
     #[prost(uint64, tag = "9")]
     pub retention_bytes: u64,
 }
 
-/// Where one partition of a collection lies.
+/// The shard and the numbers of one partition of a collection.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct PartitionPlace {
     /// Its number in frames, given out once in the whole cluster.
@@ -140,21 +139,21 @@ pub struct PartitionPut {
     /// Whether the shard keeps a key index of it.
     #[prost(bool, tag = "4")]
     pub key_index: bool,
-    /// How long values last that state nothing else, in milliseconds; 0 = for ever.
+    /// The default time to live of values, in milliseconds; 0 = none.
     #[prost(uint64, tag = "5")]
     pub ttl_ms: u64,
-    /// Whether records of keys that were written again may go.
+    /// Whether the partition is compacted.
     #[prost(bool, tag = "6")]
     pub compact: bool,
-    /// Records appended longer ago than this go, in milliseconds; 0 = none do.
+    /// The maximum age of records, in milliseconds since their append; 0 = unlimited.
     #[prost(uint64, tag = "7")]
     pub retention_ms: u64,
-    /// The oldest records beyond so many bytes go; 0 = none do.
+    /// The oldest records beyond this many bytes are removed; 0 = unlimited.
     #[prost(uint64, tag = "8")]
     pub retention_bytes: u64,
 }
 
-/// A partition of which the beginning goes.
+/// Removes the oldest records of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Trim {
     /// Its number in frames.
@@ -163,7 +162,7 @@ pub struct Trim {
     /// The first offset that stays.
     #[prost(uint64, tag = "2")]
     pub log_start: u64,
-    /// How many bytes go, about.
+    /// The estimated number of removed bytes.
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
 }
@@ -179,13 +178,13 @@ pub struct PartitionDrop {
 /// A metadata record that cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// It is no protobuf message of this type.
+    /// The record is no protobuf message of this type.
     #[error("decode metadata record")]
     Decode(#[source] prost::DecodeError),
-    /// It says nothing that this version knows.
+    /// The record has no change that this version knows.
     #[error("metadata record {id} version {version} has no change that this version knows")]
     NoChange {
-        /// The id it is about.
+        /// The id of the command's subject.
         id: u64,
         /// Its version.
         version: u64,
@@ -197,7 +196,7 @@ pub enum CommandError {
         collection: u32,
         /// The setting at fault.
         field: &'static str,
-        /// What was found; 0 where nothing was.
+        /// The unknown number; 0 if the settings are missing.
         number: u32,
     },
     /// A collection with a name that is none.
@@ -205,7 +204,7 @@ pub enum CommandError {
     Name {
         /// The collection's id.
         collection: u32,
-        /// What is wrong with it.
+        /// The cause.
         #[source]
         source: NameError,
     },
@@ -214,14 +213,14 @@ pub enum CommandError {
     Settings {
         /// The collection's id.
         collection: u32,
-        /// What is wrong with them.
+        /// The problem with the settings.
         #[source]
         source: SettingsError,
     },
 }
 
 impl CommandError {
-    /// Returns the code a caller sees: what does not decode is damaged, what is not known is newer.
+    /// Returns the code that a caller sees: an undecodable record is damaged, an unknown one is of a newer version.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::NoChange { .. } | Self::Choice { .. } => ErrorCode::NewerFormat,

@@ -1,4 +1,4 @@
-//! CRC32C (Castagnoli, as in iSCSI), in one go or carried on over several slices.
+//! CRC32C (Castagnoli, as in iSCSI), of one slice or continued over several slices.
 //!
 //! The algorithm picks the fastest instructions of the processor by itself.
 
@@ -9,7 +9,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// A CRC32C under way, carried on from slice to slice.
+/// An unfinished CRC32C, continued from slice to slice.
 ///
 /// It is a plain number, so a value seeded with some bytes can be kept and copied for every
 /// checksum that begins with them.
@@ -41,7 +41,7 @@ impl Crc32c {
         crc
     }
 
-    /// Carries on from a finished checksum, as if its bytes had been fed to this one.
+    /// Continues from a finished checksum, as if its bytes had been fed to this one.
     pub fn carried_on(from: u32) -> Self {
         Self { state: u64::from(!from) }
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::{RecordView, limits::MAX_TTL_MS};
 
-/// How long a key's value lasts: decimal digits are milliseconds of the log's time from its append on,
-/// `never` means that it does not end, whatever its collection says.
+/// A value's time to live: decimal digits are milliseconds of the log's time since its append; `never` overrides the
+/// collection's default.
 pub const TTL_MS: &str = "prkdb.ttl-ms";
-/// Why a tombstone was appended that nobody asked for: the name of an [`Operation`].
+/// Why PrkDB itself appended a tombstone: the name of an [`Operation`].
 pub const OPERATION: &str = "prkdb.op";
 
 /// Why PrkDB itself appended a tombstone.
@@ -16,7 +16,7 @@ pub const OPERATION: &str = "prkdb.op";
 pub enum Operation {
     /// The key's time to live was over.
     Expired,
-    /// Its record went with the beginning of its partition.
+    /// The key's record was trimmed from its partition.
     Trimmed,
 }
 
@@ -39,20 +39,20 @@ impl Operation {
     }
 }
 
-/// How long a value lasts, where its record states it.
+/// The time to live that a record states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ttl {
-    /// It does not end, whatever its collection says.
+    /// The value never expires, even if its collection has a default time to live.
     Never,
-    /// So many milliseconds, at most [`MAX_TTL_MS`]; 0 = it is over when it is applied.
+    /// This many milliseconds, at most [`MAX_TTL_MS`]; 0 = the value expires when it is applied.
     Ms(u64),
 }
 
 impl Ttl {
-    /// Returns the time to live of a duration; what is longer than [`MAX_TTL_MS`] is cut to that.
+    /// Converts a duration to a time to live, limited to [`MAX_TTL_MS`].
     pub fn of(duration: Duration) -> Self {
         let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        // What is not nothing is not over at once.
+        // Round up, so that a positive duration does not expire at once.
         let rounded = ms.max(u64::from(!duration.is_zero()));
         Self::Ms(rounded.min(MAX_TTL_MS))
     }
@@ -66,11 +66,11 @@ const NEVER: &[u8] = b"never";
     "header {TTL_MS}: {found:?} is neither 'never' nor a number of milliseconds up to {MAX_TTL_MS}"
 )]
 pub struct TtlError {
-    /// What stands there.
+    /// The header's value.
     pub found: String,
 }
 
-/// A time to live as its header has it.
+/// A time to live, encoded as the value of its header.
 #[derive(Clone, Copy, Debug)]
 pub enum TtlText {
     /// `never`.
@@ -113,7 +113,7 @@ pub fn ttl(record: &RecordView<'_>) -> Result<Option<Ttl>, TtlError> {
     if record.header_count() == 0 {
         return Ok(None);
     }
-    // As with any header that stands twice: the last one counts.
+    // If the header occurs twice, the last one applies.
     let Some((_, value)) = record.headers().filter(|(name, _)| *name == TTL_MS).last() else {
         return Ok(None);
     };

@@ -1,7 +1,6 @@
 //! The limits that client and server agree on, each with its reason.
 //!
-//! A default is what a node enforces unless it is configured otherwise; a ceiling is what no
-//! configuration may exceed.
+//! A node enforces a default unless it is configured otherwise. No configuration may exceed a ceiling.
 
 /// One KiB in bytes.
 const KIB: usize = 1024;
@@ -21,8 +20,8 @@ pub const MAX_VALUE_DEFAULT: usize = MIB;
 /// The highest setting for the longest value.
 pub const MAX_VALUE_CEILING: usize = 16 * MIB;
 
-/// The longest message, and so the largest entry of the log, by default. Never below the limit for
-/// values + 1 MiB, so that whatever a value limit allows fits into an entry.
+/// The longest message, and so the largest entry of the log, by default. Never below the limit for values + 1 MiB, so
+/// that every allowed value fits into an entry.
 pub const MAX_MESSAGE_DEFAULT: usize = 8 * MIB;
 
 /// How large a batch may be when decompressed: the largest message there can be. Every reader takes that much.
@@ -40,8 +39,8 @@ pub const PRODUCER_WINDOW_BATCHES: usize = 16;
 /// repeat of the commit gets its original answer.
 pub const MAX_TRANSACTION_WRITES: usize = 65_536;
 
-/// How many keys a serializable transaction may read one by one: each is looked at again at the commit,
-/// while the shard decides nothing else.
+/// How many keys a serializable transaction may read one by one: each is checked again at the commit, while the shard
+/// decides nothing else.
 pub const MAX_TRANSACTION_READS: usize = 65_536;
 
 /// How many ranges a serializable transaction may read, for the same reason.
@@ -65,7 +64,7 @@ pub const MAX_RING_PARTITIONS: u32 = 1024;
 /// The longest name of a collection in bytes, as in Kafka.
 pub const MAX_COLLECTION_NAME: usize = 249;
 
-/// The longest time to live: 100 years of 365 days. What is meant to last longer has none.
+/// The longest time to live: 100 years of 365 days. A value that must last longer needs no time to live.
 pub const MAX_TTL_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
 const _: () = assert!(MAX_KEY_DEFAULT <= MAX_KEY_CEILING);

@@ -27,7 +27,7 @@ const COLLECTION: &str = "log";
 /// Entries are read in pieces of this size.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The log alone: batches in order, and no keys to look up.
+/// An adapter that is only a log: batches in order, and no key lookup.
 #[derive(Debug)]
 pub struct SegmentedLog {
     db: PrkDb,

@@ -19,7 +19,7 @@ use crate::{
 
 /// Interval of checks for expired keys.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Between two batches others get their turn: at most 50,000 keys a second.
+/// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
 /// A batch is not waited for longer than this.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ pub(crate) trait Put {
 impl Put for Vec<u8> {
     fn put_number(&mut self, mut number: u64) {
         while number >= 0x80 {
-            // The low seven bits, and that more follow.
+            // The low seven bits, and the flag that more bytes follow.
             self.push(number.to_le_bytes()[0] | 0x80);
             number >>= 7;
         }
@@ -33,7 +33,7 @@ impl Put for Vec<u8> {
     }
 
     fn put_signed(&mut self, number: i64) {
-        // Zigzag, as protobuf has it.
+        // Zigzag encoding, as in protobuf.
         self.put_number(((number << 1) ^ (number >> 63)).cast_unsigned());
     }
 
@@ -123,7 +123,8 @@ impl<'a> Take<'a> {
         Ok(LogId { term: self.number()?, index: self.number()? })
     }
 
-    /// Reads a count of things that take a byte at least, so that it allocates no more than is there.
+    /// Reads a count of items that take at least one byte each, so that the caller allocates no more than the input's
+    /// size.
     pub(crate) fn count(&mut self) -> Result<usize, Malformed> {
         let count: usize = self.narrow()?;
         if count > self.0.len() { Err(Malformed) } else { Ok(count) }

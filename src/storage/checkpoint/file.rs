@@ -46,7 +46,7 @@ pub(super) enum Kind {
     Streams,
     /// Keys of a collection.
     Keys,
-    /// How many sections there are before it.
+    /// The number of sections before this one.
     End,
 }
 

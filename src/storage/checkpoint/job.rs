@@ -20,9 +20,9 @@ use crate::{
     log::{Chain, ResumePlan, entry::LogId},
 };
 
-/// Room that must be left beside a checkpoint: it is not worth a disk that takes no more writes.
+/// Free space that must remain after a checkpoint: it must not fill the disk and so stop writes.
 const ROOM_BYTES: u64 = 256 << 20;
-/// The same for a checkpoint that frees space: on a full disk nothing else may.
+/// The same margin for a checkpoint that frees space: on a full disk it may be the only way to free any.
 const ROOM_BYTES_CLEANED: u64 = 1 << 20;
 
 /// A shard as it was at one entry.
@@ -40,11 +40,11 @@ pub(crate) struct Capture {
     /// The number of its manifest.
     pub(crate) generation: u64,
     pub(crate) is_cleaned: bool,
-    /// How many of the segments that were replaced it does not name.
+    /// The number of replaced segments that this checkpoint no longer refers to.
     pub(crate) retired: usize,
     /// Whether it frees disk space, now or later.
     pub(crate) gives_back: bool,
-    /// About how large it will be.
+    /// Its estimated size.
     pub(crate) bytes_likely: u64,
     /// How far the log had grown.
     pub(crate) grown_bytes: u64,
@@ -56,10 +56,10 @@ pub struct CheckpointJob {
     pub(crate) capture: Capture,
 }
 
-/// How it ended.
+/// The result of writing a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointDone {
-    /// It counts from now on.
+    /// The checkpoint is the current one now.
     Written {
         /// Its size.
         bytes: u64,
@@ -81,11 +81,10 @@ impl CheckpointJob {
         self.capture.state.chain
     }
 
-    /// Writes it.
+    /// Writes the checkpoint and its manifest.
     ///
     /// # Errors
-    /// [`StorageError`]: the checkpoint before, if there is one, still counts, and nothing is lost but
-    /// time at the next start.
+    /// [`StorageError`]: the previous checkpoint, if any, stays current. The next start only takes longer.
     pub fn run(self) -> (Finished, CheckpointResult) {
         let (applied, chain) = (self.applied(), self.chain());
         let (grown_bytes, retired) = (self.capture.grown_bytes, self.capture.retired);
@@ -120,7 +119,7 @@ impl Capture {
         let written = write_checkpoint(self.disk.as_ref(), &temporary, self.log_id, sections);
         let written = written.and_then(|bytes| {
             self.disk.rename(&temporary, &path)?;
-            // Its name must be there before the manifest's: a cleaned log is of no use without it.
+            // The checkpoint's name must be durable before the manifest's: a cleaned log cannot be opened without it.
             self.disk.sync_dir(&dir)?;
             Ok(bytes)
         });
@@ -144,7 +143,7 @@ impl Capture {
     }
 }
 
-/// Returns how many bytes must be free beside a checkpoint that gives nothing back.
+/// Returns how many bytes must be free beside a checkpoint that frees no space.
 pub(crate) fn checkpoint_room() -> u64 {
     ROOM_BYTES
 }
@@ -163,7 +162,7 @@ pub(crate) fn write_checkpoint(
     remove_if_there(disk, path)?;
     let file = disk.create(path)?;
     let mut writer = Writer::begin(file, log_id, state.applied)?;
-    // The keys first: the state knows how many there must be.
+    // Write the keys first: the state's section has their count, against which they are checked.
     for (collection, root) in &state.roots {
         keys::save(*collection, root, |content| writer.section(Kind::Keys, content))?;
     }
@@ -175,7 +174,7 @@ pub(crate) fn write_checkpoint(
     writer.finish()
 }
 
-/// Removes checkpoints that no manifest names any more. One that stays costs room until the next time.
+/// Removes checkpoints that no manifest names any more. A failed removal is retried after the next checkpoint.
 pub(super) fn remove_others(disk: &dyn Disk, dir: &Path, kept: Option<&Path>) {
     let Ok(names) = disk.list(dir) else { return };
     for name in names.iter().filter(|name| name.to_str().is_some_and(is_checkpoint)) {

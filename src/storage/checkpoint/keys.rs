@@ -14,7 +14,7 @@ use crate::kv::{
 /// A section has about this many bytes.
 const SECTION_BYTES: usize = 1 << 20;
 
-/// Hands the keys of a collection on, section by section.
+/// Encodes the keys of a collection, and passes them on section by section.
 pub(super) fn save(
     collection: u32,
     root: &Root,

@@ -22,7 +22,7 @@ use crate::{
     stream::StreamIndex,
 };
 
-/// A shard as its checkpoint has it.
+/// A shard as loaded from its checkpoint.
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) state: State,
@@ -37,11 +37,11 @@ pub(crate) struct Loaded {
 /// The contents of a shard's directory.
 #[derive(Debug, Default)]
 pub(crate) struct Opened {
-    /// The checkpoint that counts, if it is whole.
+    /// The current checkpoint, if it is intact.
     pub(crate) loaded: Option<Loaded>,
     /// The synced LSN according to the manifest.
     pub(crate) synced_lsn: Lsn,
-    /// Manifest or checkpoint were there and are no use: the whole log is read.
+    /// The manifest or checkpoint that was unusable, so that the whole log is read.
     pub(crate) damaged: Option<PathBuf>,
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn find(
     }
 }
 
-/// Refuses a directory with history segments, where a manifest that names them should be.
+/// Refuses a directory that has history segments but no usable manifest.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`], [`StorageError::Io`].
@@ -126,8 +126,8 @@ fn load(
     load_file(file, manifest, (disk, dir), producer_bytes_max, None)
 }
 
-/// Loads the checkpoint of a copy of another log for a shard in `dir`, where its segments have other numbers.
-/// The streams are still those of that log, but for the numbers.
+/// Loads the checkpoint of a copy of another log for a shard in `dir`, where its segments have other numbers. The index
+/// of streams still describes that log, except for the segment numbers.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`], [`StorageError::NewerFormat`], [`StorageError::Io`].

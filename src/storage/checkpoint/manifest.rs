@@ -38,7 +38,7 @@ pub(super) const MANIFEST_NEW: &str = "MANIFEST-new";
 const MAGIC: [u8; 4] = *b"PrkM";
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 16;
-/// More than the names of all segments there can be.
+/// The largest manifest: more than the names of all possible segments need.
 const BYTES_MAX: u64 = 64 << 20;
 
 /// The content of the file.
@@ -48,7 +48,7 @@ pub(crate) struct Manifest {
     pub(crate) cluster_id: [u8; 16],
     /// Counts manifests; the checkpoint is named by it.
     pub(crate) generation: u64,
-    /// Whether the log was ever cleaned: without its checkpoint it is of no use then.
+    /// Whether the log was ever cleaned: it then cannot be opened without its checkpoint.
     pub(crate) is_cleaned: bool,
     /// Size of the checkpoint.
     pub(crate) checkpoint_bytes: u64,
@@ -70,7 +70,7 @@ pub(crate) fn checkpoint_name(log_id: u64, generation: u64) -> String {
     format!("{log_id:016x}-{generation:020}.checkpoint")
 }
 
-/// Returns whether a name is that of a checkpoint, written or on the way.
+/// Returns whether a name is that of a checkpoint, complete or temporary.
 pub(super) fn is_checkpoint(name: &str) -> bool {
     let Some(stem) = name.strip_suffix(".checkpoint").or(name.strip_suffix(".checkpoint-new"))
     else {
@@ -197,7 +197,7 @@ impl Resume {
     fn is_sound(&self) -> bool {
         let (stretches, terms) = (&self.past.stretches, &self.past.terms);
         let last = stretches.last();
-        // Those of the log rise; history segments are anywhere among them, and once.
+        // The numbers of ordinary segments rise. History segments may be anywhere among them, each once.
         let sealed = self.sealed.iter().map(|(number, _)| *number).chain([self.segment]);
         let of_log: Vec<u64> = sealed.clone().filter(|number| !is_history(*number)).collect();
         let of_history: BTreeSet<u64> = sealed.filter(|number| is_history(*number)).collect();
@@ -330,7 +330,7 @@ impl Manifest {
     }
 }
 
-/// Returns the manifest that counts, and its size; `None` if there is none.
+/// Returns the current manifest and its size; `None` if there is none.
 ///
 /// # Errors
 /// As [`read`], and [`StorageError::Corrupt`].
@@ -351,7 +351,7 @@ pub(crate) fn current(
     }
 }
 
-/// Makes the manifest at `path` one of another cluster.
+/// Changes the cluster id in the manifest at `path`.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`], [`StorageError::Io`].
@@ -377,7 +377,7 @@ pub(super) fn damaged(path: &Path) -> StorageError {
     }
 }
 
-/// Returns the content if magic, length and checksum hold.
+/// Returns the content if magic, length and checksum are valid.
 fn content(bytes: &[u8]) -> Option<&[u8]> {
     let (header, content) = bytes.split_at_checked(HEADER_BYTES)?;
     let len = u32::from_le_bytes(array_at(header, 8));
@@ -394,7 +394,7 @@ pub(super) fn write(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> io::Res
     commit(disk, dir)
 }
 
-/// Writes and syncs a manifest that does not count yet.
+/// Writes and syncs a manifest that is not current yet.
 pub(crate) fn stage(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> io::Result<()> {
     let temporary = dir.join(MANIFEST_NEW);
     remove_if_there(disk, &temporary)?;

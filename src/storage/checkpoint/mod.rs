@@ -14,7 +14,7 @@
 //! - `keys`: a key index as sections.
 //! - `manifest`: the current files, and where reading begins.
 //! - `job`: writes both. `load`: reads them. `version`: which snapshot a manifest is.
-//! - `renumber`: the segments of another log, under numbers of this one.
+//! - `renumber`: gives the segments of another log numbers of this one.
 
 pub(crate) mod codec;
 mod file;

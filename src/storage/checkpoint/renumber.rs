@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::codec::Malformed;
 
-/// Which segment of one log is which of another, and how many bytes of it count.
+/// Maps the segments of one log to those of another, each with its number of used bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Renumber(BTreeMap<u64, (u64, u64)>);
 

@@ -37,7 +37,7 @@ pub struct SnapshotVersion {
 /// A snapshot that was examined as files.
 #[derive(Debug)]
 pub struct SnapshotReport {
-    /// Which it is.
+    /// The identity of the snapshot.
     pub version: SnapshotVersion,
     /// The shard.
     pub shard: u32,
@@ -50,14 +50,14 @@ pub struct SnapshotReport {
 /// A file of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
     /// How many of its bytes belong to the snapshot.
     pub len: u64,
 }
 
 impl Manifest {
-    /// Returns the names of the files that it names, and how many bytes of each count.
+    /// Returns the names of the files that the manifest refers to, each with its number of used bytes.
     pub(crate) fn files(&self) -> Vec<(String, u64)> {
         let resume = &self.resume;
         let checkpoint = (checkpoint_name(resume.log_id, self.generation), self.checkpoint_bytes);
@@ -67,7 +67,7 @@ impl Manifest {
         [checkpoint].into_iter().chain(named).collect()
     }
 
-    /// Returns which snapshot this is; `bytes` is the manifest itself.
+    /// Returns the identity of this snapshot; `bytes` is the encoded manifest.
     ///
     /// # Errors
     /// [`StorageError::Io`], and [`StorageError::Corrupt`] for a checkpoint whose state cannot be read.
@@ -126,8 +126,8 @@ impl Fault {
     }
 }
 
-/// Examines the snapshot that a manifest is, without changing anything: the manifest and every
-/// section of the checkpoint are checked, and that the segments are there and long enough.
+/// Verifies the snapshot of a manifest without changing anything: checks the manifest, every section of the checkpoint,
+/// and that the segments exist and are long enough.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`], [`StorageError::NewerFormat`], [`StorageError::Io`].

@@ -1,8 +1,7 @@
 //! The file `CLOCK`: how far the machine's clock is ahead of the time in the logs.
 //!
-//! A clock that is set right while a process runs must not end values that have a time to live, nor
-//! at the next start. So the next start subtracts what this file says. Without the file, the start
-//! trusts the clock.
+//! Correcting the clock while a process runs must not expire values, neither then nor at the next start. So the next
+//! start subtracts the offset in this file. Without the file, the start trusts the clock.
 
 use std::{io, io::IoSlice, path::Path};
 
@@ -12,15 +11,15 @@ use crate::disk::{Access, Disk};
 /// The file's name.
 pub const CLOCK: &str = "CLOCK";
 
-/// Where the number is written before it gets its name.
+/// The temporary name under which the file is written.
 const CLOCK_TEMP: &str = "CLOCK.tmp";
 
 /// A number of 64 bits, with its sign and a line break.
 const BYTES_MAX: usize = 21;
 
 impl DataDir {
-    /// Returns how many milliseconds the machine's clock was ahead of the logs' time, negative if
-    /// it was behind; `None` if no file says so.
+    /// Returns how many milliseconds the machine's clock was ahead of the logs' time, negative if it was behind; `None`
+    /// without a valid file.
     pub fn clock_offset_ms(&self, disk: &dyn Disk) -> Option<i64> {
         read(disk, self.path()).ok().flatten()
     }
@@ -28,7 +27,7 @@ impl DataDir {
     /// Saves this number for the next start.
     ///
     /// # Errors
-    /// Errors of the disk; the file is as before or as it should be.
+    /// Errors of the disk; the file then has the old or the new offset.
     pub fn save_clock_offset(&self, disk: &dyn Disk, offset_ms: i64) -> io::Result<()> {
         let (temp, path) = (self.path().join(CLOCK_TEMP), self.path().join(CLOCK));
         let file = disk.create(&temp)?;

@@ -20,14 +20,14 @@ pub enum DirError {
     /// The operating system refused.
     #[error("{action} {}: {source}", .path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The system's error.
         source: io::Error,
     },
-    /// Another process uses it.
+    /// Another process uses the directory.
     #[error("data directory {} is in use by {}", .path.display(), describe(.holder))]
     Locked {
         /// The directory.
@@ -35,15 +35,15 @@ pub enum DirError {
         /// The holder, as far as known.
         holder: Holder,
     },
-    /// It holds something and is not one of ours.
+    /// The directory is not empty, and is no data directory of PrkDB.
     #[error("{} is not a data directory: it has no {IDENTITY} and holds {}", .path.display(), .found.display())]
     NotOurs {
         /// The directory.
         path: PathBuf,
-        /// One of the names in it.
+        /// One of the names in the directory.
         found: OsString,
     },
-    /// It is for another use.
+    /// The directory belongs to another kind of program.
     #[error("data directory {} is of kind {found}, not {wanted}", .path.display())]
     WrongKind {
         /// The directory.
@@ -53,7 +53,7 @@ pub enum DirError {
         /// The expected kind.
         wanted: Kind,
     },
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error("data directory {} belongs to node {found}, not node {wanted}", .path.display())]
     OtherNode {
         /// The directory.
@@ -63,7 +63,7 @@ pub enum DirError {
         /// The node it was opened for.
         wanted: u64,
     },
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error("data directory {} belongs to cluster {found}, not cluster {wanted}", .path.display())]
     OtherCluster {
         /// The directory.
@@ -76,7 +76,7 @@ pub enum DirError {
     /// A newer version wrote it.
     #[error("{} has format {format}: it needs a newer prkdb, this one knows formats up to {FORMAT}", .path.display())]
     NewerFormat {
-        /// The file that says so.
+        /// The file with the newer format.
         path: PathBuf,
         /// The format found.
         format: u32,

@@ -1,4 +1,4 @@
-//! The file `IDENTITY`: who a data directory belongs to.
+//! The file `IDENTITY`: the cluster and the node that own a data directory.
 //!
 //! One line: a JSON object, a space, the CRC32C of the object's bytes as eight hex digits, a
 //! newline. The object's `format` is checked before its other fields, so that a line of a newer
@@ -15,7 +15,7 @@ use crate::disk::{Access, Disk};
 /// The file's name.
 pub const IDENTITY: &str = "IDENTITY";
 
-/// Where the line is written before it gets its name.
+/// The temporary name under which the file is written.
 pub(super) const IDENTITY_TEMP: &str = "IDENTITY.tmp";
 
 /// The format this version writes, of the whole directory.
@@ -26,7 +26,7 @@ pub const FORMAT: u32 = 2;
 /// The id of a node's replicas in a directory of format 1.
 const FIRST_REPLICA: u64 = 1;
 
-/// No line comes near it; what is longer was not written by us.
+/// The longest file that is accepted: a valid line is far shorter.
 const LINE_BYTES_MAX: usize = 4096;
 
 /// ` `, eight hex digits, `\n`.
@@ -68,15 +68,15 @@ pub struct Identity {
     pub format: u32,
     /// The cluster.
     pub cluster_id: ClusterId,
-    /// The node in it.
+    /// The node's id in the cluster.
     pub node_id: u64,
-    /// Drawn when the directory is created: tells two directories of one node id apart.
+    /// Drawn when the directory is created: distinguishes two directories with the same node id.
     pub incarnation: u64,
     /// The kind of program that uses it.
     pub kind: Kind,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: i64,
-    /// Its cluster was there before it: the node begins none of its own.
+    /// The cluster existed before the directory, so the node creates no cluster of its own.
     pub joins: bool,
 }
 

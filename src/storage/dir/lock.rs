@@ -1,8 +1,8 @@
 //! The file `LOCK`: one process per data directory.
 //!
-//! The lock is the `flock`, which ends with the process however it ends; the text in the file (pid,
-//! host, boot id, a line each) only tells a second process who holds it. The file is never removed:
-//! two processes must not lock two files of the same name.
+//! The lock is the `flock`, which ends with the process however it ends; the text in the file (pid, host, boot id, a
+//! line each) only names the holder in the error of a second process. The file is never removed: two processes must not
+//! lock two files of the same name.
 
 use std::{fs, fs::TryLockError, io, io::IoSlice, path::Path, sync::Arc};
 
@@ -12,10 +12,10 @@ use crate::disk::{Access, Disk, DiskFile};
 /// The file's name.
 pub const LOCK: &str = "LOCK";
 
-/// No holder's text comes near it.
+/// The longest text that is read: a valid one is far shorter.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// The process that holds a lock, as far as the file says.
+/// The process that holds a lock, according to the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Holder {
     /// Its process id, on its host.
@@ -36,8 +36,8 @@ impl Holder {
         }
     }
 
-    /// Returns whether the process is gone or about to go, so that its lock will end by itself.
-    /// False if that cannot be known.
+    /// Returns whether the process has exited or is exiting, so that its lock will end by itself. False if that cannot
+    /// be known.
     pub fn is_ending(&self) -> bool {
         let this = Self::this_process();
         if self.host != this.host || self.boot_id != this.boot_id {
@@ -60,7 +60,7 @@ impl Holder {
         format!("pid {pid}\nhost {host}\nboot {boot_id}\n")
     }
 
-    /// Parses what it can: the text may be half written, or come from another program.
+    /// Parses the fields that are readable: the text may be half written, or come from another program.
     pub(crate) fn from_text(text: &str) -> Self {
         let field = |name: &str| {
             let mut lines = text.lines().filter_map(|line| line.split_once(' '));
@@ -92,7 +92,7 @@ const KILLED: u64 = 1 << 8;
 
 /// Reads `stat` and `status` of a process.
 fn is_ending(stat: &str, status: &str) -> bool {
-    // The name of the program may hold anything; its bracket is the last one.
+    // The program's name may contain brackets, so search for the last one.
     let fields = stat.rsplit_once(')').map(|(_, rest)| rest).unwrap_or_default();
     let mut fields = fields.split_whitespace();
     if matches!(fields.next(), Some("Z" | "X")) {
@@ -193,7 +193,7 @@ mod tests {
     fn a_lock_ends_although_a_child_has_its_file_open() {
         let dir = tempfile::tempdir().unwrap();
         let held = lock(&RealDisk, dir.path()).unwrap();
-        // As a child has it that is being started.
+        // Simulates the descriptor that a starting child process has inherited.
         let copy = held.0.map_source().unwrap().try_clone().unwrap();
         assert!(matches!(lock(&RealDisk, dir.path()), Err(DirError::Locked { .. })));
         drop(held);

@@ -1,7 +1,7 @@
 //! A data directory that is inspected or repaired while no node runs on it.
 //!
-//! Reading takes the lock together with other readers and writes nothing, not even the holder's
-//! name. Changing takes the lock alone, as a node does.
+//! Reading takes a shared lock and writes nothing, not even the holder's name. Changing takes the exclusive lock, as a
+//! node does.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::disk::Disk;
 pub enum Use {
     /// To be read; no node may start meanwhile.
     Read,
-    /// To be read whether a node runs or not: what is read may change meanwhile.
+    /// To be read whether a node runs or not: the files may change meanwhile.
     ReadLive,
     /// To be changed.
     Change,
@@ -37,8 +37,8 @@ impl OfflineDir {
     /// Opens a directory that has an identity.
     ///
     /// # Errors
-    /// `Locked` if a process uses it; `WrongDirectory` if it is not ours; `NewerFormat`, `Corrupt`;
-    /// `Io` foreverything else, a missing directory or identity too.
+    /// `Locked` if a process uses it; `WrongDirectory` if it is not ours; `NewerFormat`, `Corrupt`; `Io` for everything
+    /// else, a missing directory or identity too.
     pub fn open(disk: &dyn Disk, path: &Path, usage: Use) -> Result<Self, DirError> {
         check_ours(path, &names(disk, path)?)?;
         let identity = Identity::read(disk, path)?;
@@ -50,12 +50,12 @@ impl OfflineDir {
         Ok(Self { path: path.into(), identity, holder, _lock: lock })
     }
 
-    /// Returns where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns whose it is.
+    /// Returns the directory's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }

@@ -1,4 +1,4 @@
-//! The data directory: what is refused, and what a crash leaves of its creation.
+//! Tests of the data directory: which ones are refused, and the state after a crash during its creation.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ fn refusal(path: &Path, wanted: &Wanted) -> (ErrorCode, String) {
     (error.code(), error.to_string())
 }
 
-/// A directory that was opened and closed, below a temporary one that goes with the guard.
+/// A directory that was opened and closed, below a temporary one that is removed with the guard.
 fn used() -> (tempfile::TempDir, PathBuf) {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("data");
@@ -271,7 +271,7 @@ fn a_power_cut_while_creating_leaves_the_whole_identity_or_none() {
                 assert_eq!(found.age(), Age::Existing, "it was created and is gone: {loss:?}");
             }
             ages.insert(had);
-            // What was read or created is durable now.
+            // The identity that was read or created is durable now.
             let again = open_on(&crashed.crash_image(Loss::All), path, &NODE_1).unwrap();
             assert_eq!(again.age(), Age::Existing);
         }
@@ -287,7 +287,7 @@ fn an_identity_named_by_a_process_that_died_is_synced_before_it_is_believed() {
     disk.record();
     drop(open_on(&disk, path, &NODE_1).unwrap());
     for image in disk.take_recording() {
-        // The process dies and the machine does not: what was written is there, unsynced.
+        // The process dies and the machine does not: written data is visible, but unsynced.
         let survived = image.to_disk();
         drop(open_on(&survived, path, &NODE_1).unwrap());
         let lost = survived.crash_image(Loss::All);

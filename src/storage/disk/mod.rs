@@ -36,7 +36,7 @@ pub enum Access {
     ReadWrite,
 }
 
-/// Who could enter a directory before [`Disk::make_private`].
+/// The users that had access to a directory before [`Disk::make_private`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privacy {
     /// Its owner alone.
@@ -50,7 +50,7 @@ pub enum Privacy {
 /// The room of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// All of it.
+    /// The size of the file system.
     pub total: u64,
     /// The space available to an unprivileged process.
     pub free: u64,
@@ -99,7 +99,7 @@ pub trait Disk: Send + Sync + Debug {
     /// `NotFound` if there is none.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Returns whether the name is taken, by whatever it is.
+    /// Returns whether a file, directory or link of this name exists.
     ///
     /// # Errors
     /// Any failure but a missing name.
@@ -117,7 +117,7 @@ pub trait Disk: Send + Sync + Debug {
     /// The system's error; the names are then of unknown durability.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Returns the room of the file system that holds the directory.
+    /// Returns the size and the free space of the file system that holds the directory.
     ///
     /// # Errors
     /// The system's error.
@@ -152,8 +152,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// The system's error.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
-    /// Gives blocks to `len` bytes from `from`, extending the file if it is shorter: writing there
-    /// later cannot meet a full disk. Bytes that were written keep their content.
+    /// Allocates blocks for `len` bytes from `from`, extending the file if it is shorter: writing there later cannot
+    /// meet a full disk. Bytes that were written keep their content.
     ///
     /// # Errors
     /// A full disk or quota is recognised by [`is_disk_full`].
@@ -162,8 +162,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Makes content and length durable (`fdatasync`).
     ///
     /// # Errors
-    /// The system's error; what was written since the last sync is then of unknown durability, and
-    /// a second sync that succeeds proves nothing.
+    /// The system's error; data written since the last sync may then be lost, and a second sync that succeeds proves
+    /// nothing.
     fn sync_data(&self) -> io::Result<()>;
 
     /// Makes content, length and attributes durable (`fsync`).

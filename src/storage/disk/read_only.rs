@@ -1,4 +1,4 @@
-//! A disk through which nothing can be changed, whatever the caller asks for.
+//! A wrapper that refuses every change of a disk.
 
 use std::{ffi::OsString, io, path::Path, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! The disk of the operating system.
 //!
-//! Owns the flags files are opened with and the loops that make a write or a read complete. An
-//! interrupted read or write continues; a sync is called once. Knows nothing of what is stored.
+//! Owns the flags files are opened with and the loops that make a write or a read complete. An interrupted read or
+//! write continues; a sync is called once. Knows nothing of the files' content.
 
 use std::{
     ffi::OsString,
@@ -139,8 +139,8 @@ impl RealFile {
             .and_then(|flags| rustix::fs::ioctl_setflags(&self.file, flags | IFlags::NOCOW));
     }
 
-    /// Extends the file by written zeros: what `fallocate` does, for file systems that lack it.
-    /// Existing bytes are unchanged; a hole there stays one.
+    /// Extends the file by written zeros: a replacement for `fallocate` on file systems that lack it. Existing bytes
+    /// are unchanged; a hole there stays one.
     fn write_zeros_to(&self, end: u64) -> io::Result<()> {
         let mut position = self.len()?;
         while position < end {
@@ -158,7 +158,7 @@ impl DiskFile for RealFile {
         let mut position = position;
         let mut owned = slices.to_vec();
         let mut rest = owned.as_mut_slice();
-        // An advance by nothing drops empty slices in front, so that "nothing left" is "empty".
+        // Advancing by zero drops leading empty slices, so that the list is empty when no bytes are left.
         IoSlice::advance_slices(&mut rest, 0);
         while !rest.is_empty() {
             let now = rest.get(..SLICES_PER_CALL_MAX).unwrap_or(rest);

@@ -1,11 +1,10 @@
 //! A deterministic disk in memory that loses unsynced data, and fails on demand.
 //!
-//! The model. A sector of 512 bytes is written whole or not at all, and each unsynced sector by
-//! itself. `sync_data` makes content and length of one file durable, `sync_dir` the names of one
-//! directory; neither does the other's work. Length and blocks that were not synced are lost by
-//! themselves too: a file may come back short, or long and full of zeros. What a *failed* sync
-//! covered never becomes durable by a later sync of the same data. [`Loss`] says what a power cut
-//! loses.
+//! The model. A sector of 512 bytes is written whole or not at all, and each unsynced sector by itself. `sync_data`
+//! makes content and length of one file durable, `sync_dir` the names of one directory; neither does the other's work.
+//! Length and blocks that were not synced are lost by themselves too: a file may come back short, or long and full of
+//! zeros. Data that a *failed* sync covered never becomes durable by a later sync of the same data. [`Loss`] says what
+//! a power cut loses.
 //!
 //! Every mutating call is a *boundary* and has a number. While recording, the disk keeps an image
 //! after each; images share their pages, so that keeping hundreds and making all crashes of each
@@ -38,7 +37,7 @@ use self::{
 };
 use super::{Access, Disk, DiskFile, Privacy, Space};
 
-/// The room that is shown where no capacity is set.
+/// The capacity that is reported if none is set.
 const UNLIMITED_BYTES: u64 = 1 << 40;
 
 /// A simulated disk. Clones are handles to the same disk; [`SimDisk::clone_image`] copies it.
@@ -102,7 +101,7 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A test that failed elsewhere may still look at the disk.
+        // A test that panicked elsewhere may still inspect the disk.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -151,8 +150,8 @@ impl SimDisk {
         self.lock().recording.take().unwrap_or_default()
     }
 
-    /// Returns a hash of all names, lengths and bytes as the process sees them. Disks that were made
-    /// in different ways and hold the same have the same.
+    /// Returns a hash of all names, lengths and bytes as the process sees them. Disks that were made in different ways
+    /// but have equal content have equal hashes.
     pub fn hash(&self) -> u64 {
         self.lock().state.hash(ROOT)
     }
@@ -169,7 +168,7 @@ impl SimDisk {
         self.lock().faults.clear();
     }
 
-    /// Returns how often a fault has struck: 0 ends a sweep over n.
+    /// Returns how often a fault was triggered. A loop over the position of a fault ends at 0.
     pub fn struck_count(&self) -> u64 {
         self.lock().faults.struck
     }
@@ -179,8 +178,8 @@ impl SimDisk {
         self.lock().state.capacity = bytes;
     }
 
-    /// Turns over one bit of a file, durably and unseen by the process that wrote it. A pending
-    /// version of the same sector, should it survive, hides it.
+    /// Flips one bit of a file, durably and unseen by the process that wrote it. A pending version of the same sector,
+    /// should it survive, hides it.
     ///
     /// # Errors
     /// `NotFound` if there is no such file; `InvalidInput` if it ends before the position.

@@ -33,7 +33,7 @@ pub struct CollectionEntry {
     pub settings: CollectionSettings,
     /// When it was created.
     pub created_ms: i64,
-    /// Where its partitions lie, by number.
+    /// The shards of its partitions, in the order of the partitions' numbers.
     pub partitions: Vec<PartitionPlace>,
     /// The row is kept so that its id and partitions are not assigned again.
     pub is_dropped: bool,
@@ -78,7 +78,7 @@ impl CollectionEntry {
 /// Partition numbers are assigned once forever; the catalogue remembers each.
 const PARTITIONS_EVER_MAX: u64 = 1_000_000;
 
-/// Numbers are assigned once, and there are no more of them.
+/// All ids or numbers are used up: each is assigned only once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NumbersGone {
     /// Ids of collections.
@@ -105,7 +105,7 @@ pub struct Catalog {
     pub partitions: PagedMap<u32, PartitionPut>,
     /// The preferred leaders, by shard. Only the metadata shard has them.
     pub leaders: BTreeMap<u32, u64>,
-    /// Named texts of collections, by collection id. Only the metadata shard has them.
+    /// Properties of collections, by collection id. Only the metadata shard has them.
     pub properties: PagedMap<u32, BTreeMap<String, String>>,
     by_name: PagedMap<String, u32>,
     versions: PagedMap<Subject, u64>,
@@ -114,7 +114,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Asks for the number of another collection.
+    /// Checks that an id for another collection is left.
     ///
     /// # Errors
     /// [`NumbersGone`].
@@ -122,7 +122,7 @@ impl Catalog {
         if self.next_collection() == u32::MAX { Err(NumbersGone::Collections) } else { Ok(()) }
     }
 
-    /// Asks for the numbers of this many partitions more.
+    /// Checks that numbers for this many more partitions are left.
     ///
     /// # Errors
     /// [`NumbersGone`].
@@ -131,7 +131,7 @@ impl Catalog {
         if last > PARTITIONS_EVER_MAX { Err(NumbersGone::Partitions) } else { Ok(()) }
     }
 
-    /// Returns the collection of that name, upper and lower case being the same.
+    /// Returns the collection of that name, ignoring case.
     pub fn by_name(&self, name: &CollectionName) -> Option<&CollectionEntry> {
         self.collections.get(self.by_name.get(&name.folded())?)
     }
@@ -189,7 +189,7 @@ impl Catalog {
     pub(crate) fn apply(&mut self, command: &ShardCommand) -> Result<Hosting, CommandError> {
         let Some(change) = &command.change else { return Ok(Hosting::Unchanged) };
         let subject = match change {
-            // A start only rises: no version is needed.
+            // The log start only rises, so a trim needs no version.
             ShardChange::Trim(trim) => return Ok(Hosting::Trimmed(*trim)),
             ShardChange::CollectionPut(_) => Subject::Collection(command.id),
             ShardChange::PartitionPut(_) | ShardChange::PartitionDrop(_) => {
@@ -214,7 +214,7 @@ impl Catalog {
                 // A row never loses a partition, not even when it is dropped.
                 let numbers = put.partitions.iter().map(|place| place.partition);
                 self.last_partition = numbers.fold(self.last_partition, u32::max);
-                // A name leads to a row that has it, whatever the rows were before.
+                // Remove the row's old name, unless another row has taken it.
                 if let Some(before) = self.collections.insert(put.collection, entry) {
                     let before = before.name.folded();
                     if self.by_name.get(&before) == Some(&put.collection) {
@@ -250,7 +250,7 @@ pub(crate) enum Hosting {
     Unchanged,
     Added {
         put: PartitionPut,
-        /// Its older records were all kept until now.
+        /// Compaction was just turned on: all older records were kept until now.
         begins_compaction: bool,
     },
     Removed(u32),

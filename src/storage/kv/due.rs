@@ -15,14 +15,14 @@ pub struct Due {
 }
 
 impl Due {
-    /// Adds a key; nothing if it never expires.
+    /// Adds a key, unless it never expires.
     pub fn insert(&mut self, key: &[u8], expires_ms: i64) {
         if expires_ms != NEVER && self.keys.insert((expires_ms, key.into())) {
             self.key_bytes += key.len();
         }
     }
 
-    /// Takes a key out that expires at this time; nothing if it never does.
+    /// Removes a key that expires at this time; does nothing for a key that never expires.
     pub fn remove(&mut self, key: &[u8], expires_ms: i64) {
         if expires_ms != NEVER && self.keys.remove(&(expires_ms, key.into())) {
             self.key_bytes -= key.len();
@@ -34,7 +34,7 @@ impl Due {
         self.keys.first().map(|(expires_ms, _)| *expires_ms)
     }
 
-    /// Returns the keys that are expired at a time, in the order in which they were.
+    /// Returns the keys that are expired at a time, in the order of their expiry.
     pub fn expired(&self, log_time_ms: i64) -> impl Iterator<Item = &[u8]> {
         let expired = self.keys.iter().take_while(move |(at, _)| *at <= log_time_ms);
         expired.map(|(_, key)| key.as_ref())

@@ -1,5 +1,5 @@
-//! The applied state of a shard: catalogue, producers' windows, and the key index, which says of
-//! each key where in the log its latest record is. No value is kept in memory.
+//! The applied state of a shard: catalogue, producers' windows, and the key index, which has the log position of each
+//! key's latest record. No value is kept in memory.
 
 pub mod catalog;
 pub mod due;

@@ -25,16 +25,16 @@ pub struct Removals {
     last: HashMap<(u32, Bytes), u64>,
     order: VecDeque<(u64, (u32, Bytes))>,
     bytes: usize,
-    /// Of this revision and those before, tombstones may be missing.
+    /// Tombstones of this revision and earlier ones may be missing.
     forgotten: u64,
 }
 
 /// The history of a key without a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// It had no tombstone since.
+    /// The key had no tombstone since the revision.
     Untouched,
-    /// It had one.
+    /// The key had a tombstone since the revision.
     Removed,
     /// Tombstones since then are forgotten.
     Forgotten,

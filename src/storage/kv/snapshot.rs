@@ -1,9 +1,9 @@
 //! The keys of a whole shard at one revision.
 //!
-//! Each collection's root is one of the copy-on-write trees: taking it copies nothing, and it stays as it
-//! was for as long as somebody holds it. The writer meanwhile copies each page that it changes, so a
-//! snapshot that is kept for long costs the pages that changed since. What its keys point at stays readable
-//! too, whatever is cleaned meanwhile.
+//! Each collection's root is one of the copy-on-write trees: taking it copies nothing, and it stays as it was for as
+//! long as it is held. The writer meanwhile copies each page that it changes, so a snapshot that is kept for long costs
+//! the pages that changed since. The records of its keys stay readable too, even if their segments are cleaned
+//! meanwhile.
 //!
 //! A key that is expired by the log's time at the revision has no value in it.
 
@@ -36,7 +36,7 @@ impl ShardSnapshot {
         Self { revision, log_time_ms, roots, segments }
     }
 
-    /// Returns the last entry that it has.
+    /// Returns the last entry that the snapshot includes.
     pub fn revision(&self) -> u64 {
         self.revision
     }

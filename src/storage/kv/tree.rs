@@ -5,10 +5,9 @@
 //! copies a page the first time it changes it while a root still holds it, and changes it in place
 //! after that. Many changes between two roots therefore cost one copy of each page they touch.
 //!
-//! It is a B+ tree of pages of up to 127 entries, a few KiB each. A page keeps its keys in one buffer
-//! with their common prefix cut off, and compares four bytes of each key as a number before it looks
-//! at the rest. Inner pages know how many entries lie below each child, so a range knows its length
-//! before it is read.
+//! It is a B+ tree of pages of up to 127 entries, a few KiB each. A page keeps its keys in one buffer with their common
+//! prefix cut off, and compares four bytes of each key as a number before it compares the rest. Inner pages know how
+//! many entries are below each child, so a range knows its length before it is read.
 //!
 //! This file owns the writer's and the reader's handle; pages and their keys are its children. It
 //! knows nothing of records, collections or the log.
@@ -42,18 +41,18 @@ pub struct Leaf {
     pub segment: u32,
     /// The byte in the segment at which its batch begins.
     pub position: u32,
-    /// Where it begins among the batch's records, decompressed.
+    /// Where the record begins among the batch's decompressed records.
     pub start: u32,
     /// Its partition, as in frames.
     pub partition: u32,
     /// Its offset in the partition.
     pub version: u64,
-    /// From this time of the log on the key has no value; [`NEVER`].
+    /// The log time at which the key expires, or [`NEVER`].
     pub expires_ms: i64,
 }
 
 impl Leaf {
-    /// Returns whether the key has no value any more at a time of the log.
+    /// Returns whether the key is expired at a time of the log.
     pub fn is_expired(&self, log_time_ms: i64) -> bool {
         self.expires_ms <= log_time_ms
     }
@@ -88,7 +87,7 @@ pub struct Root {
     number: u64,
 }
 
-/// The number of the last root that got one.
+/// The last number that was assigned to a root.
 static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 impl Tree {
@@ -104,7 +103,7 @@ impl Tree {
         self.root.get(key)
     }
 
-    /// Sets a key's place and returns the one before.
+    /// Sets a key's place and returns the previous one.
     ///
     /// # Panics
     /// If the key is longer than [`limits::MAX_KEY_CEILING`], which is refused before the log.
@@ -148,8 +147,8 @@ impl Tree {
         self.root.len == 0
     }
 
-    /// Returns how many bytes of memory the tree takes as it is now: what it asked the allocator for,
-    /// without pages that only older roots hold.
+    /// Returns how many bytes of memory the tree takes as it is now: its allocations, without pages that only older
+    /// roots hold.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

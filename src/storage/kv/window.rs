@@ -12,7 +12,7 @@ use prkdb_types::{
     BatchHeader, command::AnsweredWrite, limits::PRODUCER_WINDOW_BATCHES, sequence_after,
 };
 
-/// A producer that was silent for this long, by the log's time, is forgotten.
+/// A producer that has not written for this long, by the log's time, is forgotten.
 pub const PRODUCER_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// Default for the memory of all windows of a shard.
 pub const PRODUCER_BYTES_MAX: u64 = 64 << 20;
@@ -35,7 +35,7 @@ pub struct Remembered {
     pub count: u32,
     /// The batch's checksum: a repeat has the same bytes.
     pub crc: u32,
-    /// Where it was placed. Without a record: the version that its key had.
+    /// The batch's offset. Without a record: the version that its key had.
     pub base_offset: u64,
     /// The entry that holds it: a revision once it is applied, the sequencer's number before.
     pub entry: u64,
@@ -66,7 +66,7 @@ pub enum WindowVerdict {
     Repeat(Remembered),
     /// The sequence of another batch.
     Reused,
-    /// A sequence was left out, or is older than what is remembered; this one was expected.
+    /// A sequence was skipped, or is older than the window; this one was expected.
     Gap(i32),
     /// The producer is not known and does not start at 0.
     Unknown,

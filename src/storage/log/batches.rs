@@ -14,13 +14,13 @@ use prkdb_types::{
 use super::{header::array_at, segments::Segment};
 use crate::{StorageError, bug::bug};
 
-/// Whether what a segment holds was checked since the start.
+/// Whether the content of a segment was verified since the start.
 #[derive(Debug)]
 pub(super) enum Trust {
-    /// It was written or read whole.
+    /// The segment was written or read completely since the start.
     Checked,
-    /// A checkpoint spared its reading: each batch is checked when it is read, a small one each time, a
-    /// large one the first time. No two batches larger than a cell begin in the same one.
+    /// The start skipped the segment because of a checkpoint: each batch is checked when it is read, a small one each
+    /// time, a large one the first time. No two batches larger than a cell begin in the same one.
     ByBatch(OnceLock<Box<[AtomicU64]>>),
 }
 
@@ -32,8 +32,7 @@ const DECOMPRESS_LIMIT: DecompressLimit = DecompressLimit::new(MAX_DECOMPRESSED_
 const FIRST_READ_BYTES: usize = 512;
 
 impl Segment {
-    /// Examines the record that begins at `start` in the batch at `position`. Of the batch no more
-    /// is read than it takes.
+    /// Examines the record that begins at `start` in the batch at `position`. Reads only the needed part of the batch.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -64,8 +63,8 @@ impl Segment {
         Ok(look(&records.get_at(start).map_err(wrong)?))
     }
 
-    /// Returns the header of a large batch that is not compressed and was checked, where in the file what
-    /// begins at `start` lies, and how many bytes of the batch are left there; `None` for any other.
+    /// For a large batch that is uncompressed and verified, returns its header, the file position of the record at
+    /// `start`, and the bytes of the batch from there on. Returns `None` for any other batch.
     fn plain(
         &self,
         position: u64,
@@ -102,7 +101,7 @@ impl Segment {
         let bytes = if total <= first.len() {
             first.slice(..total)
         } else {
-            // A length after the end of the file gives what is there, which is no batch.
+            // A length beyond the end of the file returns fewer bytes, which then fail to parse.
             self.read(position, total)?
         };
         let batch = Batch::parse(bytes)

@@ -24,7 +24,7 @@ pub enum BodyFault {
         /// The computed checksum.
         found: u32,
     },
-    /// The checksum holds and a length or field contradicts another.
+    /// The checksum is valid, but a length or field contradicts another.
     Shape,
     /// A batch in this frame does not verify.
     Batch {
@@ -92,7 +92,7 @@ pub(super) struct DamagedFrame {
     pub(super) record_count: u32,
 }
 
-/// Returns the frames of an entry whose batches do not verify; those of a control entry are none.
+/// Returns the frames of an entry whose batches do not verify. A control entry has no frames.
 ///
 /// # Errors
 /// The frames cannot be decoded.
@@ -119,7 +119,7 @@ pub(super) fn damaged_frames(
     Ok(frames.iter().filter(is_damaged).map(named).collect())
 }
 
-/// The heads of the frames, before it is known that the checksum over them holds.
+/// The headers of the frames, before their checksum is verified.
 struct FrameHead {
     partition: u32,
     record_count: u32,
@@ -128,7 +128,7 @@ struct FrameHead {
     end: usize,
 }
 
-/// Returns how many bytes are before the batches, and the heads of the frames, once the checksum over them holds.
+/// Verifies the checksum of the frame headers. Returns the number of bytes before the batches, and the headers.
 fn checked_heads(
     header: &EntryHeader,
     body: &Bytes,

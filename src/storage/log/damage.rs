@@ -18,10 +18,10 @@ use super::{
 /// Files are read in pieces of this size.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// Nothing writes an entry that is larger: a header that says so is not trusted.
+/// The largest entry that is ever written: a header with a larger length is not trusted.
 const ENTRY_BYTES_MAX: u64 = 256 << 20;
 
-/// A place that is not as it was written.
+/// A damaged place in a segment.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Damaged {
     /// Where in the file it begins.
@@ -42,7 +42,7 @@ pub enum Lost {
         /// How many.
         count: u32,
     },
-    /// An entry; which records it has cannot be read.
+    /// A whole entry; its records cannot be identified.
     Entry {
         /// Its index.
         index: u64,
@@ -74,7 +74,7 @@ impl fmt::Display for Lost {
     }
 }
 
-/// Looks for damage in a segment whose bytes it is given.
+/// Searches for damage in a segment whose bytes the caller passes in.
 #[derive(Debug)]
 pub struct DamageScan {
     log_id: u64,
@@ -87,7 +87,7 @@ pub struct DamageScan {
     /// The CRC that the next entry names; `None` after damage.
     prev_crc: Option<u32>,
     lsn: Lsn,
-    /// Where the bytes begin that no entry was found in.
+    /// The start of the bytes in which no entry was found.
     lost_from: Option<u64>,
     /// Not all of them are zeros.
     has_lost: bool,
@@ -148,7 +148,7 @@ impl DamageScan {
         (self.entries, self.found)
     }
 
-    /// Ends where more was prepared than is written: zeros at the end are no damage.
+    /// Ends the scan of a segment that is not full: zeros at the end are no damage.
     pub fn finish_prepared(mut self) -> (u64, Vec<Damaged>) {
         if !self.has_lost && is_zero(&self.rest) {
             (self.lost_from, self.rest) = (None, BytesMut::new());
@@ -156,7 +156,7 @@ impl DamageScan {
         self.finish()
     }
 
-    /// Reads one thing; false if more bytes are needed for it.
+    /// Reads the next page or entry; returns false if that needs more bytes.
     fn step(&mut self) -> bool {
         if self.position < SEGMENT_HEADER_BYTES as u64 {
             return self.page();
@@ -248,7 +248,7 @@ pub(crate) type Pace<'a> = dyn FnMut(u64) -> ControlFlow<()> + 'a;
 pub(crate) enum EndsWith {
     /// The last entry.
     Entry,
-    /// Perhaps zeros, which nothing was written to yet.
+    /// These may be zeros of the prepared file, not written yet.
     Prepared,
 }
 
@@ -260,7 +260,7 @@ pub(crate) fn read_for_damage(
     pace: &mut Pace<'_>,
     tell: &mut dyn FnMut(Damaged),
 ) -> ControlFlow<(), u64> {
-    // By `pread`: a map of a bad disk ends the process.
+    // Use `pread`: a read error in a memory map would end the process.
     let reader = segment.unmapped();
     let mut scan = DamageScan::new(log_id, segment.number);
     let mut position = 0;
@@ -269,7 +269,7 @@ pub(crate) fn read_for_damage(
         match reader.read(position, usize::try_from(want).unwrap_or(usize::MAX)) {
             Ok(bytes) => {
                 scan.push(&bytes);
-                // A file that is shorter than it was gives less.
+                // A file that was shortened returns fewer bytes.
                 let missing = want - bytes.len() as u64;
                 if missing > 0 {
                     scan.skip(missing);

@@ -1,10 +1,9 @@
 //! Entries of the log in memory, and their bodies on disk.
 //!
-//! The body of a normal entry: sequencer term u64, sequence u64, append time i64, then a header of
-//! 24 bytes for each frame (partition u32, record count u32, base offset u64, batch length u32,
-//! zero u32), then the batches end to end. Its `body_crc` covers all but the batches' own payload:
-//! the first 21 bytes of each batch (which its CRC leaves out) and the padding are under it, the
-//! rest is under the batch's CRC. So each byte lies under exactly one checksum.
+//! The body of a normal entry: sequencer term u64, sequence u64, append time i64, then a header of 24 bytes for each
+//! frame (partition u32, record count u32, base offset u64, batch length u32, zero u32), then the batches end to end.
+//! Its `body_crc` covers all but the batches' own payload: the first 21 bytes of each batch (which its CRC leaves out)
+//! and the padding are under it, the rest is under the batch's CRC. So exactly one checksum covers each byte.
 
 use std::{io::IoSlice, sync::Arc};
 
@@ -36,7 +35,7 @@ pub struct Vote {
     pub term: u64,
     /// The replica voted for.
     pub replica: u64,
-    /// Whether a majority granted it: it leads.
+    /// Whether a majority granted the vote, so that its candidate leads.
     pub is_committed: bool,
 }
 
@@ -97,7 +96,7 @@ pub enum Control {
     Truncate(Option<LogId>),
     /// The last entry purged.
     Purge(LogId),
-    /// Nothing: the header's watermark is the message.
+    /// No content: the entry only carries the watermark in its header.
     Sync,
 }
 

@@ -1,8 +1,8 @@
 //! The groups of entries that a driver writes and syncs.
 //!
-//! One group is in progress at a time; entries that arrive meanwhile form the next one. A group's
-//! entries count as durable when [`Log::flushed`] learns that its sync returned, and not before. A
-//! failed write or sync ends the log: nothing is written after it, nothing is tried again.
+//! One group is in progress at a time; entries that arrive meanwhile form the next one. A group's entries count as
+//! durable when [`Log::flushed`] records that its sync returned, and not before. A failed write or sync ends the log:
+//! nothing is written after it, nothing is tried again.
 
 use std::{io, sync::Arc};
 
@@ -53,7 +53,7 @@ impl Log {
         }
         self.grown_bytes += job.bytes;
         job.segment.advance(job.end);
-        // One sync covers what was written before to the same file.
+        // One sync also covers earlier writes to the same file.
         self.unsynced = None;
         self.note_synced(job.last_lsn);
         Ok(self.synced_lsn)
@@ -105,7 +105,7 @@ impl Log {
         };
         while let Some(front) = self.pending.front()
             && active.has_room(front.bytes)
-            // A SYNC vouches for the entries synced before its own group began.
+            // A SYNC entry confirms only the entries that were synced before its own group began.
             && (job.entries == 0 || front.item != Item::Control(Control::Sync))
             && (job.entries == 0 || job.bytes + front.bytes <= self.options.group_bytes_max)
             && let Some(next) = self.pending.pop_front()

@@ -52,7 +52,7 @@ pub enum Kind {
     Membership,
     /// A control entry: this replica's vote.
     Vote,
-    /// A control entry: entries after an index are gone.
+    /// A control entry: the entries after an index are truncated.
     Truncate,
     /// A control entry: the purge mark.
     Purge,
@@ -105,7 +105,7 @@ impl Seed {
         Self(crc)
     }
 
-    /// Returns a checksum carried on from the seed over `slices`.
+    /// Returns a checksum continued from the seed over `slices`.
     pub fn checksum(&self, slices: &[&[u8]]) -> u32 {
         let mut crc = self.0;
         for slice in slices {
@@ -114,7 +114,7 @@ impl Seed {
         crc.finish()
     }
 
-    /// Returns a checksum to be carried on by the caller.
+    /// Returns a checksum that the caller continues.
     pub fn start(&self) -> Crc32c {
         self.0
     }
@@ -161,14 +161,14 @@ pub enum HeaderFault {
         /// The computed checksum.
         found: u32,
     },
-    /// The checksum holds, and the format is one this version does not know.
+    /// The checksum is valid, but the format is one this version does not know.
     Format(u8),
-    /// The checksum holds, and a field is out of its range.
+    /// The checksum is valid, but a field is out of its range.
     Field,
 }
 
 impl HeaderFault {
-    /// Returns whether the bytes are whole as they were written, and not understood.
+    /// Returns whether the bytes are intact, but not understood by this version.
     pub fn is_verified(self) -> bool {
         matches!(self, Self::Format(_) | Self::Field)
     }
@@ -277,7 +277,7 @@ pub fn padded(len: u64) -> u64 {
     len.next_multiple_of(ENTRY_ALIGNMENT)
 }
 
-/// Encodes a committed index as formats say: plus one, 0 for none.
+/// Encodes a committed index as the log format requires: plus one, or 0 for none.
 pub(super) fn encode_committed(committed: Option<u64>) -> u64 {
     committed.map_or(0, |index| index.saturating_add(1))
 }

@@ -1,10 +1,9 @@
-//! History segments: what cleaning leaves of segments that Raft does not read any more.
+//! History segments: the result of cleaning segments that Raft no longer reads.
 //!
-//! They hold entries as the log does, each with its name and time, in the order of the log; but
-//! records, frames and entries that are garbage are left out. A history segment takes the place of
-//! the segments that it was made of. It is written once, synced, and never written to again. Its
-//! first page is that of a segment; it names no predecessor, since not the pages but the manifest
-//! says which history segments a log has, and in which order.
+//! They hold entries as the log does, each with its id and time, in the order of the log; but records, frames and
+//! entries that are garbage are left out. A history segment takes the place of the segments that it was made of. It is
+//! written once, synced, and never written to again. Its first page is that of a segment; it names no predecessor,
+//! since the manifest lists the history segments of a log in order.
 
 use std::{
     io::{self, IoSlice},
@@ -150,7 +149,7 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Makes it durable and returns it.
+    /// Syncs the segment and returns it.
     ///
     /// # Errors
     /// Errors of the disk; the segment is then abandoned.
@@ -182,7 +181,7 @@ impl HistoryWriter {
     }
 }
 
-/// The entries of a segment that are alive, from its start to its end, read by `pread` and checked.
+/// The live entries of a segment, from its start to its end, read by `pread` and verified.
 pub(crate) struct Entries {
     reader: Segment,
     places: Places,
@@ -191,15 +190,15 @@ pub(crate) struct Entries {
 enum Places {
     /// Where each of them begins.
     Known(std::vec::IntoIter<u32>),
-    /// One after the other, from one place to another.
+    /// Consecutive entries between two positions.
     Dense(u64, u64),
 }
 
-/// An entry, where it begins and what its header says.
+/// An entry with its position and its header.
 pub(crate) type Placed = (u64, EntryHeader, Item);
 
 impl Entries {
-    /// Begins to read a segment of the log, of which these stretches are alive.
+    /// Begins to read a segment of the log, whose live entries are in these stretches.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].

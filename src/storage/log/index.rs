@@ -1,4 +1,4 @@
-//! Where the entries of a log lie: one slot of eight bytes per Raft index, and the terms as runs.
+//! The positions of a log's entries: one slot of eight bytes per Raft index, and the terms as runs.
 //!
 //! Slots of entries that a checkpoint covers are dropped: of those only the segment is kept, as
 //! stretches, and a lookup reads the segment.
@@ -19,7 +19,7 @@ pub struct LogPosition {
 /// Not written yet; segments are numbered from 1.
 const NOWHERE: LogPosition = LogPosition { segment: 0, position: 0 };
 
-/// Entries that lie in one segment, one after the other.
+/// Consecutive entries in one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stretch {
     /// Index of the first.
@@ -33,18 +33,18 @@ pub(crate) struct Stretch {
 /// The known location of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Whereabouts {
-    /// It starts there.
+    /// The entry starts at this position.
     At(LogPosition),
-    /// It lies somewhere in a segment.
+    /// Only the entry's segment is known.
     In(Stretch),
-    /// It is not written yet.
+    /// The entry is not written yet.
     Nowhere,
 }
 
 /// The compact index of the entries that a checkpoint covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Past {
-    /// Those at or below the purge mark that were not cleaned, in the order of the log.
+    /// The stretches at or below the purge mark that were not cleaned, in the order of the log.
     pub(crate) older: Vec<Stretch>,
     /// The others, in order, without a hole.
     pub(crate) stretches: Vec<Stretch>,
@@ -55,9 +55,9 @@ pub(crate) struct Past {
 /// The places of all entries, contiguous in their index.
 #[derive(Debug, Default)]
 pub(super) struct EntryIndex {
-    /// At or below the purge mark: they have no name any more, and are found by their segment alone.
+    /// Entries at or below the purge mark: their ids are forgotten, and only their segments are known.
     older: Vec<Stretch>,
-    /// In order, from the first entry that has a name up to the first slot.
+    /// In order, from the first entry whose id is known up to the first slot.
     stretches: Vec<Stretch>,
     /// Index of the first slot.
     first: u64,
@@ -67,7 +67,7 @@ pub(super) struct EntryIndex {
 }
 
 impl EntryIndex {
-    /// Returns the index of a log of which nothing but the past is known.
+    /// Returns an index that has only the entries of a checkpoint.
     pub(super) fn after(past: &Past) -> Self {
         Self {
             first: past.stretches.last().map_or(0, |last| last.last + 1),
@@ -103,7 +103,7 @@ impl EntryIndex {
         self.stretches = past.stretches;
     }
 
-    /// Takes their names and slots from the entries up to a mark.
+    /// Forgets the ids and slots of the entries up to a purge mark.
     pub(super) fn retire(&mut self, mark: u64) {
         if self.places.front().is_some_and(|place| *place != NOWHERE) && self.first <= mark {
             let written = self.places.iter().take_while(|place| **place != NOWHERE).count();
@@ -128,7 +128,7 @@ impl EntryIndex {
         }
     }
 
-    /// Returns whether no entry of a segment has a name or a slot. None of history ever has.
+    /// Returns whether no entry of a segment has an id or a slot. That is always true of a history segment.
     pub(super) fn is_retired(&self, segment: u64) -> bool {
         let is_it = |number: u32| u64::from(number) == segment;
         let is_before_slots =
@@ -137,7 +137,7 @@ impl EntryIndex {
         is_history(segment) || (!has_names() && is_before_slots())
     }
 
-    /// Returns the last entry of a segment that has a name.
+    /// Returns the last entry of a segment whose id is known.
     pub(super) fn last_in(&self, segment: u64) -> Option<u64> {
         let is_it = |number: u32| u64::from(number) == segment;
         let slots = (self.first..).zip(&self.places);
@@ -146,7 +146,7 @@ impl EntryIndex {
         slot.or_else(stretch)
     }
 
-    /// Returns the segment that an entry lies in.
+    /// Returns the segment that contains an entry.
     pub(super) fn segment_of(&self, index: u64) -> Option<u64> {
         match self.whereabouts(index)? {
             Whereabouts::At(place) => Some(place.segment.into()),
@@ -189,7 +189,7 @@ impl EntryIndex {
         self.first + self.places.len() as u64
     }
 
-    /// Returns the name of the entry at `index`.
+    /// Returns the id of the entry at `index`.
     pub(super) fn id_at(&self, index: u64) -> Option<LogId> {
         if !(self.begin()..self.end()).contains(&index) {
             return None;
@@ -272,7 +272,7 @@ impl EntryIndex {
         }
     }
 
-    /// Forgets everything: what comes next starts elsewhere.
+    /// Forgets all entries: the next one starts at another index.
     pub(super) fn clear(&mut self) {
         self.older.clear();
         self.stretches.clear();

@@ -25,7 +25,7 @@ pub(crate) struct Footing {
     start: u64,
     header: EntryHeader,
     header_crc: u32,
-    /// The entries after it stay.
+    /// Whether the log keeps its entries after the snapshot.
     pub(crate) keeps_own: bool,
 }
 
@@ -42,9 +42,8 @@ impl Log {
         Ok(self.marked_lsn)
     }
 
-    /// Returns from where on the log would be read if a snapshot ended in an entry; `None` as long
-    /// as that is not synced: where the log does not have the entry, this takes a [`Log::mark`]
-    /// after which is nothing.
+    /// Returns the position where reading would start if a snapshot ended at an entry; `None` until that position is
+    /// synced. If the log does not have the entry, its last entry must be a [`Log::mark`].
     ///
     /// # Errors
     /// [`StorageError::Failed`]; [`StorageError::Snapshot`] if the log contradicts it;
@@ -103,7 +102,7 @@ impl Log {
         Ok(Some(Footing { segment, start, header, header_crc, keeps_own: true }))
     }
 
-    /// Returns how reading begins when a snapshot has taken its place.
+    /// Returns where reading starts once a snapshot is installed.
     pub(crate) fn resume_at(
         &self,
         footing: &Footing,
@@ -131,7 +130,7 @@ impl Log {
         }
     }
 
-    /// Continues after a snapshot, which lies in history segments. Returns the segments that count no more.
+    /// Continues after a snapshot that is stored in history segments. Returns the obsolete segments.
     pub(crate) fn installed(
         &mut self,
         footing: &Footing,

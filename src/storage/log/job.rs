@@ -12,7 +12,7 @@ use crate::StorageError;
 pub struct FlushJob {
     pub(super) segment: Arc<Segment>,
     pub(super) position: u64,
-    /// Where it ends.
+    /// The position after the group.
     pub(super) end: u64,
     pub(super) parts: Vec<Bytes>,
     pub(super) bytes: u64,
@@ -24,16 +24,16 @@ impl FlushJob {
     /// Writes the group and makes it durable.
     ///
     /// # Errors
-    /// Errors of the disk. Hand it to [`Log::flushed`]; never run the job again.
+    /// Errors of the disk. Pass the error to [`Log::flushed`]; never run the job again.
     pub fn run(&self) -> io::Result<()> {
         self.write()?;
         self.sync()
     }
 
-    /// Writes the group: it outlives this process, and not the machine.
+    /// Writes the group without a sync: it survives a crash of the process, but no power cut.
     ///
     /// # Errors
-    /// Errors of the disk. Hand it to [`Log::written`]; never run the job again.
+    /// Errors of the disk. Pass the error to [`Log::written`]; never run the job again.
     pub fn write(&self) -> io::Result<()> {
         let slices: Vec<_> = self.parts.iter().map(|part| io::IoSlice::new(part)).collect();
         self.segment.file.write_at(self.position, &slices)
@@ -42,7 +42,7 @@ impl FlushJob {
     /// Syncs the written group.
     ///
     /// # Errors
-    /// Errors of the disk. Hand it to [`Log::flushed`]; never run the job again.
+    /// Errors of the disk. Pass the error to [`Log::flushed`]; never run the job again.
     pub fn sync(&self) -> io::Result<()> {
         self.segment.file.sync_data()
     }
@@ -52,12 +52,12 @@ impl FlushJob {
         self.bytes
     }
 
-    /// Returns how many entries it has.
+    /// Returns the number of entries in the group.
     pub fn entries(&self) -> usize {
         self.entries
     }
 
-    /// Returns the file it goes to, for messages.
+    /// Returns the path of the group's file, for messages.
     pub fn path(&self) -> &Path {
         &self.segment.path
     }
@@ -74,7 +74,7 @@ impl SyncJob {
     /// Syncs the written group.
     ///
     /// # Errors
-    /// Errors of the disk. Hand it to [`Log::synced`]; never run the job again.
+    /// Errors of the disk. Pass the error to [`Log::synced`]; never run the job again.
     pub fn run(&self) -> io::Result<()> {
         self.segment.file.sync_data()
     }

@@ -1,12 +1,11 @@
 //! Maps of segments: the only file with `unsafe`.
 //!
-//! What is mapped is read-only and in a directory whose lock we hold. Of a sealed segment no writer
-//! of ours changes anything, and its unused tail is trimmed after the mapped length. Of one that is
-//! still written to nothing is examined but what lies below the end of what was written, which is
-//! never written again and never trimmed. What remains is another program that truncates the file,
-//! or a disk that cannot be read: the kernel then raises SIGBUS at the access. The handler
-//! installed here at the first map writes one fixed line and ends the process with code 12; the
-//! next start reads the segment by `pread` and finds the damage. See `docs/internals/unsafe.md`.
+//! Mapped files are read-only and in a directory whose lock we hold. Our writers never change a sealed segment, and its
+//! unused tail is trimmed after the mapped length. In the active segment only the written part is read, which is never
+//! written again and never trimmed. The remaining risks are another program that truncates the file, or a disk that
+//! cannot be read: the kernel then raises SIGBUS at the access. The handler installed here at the first map writes one
+//! fixed line and ends the process with code 12; the next start reads the segment by `pread` and finds the damage. See
+//! `docs/internals/unsafe.md`.
 #![allow(unsafe_code, reason = "the one file that may: see the module's text")]
 
 use std::{
@@ -64,9 +63,8 @@ impl GrowingMap {
         Ok(Arc::new(Self(MmapOptions::new().len(len).map_raw_read_only(file)?)))
     }
 
-    /// Returns the bytes at `position`, fewer if less is written; `None` if nothing is. Up to
-    /// `written` the writer has said that the file is written, and nothing is ever written again or
-    /// cut.
+    /// Returns the bytes at `position`, fewer if less is written; `None` if nothing is. The writer has reported the
+    /// file as written up to `written`, and never changes or truncates that part.
     pub(super) fn read(self: &Arc<Self>, written: u64, position: u64, len: usize) -> Option<Bytes> {
         let (start, len) = self.place(written, position, len)?;
         Some(Bytes::from_owner(Part { map: Arc::clone(self), start, len }))
@@ -78,7 +76,7 @@ impl GrowingMap {
         Some(self.slice(start, len))
     }
 
-    /// Returns where in the map the bytes lie that are written.
+    /// Returns the range of the map that has the written bytes.
     fn place(&self, written: u64, position: u64, len: usize) -> Option<(usize, usize)> {
         let end = usize::try_from(written).ok()?.min(self.0.len());
         let start = usize::try_from(position).ok().filter(|start| *start < end)?;
@@ -87,12 +85,12 @@ impl GrowingMap {
 
     /// Returns the bytes of a place that [`GrowingMap::place`] gave.
     fn slice(&self, start: usize, len: usize) -> &[u8] {
-        // SAFETY: `start + len` lies within the map, as `place` has seen to.
+        // SAFETY: `start + len` lies within the map, as `place` has checked.
         let first = unsafe { self.0.as_ptr().add(start) };
-        // SAFETY: the bytes lie within the map and below what was written when the place was given. No writer
-        // of ours changes or cuts that any more, so the slice is of memory that nobody changes, for as long
-        // as the map is there. That the bytes are those that were written follows from `Release` and
-        // `Acquire` of what the segment's writer says, and from the kernel: its page cache is what is mapped.
+        // SAFETY: the bytes are within the map, and were written before the place was returned. Our writers never
+        // change or truncate them, so the slice is immutable for as long as the map exists. The written bytes are
+        // visible because the segment's writer publishes its length with `Release`, which is read with `Acquire`, and
+        // because the map shows the kernel's page cache.
         unsafe { std::slice::from_raw_parts(first, len) }
     }
 }

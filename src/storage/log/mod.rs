@@ -1,11 +1,10 @@
 //! The log of one shard on one replica: the store itself.
 //!
-//! Entries are appended in memory ([`Log::append`]), written and synced in groups by a driver
-//! ([`Log::next_flush`]), into segments prepared beside ([`Log::next_prepare`]). Nothing written is
-//! overwritten, moved or written again. Vote, truncation and purge mark are control entries in the
-//! same queue, so their order is that of the log. After a crash [`Log::open`] trusts nothing that
-//! was not synced: it refuses a log that lost something synced, cuts what lies above, and copies
-//! what was perhaps never on disk into a new segment before anybody reads it.
+//! Entries are appended in memory ([`Log::append`]), written and synced in groups by a driver ([`Log::next_flush`]),
+//! into segments that are prepared concurrently ([`Log::next_prepare`]). Written bytes are never overwritten or moved.
+//! Vote, truncation and purge mark are control entries in the same queue, so their order is that of the log. After a
+//! crash [`Log::open`] trusts nothing that was not synced: it refuses a log that lost synced data, cuts off a torn
+//! tail, and copies possibly unsynced entries into a new segment before they are read.
 //!
 //! The bytes are described in `docs/internals/log-format.md`.
 //!

@@ -25,5 +25,5 @@ pub const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 pub const SEGMENT_BYTES_MAX_METADATA: u64 = 16 << 20;
 /// Default size of the tail cache of a shard.
 pub const TAIL_CACHE_BYTES: u64 = 64 << 20;
-/// Default size of one group; measured: between 2 and 4 MiB a disk is as fast as it gets.
+/// Default size of one group; measured: a disk reaches its full rate between 2 and 4 MiB.
 pub const GROUP_BYTES_MAX: u64 = 4 << 20;

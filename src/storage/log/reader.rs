@@ -35,8 +35,8 @@ enum Source {
 }
 
 impl Log {
-    /// Settles how to read the entries of `range`, up to about `bytes_max` bytes but at least one.
-    /// Nothing at or below the purge mark is read; a range may begin before the log does.
+    /// Plans a read of the entries of `range`, up to about `bytes_max` bytes but at least one. Nothing at or below the
+    /// purge mark is read; a range may begin before the log does.
     pub fn plan_read(&self, range: Range<u64>, bytes_max: u64) -> ReadPlan {
         let unpurged = self.summary.hard_state.purged.map_or(0, |mark| mark.index + 1);
         let start = range.start.max(unpurged).max(self.first_index().unwrap_or_default());
@@ -69,7 +69,7 @@ impl Log {
         ReadPlan { sources, bytes_max, segments: self.segments() }
     }
 
-    /// Returns the batches at places of one segment, which rise; `None` for each that is not in memory.
+    /// Returns the batches at ascending positions of one segment; `None` for each that is not in memory.
     pub fn cached_batches(
         &self,
         segment: u32,
@@ -101,8 +101,7 @@ impl Log {
         found
     }
 
-    /// Returns the entry at `index` and where it lies; `None` if there is none or it has no place
-    /// yet.
+    /// Returns the entry at `index` and its position; `None` if there is none or it has no place yet.
     pub fn locate(&self, index: u64) -> Option<(Option<Entry>, LogPosition)> {
         Some((self.tail.get(index).cloned(), self.summary.index.place(index)?))
     }
@@ -132,7 +131,7 @@ impl ReadPlan {
     }
 }
 
-/// Reads the entry that the index says is at `place`.
+/// Reads the entry whose position in the index is `place`.
 ///
 /// # Errors
 /// [`StorageError::Io`], and [`StorageError::Corrupt`] if something else is there.

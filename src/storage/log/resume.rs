@@ -24,17 +24,17 @@ pub(crate) struct Resume {
     pub(crate) lsn: Lsn,
     /// Its header's CRC, which the next entry names.
     pub(crate) header_crc: u32,
-    /// The segment it lies in.
+    /// The segment that contains the entry.
     pub(crate) segment: u64,
-    /// Where it starts there.
+    /// The entry's position in the segment.
     pub(crate) start: u64,
-    /// Where it ends.
+    /// The position after the entry.
     pub(crate) position: u64,
     /// The segments before that one, and how many bytes of each are used.
     pub(crate) sealed: Vec<(u64, u64)>,
     /// Vote, committed index and purge mark: no older than the entry.
     pub(crate) hard_state: HardState,
-    /// Where the entries up to it lie.
+    /// The positions of the entries up to this one.
     pub(crate) past: Past,
     /// The sequencer's chain.
     pub(crate) chain: Chain,
@@ -52,9 +52,8 @@ impl Resume {
         (!self.is_installed()).then_some((self.applied, place))
     }
 
-    /// Returns whether the state is that of a snapshot of another replica. Reading then begins
-    /// after an entry that may be any: the entries up to the checkpoint's lie in history segments
-    /// alone.
+    /// Returns whether the state is that of a snapshot of another replica. Reading then begins after an arbitrary
+    /// entry: the entries up to the checkpoint's are only in history segments.
     pub(crate) fn is_installed(&self) -> bool {
         self.past.stretches.is_empty()
     }
@@ -74,8 +73,7 @@ pub(crate) struct ResumePlan {
 }
 
 impl Log {
-    /// Settles how reading begins after an entry that is applied; `None` as long as it is not known
-    /// to be synced.
+    /// Plans how reading resumes after an entry that is applied; `None` as long as it is not known to be synced.
     pub(crate) fn plan_resume(&self, applied: LogId) -> Option<ResumePlan> {
         let place = self.summary.index.place(applied.index).or_else(|| self.covered_at(applied))?;
         if !self.is_synced(applied) {
@@ -92,7 +90,7 @@ impl Log {
             synced_lsn: self.synced_lsn,
             hard_state: HardState { committed: Some(applied.index), ..self.placed_state },
             past,
-            // As they are at the entry: a cleaning may replace some while the checkpoint is written.
+            // Capture the segments now: a cleaning may replace some while the checkpoint is written.
             sealed: self.segments.sealed_before(u64::from(place.segment)),
             segments: self.segments(),
         })
@@ -105,13 +103,13 @@ impl Log {
         lsn.is_none_or(|lsn| lsn <= self.synced_lsn) || bug!(CheckpointAheadOfSync)
     }
 
-    /// Returns where the entry is that the last checkpoint ends in, if it is that one: its slot may be gone.
+    /// Returns the position of an entry if the last checkpoint ends with it: its slot may have been dropped.
     fn covered_at(&self, applied: LogId) -> Option<LogPosition> {
         self.covered.filter(|(id, _)| *id == applied).map(|(_, place)| place)
     }
 
-    /// Records that a checkpoint covers the entries up to one, where the chain is so: their places are
-    /// forgotten, unless the newest entries in memory need them.
+    /// Records that a checkpoint covers the entries up to this one, at which the sequencer has this chain. Their
+    /// positions are forgotten, unless the newest entries in memory need them.
     pub(crate) fn covered(&mut self, applied: LogId, chain: Chain) {
         if let Some(place) = self.summary.index.place(applied.index) {
             self.covered = Some((applied, place));
@@ -126,7 +124,7 @@ impl Log {
 }
 
 impl ResumePlan {
-    /// Looks it up; the chain and the next offsets are those of the state at the entry.
+    /// Runs the lookup; the chain and the next offsets are those of the state at the entry.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].

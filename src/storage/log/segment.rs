@@ -1,8 +1,8 @@
 //! A segment's first page and its name.
 //!
-//! The page is 4,096 bytes; all of it that is not zero lies in the first sector, so it is there or
-//! not there. It is written together with the segment's first entries, and by recovery last, after
-//! the entries it vouches for are synced. It repeats the hard state (vote, committed, purge mark).
+//! The page is 4,096 bytes; all of it that is not zero lies in the first sector, so it is written atomically. It is
+//! written together with the segment's first entries, and by recovery last, after the entries that it declares synced
+//! are durable. It repeats the hard state (vote, committed, purge mark).
 //!
 //! | at | size | field | | at | size | field |
 //! |---|---|---|---|---|---|---|
@@ -19,8 +19,8 @@
 //! | 56 | 8 | cut LSN, 0 = not cut | | 152 | | zero, to 508 |
 //! | 64 | 8 | cut position in the predecessor | | 508 | 4 | CRC of every other byte of the page |
 //!
-//! The rest is zero. A file is prepared whole before its page is written, and cut to what is used of it once its successor
-//! has a page: so the newest segment of a log is as long as its page says.
+//! The rest is zero. A file is prepared whole before its page is written, and truncated to its used length once its
+//! successor has a page: so the newest segment of a log is as long as its page states.
 
 use super::{
     entry::{Control, LogId, Vote},
@@ -36,7 +36,7 @@ pub const SEGMENT_HEADER_BYTES: usize = 4096;
 pub(crate) const PAGE_FORMAT: u8 = 2;
 
 const MAGIC: [u8; 4] = *b"PrkS";
-/// Pages that do not say how long their file is: those of history, and of logs that are older.
+/// The format of pages that do not state their file's length: those of history segments and of older logs.
 const WITHOUT_LENGTH: u8 = 1;
 const CRC_AT: usize = 508;
 const USED: usize = 152;
@@ -110,12 +110,12 @@ pub enum PageFault {
     Damaged {
         /// The stored value.
         expected: u32,
-        /// What its bytes give.
+        /// The checksum computed from the page's bytes.
         found: u32,
     },
-    /// The checksum holds, and the format is one this version does not know.
+    /// The checksum is valid, but the format is one this version does not know.
     Format(u8),
-    /// It is the whole page of another segment: the file has the wrong name.
+    /// The page is an intact page of another segment: the file has the wrong name.
     Misnamed {
         /// The log it belongs to.
         log_id: u64,

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{StorageError, disk::DiskFile};
 
-/// Above it a length, which may come from a header, is trusted only as far as the file goes.
+/// A larger length, which may come from a damaged header, is first limited to the size of the file.
 const UNASKED_BYTES_MAX: usize = 1 << 20;
 
 /// One file of the log.
@@ -44,9 +44,9 @@ pub struct Segment {
     /// How many bytes are used; set when it is sealed.
     sealed_len: OnceLock<u64>,
     map: OnceLock<Option<Bytes>>,
-    /// While it is written to.
+    /// The map of the segment while it is active.
     growing: OnceLock<Option<Arc<GrowingMap>>>,
-    /// How far it is written, as its writer says.
+    /// The written length, as reported by the writer.
     written: AtomicU64,
     pub(super) trust: Trust,
 }
@@ -86,7 +86,7 @@ impl Segment {
         Self { trust: Trust::ByBatch(OnceLock::new()), ..self }
     }
 
-    /// Returns the same file, read by `pread` alone: a bad disk is an error there.
+    /// Returns a handle of the same file that reads only by `pread`, so that a bad disk causes an error and no signal.
     pub(super) fn unmapped(&self) -> Self {
         // The clones count references.
         Self::new(self.number, self.path.clone(), Arc::clone(&self.file), self.seed.clone())
@@ -94,7 +94,7 @@ impl Segment {
 
     /// Seals the segment at `len`.
     pub fn seal(&self, len: u64) {
-        // A second call says the same: a segment is sealed once, by its writer.
+        // A second call would set the same length: a segment is sealed once, by its writer.
         let _first = self.sealed_len.set(len);
     }
 
@@ -145,12 +145,12 @@ impl Segment {
         self.read(position, len).map(Looked::Read)
     }
 
-    /// Returns whether nothing will be written to it any more.
+    /// Returns whether the segment is sealed.
     pub fn is_sealed(&self) -> bool {
         self.sealed_len.get().is_some()
     }
 
-    /// Returns how many bytes are used, once nothing will be written any more.
+    /// Returns the number of used bytes, once the segment is sealed.
     pub fn sealed_len(&self) -> Option<u64> {
         self.sealed_len.get().copied()
     }
@@ -319,7 +319,7 @@ impl Segments {
         });
     }
 
-    /// Puts a segment, or none, into the place of neighbours. They are still read until they are removed.
+    /// Replaces neighbouring segments with one, or with none. They stay readable until they are removed.
     pub(crate) fn replace(&self, run: &[u64], by: Option<u64>) {
         self.known.rcu(|now| {
             let mut next = Known::clone(now);
@@ -332,8 +332,7 @@ impl Segments {
         });
     }
 
-    /// Puts segments into the place of all that are before a number; returns those, which are still
-    /// read until they are removed.
+    /// Replaces all segments before a number, and returns the old ones. They stay readable until they are removed.
     pub(crate) fn begin_with(&self, segments: &[Arc<Segment>], number: u64) -> Vec<Arc<Segment>> {
         let before = self.known.load();
         let gone = before.order.iter().take_while(|other| **other != number);
@@ -350,12 +349,12 @@ impl Segments {
         gone
     }
 
-    /// Returns the segments as they are now: what is removed later stays readable there.
+    /// Returns the current segments. Those that are removed later stay readable through the result.
     pub(crate) fn pinned(&self) -> PinnedSegments {
         PinnedSegments(self.known.load_full())
     }
 
-    /// Takes a segment out; slices of it stay valid.
+    /// Removes a segment; slices of it stay valid.
     pub fn remove(&self, number: u64) {
         self.known.rcu(|now| {
             let mut next = Known::clone(now);
@@ -375,14 +374,14 @@ impl Segments {
         self.known.load().order.len()
     }
 
-    /// Returns those of the log in its order, each with how many of its bytes are written.
+    /// Returns the segments in the order of the log, each with its written length.
     pub(crate) fn written(&self) -> Vec<(Arc<Segment>, u64)> {
         let known = self.known.load();
         let segments = known.order.iter().filter_map(|number| known.by_number.get(number));
         segments.map(|segment| (Arc::clone(segment), segment.written_len())).collect()
     }
 
-    /// Returns those before a number in the order of the log, with how many bytes of each are used.
+    /// Returns the segments before a number in the order of the log, each with its used length.
     pub(crate) fn sealed_before(&self, number: u64) -> Vec<(u64, u64)> {
         let known = self.known.load();
         let before = known.order.iter().take_while(|other| **other != number);

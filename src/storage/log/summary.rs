@@ -1,7 +1,7 @@
 //! The summary of a log's entries: hard state, places, the sequencer's chain, next offsets.
 //!
-//! The same fold runs when entries are appended and when a log is recovered, so that both agree.
-//! Truncation undoes it by reading the entries that go.
+//! The same fold runs when entries are appended and when a log is recovered, so that both agree. Truncation undoes it
+//! by reading the removed entries.
 
 use std::collections::BTreeMap;
 
@@ -53,9 +53,9 @@ impl LogSummary {
         }
     }
 
-    /// A checkpoint covers the entries up to one, where the chain is so. Drops the places of those up to
-    /// `last`, if that is one. No valid entry lies between the two that has no place, so the chain is right
-    /// for where the places begin then.
+    /// Records that a checkpoint covers the entries up to one with this chain. Drops the positions of the entries up to
+    /// `last`, if given. Every valid entry between the two has a position, so the chain is also right for the first
+    /// remaining position.
     pub(super) fn covered(&mut self, applied: u64, chain: Chain, last: Option<u64>) {
         if let Some(last) = last.filter(|last| self.index.place(*last).is_some()) {
             self.index.forget(last);
@@ -65,8 +65,8 @@ impl LogSummary {
         self.retire();
     }
 
-    /// The entries up to one are those of a snapshot, where chain and next offsets are so: none of
-    /// them has a name or a slot here. Later entries stay only with `keeps_own`.
+    /// Records that a snapshot with this chain and these next offsets replaces the entries up to one: none of them has
+    /// an id or a slot here. Later entries stay only with `keeps_own`.
     pub(super) fn installed(
         &mut self,
         applied: LogId,
@@ -87,7 +87,7 @@ impl LogSummary {
 
     /// Returns the last entry, or else the purge mark.
     pub(super) fn last(&self) -> Option<LogId> {
-        // The mark may lie above the last entry; then it is the end of the log.
+        // The mark may be above the last entry; then it is the end of the log.
         self.index.last().max_by_index(self.hard_state.purged)
     }
 
@@ -155,7 +155,7 @@ impl LogSummary {
     /// Adds a control entry.
     ///
     /// # Errors
-    /// The errors of `read`, for the entries that a truncation takes away.
+    /// The errors of `read`, for the entries that a truncation removes.
     pub(super) fn control(
         &mut self,
         control: Control,

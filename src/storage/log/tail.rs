@@ -60,7 +60,7 @@ impl TailCache {
         self.entries.get(slot).map(|cached| cached.lsn)
     }
 
-    /// Returns the entries from the last one on that is at or before a place, using the caller's lookup of positions.
+    /// Returns the entries from the last one at or before a position onwards, using the caller's lookup of positions.
     pub(super) fn since(
         &self,
         is_at_or_before: impl Fn(u64) -> bool,

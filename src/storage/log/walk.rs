@@ -1,7 +1,7 @@
 //! Entries of which only the segment is known, found by reading the segment's headers.
 //!
-//! Rare: a replica that comes back after long asks for them, and a sidecar that was lost is made
-//! again. The results for the last few segments are cached.
+//! Rare: needed for a replica that returns after a long time, and to rebuild a lost sidecar. The results for the last
+//! few segments are cached.
 
 use std::{
     collections::VecDeque,
@@ -29,7 +29,7 @@ const WINDOW_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Walked(Mutex<VecDeque<(Stretch, Arc<[u32]>)>>);
 
-/// Reads the entry at `index`, which lies somewhere in a stretch.
+/// Reads the entry at `index`, of which only the stretch is known.
 ///
 /// # Errors
 /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -65,7 +65,7 @@ pub(crate) fn positions(segments: &Segments, stretch: Stretch) -> Result<Arc<[u3
     Ok(found)
 }
 
-/// As [`positions`], of a segment that is at hand.
+/// As [`positions`], for a segment that the caller has already.
 pub(crate) fn walk(segment: &Segment, stretch: Stretch) -> Result<Vec<u32>, StorageError> {
     let count = usize::try_from(stretch.last - stretch.first + 1).unwrap_or(usize::MAX);
     let mut found: Vec<u32> = Vec::new();
@@ -132,7 +132,7 @@ mod tests {
         let segment = Segment::new(3, path.into(), file, Seed::new(7, 3));
         let mut position = SEGMENT_HEADER_BYTES as u64;
         let mut places = Vec::new();
-        // Another leader's from the middle on, which the segment began with; then those that live, twice in part.
+        // First another leader's entries from the middle on, then the live entries, some of them twice.
         let indexes = (14..18).chain(11..15).chain(13..20);
         for (lsn, index) in (1..).zip(indexes) {
             let id = LogId { term: lsn, index };

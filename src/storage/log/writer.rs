@@ -52,13 +52,13 @@ pub struct Log {
     /// The last LSN that is written but not synced, and its segment.
     pub(super) unsynced: Option<(Lsn, Arc<Segment>)>,
     pub(super) has_failed: bool,
-    /// Highest LSN that a SYNC entry, or the start, has made needless to repeat.
+    /// The highest LSN that a SYNC entry, or the start, has already recorded as synced.
     pub(super) marked_lsn: Lsn,
-    /// The committed index that the newest header on disk, or on its way there, has.
+    /// The committed index in the newest header that is written or being written.
     pub(super) marked_committed: Option<u64>,
-    /// Unused tails of segments that are full, or of an earlier start. They are given back when the segment behind is
-    /// synced: until then they may hold the only evidence of the watermark, and the newest segment of a log is as
-    /// long as its page says.
+    /// Unused tails of segments that are full, or of an earlier start. They are truncated when the next segment is
+    /// synced: until then they may hold the only evidence of the watermark, and the newest segment of a log is as long
+    /// as its page states.
     pub(super) stale_tails: Vec<(Arc<Segment>, Range<u64>)>,
     /// The time that new segments carry, set by the driver.
     pub(super) now_ms: i64,
@@ -132,7 +132,7 @@ impl Log {
     /// Drops every entry after `kept`; durable when the number returned is synced.
     ///
     /// # Errors
-    /// [`StorageError::Failed`] after a failed write, and what reading the dropped entries meets.
+    /// [`StorageError::Failed`] after a failed write, and errors of reading the dropped entries.
     pub fn truncate_after(&mut self, kept: Option<LogId>) -> Result<Lsn, StorageError> {
         let lsn = self.control(Control::Truncate(kept))?;
         self.tail.truncate_after(kept.map(|id| id.index));
@@ -152,7 +152,7 @@ impl Log {
         self.tail.lsn_of(index).filter(|lsn| *lsn > self.synced_lsn)
     }
 
-    /// Remembers the committed index; it rides in the next header.
+    /// Remembers the committed index; the next header stores it.
     pub fn set_committed(&mut self, committed: Option<LogId>) {
         let index = committed.map(|id| id.index);
         if index > self.summary.hard_state.committed {
@@ -207,7 +207,7 @@ impl Log {
         LogState { purged: self.summary.hard_state.purged, last: self.summary.last() }
     }
 
-    /// Returns the name of the entry at `index`, if it is above the purge mark.
+    /// Returns the id of the entry at `index`, if it is above the purge mark.
     pub fn log_id_at(&self, index: u64) -> Option<LogId> {
         let purged = self.summary.hard_state.purged;
         if purged.is_some_and(|mark| index <= mark.index) {
@@ -249,12 +249,12 @@ impl Log {
         self.now_ms = now_ms;
     }
 
-    /// Returns where the entries of a segment lie that are known by their segment alone.
+    /// Returns the stretches of a segment's entries whose exact positions are not known.
     pub(crate) fn stretches_in(&self, segment: u64) -> Vec<Stretch> {
         self.summary.index.stretches_in(segment)
     }
 
-    /// Returns where the log lives, and its id.
+    /// Returns the log's disk, directory and id.
     pub(crate) fn home(&self) -> (Arc<dyn Disk>, &Path, u64) {
         (Arc::clone(&self.disk), &self.dir, self.log_id)
     }

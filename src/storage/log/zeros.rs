@@ -1,6 +1,6 @@
 //! Bytes that were never written: a prepared file is full of them.
 
-/// Compared at once: a start looks at whole files.
+/// Compared in large pieces, since a start scans whole files.
 const ZEROS: [u8; 4096] = [0; 4096];
 
 /// Returns whether all bytes are zero.

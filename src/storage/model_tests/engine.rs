@@ -33,7 +33,7 @@ const LIMITS: SequencerLimits = SequencerLimits {
     index_bytes_max: u64::MAX,
 };
 
-/// A shard with its driver, its one replica's Raft reduced to "what is synced is committed".
+/// A shard with its driver. Raft is replaced by the rule that synced entries are committed.
 pub(super) struct Engine {
     disk: SimDisk,
     pub(super) shard: Shard,

@@ -81,7 +81,7 @@ impl Held {
         let then = |key: &Vec<u8>| self.content.get(key).map(|(_, version)| *version);
         let now = |key: &Vec<u8>| engine.live(model, key).map(|kept| kept.version);
         let changed: Vec<_> = every.iter().filter(|key| then(key) != now(key)).cloned().collect();
-        // Such a key may have been written and taken away meanwhile.
+        // Such a key may have been written and deleted meanwhile.
         let is_doubtful = every.iter().any(|key| then(key).is_none() && now(key).is_none());
         match engine.decide(&request) {
             Verdict::Accepted { .. } => {

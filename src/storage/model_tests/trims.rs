@@ -18,7 +18,7 @@ fn two_trims_of_one_partition_take_their_bytes_once() {
     let all = size(&engine);
     let begun = engine.shard.log_start(partition);
     let found = engine.shard.trim_point(partition, 15).unwrap();
-    // While the keys of the first are looked through, a second one comes and is done.
+    // A second trim starts and finishes while the keys of the first are examined.
     let other = engine.shard.trim_point(partition, 8).unwrap();
     engine.accept(&WriteRequest::trim(partition, other, 0));
     engine.commit();

@@ -51,7 +51,7 @@ fn a_sweep_takes_what_is_expired_and_was_not_written_since() {
     let (mut engine, old, young) = prepared();
     assert!(!takes(&mut engine, &sweep(&[(b"d", young)])), "it lasts");
     assert!(!takes(&mut engine, &sweep(&[(b"a", old + 7)])), "another version");
-    // It is written again, and that is not applied yet.
+    // The key is written again, and that write is not applied yet.
     engine.accept(&put(b"a", b"new", None, Condition::None));
     let verdict = engine.decide(&sweep(&[(b"a", old)]));
     let waits = matches!(verdict, Verdict::Answered { rests_on: Some(_), .. });
@@ -92,7 +92,7 @@ fn a_sweep_waits_for_batches_that_may_write_its_keys() {
         keys: vec![(Bytes::from_static(b"a"), version)],
         reason: Operation::Trimmed,
     };
-    // Not as the engine of these tests does, which commits what is waited for.
+    // Bypass the test engine, which would commit the entry that an answer waits for.
     let decide = |engine: &mut Engine, version| {
         engine.shard.decide(&mut engine.sequencer, &sweep(version), engine.now_ms)
     };
@@ -146,11 +146,11 @@ fn what_is_expired_is_so_by_what_precedes_and_not_by_the_clock() {
     let version = engine.accept(&expiring(b"a", 10));
     engine.commit();
     engine.now_ms += 1000;
-    // Readers see the value: no entry has brought the time on.
+    // Readers see the value: no entry has advanced the log's time.
     assert!(engine.shard.get(COLLECTION, b"a").unwrap().is_some());
     let absent = put(b"a", b"w", None, Condition::IfAbsent);
     assert!(matches!(engine.decide(&absent), Verdict::Answered { .. }));
-    // An entry that was taken, and is not applied, has.
+    // A pending entry has advanced the time.
     engine.accept(&put(b"b", b"v", None, Condition::None));
     let taken = engine.sequencer.take_entry().unwrap();
     match engine.decide(&put(b"a", b"w", None, Condition::IfVersion(version))) {
@@ -218,7 +218,7 @@ fn what_expired_since_a_snapshot_was_changed_for_its_transaction() {
         let before = Arc::new(engine.shard.snapshot());
         assert!(before.leaf(COLLECTION, b"a").is_some());
         engine.now_ms += 1000;
-        // An entry that is taken brings the time, and what is refused for it waits until it is applied.
+        // A pending entry advances the time, and a refusal that depends on it waits until it is applied.
         engine.accept(&put(b"b", b"v", None, Condition::None));
         let taken = engine.sequencer.take_entry().unwrap();
         let refused = outcome(&mut engine, &before, rests);
@@ -230,7 +230,7 @@ fn what_expired_since_a_snapshot_was_changed_for_its_transaction() {
         assert_eq!(after.leaf(COLLECTION, b"a"), None);
         assert_eq!(outcome(&mut engine, &after, rests), None, "{rests:?}");
     }
-    // One that is put and expires between the two has no value at both ends.
+    // A key that is put and expires between snapshot and commit has no value at either time.
     let mut engine = Engine::new();
     let before = Arc::new(engine.shard.snapshot());
     engine.accept(&expiring(b"a", 10));

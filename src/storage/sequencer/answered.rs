@@ -1,4 +1,4 @@
-//! Writes that are answered without a record: a delete that finds nothing, and a put that wants no value and finds one.
+//! Writes that are answered without a record: a delete that finds nothing, and an `if-absent` put that finds a value.
 //!
 //! The network may deliver an earlier attempt of such a write later, when the key has changed.
 //! Decided again, it would undo a write that was acknowledged meanwhile. So the answer uses up the
@@ -130,7 +130,7 @@ impl Sequencer {
     }
 }
 
-/// The refusal of a put that wants no value.
+/// The refusal of an `if-absent` put.
 pub(super) fn has_value(version: u64) -> Refusal {
     let message = format!("the key has a value, version {version}");
     Refusal { current_version: Some(version), ..Refusal::new(ErrorCode::VersionMismatch, message) }

@@ -25,7 +25,7 @@ impl Sequencer {
         }
     }
 
-    /// Where Kafka's rules differ: the same sequences are a repeat whatever the bytes, and an old epoch has its own code.
+    /// Kafka's rules differ: equal sequences are a repeat even if the bytes differ, and an old epoch has its own code.
     pub(super) fn check_kafka_window(
         &self,
         state: &State,
@@ -106,8 +106,8 @@ impl Sequencer {
         }
     }
 
-    /// Returns the time of the log that an entry taken now sees, and the entry that brings it: an
-    /// entry depends on what precedes it, and so does what is expired.
+    /// Returns the log time of the next entry, and the pending entry that advances the log to it. Whether a key is
+    /// expired depends on that entry.
     pub(super) fn seen_time(&self, state: &State) -> (i64, u64) {
         (self.taken_ms.max(state.log_time_ms()), self.gathering - 1)
     }
@@ -178,7 +178,7 @@ impl Sequencer {
     }
 }
 
-/// Answers a repeat as the write was answered.
+/// Answers a repeat with the answer of the original write.
 pub(super) fn repeat(
     partition: u32,
     known: Remembered,

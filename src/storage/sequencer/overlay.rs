@@ -18,7 +18,7 @@ use crate::kv::{
 /// A key of a collection.
 type Key = (u32, Bytes);
 
-/// A value that holds once an entry is applied.
+/// A value that becomes valid once an entry is applied.
 #[derive(Clone, Debug)]
 struct Pending<T> {
     value: T,
@@ -49,7 +49,7 @@ pub(super) struct Overlay {
 pub(super) struct Version {
     /// The offset of its record.
     pub(super) offset: u64,
-    /// Whether its value lasts for some time only.
+    /// Whether the key's value has a time to live.
     pub(super) expires: bool,
 }
 
@@ -66,7 +66,7 @@ struct Changes {
 /// The known state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Known {
-    /// Its version, or that it has no value, and the entry this depends on.
+    /// The key's version, or that it has no value, and the entry that this depends on.
     Version(Option<u64>, Option<u64>),
     /// Unknown until this entry is applied.
     After(u64),
@@ -76,7 +76,7 @@ pub(super) enum Known {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeyUnderWay {
     No,
-    /// By this entry, or one before it.
+    /// The key may be written by this entry or an earlier one.
     Yes(u64),
     /// Unknown until this entry is applied.
     Maybe(u64),
@@ -85,7 +85,7 @@ pub(super) enum KeyUnderWay {
 impl Overlay {
     /// Returns whether nothing is in progress.
     pub(super) fn is_empty(&self) -> bool {
-        // Whatever is noted, the offsets of a partition are too.
+        // Every pending change also changes the offsets of a partition.
         self.changes.is_empty()
     }
 
@@ -112,7 +112,7 @@ impl Overlay {
         }
     }
 
-    /// Returns the state of a key at a time of the log, which entries up to `taken` may have brought.
+    /// Returns the state of a key at a time of the log, to which the entries up to `taken` may have advanced it.
     pub(super) fn version(
         &self,
         state: &State,
@@ -120,12 +120,12 @@ impl Overlay {
         key: &Bytes,
         (log_time_ms, taken): (i64, u64),
     ) -> Known {
-        // A batch in flight may have written the key; what came after it is known again.
+        // A pending batch may have written the key; only single writes after that batch are known.
         let opaque = self.last_opaque(partition, collection);
         match (self.versions.get(&(collection, key.clone())), opaque) {
             (Some(pending), opaque) if opaque.is_none_or(|entry| pending.entry > entry) => {
                 match pending.value {
-                    // It may be over when what was taken since is applied.
+                    // The value may be expired once the pending entries are applied.
                     Some(Version { expires: true, .. }) => Known::After(pending.entry),
                     value => Known::Version(value.map(|it| it.offset), Some(pending.entry)),
                 }
@@ -133,7 +133,7 @@ impl Overlay {
             (_, Some(entry)) => Known::After(entry),
             (_, None) => match state.leaf(collection, key) {
                 Some(leaf) if leaf.is_expired(log_time_ms) => {
-                    // Readers see it until the entry that brings this time is applied.
+                    // Readers see the value until the entry with this time is applied.
                     let is_seen = !leaf.is_expired(state.log_time_ms());
                     Known::Version(None, is_seen.then_some(taken))
                 }

@@ -19,7 +19,7 @@ pub enum Condition {
     /// Nothing.
     #[default]
     None,
-    /// It has no value.
+    /// The key has no value.
     IfAbsent,
     /// Its latest record has this offset.
     IfVersion(u64),
@@ -44,7 +44,7 @@ pub enum WriteRequest {
         producer: Option<ProducerStamp>,
         /// The condition.
         condition: Condition,
-        /// How long it lasts from its append on.
+        /// The time to live, counted from the append.
         ttl: Option<Ttl>,
         /// Its other headers.
         headers: Vec<(String, Bytes)>,
@@ -73,7 +73,7 @@ pub enum WriteRequest {
         /// The batch.
         batch: CheckedBatch,
     },
-    /// Tombstones for keys that have the version given; for those that are expired as far as they are.
+    /// Tombstones for the keys that still have the given version; for expiry, only for those that are expired.
     Sweep {
         /// The partition.
         partition: u32,
@@ -110,7 +110,7 @@ pub enum WriteRequest {
 }
 
 impl WriteRequest {
-    /// Returns the producer whose sequences it has, if it has some.
+    /// Returns the write's producer, if it has one.
     pub fn producer(&self) -> Option<i64> {
         match self {
             Self::Put { producer, .. } | Self::Delete { producer, .. } => {
@@ -154,7 +154,7 @@ impl WriteRequest {
 /// The sequencer's decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It will be frame `frame` of the sequencer's entry `sequence`, the one being gathered.
+    /// The write will be frame `frame` of the sequencer's entry `sequence`, which is being gathered.
     Accepted {
         /// The entry.
         sequence: u64,
@@ -163,13 +163,13 @@ pub enum Verdict {
         /// Offset of its first record.
         base_offset: u64,
     },
-    /// The entry being gathered has no room for it: take that first, then ask again.
+    /// The entry being gathered has no room for the write: take the entry, then ask again.
     Full,
-    /// It cannot be decided before entry `0` is applied: ask again then.
+    /// The write cannot be decided before this entry is applied: ask again then.
     WaitFor(u64),
     /// Nothing is appended. The answer is to be sent when entry `rests_on` is applied.
     Answered {
-        /// `None`: it depends on what is applied already.
+        /// `None`: the answer depends only on applied entries.
         rests_on: Option<u64>,
         /// The answer.
         answer: Answer,
@@ -183,7 +183,7 @@ pub enum Answer {
     Duplicate {
         /// The partition.
         partition: u32,
-        /// The offset it got then.
+        /// The offset of the original write.
         base_offset: u64,
         /// The entry that holds it; `None`: the one the answer depends on.
         revision: Option<u64>,
@@ -205,7 +205,7 @@ pub enum Answer {
 pub struct Refusal {
     /// The row of the error table.
     pub code: ErrorCode,
-    /// What failed, on what, and why.
+    /// The failed operation, its object, and the reason.
     pub message: String,
     /// For a version that does not match: the one the key has.
     pub current_version: Option<u64>,
@@ -234,10 +234,10 @@ pub struct Conflict {
 /// How a transaction used a key that changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConflictKind {
-    /// It writes the key.
+    /// The transaction writes the key.
     Written,
-    /// It read the key.
+    /// The transaction read the key.
     Read,
-    /// It read a range that the key lies in.
+    /// The transaction read a range that contains the key.
     Range,
 }

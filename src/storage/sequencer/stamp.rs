@@ -1,7 +1,7 @@
-//! The time that entries are stamped with. It goes at the pace of real time, whatever happens to the machine's clock.
+//! The time that entries are stamped with. It advances at the pace of real time, even if the machine's clock is set.
 //!
-//! The log's time decides what has expired, so a time to live lasts as long as was asked for only if this time neither
-//! jumps nor stands still. The first time after a start is the clock's, less the offset that the last run saved
+//! The log's time decides which keys have expired, so a time to live lasts as long as was asked for only if this time
+//! neither jumps nor stops. The first time after a start is the clock's, less the offset that the last run saved
 //! ([`DataDir::clock_offset_ms`](crate::dir::DataDir::clock_offset_ms)). From then on the log follows the clock by one
 //! part in a thousand: enough for the small corrections of NTP.
 
@@ -30,7 +30,7 @@ pub struct LogTime {
 }
 
 impl LogClock {
-    /// Returns the time, which is never before the one given before.
+    /// Returns the time, which is never before the previous one.
     pub fn now(&mut self, wall_ms: i64, monotonic: Duration) -> LogTime {
         let wall = i128::from(wall_ms) * NANOS;
         let now = match self.bounds(monotonic) {
@@ -38,7 +38,7 @@ impl LogClock {
             Some((earliest, latest)) => wall.clamp(earliest, latest),
         };
         self.last = Some((now, monotonic));
-        // It is a time of the wall, or between two.
+        // The result is a wall-clock time or between two, so it fits.
         let ms = i64::try_from(now.div_euclid(NANOS)).unwrap_or(wall_ms);
         LogTime { ms, clock_offset_ms: wall_ms.saturating_sub(ms) }
     }
@@ -54,7 +54,7 @@ impl LogClock {
         Some((after(passed.saturating_sub(slew)), after(passed.saturating_add(slew))))
     }
 
-    /// Jumps to a time: nothing that the log has depends on how much time has passed.
+    /// Jumps to a time. Allowed only while nothing in the log depends on elapsed time.
     pub fn set(&mut self, wall_ms: i64, monotonic: Duration) {
         self.last = Some((i128::from(wall_ms) * NANOS, monotonic));
     }
@@ -92,7 +92,7 @@ mod tests {
         for jump in [20 * 24 * HOUR, -HOUR] {
             let mut clock = LogClock::default();
             clock.now(0, at(0));
-            // However often it is asked for the time.
+            // The pace does not depend on how often the time is read.
             for ms in 1..=10_000 {
                 let time = clock.now(jump + i64::try_from(ms).unwrap(), at(ms));
                 assert!(

@@ -45,7 +45,7 @@ impl Sequencer {
             };
             match under_way {
                 KeyUnderWay::No => {}
-                // It gets another version, once that entry is applied.
+                // The key gets another version once that entry is applied.
                 KeyUnderWay::Yes(entry) => {
                     passed_over = passed_over.max(Some(entry));
                     continue;

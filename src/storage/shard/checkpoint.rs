@@ -1,4 +1,4 @@
-//! When a checkpoint is due, and what a shard opens with.
+//! When a checkpoint is due, and the state that a shard is opened with.
 
 use std::{
     collections::BTreeSet,
@@ -24,17 +24,17 @@ use crate::{
 /// The state of a shard's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
-    /// The least growth of the log from one to the next.
+    /// The least growth of the log between two checkpoints.
     every_bytes: u64,
-    /// How far the log had grown when the last one was taken, or tried.
+    /// The log's growth when the last checkpoint was taken, or attempted.
     grown_bytes: u64,
-    /// How far it had grown when the last one was tried, if that failed.
+    /// The log's growth at the last attempt, if that failed.
     failed_at: Option<u64>,
-    /// How many bytes the last one that was tried could have given back.
+    /// The bytes that the last attempt could have freed.
     tried_garbage_bytes: u64,
     /// The last one's size.
     pub(super) bytes: u64,
-    /// Where it was taken.
+    /// The entry at which the last checkpoint was taken.
     pub(super) applied: Option<LogId>,
     /// The number of the last one's manifest.
     pub(super) generation: u64,
@@ -42,11 +42,11 @@ pub(super) struct Checkpoints {
     tried_generation: u64,
     /// Whether the log was ever cleaned.
     pub(super) is_cleaned: bool,
-    /// Segments that cleanings have replaced, which the last one's manifest names.
+    /// Segments that cleanings have replaced, and that the current manifest still names.
     pub(super) retired: Vec<Arc<Segment>>,
-    /// Segments that no manifest names any more, for readers that still look there.
+    /// Segments that no manifest names any more, kept for reads in progress.
     pub(super) gone: Vec<Arc<Segment>>,
-    /// Those of them that were so at the last look.
+    /// The removed segments that were already in that state at the last check.
     pub(super) going: Vec<Arc<Segment>>,
     /// The snapshot of another replica that is being prepared, if it still is.
     pub(super) installing: Weak<()>,
@@ -57,7 +57,7 @@ pub(super) struct Checkpoints {
     pub(super) is_under_way: bool,
     /// Segments that cannot be cleaned because they cannot be read.
     pub(super) unreadable: BTreeSet<u64>,
-    /// A cleaning stopped half way: what is in memory must not be written.
+    /// A cleaning stopped half way: the state in memory must not be saved.
     pub(super) is_broken: bool,
 }
 
@@ -66,13 +66,13 @@ impl Checkpoints {
         Self { every_bytes, ..Self::default() }
     }
 
-    /// Returns whether a snapshot of another replica is prepared: what the shard has is about to go.
+    /// Returns whether a snapshot of another replica is prepared, and will replace the shard's state.
     pub(super) fn is_installing(&self) -> bool {
         self.installing.strong_count() > 0
     }
 
-    /// Returns the number of the next manifest. None is tried twice: where a commit failed the disk may name a
-    /// checkpoint that nobody here knows of, and its file must stay as it is.
+    /// Returns the number of the next manifest. No number is used twice: after a failed commit the manifest on disk may
+    /// name that checkpoint, so its file must stay unchanged.
     pub(super) fn next_generation(&mut self) -> u64 {
         if !bug!(GenerationTriedTwice) {
             self.tried_generation = self.tried_generation.max(self.generation) + 1;
@@ -81,8 +81,8 @@ impl Checkpoints {
         self.generation + 1
     }
 
-    /// Returns whether one is tried that gives room back. After a failure the log must have grown, or there must be more to
-    /// give back: on a full disk nothing grows, and a collection that was dropped is what helps.
+    /// Returns whether to attempt a checkpoint that frees space. After a failure the log must have grown, or there must
+    /// be more to free: on a full disk the log does not grow, and dropping a collection is the remedy.
     fn may_try_again(&self, grown_bytes: u64, garbage_bytes: u64) -> bool {
         let pause = self.every_bytes / 16;
         self.failed_at.is_none_or(|at| {
@@ -100,7 +100,7 @@ impl Checkpoints {
         }
     }
 
-    /// Records that a snapshot of another replica has taken the place of everything.
+    /// Records that a snapshot of another replica has replaced the whole state.
     pub(super) fn installed(&mut self, grown_bytes: u64, gone: &[Arc<Segment>]) {
         (self.grown_bytes, self.failed_at) = (grown_bytes, None);
         self.is_cleaned = true;
@@ -143,8 +143,8 @@ impl Shard {
         job
     }
 
-    /// Returns how many bytes a checkpoint gives back: of segments that were replaced, whose files can go then, and of
-    /// segments above the last one, which can be cleaned.
+    /// Returns how many bytes a checkpoint frees: those of replaced segments, whose files can then be removed, and
+    /// those of segments after the last checkpoint, which can then be cleaned.
     fn garbage(&self, known: &Checkpoints) -> (u64, u64) {
         let retired: u64 = known.retired.iter().filter_map(|segment| segment.sealed_len()).sum();
         let log = self.log();
@@ -160,9 +160,8 @@ impl Shard {
         (retired, replaced.sum())
     }
 
-    /// Returns work on a checkpoint, whether one is due or not; `None` if the last one has
-    /// everything that is applied and synced, or one is in progress. Waits for keys that are being
-    /// pointed elsewhere.
+    /// Returns work on a checkpoint, whether one is due or not; `None` if the last one has everything that is applied
+    /// and synced, or one is in progress. Waits while cleaning updates the key index.
     pub fn checkpoint_now(&self) -> Option<CheckpointJob> {
         let relocation = (!bug!(CheckpointInRelocation)).then(|| self.relocation());
         let mut known = self.checkpoints();
@@ -172,7 +171,7 @@ impl Shard {
         job
     }
 
-    /// Returns why no checkpoint is begun for now, if that is so.
+    /// Returns the reason why no checkpoint can begin now, if there is one.
     pub fn takes_no_checkpoint(&self) -> Option<&'static str> {
         self.checkpoints().refuses()
     }
@@ -256,7 +255,7 @@ impl Shard {
         known.applied.map(|applied| (applied, known.bytes))
     }
 
-    /// Maps the sidecars of segments that were not read, and makes those again that are missing.
+    /// Maps the sidecars of segments that were not read, and rebuilds missing ones.
     pub(super) fn restore_streams(&self) -> Result<(), StorageError> {
         let missing = self.stream().map_sidecars();
         for number in missing {
@@ -282,7 +281,7 @@ impl Shard {
 }
 
 impl Shard {
-    /// Makes the tracks of a history segment again.
+    /// Rebuilds the tracks of a history segment.
     fn restore_history(&self, number: u64) -> Result<(), StorageError> {
         let Some(segment) = self.segments.get(number) else { return Ok(()) };
         let mut entries = Entries::of_history(&segment);

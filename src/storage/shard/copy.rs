@@ -1,8 +1,8 @@
-//! A shard as files, as it was at one entry: a snapshot, and what a backup is made of.
+//! A shard as files, as it was at one entry: a snapshot, and the content of a backup.
 //!
-//! The files are those of its checkpoint: the manifest, the checkpoint, and the segments up to the
-//! entry. None of them changes any more. A copy pins them: a handle stays valid, and the room
-//! taken, when a later checkpoint or a cleaning removes the name.
+//! The files are those of its checkpoint: the manifest, the checkpoint, and the segments up to the entry. None of them
+//! changes any more. A copy pins them: a handle stays valid, and keeps its disk space, when a later checkpoint or a
+//! cleaning removes the name.
 
 use std::{
     io::IoSlice,
@@ -43,14 +43,14 @@ pub struct CopyPart {
 #[derive(Debug)]
 enum Source {
     File(Arc<dyn DiskFile>),
-    /// A segment that continues after the copy, and the page it has there.
+    /// A segment that continues after the end of the copy, with the header page for the copy.
     Shortened(Arc<dyn DiskFile>, Bytes),
-    /// The manifest: its name is that of the next one, too.
+    /// The manifest, whose name the next manifest will take.
     Memory(Bytes),
 }
 
 impl CopyPart {
-    /// Returns the file, and what it is called in messages; `None` for the manifest.
+    /// Returns the file, and its name for messages; `None` for the manifest.
     pub(super) fn file(&self) -> Option<(Arc<dyn DiskFile>, &Path)> {
         match &self.source {
             Source::File(file) | Source::Shortened(file, _) => Some((Arc::clone(file), &self.path)),
@@ -93,7 +93,7 @@ impl CopyPart {
     }
 }
 
-/// Returns the first page of a segment that is copied up to a length, if it must say so.
+/// Returns the header page for a segment that is copied only up to a length, if the page must state that length.
 fn shortened_page(
     file: &dyn DiskFile,
     path: &Path,
@@ -103,7 +103,7 @@ fn shortened_page(
     let Some((log_id, number)) = segment::parse_file_name(name) else { return Ok(None) };
     let mut page = Box::new([0; SEGMENT_HEADER_BYTES]);
     file.read_at(0, page.as_mut_slice()).map_err(StorageError::io("read for a copy", path))?;
-    // One that is damaged is copied as it is.
+    // A damaged page is copied unchanged.
     let header = SegmentHeader::decode(&page, log_id, number).ok();
     let header = header.filter(|header| header.file_bytes > len);
     let page = header.map(|header| SegmentHeader { file_bytes: len, ..header }.encode());
@@ -137,7 +137,7 @@ impl ShardCopy {
 }
 
 impl Shard {
-    /// Returns the shard as its last checkpoint has it; `None` if there is none.
+    /// Returns the files of the shard's last checkpoint; `None` if there is none.
     ///
     /// # Errors
     /// [`StorageError::Io`], and [`StorageError::Corrupt`] for a manifest or checkpoint that is damaged.
@@ -161,8 +161,8 @@ impl Shard {
         (segment.path == path).then(|| Arc::clone(&segment.file))
     }
 
-    /// Returns the snapshots that are there, each with how many hold a copy of it: the last one, and
-    /// older ones that are still held.
+    /// Returns the existing snapshots, each with its number of holders: the last one, and older ones that are still
+    /// held.
     ///
     /// # Errors
     /// As [`Shard::copy`].
@@ -183,7 +183,7 @@ impl Shard {
         Ok(found)
     }
 
-    /// Reads what the last manifest names; again if a later checkpoint has removed it meanwhile.
+    /// Reads the files that the last manifest names, and retries if a later checkpoint has removed them meanwhile.
     fn of_manifest<T>(
         &self,
         read: impl Fn(&dyn Disk, &Path, &Manifest, Vec<u8>) -> Result<T, StorageError>,
@@ -201,7 +201,7 @@ impl Shard {
                 return Ok(None);
             };
             match read(disk.as_ref(), &dir, &manifest, bytes) {
-                // There is another manifest by now, or something is wrong.
+                // Either a newer manifest has replaced this one, or the files are damaged.
                 Err(StorageError::Io { source, .. })
                     if source.kind() == std::io::ErrorKind::NotFound
                         && missed != Some(manifest.generation) =>

@@ -23,9 +23,8 @@ pub struct LogRead {
 }
 
 impl Shard {
-    /// Reads the log as far as it is written, and reports each damaged place with its file. `pace`
-    /// learns how many bytes were read since it was called last, and may wait; `None` if it gave
-    /// the reading up.
+    /// Reads the log as far as it is written, and reports each damaged place with its file. `pace` is called with the
+    /// bytes read since its last call, and may wait. Returns `None` if `pace` stopped the reading.
     pub fn read_for_damage(
         &self,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
@@ -37,7 +36,7 @@ impl Shard {
 }
 
 impl JudgedShard {
-    /// Reads the whole log, and returns what is damaged with its file.
+    /// Reads the whole log, and returns each damaged place with its file.
     pub fn read_for_damage(&self) -> (LogRead, Vec<(PathBuf, Damaged)>) {
         let (log_id, segments) = written(self.log.log());
         let mut damaged = Vec::new();

@@ -1,8 +1,8 @@
 //! A snapshot of another replica becomes this replica's state.
 //!
-//! 1. *Prepare*, beside the writer: the segments of the copy are written as history segments of this log, each
-//!    byte where it was; the checkpoint is loaded, pointed at them, and written as one of this shard. All of it
-//!    is verified and synced, and nothing names it.
+//! 1. *Prepare*, concurrently with the writer: the segments of the copy are written as history segments of this log,
+//!    each byte where it was; the checkpoint is loaded, pointed at them, and written as one of this shard. All of it is
+//!    verified and synced, but no manifest names it yet.
 //! 2. *Install*, in one short step: a manifest names the history segments, and from where on the own log is
 //!    read. Its rename commits, as that of a cleaning does. Then the state is exchanged.
 //!
@@ -36,7 +36,7 @@ use crate::{
     stream::StreamIndex,
 };
 
-/// A snapshot that was verified, loaded and synced, and not installed. Dropped, it is given up.
+/// A snapshot that was verified, loaded and synced, and not installed. Dropping it discards its files.
 #[derive(Debug)]
 pub struct PreparedSnapshot {
     applied: LogId,
@@ -47,7 +47,7 @@ pub struct PreparedSnapshot {
     files: Files,
     /// The other replica's hard state, which is not adopted.
     other: HardState,
-    /// No checkpoint and no cleaning is begun as long as this is there.
+    /// No checkpoint and no cleaning begins while this exists.
     _alone: Arc<()>,
 }
 
@@ -58,7 +58,7 @@ struct Contents {
     streams: StreamIndex,
 }
 
-/// Files that nothing names; removed when this is dropped.
+/// Files that no manifest names; removed when this is dropped.
 #[derive(Debug)]
 struct Files {
     disk: Arc<dyn Disk>,
@@ -124,9 +124,8 @@ impl PreparedSnapshot {
 }
 
 impl Shard {
-    /// Verifies the copy of another replica of this shard and makes it ready to be installed.
-    /// `pace` learns how many bytes were read since it was called last, may wait, and may give it
-    /// up.
+    /// Verifies the copy of another replica of this shard and makes it ready to be installed. `pace` is called with the
+    /// bytes read since its last call, and may wait or stop the work.
     ///
     /// # Errors
     /// [`StorageError::Snapshot`] for one that does not fit this shard, [`StorageError::Foreign`] for one of
@@ -217,7 +216,7 @@ impl Shard {
 
     /// From now on no checkpoint and no cleaning begins.
     fn begin_install(&self, applied: LogId) -> Result<(Arc<()>, u64), StorageError> {
-        // One that points keys elsewhere is waited for.
+        // Wait for a cleaning that is updating the key index.
         let _relocation = self.relocation();
         let mut known = self.checkpoints();
         let busy = [

@@ -36,7 +36,7 @@ pub struct Found {
     pub partition: u32,
     /// The producer's time.
     pub timestamp_ms: i64,
-    /// From this time of the log on the key has no value; [`NEVER`](super::kv::tree::NEVER).
+    /// The log time at which the key expires, or [`NEVER`](super::kv::tree::NEVER).
     pub expires_ms: i64,
 }
 
@@ -78,8 +78,8 @@ impl Snapshot {
 
 /// The keys of some collections as they are now, for a few reads.
 ///
-/// All that is shared with writers is taken before the first read. Between two reads no processor waits for another one,
-/// so that the memory for the next step is fetched before the last one is done.
+/// Everything that is shared with writers is loaded before the first read. The reads then need no synchronisation, so
+/// the processor can fetch the memory of the next one before the last one is done.
 pub struct Newest<const N: usize> {
     /// `None` for a collection that has no key index here.
     roots: [Option<Guard<Option<Arc<Root>>>>; N],
@@ -128,7 +128,7 @@ impl<const N: usize> Newest<N> {
 impl Shard {
     /// Returns the newest keys of some collections.
     pub fn newest<const N: usize>(&self, collections: [u32; N]) -> Newest<N> {
-        // The time first: a value that was put in the place of an expired one is then seen.
+        // Load the time first, so that a value that replaced an expired one is seen.
         let log_time_ms = self.log_time_ms();
         let roots = collections.map(|collection| self.root(collection));
         // Load the segments last, so that they include all that the keys point at.
@@ -160,7 +160,7 @@ impl Shard {
 
     /// Returns where the latest record of a key is, unless it is expired.
     pub fn leaf(&self, collection: u32, key: &[u8]) -> Option<Leaf> {
-        // The time first: a value that was put in the place of an expired one is then seen.
+        // Load the time first, so that a value that replaced an expired one is seen.
         let log_time_ms = self.log_time_ms();
         let leaf = self.root(collection)?.as_ref()?.get(key)?;
         (!leaf.is_expired(log_time_ms) || bug!(ExpiryNotRead)).then_some(leaf)
@@ -181,9 +181,9 @@ impl Shard {
         self.state().expired(time_ms, keys_max, bytes_max)
     }
 
-    /// Returns the newest root of a collection, which is there; `None` if it has no key index here.
+    /// Returns the newest root of a collection, publishing it if needed; `None` if it has no key index here.
     fn root(&self, collection: u32) -> Option<Guard<Option<Arc<Root>>>> {
-        // Readers that come again and again write no shared memory.
+        // Frequent readers should not write to shared memory each time.
         if self.groups_with_readers.load(Ordering::Relaxed) < GROUPS_WITH_READERS / 2 {
             self.groups_with_readers.store(GROUPS_WITH_READERS, Ordering::Relaxed);
         }
@@ -212,8 +212,8 @@ impl Shard {
         self.segments.with(leaf.segment.into(), |segment| values::read_with_headers(segment, leaf))
     }
 
-    /// Returns how many keys of a collection have a value. They are counted one by one only while some are expired that
-    /// have no tombstone yet.
+    /// Returns how many keys of a collection have a value. They are counted one by one only while there are expired
+    /// keys without a tombstone.
     pub fn live_keys(&self, collection: u32) -> u64 {
         {
             let state = self.state();

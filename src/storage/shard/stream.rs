@@ -1,8 +1,7 @@
 //! The stream view of a shard: the batches of a partition from an offset on.
 //!
-//! Sealed segments are returned as slices of their maps, the newest batches as slices of the tail
-//! cache; the rest is read. Nothing is decoded but the head of each batch, to see that it is the
-//! one meant.
+//! Sealed segments are returned as slices of their maps, the newest batches as slices of the tail cache; the rest is
+//! read. Only the head of each batch is decoded, to check that it is the expected one.
 
 use std::{
     io,
@@ -25,7 +24,7 @@ use crate::{
 
 /// A piece smaller than this is copied beside its neighbours: one slice costs more than the copy.
 const COPY_BELOW: usize = 4096;
-/// Frames that lie so near each other are fetched from the disk together.
+/// Frames within this distance are fetched from the disk together.
 const FETCH_GAP: u32 = 128 << 10;
 
 /// Batches of a partition.
@@ -91,7 +90,7 @@ impl Shard {
         };
         let first = frames.frames.first().map(|frame| frame.base_offset);
         if first.is_none() && from < cleaned_end && cleaned_end >= bounds.high_watermark {
-            // All that was left of it is gone.
+            // Cleaning has removed all remaining records.
             let next_offset = bounds.high_watermark;
             return Ok(Fetched { next_offset, bounds, ..Fetched::default() });
         }
@@ -114,7 +113,7 @@ impl Shard {
         Ok(Fetched { parts, bytes, next_offset, bounds })
     }
 
-    /// Returns the offset after the batch of a partition that one lies in.
+    /// Returns the offset after the batch that contains an offset of a partition.
     pub fn offset_behind(&self, partition: u32, offset: u64) -> u64 {
         let frames = self.stream().frames_from(partition, offset, 1);
         frames.frames.first().map_or(offset, FrameRef::next_offset)
@@ -141,7 +140,7 @@ impl Shard {
         }
     }
 
-    /// Returns the first record of some frames that reaches a time, and is at an offset or after it.
+    /// Returns the first record of some frames whose timestamp and offset are at least the given ones.
     fn first_near(
         &self,
         frames: &Frames,
@@ -213,7 +212,7 @@ impl Shard {
 }
 
 impl Frames {
-    /// Returns whether the frames are a small part of what lies between the first and the last.
+    /// Returns whether the frames are a small part of the bytes between the first and the last.
     fn is_sparse(&self) -> bool {
         let (Some(first), Some(last)) = (self.frames.first(), self.frames.last()) else {
             return false;
@@ -224,7 +223,7 @@ impl Frames {
     }
 }
 
-/// Asks the disk for frames that are read next: they lie too far apart for it to guess.
+/// Prefetches the frames that are read next: they are too far apart for the kernel's read-ahead.
 fn announce(segment: &Segment, frames: &[FrameRef]) {
     let is_near = |one: &FrameRef, next: &FrameRef| {
         next.position.saturating_sub(one.position.saturating_add(one.bytes)) < FETCH_GAP
@@ -237,7 +236,7 @@ fn announce(segment: &Segment, frames: &[FrameRef]) {
     }
 }
 
-/// Reads frames that lie end to end.
+/// Reads adjacent frames.
 fn read_run(segment: &Segment, run: &[FrameRef], parts: &mut Parts) -> Result<(), StorageError> {
     let Some(first) = run.first() else { return Ok(()) };
     let len: u64 = run.iter().map(|frame| u64::from(frame.bytes)).sum();

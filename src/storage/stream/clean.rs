@@ -126,12 +126,12 @@ impl StreamIndex {
         is_finished.then(|| self.usage.get(&segment).copied().unwrap_or_default())
     }
 
-    /// Counts what becomes of the records of a segment that will take the place of others.
+    /// Starts counting the garbage of a history segment before it replaces its sources.
     pub(crate) fn expect(&mut self, number: u64, usage: Usage) {
         self.usage.insert(number, usage);
     }
 
-    /// Puts a history segment, or nothing, into the place of the segments it was made of.
+    /// Replaces the cleaned segments with their history segment, or with nothing.
     pub(crate) fn replace(&mut self, replacement: Replacement) {
         let Replacement { run, number, tracks, mut usage } = replacement;
         for (partition_number, partition) in &mut self.partitions {
@@ -153,7 +153,7 @@ impl StreamIndex {
         if let Some(number) = number {
             self.finished.insert(number, Arc::new(SegmentTracks::Memory(tracks)));
             self.waiting.push_back(number);
-            // Those that were replaced since the keys point there.
+            // Records that were replaced since the key index was pointed at the new segment.
             if let Some(counted) = self.usage.get(&number) {
                 usage.kill(counted.superseded);
             }

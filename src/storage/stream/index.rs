@@ -56,7 +56,7 @@ pub(crate) struct StreamIndex {
 #[derive(Debug, Default)]
 pub(super) struct Partition {
     pub(super) bounds: Bounds,
-    /// The segments it is in, with the first offset there, in order.
+    /// The segments that contain the partition, in order, each with its first offset there.
     pub(super) segments: Vec<(u64, u64)>,
     /// Below this offset some may be missing: they were cleaned away.
     pub(super) cleaned_end: u64,
@@ -104,7 +104,7 @@ impl StreamIndex {
         }
     }
 
-    /// Adds the frames of an applied entry that lies at `place`.
+    /// Adds the frames of the applied entry at `place`.
     pub(crate) fn append(&mut self, entry: &Entry, place: LogPosition) {
         let Payload::Normal(write) = &entry.payload else { return };
         if entry.is_void {
@@ -150,7 +150,7 @@ impl StreamIndex {
         }
     }
 
-    /// Nothing is added any more to the segment that apply was in.
+    /// Seals the tracks of the segment that apply has left.
     fn finish_segment(&mut self) {
         if self.tracks.is_empty() {
             return;
@@ -190,8 +190,8 @@ impl StreamIndex {
         Frames::default()
     }
 
-    /// Returns some frames that end after an offset, in order, so that no earlier one that does has
-    /// a record of this time or a later one. None if no record is so late.
+    /// Returns frames that end after an offset, in order, starting no later than the first one with a record of this
+    /// time or a later one. Returns none if no record is that late.
     pub(crate) fn frames_near(&self, partition: u32, time_ms: i64, from: u64) -> Frames {
         let segments = self.partitions.get(&partition).map(|known| known.segments.as_slice());
         for (segment, _) in segments.unwrap_or_default() {
@@ -205,7 +205,7 @@ impl StreamIndex {
                 if !near.is_empty() {
                     return Some(near);
                 }
-                // The first that reaches it lies before; the others of the segment follow.
+                // The first frame that reaches the time is before the offset, so continue from the offset.
                 Some(view.starting_at(from).take(RUN_FRAMES).collect())
             });
             if let Some(frames) = frames.flatten().filter(|frames| !frames.is_empty()) {

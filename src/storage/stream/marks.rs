@@ -1,7 +1,7 @@
 //! Coarse append times of a partition, from which retention finds where to cut.
 //!
-//! A mark says that everything before its offset was appended at its time or earlier, and how many bytes
-//! that was. There are at most 128; when they are more, every second one goes.
+//! A mark says that everything before its offset was appended at its time or earlier, and how many bytes that was.
+//! There are at most 128; beyond that, every second one is dropped.
 
 use std::collections::VecDeque;
 
@@ -34,7 +34,7 @@ struct Mark {
 pub struct TrimPoint {
     /// The first offset that stays.
     pub log_start: u64,
-    /// Bytes that go, about.
+    /// The estimated bytes that are removed.
     pub bytes: u64,
 }
 
@@ -54,7 +54,7 @@ impl Marks {
                 keeps = !keeps;
                 keeps
             });
-            // Those that follow are as far apart as those that are left.
+            // Give future marks the same distance as the remaining ones.
             let first_ms = self.marks.front().map_or(append_time_ms, |first| first.time_ms);
             let apart_ms = append_time_ms.saturating_sub(first_ms) / i64::from(MARKS_MAX / 2);
             self.step_ms = self.step_ms.max(apart_ms).max(1);
@@ -62,8 +62,8 @@ impl Marks {
         self.bytes += bytes;
     }
 
-    /// Returns where to cut so that nothing is left that was appended before `cutoff_ms`, as far as
-    /// the marks tell, nor more than `bytes_max`; `None` if there is nothing to cut.
+    /// Returns where to cut so that nothing is left that was appended before `cutoff_ms`, according to the marks, nor
+    /// more than `bytes_max`; `None` if there is nothing to cut.
     pub(super) fn past_retention(
         &self,
         cutoff_ms: Option<i64>,
@@ -76,7 +76,7 @@ impl Marks {
         let by_bytes = bytes_max.and_then(|bytes_max| {
             let is_over = |mark: &&Mark| self.bytes.saturating_sub(mark.bytes) > bytes_max;
             let over = self.marks.iter().take_while(is_over).count();
-            // The one after the last that is over; what is newest stays, whatever its size.
+            // Cut at the first mark within the limit. The newest batch stays, whatever its size.
             self.marks.get(over.min(self.marks.len() - 1))
         });
         let mark = [by_time, by_bytes].into_iter().flatten().max_by_key(|mark| mark.offset)?;

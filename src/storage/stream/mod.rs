@@ -1,19 +1,17 @@
-//! Where the records of a partition lie, by offset and by time.
+//! The positions of a partition's records, by offset and by time.
 //!
-//! The log of a shard holds the batches of many partitions, mixed. This index has, for each
-//! segment, the frames of each partition in order. It is derived from what is applied: it grows
-//! with apply, and a start rebuilds it. A segment that apply has left behind gets a *sidecar*, a
-//! file beside it with the same content, which is mapped and takes the place of the memory. A
-//! sidecar is never synced and never needed: one that is missing, torn or damaged is written again
-//! from the log.
+//! The log of a shard holds the batches of many partitions, mixed. This index has, for each segment, the frames of each
+//! partition in order. It is derived from what is applied: it grows with apply, and a start rebuilds it. A finished
+//! segment gets a *sidecar*, a file beside it with the same content, which is mapped and takes the place of the memory.
+//! A sidecar is never synced and never needed: one that is missing, torn or damaged is written again from the log.
 //!
 //! - `track`: the frames of one partition in one segment, packed.
 //! - `sidecar`: the file.
 //! - `index`: all segments of a shard, and which of them a partition is in.
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
-//! - `clean`: what a cleaning changes of them.
+//! - `clean`: updates all of these after a cleaning.
 //!
-//! Does not know: who reads, where the batches' bytes come from.
+//! Does not know: readers, or the source of the batches' bytes.
 
 mod clean;
 mod index;

@@ -19,8 +19,8 @@
 //! its points begin u32, their length u32, where its steps begin u32, their length u32. All numbers are
 //! little-endian. The CRCs are seeded with the log and the segment, as those of the segment itself.
 //!
-//! It is written to a temporary name and renamed, and neither is synced: after a power cut it may be
-//! old, torn or gone, and the CRC tells.
+//! It is written to a temporary name and renamed, and neither is synced: after a power cut it may be old, torn or
+//! missing, which the CRC detects.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +46,7 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 48;
 const ROW_BYTES: usize = 48;
 
-/// The tracks of one segment that nothing is added to any more.
+/// The tracks of a finished segment.
 #[derive(Debug)]
 pub(super) enum SegmentTracks {
     /// In memory.
@@ -93,7 +93,7 @@ pub struct SidecarJob {
 pub struct SidecarDone(pub(super) Bytes);
 
 impl SidecarJob {
-    /// Takes the sidecar that is there if it is the right one, or writes it, and maps it.
+    /// Maps the existing sidecar if it is correct; otherwise writes it first.
     ///
     /// # Errors
     /// Errors of the disk. The index then stays in memory, and remains correct.
@@ -122,11 +122,11 @@ impl SidecarJob {
             let _removed = self.disk.remove(&temporary);
             return Err(error);
         }
-        // What was written is what is read, or the next start writes it again.
+        // If the file differs from the written bytes, the next start writes it again.
         content(file.as_ref()).map(SidecarDone)
     }
 
-    /// Returns the file it is about.
+    /// Returns the path of the sidecar.
     pub fn path(&self) -> PathBuf {
         self.dir.join(file_name(self.log_id, self.number))
     }
@@ -201,7 +201,7 @@ fn encode(tracks: &BTreeMap<u32, Track>, log_id: u64, number: u64) -> io::Result
     Ok(out.freeze())
 }
 
-/// Finds the row of a partition. The file was compared with what it must be when it was mapped.
+/// Finds the row of a partition. The file was verified when it was mapped.
 fn mapped_view(file: &[u8], partition: u32) -> Option<View<'_>> {
     let rows = usize::try_from(u32::from_le_bytes(array_at(file.get(..HEADER_BYTES)?, 24))).ok()?;
     let rows = file.get(HEADER_BYTES..HEADER_BYTES + rows.checked_mul(ROW_BYTES)?)?;

@@ -113,7 +113,7 @@ impl Track {
         self.summary.next_offset
     }
 
-    /// Returns it for reading.
+    /// Returns a read-only view of the track.
     pub(super) fn view(&self) -> View<'_> {
         View { summary: self.summary, points: &self.points, steps: &self.steps }
     }
@@ -146,7 +146,7 @@ impl<'a> View<'a> {
         self.run(run).take(RUN_FRAMES)
     }
 
-    /// Returns the number of the last point that is so; those before it are too.
+    /// Returns the number of the last point that meets a condition; all earlier points must meet it too.
     fn last_point(&self, is_so: impl Fn(&Point) -> bool) -> usize {
         let (mut low, mut high) = (0, self.points.len() / POINT_BYTES);
         while low < high {
@@ -225,7 +225,7 @@ impl Iterator for Frames<'_> {
 
 fn put_number(to: &mut Vec<u8>, mut number: u32) {
     while number >= 0x80 {
-        // The low seven bits, and that more follow.
+        // The low seven bits, and the flag that more bytes follow.
         to.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
     }

@@ -9,20 +9,20 @@ pub(crate) struct Usage {
     pub(crate) records: u64,
     /// Number of records that are garbage.
     pub(crate) superseded: u64,
-    /// How many are tombstones that go when they are old.
+    /// The number of tombstones that compaction removes once they are old.
     pub(crate) tombstones: u64,
     /// When the last of them was appended.
     pub(crate) last_ms: i64,
 }
 
 impl Usage {
-    /// Returns how many records would go if it were cleaned; its tombstones too, if they are old.
+    /// Returns how many records a cleaning would remove, including tombstones if they are old.
     pub(crate) fn garbage(&self, tombstones_go: bool) -> u64 {
         let tombstones = if tombstones_go { self.tombstones } else { 0 };
         self.superseded.saturating_add(tombstones).min(self.records)
     }
 
-    /// Returns about how many of the segment's bytes would go: as if all records were of one size.
+    /// Estimates how many bytes a cleaning would remove, assuming that all records have the same size.
     pub(crate) fn garbage_bytes(&self, bytes: u64, tombstones_go: bool) -> u64 {
         if self.records == 0 {
             return bytes;

@@ -95,7 +95,7 @@ impl Transaction {
         self.tx.delete(collection, key)
     }
 
-    /// Sets a mark that the transaction can go back to.
+    /// Sets a savepoint that the transaction can roll back to.
     ///
     /// # Errors
     /// As [`crate::Transaction::savepoint`].
@@ -111,7 +111,7 @@ impl Transaction {
         self.tx.rollback_to_savepoint(name)
     }
 
-    /// Forgets a mark and those set after it; what was written stays.
+    /// Removes a savepoint and later ones, and keeps the writes.
     ///
     /// # Errors
     /// As [`crate::Transaction::release_savepoint`].
@@ -119,7 +119,7 @@ impl Transaction {
         self.tx.release_savepoint(name)
     }
 
-    /// Ends it: nothing of it is applied.
+    /// Ends the transaction without applying any of its writes.
     ///
     /// # Errors
     /// As [`crate::Transaction::rollback`].

@@ -35,7 +35,7 @@ impl<'a> Record<'a> {
         Self { key: Some(key), ..Self::default() }
     }
 
-    /// Gives it a key.
+    /// Sets the record's key.
     #[must_use]
     pub fn key(mut self, key: &'a [u8]) -> Self {
         self.key = Some(key);

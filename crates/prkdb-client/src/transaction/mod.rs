@@ -206,7 +206,7 @@ impl Transaction {
         self.buffer.delete(collection.into(), key.into()).map_err(refused)
     }
 
-    /// Sets a mark that the transaction can go back to.
+    /// Sets a savepoint that the transaction can roll back to.
     ///
     /// # Errors
     /// `MessageTooLarge` where there are too many.
@@ -214,7 +214,7 @@ impl Transaction {
         self.buffer.savepoint(name).map_err(refused)
     }
 
-    /// Undoes what was written since a mark. The mark stays; marks set after it go.
+    /// Undoes the writes since a savepoint. Keeps that savepoint, and removes later ones.
     ///
     /// # Errors
     /// `InvalidArgument` where there is none of that name.
@@ -222,7 +222,7 @@ impl Transaction {
         self.buffer.rollback_to(name).map_err(refused)
     }
 
-    /// Forgets a mark and those set after it; what was written stays.
+    /// Removes a savepoint and later ones, and keeps the writes.
     ///
     /// # Errors
     /// As [`Transaction::rollback_to_savepoint`].

@@ -1,7 +1,7 @@
-//! The suite that an adapter's author runs: what the tiers promise, checked from outside.
+//! The test suite for authors of adapters: it checks the guarantees of each tier from outside.
 //!
-//! [`conformance!`](crate::conformance) makes a test of each check. A check of a tier that the adapter does
-//! not claim demands that the calls of it are refused.
+//! [`conformance!`](crate::conformance) makes a test of each check. For a tier that the adapter does not claim, the
+//! suite checks that its calls are refused.
 
 mod kv;
 mod log;
@@ -18,15 +18,15 @@ use super::{AdapterError, Applied, Snapshot, StorageAdapter, WriteBatch};
 
 /// One empty store, which can be opened again.
 pub trait Fixture {
-    /// Opens the store. If the adapter is durable, opened again it has what was applied before; the suite
-    /// lets go of the one opened before.
+    /// Opens the store. A durable adapter must still have all applied batches when it is opened again; the suite drops
+    /// the previous instance first.
     ///
     /// # Errors
-    /// That it cannot be opened.
+    /// The reason why the store cannot be opened.
     fn open(&self) -> Result<Arc<dyn StorageAdapter>, AdapterError>;
 }
 
-/// What is wrong with an adapter.
+/// A violation that a check found in an adapter.
 pub type Failure = String;
 
 /// A check of one property, on an empty store.
@@ -52,7 +52,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("a_trimmed_log_says_where_it_begins", log::trims),
 ];
 
-/// Runs all checks, each on a fixture of its own; returns what is wrong.
+/// Runs all checks, each on a fixture of its own; returns the violations.
 pub fn failures<F: Fixture>(fresh: impl Fn() -> F) -> Vec<(&'static str, Failure)> {
     CHECKS
         .iter()
@@ -122,7 +122,7 @@ fn demand(holds: bool, failure: impl FnOnce() -> Failure) -> Result<(), Failure>
     if holds { Ok(()) } else { Err(failure()) }
 }
 
-/// Demands that a call outside of the tiers is refused as such.
+/// Checks that a call outside the adapter's tiers is refused as unsupported.
 fn is_unsupported<T>(what: &str, result: Result<T, AdapterError>) -> Result<(), Failure> {
     match result {
         Err(AdapterError::Unsupported { .. }) => Ok(()),

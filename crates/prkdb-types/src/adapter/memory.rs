@@ -26,7 +26,7 @@ struct State {
     /// Copied when a batch comes while a snapshot holds it.
     keys: Arc<Keys>,
     log: VecDeque<Commit>,
-    /// Commits up to this one were let go.
+    /// Commits up to this one were trimmed.
     trimmed: Revision,
 }
 
@@ -51,7 +51,7 @@ impl MemoryStorage {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing that may panic leaves it half changed.
+        // No code that may panic leaves the state half changed.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

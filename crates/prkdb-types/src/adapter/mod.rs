@@ -1,8 +1,8 @@
-//! What an engine must offer to be used below the typed layer, and the suite that tells whether it does.
+//! The interface that an engine must implement to be used below the typed layer, and the suite that checks it.
 //!
-//! A [`StorageAdapter`] claims [`Tiers`]; a call outside of them is refused as unsupported, and never done
-//! half. [`MemoryStorage`] is the reference: small, and right. Whoever writes another runs the
-//! [`conformance`] suite on it:
+//! A [`StorageAdapter`] claims [`Tiers`]; a call outside of them is refused as unsupported, and never partly done.
+//! [`MemoryStorage`] is the reference: small and correct. The author of another adapter runs the [`conformance`] suite
+//! on it:
 //!
 //! ```
 //! use std::sync::Arc;
@@ -50,7 +50,7 @@ pub type Rows<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), AdapterError>
 /// A range of keys.
 pub type KeyRange = (Bound<Bytes>, Bound<Bytes>);
 
-/// What an adapter can do.
+/// The capabilities of an adapter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tiers {
     /// Commits are kept and can be read in order: [`StorageAdapter::log`].
@@ -59,18 +59,18 @@ pub struct Tiers {
     pub kv: bool,
     /// Batches may have a [`ReadSet`].
     pub txn: bool,
-    /// Old commits can be let go: [`StorageAdapter::trim_log`]. Only with `log`.
+    /// Old commits can be removed: [`StorageAdapter::trim_log`]. Only with `log`.
     pub trim: bool,
 }
 
-/// What an adapter says of itself.
+/// An adapter's description of itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AdapterInfo {
     /// Its name.
     pub name: &'static str,
-    /// What it can do.
+    /// The adapter's capabilities.
     pub tiers: Tiers,
-    /// Whether what is applied is there when it is opened again.
+    /// Whether applied batches survive closing and opening the store.
     pub is_durable: bool,
     /// Whether its log is its store, and not kept beside it.
     pub has_native_log: bool,
@@ -85,29 +85,29 @@ pub struct AdapterInfo {
 pub struct Change {
     /// The key, not empty.
     pub key: Bytes,
-    /// Its next value; `None` takes the value away.
+    /// The key's new value; `None` deletes the key.
     pub value: Option<Bytes>,
 }
 
-/// What a batch rests on: nothing of it may have been written since a snapshot.
+/// The reads that a batch depends on: none of them may have been written since a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReadSet {
-    /// The revision of the snapshot. It should be held still: an adapter may have forgotten what was
-    /// written since one that nobody holds, and then refuses the batch.
+    /// The revision of the snapshot. Keep the snapshot until the batch is applied: an adapter may forget the writes
+    /// since a dropped snapshot, and then refuses the batch.
     pub revision: Revision,
-    /// Keys that were read, with a value or without. The keys that the batch writes count as read, and
-    /// must not even have been written and put back.
+    /// Keys that were read, with a value or without. The keys that the batch writes count as read, and conflict even if
+    /// their old value was written back.
     pub keys: Vec<Bytes>,
-    /// Ranges that were read: no key of them may have changed, appeared or gone.
+    /// Ranges that were read: no key of them may have been changed, added or deleted.
     pub ranges: Vec<KeyRange>,
 }
 
 /// Changes that are applied as one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    /// In order: of two of one key the later one holds.
+    /// The changes, in order: of two changes of one key, the later one wins.
     pub changes: Vec<Change>,
-    /// What must hold; `None` = nothing.
+    /// The reads that must be unchanged; `None` for an unconditional batch.
     pub read_set: Option<ReadSet>,
 }
 
@@ -131,7 +131,7 @@ impl WriteBatch {
         self
     }
 
-    /// Makes it rest on what was read.
+    /// Makes the batch conditional on a read set.
     #[must_use]
     pub fn resting_on(mut self, read_set: ReadSet) -> Self {
         self.read_set = Some(read_set);
@@ -178,7 +178,7 @@ impl WriteBatch {
 pub struct Commit {
     /// Its number.
     pub revision: Revision,
-    /// What it changed. Of several changes of one key an adapter may keep only the last.
+    /// The commit's changes. Of several changes of one key an adapter may keep only the last.
     pub changes: Vec<Change>,
 }
 
@@ -187,7 +187,7 @@ pub struct Commit {
 pub struct LogLimit {
     /// Most commits.
     pub commits: usize,
-    /// About so many bytes.
+    /// The approximate limit in bytes.
     pub bytes: usize,
 }
 
@@ -198,11 +198,11 @@ pub struct Applied {
     pub revision: Revision,
 }
 
-/// Why an adapter did not do what it was asked to.
+/// An error of an adapter.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdapterError {
-    /// The batch rests on something that was written since. Nothing of it was applied.
+    /// A key that the batch depends on was written since the snapshot. Nothing of the batch was applied.
     #[error("the batch conflicts: key \"{}\" was written since revision {revision}", .key.escape_ascii())]
     Conflict {
         /// A key that was.
@@ -210,13 +210,13 @@ pub enum AdapterError {
         /// The revision of the read set.
         revision: Revision,
     },
-    /// The adapter does not know any more what was written since the read set. Nothing was applied.
+    /// The adapter no longer knows the writes since the read set's snapshot. Nothing was applied.
     #[error("what was written since revision {revision} is not known any more")]
     SnapshotGone {
         /// The revision of the read set.
         revision: Revision,
     },
-    /// Commits of the log were let go.
+    /// The requested commits were trimmed from the log.
     #[error("the log begins at revision {oldest}")]
     Compacted {
         /// The first that is left, or is to come.
@@ -227,7 +227,7 @@ pub enum AdapterError {
     Unsupported {
         /// The adapter.
         adapter: &'static str,
-        /// What was asked.
+        /// The unsupported call.
         what: &'static str,
     },
     /// The call is refused. Nothing was applied.
@@ -235,10 +235,10 @@ pub enum AdapterError {
     Refused {
         /// The row of the table of errors.
         code: ErrorCode,
-        /// What failed, on what, and why.
+        /// The failed operation, its object, and the reason.
         message: String,
     },
-    /// The engine below failed; of a batch it is not known whether it was applied.
+    /// The underlying engine failed; a batch may or may not be applied.
     #[error("storage failed: {0}")]
     Failed(Arc<dyn std::error::Error + Send + Sync>),
 }
@@ -262,12 +262,12 @@ impl AdapterError {
     }
 }
 
-/// An engine below the typed layer. No method has a default: what an adapter does is its author's word.
+/// An engine below the typed layer. No method has a default: each adapter must state its own behaviour.
 pub trait StorageAdapter: Send + Sync + fmt::Debug + 'static {
-    /// Says what it is. Always the same.
+    /// Describes the adapter. The result never changes.
     fn info(&self) -> AdapterInfo;
 
-    /// Returns the keys as they are now; later batches do not change what it shows. Tier `kv`.
+    /// Returns a snapshot of the current keys, which later batches do not change. Tier `kv`.
     ///
     /// # Errors
     /// [`AdapterError::Unsupported`], [`AdapterError::Failed`].
@@ -294,7 +294,7 @@ pub trait StorageAdapter: Send + Sync + fmt::Debug + 'static {
     /// [`AdapterError::Unsupported`], [`AdapterError::Failed`].
     fn trim_log(&self, before: Revision) -> Result<(), AdapterError>;
 
-    /// Returns when everything that was answered is durable; at once in an adapter that is not.
+    /// Returns when all acknowledged batches are durable; at once if the adapter is not durable.
     ///
     /// # Errors
     /// [`AdapterError::Failed`].
@@ -329,7 +329,7 @@ impl<S: StorageAdapter + ?Sized> StorageAdapter for Arc<S> {
 
 /// Keys at one moment.
 pub trait Snapshot: Send + Sync {
-    /// Returns the last commit that it has.
+    /// Returns the last commit that the snapshot includes.
     fn revision(&self) -> Revision;
 
     /// Reads a key.
@@ -347,7 +347,7 @@ pub fn contains(range: &KeyRange, key: &Bytes) -> bool {
     RangeBounds::<Bytes>::contains(&(range.0.as_ref(), range.1.as_ref()), key)
 }
 
-/// Returns whether the bounds of a range leave nothing between them, so that a map may not be asked.
+/// Returns whether a range is empty or reversed. A `BTreeMap` panics on some such ranges.
 pub fn is_empty(range: &KeyRange) -> bool {
     match range {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,

@@ -144,7 +144,7 @@ mod tests {
         for (found, sent) in found.iter().zip(&heads) {
             assert!(is_slice_of(found, sent.tail()));
         }
-        // A head behind whole batches, and whole batches behind its tail.
+        // A head after whole batches, and whole batches after its tail.
         let whole = end_to_end();
         let at = heads[0].len() + HEAD_LEN;
         let found = read(vec![whole.slice(..at), whole.slice(at..)]);

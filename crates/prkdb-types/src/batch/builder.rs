@@ -10,7 +10,7 @@ use super::{
 /// The longest batch: its length field, which does not count its own 12 bytes, is an i32.
 const BATCH_LEN_MAX: usize = 0x7fff_ffff;
 
-/// Who wrote a batch, and as its how-manieth record: what makes a repeat recognisable.
+/// The producer of a batch and the sequence of its first record, by which a repeat is recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerStamp {
     /// The producer's id: 63 random bits, or -1.
@@ -70,7 +70,7 @@ impl BatchBuilder {
         Self { stamp, compression, base_timestamp: 0, max_timestamp: 0, count: 0, whole }
     }
 
-    /// Says who wrote the batch, where that is known only once the records are encoded.
+    /// Sets the batch's producer, for callers that know it only after the records are encoded.
     pub fn set_stamp(&mut self, stamp: ProducerStamp) {
         self.stamp = stamp;
     }
@@ -78,7 +78,7 @@ impl BatchBuilder {
     /// Adds a record. A key of `None` makes it a pure event, a value of `None` a tombstone.
     ///
     /// # Errors
-    /// [`BatchError::TooLarge`] if the batch would be longer than 2 GiB; it is as it was before then.
+    /// [`BatchError::TooLarge`] if the batch would be longer than 2 GiB; the batch is then unchanged.
     pub fn push(
         &mut self,
         timestamp_ms: i64,
@@ -126,8 +126,8 @@ impl BatchBuilder {
 
     /// Encodes the batch, with base offset 0.
     ///
-    /// It is left uncompressed where compression would not make it smaller, or so much smaller that a
-    /// reader would take it for a bomb.
+    /// It is left uncompressed where compression would not make it smaller, or so much smaller that a reader would
+    /// refuse it as a decompression bomb.
     ///
     /// # Errors
     /// [`BatchError::Empty`] without a record; [`BatchError::Producer`] for a stamp that no batch may have;

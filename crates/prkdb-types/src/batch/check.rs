@@ -1,4 +1,5 @@
-//! What producers must keep to. A client checks it before it sends, a node and an embedded database before they store.
+//! The rules for keys, values and batches. A client checks them before it sends, a node and an embedded database before
+//! they store.
 
 use std::ops::Range;
 
@@ -14,7 +15,7 @@ use crate::{ErrorCode, crc::crc32c, headers, limits::MAX_DECOMPRESSED_BATCH};
 pub struct InputError {
     /// The row of the table of errors.
     pub code: ErrorCode,
-    /// What is wrong, and what is allowed.
+    /// The problem, and the limit that applies.
     pub message: String,
 }
 
@@ -74,7 +75,7 @@ pub fn check_partition(sent_to: u32, of_key: u32) -> Result<(), InputError> {
     Ok(())
 }
 
-/// What the records of a partition with a key index must keep to.
+/// The rules for the records of a partition with a key index.
 pub struct KeyRules<'a> {
     /// Longest key in bytes.
     pub bytes_max: usize,
@@ -88,16 +89,16 @@ pub struct KeyRules<'a> {
     pub number: u32,
     /// The number of the partition that a key belongs to.
     pub partition_of: &'a dyn Fn(&[u8]) -> u32,
-    /// What becomes of a record without a key.
+    /// How a record without a key is handled.
     pub keyless: Keyless,
 }
 
-/// What becomes of a record without a key.
+/// How a record without a key is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keyless {
-    /// It is refused.
+    /// The record is refused.
     Refused,
-    /// It is an event that no index knows.
+    /// The record is stored as an event, and not indexed.
     Allowed,
 }
 
@@ -184,7 +185,7 @@ impl CheckedBatch {
         &self.header
     }
 
-    /// Returns its producer, if it has one: a repeat of it is known then.
+    /// Returns the batch's producer, if it has one: repeats of it are then recognised.
     pub fn producer(&self) -> Option<i64> {
         self.header.has_producer().then_some(self.header.producer_id)
     }

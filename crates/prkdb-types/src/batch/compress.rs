@@ -1,8 +1,8 @@
-//! The five codecs of the format, and the bound on what decompression may give.
+//! The five codecs of the format, and the limit on decompressed size.
 //!
 //! A few bytes can claim to be gigabytes. Output is therefore produced piece by piece and cut off at
-//! [`DecompressLimit`]; no length in the compressed bytes is believed. What the codecs themselves
-//! hold besides is bounded too: 8 MiB for zstd's window, two blocks of at most 8 MiB for lz4.
+//! [`DecompressLimit`]; no length in the compressed bytes is trusted. The codecs' own memory is limited too: 8 MiB for
+//! zstd's window, two blocks of at most 8 MiB for lz4.
 
 use std::{
     fmt,
@@ -13,13 +13,13 @@ use bytes::{Buf, Bytes};
 
 use super::BatchError;
 
-/// The most a byte becomes that is compressed here: older readers refuse more.
+/// The highest compression ratio that is written here: older readers refuse more.
 const RATIO_MAX: usize = 100;
 
-/// What older readers take in any case, however few bytes went in.
+/// The decompressed size that older readers accept at any ratio.
 const OUTPUT_FLOOR: usize = 4096;
 
-/// zstd's window, as a power of two: 8 MiB, what every decoder should take (RFC 8878, 3.1.1.1.2).
+/// zstd's window, as a power of two: 8 MiB, which every decoder should support (RFC 8878, 3.1.1.1.2).
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 
 /// zstd's own default, as in Kafka's clients.
@@ -137,7 +137,7 @@ impl DecompressLimit {
         Self { bytes }
     }
 
-    /// Returns how much `input` bytes may stand for where they are compressed: 100 times as much, or 4 KiB.
+    /// Returns the largest allowed decompressed size of `input` bytes: 100 times as much, or 4 KiB.
     pub fn for_input(self, input: usize) -> usize {
         self.bytes.min(input.saturating_mul(RATIO_MAX).max(OUTPUT_FLOOR))
     }
@@ -182,7 +182,7 @@ fn read_capped(reader: impl Read, cap: usize) -> io::Result<Option<Vec<u8>>> {
 fn unlz4(packed: &[u8], cap: usize) -> io::Result<Option<Vec<u8>>> {
     let mut decoder = lz4_flex::frame::FrameDecoder::new(packed);
     let plain = read_capped(&mut decoder, cap)?;
-    // The decoder takes the end of the input for the end of a frame.
+    // The decoder treats the end of the input as the end of a frame.
     if plain.is_some() && !decoder.get_ref().is_empty() {
         return Err(io::Error::other("bytes follow the last frame"));
     }

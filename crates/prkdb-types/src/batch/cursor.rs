@@ -1,8 +1,7 @@
 //! Records that outlive the reader's borrow of their batch.
 //!
-//! A [`RecordCursor`] owns the records it walks over, and what it hands out shares their buffer: a record
-//! costs a reference count for each of key, value and headers that it has, and neither an allocation nor a
-//! copy.
+//! A [`RecordCursor`] owns the records it walks over, and the records that it returns share its buffer: a record costs
+//! a reference count for each of key, value and headers that it has, and neither an allocation nor a copy.
 
 use bytes::Bytes;
 

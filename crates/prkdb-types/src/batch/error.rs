@@ -1,22 +1,22 @@
-//! What can be wrong with a batch.
+//! Errors of batches.
 
 use std::io;
 
 use super::Compression;
 use crate::ErrorCode;
 
-/// A batch that cannot be believed or built.
+/// A batch that is invalid, or cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BatchError {
     /// Fewer bytes than a batch has, or than its length field says.
     #[error("batch is cut short: {needed} bytes are needed, {found} are there")]
     Truncated {
-        /// How many bytes it should have.
+        /// The expected number of bytes.
         needed: usize,
         /// How many there are.
         found: usize,
     },
-    /// Bytes behind the end of the batch.
+    /// Bytes after the end of the batch.
     #[error("{0} bytes follow the end of the batch")]
     TrailingBytes(usize),
     /// The length field is smaller than the header, or negative.
@@ -36,7 +36,7 @@ pub enum BatchError {
     LastOffsetDelta {
         /// How many records it has.
         count: i32,
-        /// What the header says.
+        /// The value in the header.
         last_offset_delta: i32,
     },
     /// Producer id, epoch and sequence are neither all there nor all absent.
@@ -52,15 +52,15 @@ pub enum BatchError {
     /// The number of the compression is none that is defined.
     #[error("batch has compression {0}, which is not defined")]
     UnknownCompression(i16),
-    /// The attributes say something that a producer may not.
+    /// The attributes have a bit that producers may not set.
     #[error("batch has attributes {0:#06x}, which a producer may not set")]
     Attributes(i16),
     /// The checksum does not match.
     #[error("batch checksum is {found:#010x}, expected {expected:#010x}")]
     Crc {
-        /// What the header says.
+        /// The value in the header.
         expected: u32,
-        /// What the bytes give.
+        /// The checksum computed from the bytes.
         found: u32,
     },
     /// The records do not decompress.
@@ -68,7 +68,7 @@ pub enum BatchError {
     Decompress {
         /// The codec.
         compression: Compression,
-        /// What it said.
+        /// The codec's error message.
         #[source]
         source: io::Error,
     },
@@ -77,7 +77,7 @@ pub enum BatchError {
     Compress {
         /// The codec.
         compression: Compression,
-        /// What it said.
+        /// The codec's error message.
         #[source]
         source: io::Error,
     },
@@ -92,7 +92,7 @@ pub enum BatchError {
     Record {
         /// Its place in the batch, from 0.
         index: u32,
-        /// What is wrong with it.
+        /// The problem with the record.
         problem: RecordProblem,
     },
     /// Bytes follow the last record.
@@ -118,10 +118,10 @@ impl BatchError {
     }
 }
 
-/// What is wrong with one record.
+/// Errors of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordProblem {
-    /// It ends before its last field does.
+    /// The record ends before its last field does.
     #[error("cut short")]
     Truncated,
     /// A variable-length number has too many bits.

@@ -1,4 +1,4 @@
-//! A batch as it stands on the wire and in the log, and its fixed fields.
+//! A batch in the form that it has on the wire and in the log, and its fixed fields.
 //!
 //! | at | field | type | |
 //! |---|---|---|---|
@@ -24,7 +24,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{BatchError, Compression, DecompressLimit, Records};
 use crate::crc32c;
 
-/// How many bytes of a batch lie outside of its checksum.
+/// The number of bytes of a batch that its checksum does not cover.
 pub const HEAD_LEN: usize = 21;
 
 /// How many bytes of a batch precede its records.
@@ -33,7 +33,7 @@ pub const HEADER_LEN: usize = 61;
 /// How many bytes precede the end of the length field, which does not count them.
 pub(super) const LENGTH_END: usize = 12;
 
-/// The fixed fields behind the head.
+/// The fixed fields after the head.
 const FIELDS_LEN: usize = HEADER_LEN - HEAD_LEN;
 
 /// A record has at least its length, attributes, two deltas, two lengths and a count, a byte each.
@@ -43,8 +43,8 @@ pub(super) const COMPRESSION_MASK: i16 = 0b111;
 
 /// One whole batch.
 ///
-/// The head holds what lies outside of the checksum, so that stamping a batch copies 21 bytes; the
-/// tail is shared with the buffer the batch was parsed from. A clone counts a reference.
+/// The head has the fields that the checksum does not cover, so that stamping a batch copies 21 bytes; the tail is
+/// shared with the buffer the batch was parsed from. A clone counts a reference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     head: [u8; HEAD_LEN],
@@ -56,7 +56,7 @@ pub struct Batch {
 pub struct BatchHeader {
     /// Offset of the first record.
     pub base_offset: i64,
-    /// Bytes behind the length field.
+    /// The number of bytes after the length field.
     pub length: i32,
     /// Term of the leader that placed the batch; -1 = not placed.
     pub leader_epoch: i32,
@@ -68,7 +68,7 @@ pub struct BatchHeader {
     pub attributes: i16,
     /// Offset of the last record less the base offset.
     pub last_offset_delta: i32,
-    /// What the records' timestamps are relative to, in milliseconds since 1970.
+    /// The time to which the records' timestamps are relative, in milliseconds since 1970.
     pub base_timestamp: i64,
     /// The largest timestamp of its records.
     pub max_timestamp: i64,
@@ -105,7 +105,7 @@ impl Batch {
         Ok((Self::parse_exact(bytes.slice(..total))?, total))
     }
 
-    /// Takes a batch whose head and tail came apart. The checksum is not verified.
+    /// Takes a batch whose head and tail are in separate buffers. The checksum is not verified.
     ///
     /// # Errors
     /// As [`Batch::parse`], of the two end to end.
@@ -162,7 +162,7 @@ impl Batch {
     /// Returns the fixed fields.
     ///
     /// # Panics
-    /// Never: a batch holds its fixed fields from the moment it is parsed or built.
+    /// Unreachable: a batch has its fixed fields from the moment it is parsed or built.
     pub fn header(&self) -> BatchHeader {
         BatchHeader::decode(&self.head, &self.tail).expect("a batch holds its fixed fields")
     }
@@ -173,7 +173,7 @@ impl Batch {
         u32::from_be_bytes([a, b, c, d])
     }
 
-    /// Returns the offset behind the last one of the batch.
+    /// Returns the offset after the last one of the batch.
     pub fn next_offset(&self) -> u64 {
         // The check of the header keeps the last offset below 2^63.
         self.base_offset().saturating_add(u64::from(self.header().offset_count()))
@@ -205,12 +205,12 @@ impl Batch {
         HEAD_LEN + self.tail.len()
     }
 
-    /// Returns what lies outside of the checksum.
+    /// Returns the bytes that the checksum does not cover.
     pub fn head(&self) -> &[u8; HEAD_LEN] {
         &self.head
     }
 
-    /// Returns what the checksum covers.
+    /// Returns the bytes that the checksum covers.
     pub fn tail(&self) -> &Bytes {
         &self.tail
     }
@@ -246,7 +246,7 @@ fn whole_len(bytes: &[u8]) -> Result<usize, BatchError> {
     Ok(total)
 }
 
-/// Returns how many bytes the length field says that the first batch has.
+/// Returns the size of the first batch according to its length field.
 fn stated_len(bytes: &[u8]) -> Result<usize, BatchError> {
     let Some([_, _, _, _, _, _, _, _, length @ ..]) = bytes.first_chunk::<LENGTH_END>() else {
         return Err(BatchError::Truncated { needed: HEADER_LEN, found: bytes.len() });
@@ -298,7 +298,7 @@ impl BatchHeader {
         to.put_i32(self.count);
     }
 
-    /// Checks what holds for every batch, wherever it is read. `payload` is how many bytes follow.
+    /// Checks the rules for every batch, wherever it is read. `payload` is how many bytes follow.
     fn check(&self, payload: usize) -> Result<(), BatchError> {
         if self.magic != 2 {
             return Err(BatchError::Magic(self.magic));
@@ -325,8 +325,7 @@ impl BatchHeader {
         Ok(())
     }
 
-    /// Checks what holds for a batch as a producer sends it: offsets without gaps, and no attribute
-    /// but the compression.
+    /// Checks the rules for a batch that a producer sends: offsets without gaps, and no attribute but the compression.
     ///
     /// # Errors
     /// [`BatchError::LastOffsetDelta`] and [`BatchError::Attributes`].

@@ -5,8 +5,8 @@
 //! and leader epoch lie before that, so a server stamps them without touching the payload. That is
 //! why a [`Batch`] keeps its first 21 bytes apart from the rest.
 //!
-//! A batch is encoded once, by its producer, and from then on only checked, stamped and copied.
-//! Nothing here believes a length before it has been checked against the bytes that are there.
+//! A batch is encoded once, by its producer, and from then on only checked, stamped and copied. No length is trusted
+//! before it has been checked against the bytes that are there.
 
 mod error;
 mod varint;

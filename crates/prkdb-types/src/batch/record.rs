@@ -29,7 +29,7 @@ pub struct Records {
     count: u32,
 }
 
-/// What the fields of a record count from.
+/// The base values to which a record's deltas are added.
 #[derive(Clone, Copy, Debug)]
 struct Base {
     offset: u64,
@@ -50,7 +50,7 @@ pub struct RecordView<'a> {
     pub value: Option<&'a [u8]>,
     header_count: usize,
     headers: &'a [u8],
-    /// Where it lies; `None` where that is not known to be kept alive by counting a reference.
+    /// The buffer that contains the record; `None` if the record is not in a reference-counted buffer.
     payload: Option<&'a Bytes>,
 }
 
@@ -69,8 +69,8 @@ impl Records {
         Self { payload, base: Base::of(header), count: header.record_count() }
     }
 
-    /// Returns the records of a batch that is not compressed, of which only a part is at hand: what `bytes`
-    /// begins with is read by [`Records::get_at`] 0.
+    /// Returns the records of a part of an uncompressed batch. [`Records::get_at`] 0 reads the record that `bytes`
+    /// begins with.
     pub fn part_of(header: &BatchHeader, bytes: Bytes) -> Self {
         Self::new(header, bytes)
     }
@@ -93,7 +93,7 @@ impl Records {
         self.payload.len()
     }
 
-    /// Returns how many records the batch says it has. Reading them all checks that it is so.
+    /// Returns the number of records according to the header. Reading them all verifies it.
     pub fn count(&self) -> u32 {
         self.count
     }
@@ -110,7 +110,7 @@ impl Records {
         Ok(())
     }
 
-    /// Returns the record at this place, from 0; `None` at or behind the end.
+    /// Returns the record at this place, from 0; `None` at or after the end.
     ///
     /// Walks over the records before it by their lengths and does not check them.
     ///
@@ -223,7 +223,7 @@ impl RecordIter<'_> {
     }
 }
 
-/// A place between two records, and what must hold of those that follow.
+/// A position between two records, and the constraints on the records that follow.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Walk {
     position: usize,
@@ -272,8 +272,8 @@ impl Walk {
 }
 
 impl<'a> RecordView<'a> {
-    /// Reads the record that `bytes` begin with, of a batch that is not compressed and that this is the
-    /// header of. What is asked of it as [`Bytes`] is a copy.
+    /// Reads the record that `bytes` begin with, in an uncompressed batch with this header. Its fields are copied if
+    /// they are requested as [`Bytes`].
     ///
     /// # Errors
     /// [`BatchError::Record`] if there is none.
@@ -293,7 +293,7 @@ impl<'a> RecordView<'a> {
         self.header_count
     }
 
-    /// Returns the headers as they stand in the buffer, which they keep alive.
+    /// Returns the encoded headers as a slice of the buffer, which they keep alive.
     pub(super) fn header_bytes(&self) -> Bytes {
         if self.header_count == 0 { Bytes::new() } else { self.own(self.headers) }
     }
@@ -329,7 +329,7 @@ pub struct HeaderIter<'a> {
 }
 
 impl<'a> HeaderIter<'a> {
-    /// Takes what the decoding of a record has checked.
+    /// Takes headers that the decoding of a record has checked.
     pub(super) fn new(headers: &'a [u8], count: usize) -> Self {
         Self { rest: Cursor(headers), count }
     }
@@ -354,7 +354,7 @@ fn decode_header<'a>(fields: &mut Cursor<'a>) -> Result<Header<'a>, RecordProble
     Ok((name, fields.nullable()?))
 }
 
-/// What is encoded as one record.
+/// The fields of a record that is to be encoded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewRecord<'a> {
     pub(super) timestamp_delta: i64,
@@ -365,7 +365,7 @@ pub(super) struct NewRecord<'a> {
 }
 
 impl NewRecord<'_> {
-    /// Returns how many bytes follow the length field; `None` if that is more than the field can say.
+    /// Returns how many bytes follow the length field; `None` if the number does not fit into that field.
     pub(super) fn body_len(&self) -> Option<i32> {
         let mut length = 1
             + varint_len(self.timestamp_delta)
@@ -380,7 +380,7 @@ impl NewRecord<'_> {
         i32::try_from(length).ok()
     }
 
-    /// Appends the record. `body_len` is what [`NewRecord::body_len`] returned.
+    /// Appends the record. `body_len` is the result of [`NewRecord::body_len`].
     pub(super) fn encode(&self, body_len: i32, to: &mut Vec<u8>) {
         put_varint(to, body_len);
         to.push(0);

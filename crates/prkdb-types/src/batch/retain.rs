@@ -1,12 +1,11 @@
 //! A batch without some of its records.
 //!
-//! What is kept stands as it stood: base offset, last offset, producer, sequence and codec are those of the
-//! batch, so that offsets and repeats mean what they meant. Only the count, the largest timestamp and the
-//! checksum are new.
+//! The kept records are unchanged, and so are the batch's base offset, last offset, producer, sequence and codec.
+//! Offsets and repeats therefore keep their meaning. Only the count, the largest timestamp and the checksum are new.
 
 use super::{Batch, BatchError, BatchHeader, DecompressLimit, HEADER_LEN, RecordView};
 
-/// What is left of a batch.
+/// The result of filtering a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Retained {
     /// Every record: the batch as it is.
@@ -18,8 +17,8 @@ pub enum Retained {
 }
 
 impl Batch {
-    /// Returns the batch without the records that `keeps` does not want. It is told where each record
-    /// begins among the records of this batch, as for [`super::Records::get_at`].
+    /// Returns the batch without the records for which `keeps` returns false. `keeps` also gets the position of each
+    /// record among the records of this batch, as for [`super::Records::get_at`].
     ///
     /// # Errors
     /// Those of reading the records, and [`BatchError::Compress`].
@@ -60,7 +59,7 @@ impl Batch {
         whole.resize(HEADER_LEN, 0);
         let codec = header.compression()?;
         codec.compress(plain, &mut whole)?;
-        // It is left out where it would not help, as its producer leaves it out.
+        // Compression is omitted where it would not help, as in a producer.
         let compressed = whole.len() - HEADER_LEN;
         let is_readable = plain.len() <= DecompressLimit::new(usize::MAX).for_input(compressed);
         let mut header = *header;

@@ -5,8 +5,8 @@ use prost::Message;
 
 use super::answered::with_extension;
 
-/// Which node is to lead a shard whenever it can. It stands in the log of the metadata shard; the last one of a shard
-/// counts.
+/// The node that should lead a shard whenever it can. The record is in the log of the metadata shard; the last one for
+/// a shard applies.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct PreferredLeader {
     /// The shard.

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::answered::with_extension;
 
-/// Named texts beside a collection's row in the catalogue, such as Kafka's topic settings. The last record counts.
+/// Names and values that belong to a collection, such as Kafka's topic settings. The last record applies.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct CollectionProperties {
     /// Id of the collection.

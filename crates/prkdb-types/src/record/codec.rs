@@ -1,4 +1,4 @@
-//! The bytes of single values. Their order is that of the values, and each value says where it ends.
+//! The bytes of single values. Their order is that of the values, and each value is self-delimiting.
 //!
 //! `docs/internals/typed-format.md` has the table; stored keys have these bytes, so they do not change.
 
@@ -39,7 +39,8 @@ pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
 }
 
 fn escape(bytes: &[u8], out: &mut Vec<u8>) {
-    // Nearly all texts have none. Every byte is looked at, so that many are at once.
+    // Nearly all texts have no such byte. Checking every byte without an early exit lets the compiler vectorise the
+    // loop.
     if bytes.iter().fold(0, |found, byte| found | u8::from(*byte < 2)) == 0 {
         out.extend_from_slice(bytes);
         return;
@@ -53,8 +54,8 @@ fn escape(bytes: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends bytes that end with the key. They stand as they are, but a zero comes first where they would be empty or
-/// begin with a zero: a key has at least one byte.
+/// Appends bytes at the end of a key. They are not escaped, but a zero comes first if they are empty or begin with a
+/// zero: a key has at least one byte.
 pub(super) fn put_last_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     if matches!(bytes.first(), None | Some(0)) {
         out.push(0);
@@ -120,7 +121,8 @@ pub(super) fn float_of((is_negative, magnitude): Integer) -> f64 {
     if is_negative { -(magnitude as f64) - 1.0 } else { magnitude as f64 }
 }
 
-/// Returns a literal as a field of 32 bits has it. One that is too large for 32 bits stays: no field has it.
+/// Rounds a literal to the precision of a 32-bit field. A literal that is too large for 32 bits stays unchanged: it
+/// matches no field.
 #[expect(clippy::cast_possible_truncation, reason = "the nearest float of 32 bits is meant")]
 pub(super) fn rounded_to_32_bits(value: f64) -> f64 {
     let rounded = value as f32;

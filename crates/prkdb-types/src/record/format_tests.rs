@@ -1,4 +1,4 @@
-//! The stored bytes, one by one. A test that fails here says that data of users cannot be read any more.
+//! The stored bytes, one by one. A test that fails here means that data of users cannot be read any more.
 
 use super::*;
 

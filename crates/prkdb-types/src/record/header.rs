@@ -1,4 +1,4 @@
-//! What stands before the fields of a stored record.
+//! The header before the fields of a stored record.
 
 use prost::encoding::{decode_varint, encode_varint};
 

@@ -11,7 +11,7 @@ use super::{Key, ValueKind};
 pub struct Descriptor {
     /// The name of the collection.
     pub name: &'static str,
-    /// What its keys are.
+    /// The kind of its keys.
     pub key_kind: ValueKind,
     /// Its indexes.
     pub indexes: &'static [Index],
@@ -31,7 +31,7 @@ pub struct Index {
     pub name: &'static str,
     /// The fields, as the struct names them.
     pub fields: &'static [&'static str],
-    /// What its values are.
+    /// The kind of its values.
     pub kind: ValueKind,
     /// Whether two records may not have the same value.
     pub is_unique: bool,
@@ -54,7 +54,7 @@ pub struct IndexValues {
 pub struct Entries {
     /// The numbers of the indexes, by their positions; 0 where there is no index.
     pub numbers: Vec<u16>,
-    /// The buffer: what it contained before, then the keys.
+    /// The buffer: its earlier content, then the keys.
     pub bytes: Vec<u8>,
     /// The position of the record's key in the buffer.
     pub record_key: Range<usize>,
@@ -65,7 +65,7 @@ pub struct Entries {
 /// A value that is compared with that of the record.
 #[derive(Debug)]
 struct Compared {
-    /// The key of the entry. The value of the record is put behind it.
+    /// The key of the entry. The value of the record is appended to it.
     entry: Vec<u8>,
     entry_len: usize,
     is_same: bool,
@@ -135,7 +135,7 @@ impl IndexValues {
 /// The key of the schema among the entries of the indexes. No index has the number 0.
 pub const SCHEMA_KEY: &[u8] = &[0, 0];
 
-/// Returns what the keys of all entries of an index begin with.
+/// Returns the common prefix of the keys of an index's entries.
 pub fn entry_prefix(number: u16) -> Vec<u8> {
     number.to_be_bytes().to_vec()
 }
@@ -148,7 +148,7 @@ pub fn entry_key(number: u16, value: &[u8], record_key: Option<&[u8]>) -> Bytes 
     key.freeze()
 }
 
-/// Appends what [`entry_key`] returns.
+/// Appends the key that [`entry_key`] returns.
 pub fn put_entry_key(number: u16, value: &[u8], record_key: Option<&[u8]>, out: &mut BytesMut) {
     out.put_u16(number);
     out.put_slice(value);

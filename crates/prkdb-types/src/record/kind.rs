@@ -1,8 +1,8 @@
-//! What a value is, for the order of keys and indexes.
+//! The kinds of values, which determine the order of keys and indexes.
 
 use std::fmt;
 
-/// What a value is. Two types of one kind have the same bytes for the same value.
+/// The kind of a value. Two types of one kind have the same bytes for the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueKind {
     /// `false` and `true`.
@@ -33,7 +33,7 @@ impl ValueKind {
         matches!(self, Self::Optional(_))
     }
 
-    /// Returns the kind of a value that is there.
+    /// Returns the inner kind of an optional value.
     #[must_use]
     pub fn present(self) -> Self {
         match self {

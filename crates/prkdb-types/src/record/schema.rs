@@ -1,4 +1,4 @@
-//! What a store knows of a typed collection: the kind of its keys, and its indexes.
+//! The stored schema of a typed collection: the kind of its keys, and its indexes.
 //!
 //! The message is protobuf, written by hand. Field numbers are part of the format: they are never changed and never
 //! used again.
@@ -31,7 +31,7 @@ pub struct StoredSchema {
     pub version: u32,
 }
 
-/// The key of a typed collection. It is a part of the same message as [`StoredSchema`], and stands behind that.
+/// The key of a typed collection. It is a part of the same message as [`StoredSchema`], and follows its fields.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredKey {
     /// The fields, as the struct names them. Collections of the first release do not have them.
@@ -63,8 +63,8 @@ pub struct StoredIndex {
     /// Whether it has an entry for each record. Until then writes keep it up to date and no query reads it.
     #[prost(bool, tag = "7")]
     pub is_ready: bool,
-    /// Names the closure that makes its values; 0 for an index over fields. A closure is gone when the store closes,
-    /// and so is its index.
+    /// Names the closure that makes its values; 0 for an index over fields. Such an index lasts only until the store is
+    /// closed.
     #[prost(uint64, tag = "8")]
     pub closure: u64,
 }

@@ -1,14 +1,14 @@
-//! Keys of records as people read them, made from their bytes.
+//! Formats the keys of records for people.
 
 use super::ValueKind;
 
-/// Returns a record's key as people read it, as `Key::text` does; bytes that are no such key are escaped.
+/// Formats a record's key for people, as `Key::text` does; bytes that are no such key are escaped.
 pub fn key_text(kind: ValueKind, key: &[u8]) -> String {
     let whole = last(kind, key).filter(|(_, rest)| rest.is_empty());
     whole.map_or_else(|| key.escape_ascii().to_string(), |(text, _)| text)
 }
 
-/// Returns the text of a value that ends the key, and what is left.
+/// Returns the text of a value that ends the key, and the remaining bytes.
 fn last(kind: ValueKind, bytes: &[u8]) -> Option<(String, &[u8])> {
     match kind {
         ValueKind::Text | ValueKind::Bytes => {
@@ -30,7 +30,7 @@ fn last(kind: ValueKind, bytes: &[u8]) -> Option<(String, &[u8])> {
     }
 }
 
-/// Returns the text of a value that says where it ends, and what follows it.
+/// Returns the text of a self-delimiting value, and the bytes after it.
 fn value(kind: ValueKind, bytes: &[u8]) -> Option<(String, &[u8])> {
     let rest = kind.skip(bytes)?;
     let own = bytes.get(..bytes.len() - rest.len())?;
@@ -71,7 +71,7 @@ fn integer(first: u8, digits: &[u8]) -> String {
     if !is_negative {
         return magnitude.to_string();
     }
-    // The least one is the only one whose opposite has no place in 128 bits with a sign.
+    // Only the smallest integer has a magnitude that does not fit into an `i128`.
     i128::try_from(magnitude).map_or_else(|_| magnitude.to_string(), |it| (-1 - it).to_string())
 }
 

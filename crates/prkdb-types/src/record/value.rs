@@ -13,13 +13,13 @@ use super::{
     note = "derive `prkdb::Key` for enums without fields and for tuple structs of your own"
 )]
 pub trait Key {
-    /// What the value is.
+    /// The kind of the value.
     const KIND: ValueKind;
 
-    /// Appends the bytes of the value, which say where they end.
+    /// Appends the self-delimiting encoding of the value.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Returns the value as people read it.
+    /// Formats the value for people.
     fn text(&self) -> String;
 
     /// Appends the bytes of the value where nothing comes after it.
@@ -46,7 +46,7 @@ pub trait Key {
         }
     }
 
-    /// Does what [`Key::encode_as`] does, for a kind that is neither optional nor a tuple.
+    /// Like [`Key::encode_as`], for a kind that is neither optional nor a tuple.
     #[doc(hidden)]
     fn convert(&self, kind: ValueKind, out: &mut Vec<u8>) -> bool {
         if kind == Self::KIND {
@@ -55,7 +55,7 @@ pub trait Key {
         kind == Self::KIND
     }
 
-    /// Returns the bytes of the value, which say where they end.
+    /// Returns the self-delimiting encoding of the value.
     fn encoded(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.encode(&mut out);
@@ -70,7 +70,7 @@ pub trait Key {
     }
 }
 
-/// A value that finds the record with a key of type `K`: the key itself, or what it can be borrowed as.
+/// A value that finds the record with a key of type `K`: the key itself, or a borrowed form of it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not the key of this collection, which is `{K}`",
     label = "expected a `{K}`"

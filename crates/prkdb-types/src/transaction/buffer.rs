@@ -1,4 +1,4 @@
-//! Writes that are not committed, what undoes them, and what was read.
+//! The uncommitted writes of a transaction, their undo log, and its reads.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{Isolation, Merged, Order, TransactionError};
 
-/// What a key costs beside its bytes.
+/// The memory overhead of a key, beside its bytes.
 const WRITE_OVERHEAD: usize = 96;
 
 /// A range of keys that was read.
@@ -17,13 +17,13 @@ const WRITE_OVERHEAD: usize = 96;
 pub struct RangeRead<C> {
     /// The collection.
     pub collection: C,
-    /// Where it begins.
+    /// The lower bound.
     pub from: Bound<Bytes>,
-    /// Where it ends.
+    /// The upper bound.
     pub to: Bound<Bytes>,
 }
 
-/// What was read, as far as the isolation asks for it.
+/// The reads that the isolation level needs to validate.
 #[derive(Clone, Debug)]
 pub struct Reads<C> {
     /// Single keys, with or without a value.
@@ -33,7 +33,7 @@ pub struct Reads<C> {
     key_count: usize,
 }
 
-/// Puts a key back to what the transaction had for it.
+/// Restores the transaction's earlier write of a key.
 #[derive(Clone, Debug)]
 struct Undo<C> {
     collection: C,
@@ -89,7 +89,7 @@ impl<C: Ord + Clone> Buffer<C> {
         }
     }
 
-    /// Returns what the transaction is kept from seeing.
+    /// Returns the isolation level.
     pub fn isolation(&self) -> Isolation {
         self.isolation
     }
@@ -130,7 +130,7 @@ impl<C: Ord + Clone> Buffer<C> {
         if known.is_none() {
             TransactionError::check_writes(self.write_count)?;
         }
-        // What can be undone is kept, so it counts like what is there.
+        // The undo log keeps replaced values, so they still count towards the limit.
         let bytes = self.bytes + write_bytes(&key, value.as_ref());
         if bytes > self.bytes_max {
             return Err(TransactionError::TooLarge { bytes, limit: self.bytes_max });
@@ -149,13 +149,13 @@ impl<C: Ord + Clone> Buffer<C> {
         Ok(())
     }
 
-    /// Returns what the transaction wrote for a key: a value, or that it has none; `None` if it wrote
-    /// nothing.
+    /// Returns the transaction's write of a key: a value or a deletion; `None` if it has not written the key.
     pub fn get(&self, collection: &C, key: &[u8]) -> Option<Option<&Bytes>> {
         Some(self.writes.get(collection)?.get(key)?.as_ref())
     }
 
-    /// Returns keys of a range as the transaction sees them, over what lies below it in the same order.
+    /// Returns the keys of a range as the transaction sees them: its writes, merged with the ordered keys of its
+    /// snapshot.
     pub fn merge<B, I: Iterator<Item = (Bytes, B)>>(
         &self,
         collection: &C,
@@ -175,14 +175,14 @@ impl<C: Ord + Clone> Buffer<C> {
         Merged::new(keys.map(|keys| keys.range::<[u8], _>((from, to))), order, base)
     }
 
-    /// Returns everything written, by collection and key; `None` for a key whose value goes.
+    /// Returns everything written, by collection and key; `None` for a key that is deleted.
     pub fn writes(&self) -> impl Iterator<Item = (&C, &Bytes, Option<&Bytes>)> {
         self.writes.iter().flat_map(|(collection, keys)| {
             keys.iter().map(move |(key, value)| (collection, key, value.as_ref()))
         })
     }
 
-    /// Notes that a key was read below the buffer.
+    /// Notes that a key was read from the snapshot.
     ///
     /// # Errors
     /// [`TransactionError::TooMany`].
@@ -200,7 +200,7 @@ impl<C: Ord + Clone> Buffer<C> {
         Ok(())
     }
 
-    /// Notes that a range was read below the buffer.
+    /// Notes that a range was read from the snapshot.
     ///
     /// # Errors
     /// [`TransactionError::TooMany`].
@@ -213,13 +213,12 @@ impl<C: Ord + Clone> Buffer<C> {
         Ok(())
     }
 
-    /// Returns what was read. Going back to a savepoint takes nothing from it: what was decided there
-    /// rests on it.
+    /// Returns the reads. Rolling back to a savepoint removes none: the decision to roll back may depend on them.
     pub fn reads(&self) -> &Reads<C> {
         &self.reads
     }
 
-    /// Sets a mark that the transaction can go back to. One of the same name is hidden by it.
+    /// Sets a savepoint that the transaction can roll back to. It hides an earlier one of the same name.
     ///
     /// # Errors
     /// [`TransactionError::TooMany`].
@@ -229,7 +228,7 @@ impl<C: Ord + Clone> Buffer<C> {
         Ok(())
     }
 
-    /// Undoes what was written since a mark. The mark stays; marks set after it go.
+    /// Undoes the writes since a savepoint. Keeps that savepoint, and removes later ones.
     ///
     /// # Errors
     /// [`TransactionError::NoSuchSavepoint`].
@@ -257,7 +256,7 @@ impl<C: Ord + Clone> Buffer<C> {
         Ok(())
     }
 
-    /// Forgets a mark and those set after it; what was written stays.
+    /// Removes a savepoint and later ones, and keeps the writes.
     ///
     /// # Errors
     /// [`TransactionError::NoSuchSavepoint`].
@@ -281,7 +280,7 @@ impl<C: Ord + Clone> Buffer<C> {
             .ok_or_else(|| TransactionError::NoSuchSavepoint { name: name.to_owned() })
     }
 
-    /// Returns how many bytes the writes take, with what undoes them.
+    /// Returns the size of the writes in bytes, including the undo log.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -1,4 +1,4 @@
-//! What a transaction wrote, laid over what it found.
+//! Merges a transaction's writes with the keys of its snapshot.
 
 use std::{cmp::Ordering, collections::btree_map, iter::Peekable};
 
@@ -17,9 +17,9 @@ pub enum Order {
 /// Where a key's value is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source<B> {
-    /// The transaction wrote it.
+    /// The value is the transaction's own write.
     Written(Bytes),
-    /// It is what lies below the transaction.
+    /// The value is from the snapshot.
     Base(B),
 }
 

@@ -1,4 +1,4 @@
-//! What a transaction is before it is committed: what it wrote, what it read, where it may go back to.
+//! The state of a transaction before its commit: writes, reads and savepoints.
 //!
 //! A [`Buffer`] is plain data. It knows no snapshot, no collection's partitions and no server: the
 //! embedded engine reads through it from a snapshot of its own, the client from one that a server keeps.
@@ -15,14 +15,14 @@ pub use self::{
     merge::{Merged, Order, Source},
 };
 
-/// What a transaction is kept from seeing.
+/// The isolation level of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Isolation {
-    /// It reads one snapshot, and of two that write a key the first to commit wins.
+    /// The transaction reads one snapshot. Of two transactions that write a key, the first to commit wins.
     #[default]
     Snapshot,
-    /// Also, what it read is as it was when it commits: single keys, ranges, and what was absent. It is
-    /// as if it had run alone at the moment of its commit.
+    /// In addition, its reads must be unchanged at the commit: single keys, ranges, and absent keys. The result is as
+    /// if it had run alone at the moment of its commit.
     Serializable,
 }
 
@@ -36,11 +36,11 @@ impl Isolation {
     }
 }
 
-/// A call that a transaction cannot take. What was done before stays as it was.
+/// A call that a transaction refuses. The transaction is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// No savepoint has that name, or it went with one before it.
+    /// No savepoint has that name, or it was removed with an earlier one.
     #[error("the transaction has no savepoint '{name}'")]
     NoSuchSavepoint {
         /// The name.
@@ -49,17 +49,17 @@ pub enum TransactionError {
     /// One of its limits is reached.
     #[error("a transaction has at most {limit} {what}")]
     TooMany {
-        /// Of what.
+        /// The kind of item that exceeds its limit.
         what: &'static str,
         /// How many there may be.
         limit: usize,
     },
-    /// What it wrote takes more memory than it may have.
+    /// The transaction's writes exceed their memory limit.
     #[error("the transaction's writes are {bytes} bytes, limit {limit} bytes (transaction-bytes)")]
     TooLarge {
-        /// What they would be.
+        /// The size that the writes would have.
         bytes: usize,
-        /// What they may be.
+        /// The limit.
         limit: usize,
     },
 }

@@ -37,7 +37,7 @@ fn written(buffer: &Buffer<u32>) -> Map {
     buffer.writes().map(|(_, key, value)| (key.clone(), value.cloned())).collect()
 }
 
-/// What the writes and undos of a buffer take, counted anew.
+/// Recounts the bytes of a buffer's writes and undo log.
 fn naive_bytes(map: &Map) -> usize {
     map.iter().map(|(key, value)| 96 + key.len() + value.as_ref().map_or(0, Bytes::len)).sum()
 }
@@ -165,6 +165,6 @@ fn a_limit_is_told_and_leaves_the_transaction_as_it_was() {
     }
     let error = buffer.delete(1, bytes(0)).unwrap_err();
     assert_eq!(error.code(), ErrorCode::MessageTooLarge);
-    // One that it has may still change.
+    // A key that the buffer already has may still change.
     buffer.delete(1, Bytes::copy_from_slice(&0usize.to_be_bytes())).unwrap();
 }

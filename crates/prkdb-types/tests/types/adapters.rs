@@ -1,4 +1,4 @@
-//! The conformance suite passes the reference, and sees each of these adapters to be wrong.
+//! The conformance suite passes the reference, and fails for each of these flawed adapters.
 
 use std::{
     future::ready,
@@ -27,25 +27,25 @@ impl Fixture for Memory {
 
 prkdb_types::conformance!(Memory::default);
 
-/// What is wrong with an adapter.
+/// The flaw of an adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flaw {
     None,
     /// A batch is applied change by change.
     SplitsBatches,
-    /// Of two changes of a key the first holds.
+    /// Of two changes of a key the first wins.
     FirstHolds,
-    /// A snapshot shows what is there when it is asked.
+    /// A snapshot shows the keys at the time of each read.
     LiveSnapshots,
     /// Scans come in the other order.
     BackwardScans,
-    /// The end of a range is taken to be in it.
+    /// The end of a range is treated as inclusive.
     InclusiveEnds,
-    /// Read sets are not looked at.
+    /// Read sets are ignored.
     IgnoresReadSets,
-    /// Ranges of a read set are not looked at.
+    /// Ranges of a read set are ignored.
     IgnoresRanges,
-    /// Keys of a read set are not looked at, only those that are written.
+    /// Keys of a read set are ignored; only written keys are checked.
     IgnoresKeys,
     /// Of keys that are written only the value is compared.
     ComparesValues,
@@ -61,19 +61,19 @@ enum Flaw {
     BackwardLog,
     /// The limit of commits is not kept to.
     IgnoresLimits,
-    /// Commits that were let go are passed over.
+    /// Trimmed commits are skipped silently.
     TrimsInSilence,
     /// Trimming takes the keys too.
     TrimsKeys,
     /// Every batch has the same revision.
     OneRevision,
-    /// It says that it is durable.
+    /// The adapter falsely claims to be durable.
     ClaimsDurability,
-    /// It does what it does not claim.
+    /// The adapter serves tiers that it does not claim.
     ClaimsLess,
     /// Whatever was written is a conflict.
     ConflictsWithAnything,
-    /// It has a key from the start.
+    /// A new store already has a key.
     StartsWithAKey,
 }
 
@@ -307,7 +307,7 @@ fn failures(flaw: Flaw) -> Vec<(&'static str, String)> {
     conformance::failures(|| Opened(flaw, Mutex::default()))
 }
 
-/// What two threads do at once is not wrong each time.
+/// A flaw that needs two threads does not show in every run.
 const TRIES: usize = 50;
 
 #[test]

@@ -46,7 +46,7 @@ fn no_flipped_bit_verifies() {
         let checked =
             Batch::parse(Bytes::from(bytes)).and_then(|batch| batch.verify_crc().map(|()| batch));
         match (bit / 8, checked) {
-            // What the server stamps lies outside of the checksum, and is seen as what it is.
+            // The checksum does not cover the fields that the server stamps, so their changes are accepted.
             (0..8, Ok(batch)) => assert_ne!(batch.base_offset(), 5),
             (12..16, Ok(batch)) => assert_ne!(batch.header().leader_epoch, 2),
             (_, Ok(_)) => panic!("bit {bit} flipped and not noticed"),

@@ -1,4 +1,4 @@
-//! What holds for record batches and partitioners, whoever wrote the bytes.
+//! Properties of record batches and partitioners, for bytes from any writer.
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
@@ -16,7 +16,7 @@ use proptest::prelude::*;
 /// Enough for every batch of these tests.
 const LIMIT: DecompressLimit = DecompressLimit::new(64 << 20);
 
-/// A record that owns what it holds, to be compared.
+/// A record that owns its fields, for comparisons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Owned {
     timestamp_ms: i64,

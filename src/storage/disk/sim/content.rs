@@ -21,7 +21,7 @@ pub(super) const SECTOR_BYTES: usize = 512;
 const SECTORS_PER_PAGE: usize = PAGE_BYTES / SECTOR_BYTES;
 const _: () = assert!(SECTORS_PER_PAGE * SECTOR_BYTES == PAGE_BYTES);
 
-/// The longest file, so that a mad position is an error and not a mad allocation.
+/// The largest file size, so that an absurd position is an error and not a huge allocation.
 pub(super) const FILE_BYTES_MAX: usize = 1 << 32;
 
 pub(super) type Page = Arc<[u8; PAGE_BYTES]>;
@@ -35,7 +35,7 @@ pub(super) struct Sector {
     pub(super) index: usize,
     /// The whole page at that moment; only this sector of it is meant.
     page: Page,
-    /// Where the file ended at least, should this sector be all that survives.
+    /// The least length of the file if only this sector survives.
     end: usize,
 }
 
@@ -56,7 +56,7 @@ impl Content {
         pages_to_bytes(self.pages.iter().flatten().count())
     }
 
-    /// Returns the bytes of the blocks it would need more to hold `len` bytes from `from`.
+    /// Returns the bytes of additional blocks that are needed to hold `len` bytes from `from`.
     pub(super) fn missing(&self, from: usize, len: usize) -> u64 {
         let range = pages_of(from, len);
         let wanted = range.len();
@@ -142,7 +142,7 @@ impl Content {
         self.extend(sector.end);
     }
 
-    /// Makes the file at least this long; what is new reads as zeros.
+    /// Makes the file at least this long; the new part reads as zeros.
     pub(super) fn extend(&mut self, len: usize) {
         if len > self.len {
             self.set_len(len);
@@ -171,7 +171,7 @@ impl Content {
         self.len = self.len.max(from + len);
     }
 
-    /// Turns one bit over; does nothing after the end.
+    /// Flips one bit; does nothing after the end.
     pub(super) fn flip(&mut self, position: usize, bit: u8) {
         if position < self.len {
             let (page, within) = split(position);

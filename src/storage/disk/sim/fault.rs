@@ -1,4 +1,4 @@
-//! Calls of a simulated disk that fail, or lie.
+//! Calls of a simulated disk that fail, or that report a false success.
 
 use rustix::io::Errno;
 
@@ -24,17 +24,17 @@ pub enum Calls {
 /// The effect of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// EIO. A write has written nothing; what a sync covered stays in doubt forever.
+    /// EIO. A write has written nothing; the data of a sync may be lost at any later power cut.
     Io,
     /// ENOSPC, as [`Failure::Io`].
     Full,
     /// EDQUOT, as [`Failure::Io`].
     Quota,
-    /// EINTR. A read or write struck once continues by itself, as the contract says.
+    /// EINTR. An interrupted read or write continues by itself, as the contract requires.
     Interrupted,
-    /// The first half is written, the rest refused with `WriteZero`. Strikes writes only.
+    /// The first half is written, the rest refused with `WriteZero`. Affects only writes.
     ShortWrite,
-    /// The call reports success and does nothing. Strikes what returns nothing.
+    /// The call reports success and does nothing. Affects only calls without a result.
     Ignored,
 }
 
@@ -50,9 +50,9 @@ pub enum Repeat {
 /// A fault to come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The calls it counts.
+    /// The calls that the fault counts.
     pub calls: Calls,
-    /// Which of them it strikes, counted from 1 at the next one.
+    /// The number of the call that fails; the next call is 1.
     pub nth: u64,
     /// Its effect.
     pub failure: Failure,
@@ -60,7 +60,7 @@ pub struct Fault {
     pub repeat: Repeat,
 }
 
-/// A call, as faults tell them apart.
+/// The kind of a call, by which faults select it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     Read,

@@ -23,12 +23,12 @@ pub enum Loss {
     Only(usize),
     /// Of the unsynced changes this one is lost, with the later ones that depend on it.
     AllBut(usize),
-    /// Each survives by the fall of a coin; the seed decides the coins and how they are weighted.
+    /// Each change survives at random; the seed determines the draws and their probability.
     Coins(u64),
 }
 
 impl Loss {
-    /// Returns every loss there is for this many unsynced changes, and one draw of coins per seed.
+    /// Returns every loss there is for this many unsynced changes, and one random loss per seed.
     pub fn every(unsynced_count: usize, seeds: Range<u64>) -> impl Iterator<Item = Self> {
         let coins = if unsynced_count == 0 { 0..0 } else { seeds };
         [Self::None, Self::All]
@@ -40,7 +40,7 @@ impl Loss {
     }
 }
 
-/// A simulated disk at one moment: what is durable, and what was not synced. A clone shares all pages.
+/// A simulated disk at one moment: its durable content and its unsynced changes. A clone shares all pages.
 #[derive(Clone, Debug)]
 pub struct Image {
     pub(super) boundary: u64,
@@ -152,7 +152,7 @@ fn survivors(pending: &[Change], loss: Loss) -> Vec<bool> {
         Loss::AllBut(index) => in_order(pending, |at| at != index),
         Loss::Coins(seed) => {
             let mut rng = SeededRng::new(seed);
-            // Fair coins alone would hardly ever leave nearly all or nearly nothing of a long list.
+            // A probability of one half would hardly ever keep nearly all or nearly nothing of a long list.
             let survivors_of_8 = match rng.next_u64() % 4 {
                 0 => 1,
                 1 => 7,

@@ -101,7 +101,7 @@ impl State {
 
     // Names.
 
-    /// Returns what a path leads to.
+    /// Returns the file or directory at a path.
     pub(super) fn find(&self, path: &Path) -> io::Result<Inode> {
         path.components().try_fold(ROOT, |at, component| match component {
             Component::RootDir | Component::CurDir => Ok(at),
@@ -263,7 +263,7 @@ impl State {
             self.content_mut(inode)?.allocate(from, fits);
             self.push(inode, FileChange::Allocate(from, fits));
         }
-        // As ext4: what there was room for stays.
+        // As in ext4, the part that fitted stays written.
         if fits < len { Err(Errno::NOSPC.into()) } else { Ok(()) }
     }
 
@@ -304,7 +304,7 @@ impl State {
         Ok(())
     }
 
-    /// Notes that a sync of the file failed: what it covered stays in doubt forever.
+    /// Notes that a sync of the file failed: no later sync makes its changes durable.
     pub(super) fn fail_sync(&mut self, inode: Inode) {
         for change in &mut self.pending {
             if let Change::File { inode: of, stuck, .. } = change
@@ -336,8 +336,8 @@ impl State {
         Ok(())
     }
 
-    /// The room of a removed file is free at once, and again when a handle to it cuts it: the
-    /// simulation counts in favour of the writer there, and never below nothing.
+    /// The room of a removed file is free at once, and again when a handle to it cuts it: the simulation counts in
+    /// favour of the writer there, and never below zero.
     fn free_room(&mut self, bytes: u64) {
         self.used = self.used.saturating_sub(bytes);
     }

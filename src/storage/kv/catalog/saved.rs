@@ -1,4 +1,4 @@
-//! The catalogue in a checkpoint: each row as the command that would make it, and the versions beside.
+//! The catalogue in a checkpoint: each row as the command that creates it, followed by the versions.
 
 use prkdb_types::{
     ShardCommand,

@@ -9,13 +9,13 @@ pub struct Effects {
     pub removed: Vec<u32>,
     /// Trimmed partitions, with their new log start.
     pub trimmed: Vec<(u32, u64)>,
-    /// Partitions that are hosted from now on or anew, and whether their age matters.
+    /// Partitions that were added or altered, and whether they have a retention.
     pub marked: Vec<(u32, bool)>,
-    /// Partitions whose older records may go from now on, where a later one has the key.
+    /// Partitions that are compacted from now on.
     pub compacted: Vec<u32>,
-    /// By segment, records that are not the latest of their key any more, where such may go.
+    /// By segment, the number of records in compacted partitions that a later record of their key has replaced.
     pub replaced: BTreeMap<u32, u64>,
-    /// By segment, tombstones that may go one day.
+    /// By segment, the number of tombstones that compaction may remove later.
     pub tombstones: BTreeMap<u32, u64>,
 }
 

@@ -79,7 +79,7 @@ impl State {
         self.indexes.get(&collection)?.tree.get(key)
     }
 
-    /// Returns whether the values of a partition last for some time unless they state another.
+    /// Returns whether a partition has a default time to live.
     pub fn has_ttl(&self, partition: u32) -> bool {
         self.catalog.partitions.get(&partition).is_some_and(|put| put.ttl_ms > 0)
     }
@@ -98,7 +98,7 @@ impl State {
         let mut expired = index.due.expired(time_ms);
         let mut found: Option<Expired> = None;
         let mut bytes = 0;
-        // Keys of other partitions are skipped: they are the next ones.
+        // Keys of other partitions are skipped: a later call returns them.
         for key in expired.by_ref().take(4 * keys_max) {
             let Some(leaf) = index.tree.get(key) else { continue };
             let partition = leaf.partition;
@@ -126,7 +126,7 @@ impl State {
         index.into_iter().flat_map(move |index| index.due.between(after_ms, to_ms))
     }
 
-    /// Returns whether some key of a collection is expired that has no tombstone yet.
+    /// Returns whether a collection has an expired key without a tombstone.
     pub fn has_expired(&self, collection: u32) -> bool {
         let index = self.indexes.get(&collection);
         let next_ms = index.and_then(|index| index.due.next_ms());
@@ -148,12 +148,12 @@ impl State {
         self.indexes.values().map(|index| index.tree.len() as u64).sum()
     }
 
-    /// Returns the keys of every collection as they are.
+    /// Returns the current keys of every collection.
     pub(crate) fn roots(&self) -> BTreeMap<u32, Root> {
         self.indexes.iter().map(|(collection, index)| (*collection, index.tree.root())).collect()
     }
 
-    /// Returns the catalogue as it is.
+    /// Returns the current catalogue.
     pub(crate) fn catalog(&self) -> &Catalog {
         &self.catalog
     }

@@ -1,7 +1,7 @@
 //! The applied state in a checkpoint.
 //!
-//! Small things are encoded under the state's lock; of each key index its root is taken, which
-//! copies nothing, and encoded beside the writer.
+//! Small parts are encoded under the state's lock. Of each key index only the root is taken, which copies nothing; it
+//! is encoded later, concurrently with the writer.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ impl Head {
 }
 
 impl State {
-    /// Returns the state as it is; `None` if nothing is applied.
+    /// Captures the current state; `None` if nothing is applied.
     pub(crate) fn save(&self) -> Option<SavedState> {
         let applied = self.applied?;
         let mut section = Vec::new();
@@ -103,7 +103,7 @@ impl State {
         })
     }
 
-    /// Returns the state that a section and the keys of each collection make; the windows come after.
+    /// Builds the state from a section and the keys of each collection. The windows are loaded afterwards.
     pub(crate) fn load(
         mut from: Take<'_>,
         mut keys: BTreeMap<u32, (Tree, Due)>,

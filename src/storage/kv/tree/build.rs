@@ -6,7 +6,7 @@ use super::{
     page::{INNER_MAX, KEY_BYTES_MAX, LEAF_MAX, Page},
 };
 
-/// Pages are not filled to the brim, or the next keys would split each of them.
+/// Pages are not filled completely, or the next insertions would split each of them.
 const LEAF_FILL: usize = LEAF_MAX - LEAF_MAX / 16;
 const INNER_FILL: usize = INNER_MAX - INNER_MAX / 16;
 
@@ -24,7 +24,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Adds a key that is greater than all before. Returns whether it is.
+    /// Adds a key that is greater than all earlier ones. Returns false if it is not.
     pub fn push(&mut self, key: &[u8], leaf: Leaf) -> bool {
         let is_greater = match (self.used.checked_sub(1), self.pages.is_empty()) {
             (Some(last), _) => self.keys.get(last).is_some_and(|last| last.as_slice() < key),

@@ -1,15 +1,15 @@
 //! Finds differences between two versions of a tree.
 //!
-//! The writer copies only what it changes, so most pages of an old root are pages of the new one
-//! too: they are skipped without looking at their keys.
+//! The writer copies only the pages that it changes, so an old and a new root share most pages. Shared pages are
+//! skipped without comparing their keys.
 
 use std::{cmp::Ordering, ops::Bound};
 
 use super::Root;
 
 impl Root {
-    /// Returns the first key between two bounds that only one of the trees has, or that has another version
-    /// in the other; `None` if there is none. Where records lie makes no difference.
+    /// Returns the first key between two bounds that only one of the trees has, or that has another version in the
+    /// other; `None` if there is none. The positions of records are not compared.
     pub fn first_difference(
         &self,
         other: &Self,

@@ -64,7 +64,7 @@ impl Iter {
         Some(leaf)
     }
 
-    /// Skips pages that come next in both, where both are between two pages.
+    /// Skips pages that both iterators share, while both are at a page boundary.
     pub(super) fn skip_shared(&mut self, other: &mut Self) {
         while self.is_between_pages() || other.is_between_pages() {
             let (Some(mine), Some(theirs)) = (self.locate(self.first), other.locate(other.first))

@@ -14,9 +14,8 @@
 //! heads are compared in full. All heads of a page are compared, one after the other: they lie in eight
 //! cache lines that are fetched at once, where each step of a binary search would wait for the one before.
 //!
-//! Heads and starts are part of the page, not vectors of their own: a lookup that comes from the
-//! page above has one address to wait for, not two. They take the room of a full page in one that
-//! is not.
+//! Heads and starts are part of the page, not vectors of their own: a lookup that comes from the page above has one
+//! address to wait for, not two. They take the same space however full the page is.
 
 #![expect(
     clippy::indexing_slicing,
@@ -73,7 +72,7 @@ impl<const SLOT: usize> Keys<SLOT> {
         let prefix = self.prefix();
         let suffix = match key.split_at_checked(self.prefix_len) {
             Some((start, suffix)) if are_equal(start, prefix) => suffix,
-            // All keys begin with the prefix, so they lie on one side of this one.
+            // All keys begin with the prefix, so all are smaller or all are greater than this one.
             _ => return Err(if key < prefix { 0 } else { self.len() }),
         };
         self.search_suffix(suffix)
@@ -82,14 +81,14 @@ impl<const SLOT: usize> Keys<SLOT> {
     /// Returns the index of a key, if it is there.
     pub(super) fn find(&self, key: &[u8]) -> Option<usize> {
         let (start, suffix) = key.split_at_checked(self.prefix_len)?;
-        // Whether it begins with the prefix is asked last: nothing waits for the answer then.
+        // Check the prefix last, so that the search does not wait for that comparison.
         let index = self.search_suffix(suffix).ok()?;
         are_equal(start, self.prefix()).then_some(index)
     }
 
     fn search_suffix(&self, suffix: &[u8]) -> Result<usize, usize> {
         let head = head_of(suffix);
-        // A sum that checks for overflow would be one comparison at a time.
+        // An addition with an overflow check would prevent vectorisation.
         let before = self.heads.iter().fold(0_u32, |count, known| {
             let is_before = u32::from(*known < head);
             count.wrapping_add(is_before)
@@ -387,8 +386,8 @@ pub(super) fn common_len(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(a, b)| a == b).count()
 }
 
-/// Compares strings without a call for each: short ones by their first and their last bytes, which overlap,
-/// so that lengths that differ from page to page are no branch that differs.
+/// Compares strings without a function call. Short ones are compared by their first and last bytes, which may overlap:
+/// this avoids a branch on the length, which varies from page to page.
 fn are_equal(one: &[u8], other: &[u8]) -> bool {
     if one.len() != other.len() {
         return false;
@@ -415,7 +414,7 @@ fn head_of(suffix: &[u8]) -> Head {
         Some(first) => head = *first,
         None => head[..suffix.len()].copy_from_slice(suffix),
     }
-    // With the first bit turned over signed numbers lie in the order of unsigned ones.
+    // With the first bit flipped, signed numbers have the order of unsigned ones.
     (u32::from_be_bytes(head) ^ 1 << 31).cast_signed()
 }
 

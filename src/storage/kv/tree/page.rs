@@ -3,7 +3,7 @@
 //! A page that a root shares is never changed: `Arc::make_mut` copies it first. Functions that change
 //! pages keep a running count of the bytes of the whole tree.
 //!
-//! They recurse by level. All leaves lie at one depth, which grows with the logarithm of the count.
+//! The functions recurse by level. All leaves are at one depth, which grows with the logarithm of the count.
 
 #![expect(
     clippy::indexing_slicing,
@@ -26,11 +26,11 @@ pub(super) const LEAF_MAX: usize = KEYS_MAX - 1;
 /// Children of an inner page, which has one separator less. It holds one more before it is split.
 pub(super) const INNER_MAX: usize = KEYS_MAX;
 
-/// Bytes of keys in a page, above which it is split if it has keys enough: long keys must not make
-/// pages that are dear to copy.
+/// Bytes of keys in a page, above which it is split if it has keys enough: long keys must not make pages that are
+/// expensive to copy.
 pub(super) const KEY_BYTES_MAX: usize = 16 * 1024;
 
-/// The two counters in front of what an `Arc` holds.
+/// The size of the two reference counts of an `Arc`.
 const ARC_COUNTERS: usize = 2 * size_of::<usize>();
 
 /// A page of either kind. A clone counts a reference.
@@ -53,7 +53,7 @@ pub(super) struct LeafPage {
 #[repr(C)]
 pub(super) struct InnerPage {
     children: Vec<Page>,
-    /// How many entries lie below each child.
+    /// The number of entries below each child.
     counts: Vec<usize>,
     /// One less than the children: child `i + 1` has the keys from separator `i` on.
     separators: Keys<0>,
@@ -85,13 +85,13 @@ impl Page {
         Self::Leaf(Arc::new(LeafPage { keys: Keys::of(keys, &slots), expiries }))
     }
 
-    /// Returns the page above others; a separator is the first key of each but the first.
+    /// Returns a parent of these pages. The separators are the first keys of all children but the first.
     pub(super) fn inner(children: Vec<Self>, separators: Keys<0>) -> Self {
         let counts = children.iter().map(Self::count).collect();
         Self::Inner(Arc::new(InnerPage { separators, children, counts }))
     }
 
-    /// Returns the child of a page that has no other, and so is not needed.
+    /// Returns the only child of an inner page, which is then not needed.
     pub(super) fn only_child(&self) -> Option<Self> {
         match self {
             Self::Inner(page) if page.children.len() == 1 => page.children.first().cloned(),
@@ -221,7 +221,7 @@ impl Page {
         *bytes += self.bytes();
     }
 
-    /// Returns whether the page is worth putting together with a neighbour.
+    /// Returns whether the page is small enough to be merged with a neighbour.
     fn is_small(&self) -> bool {
         match self {
             Self::Leaf(page) => {
@@ -231,7 +231,7 @@ impl Page {
         }
     }
 
-    /// Puts two neighbours into one page, unless it would be full soon.
+    /// Merges two neighbours, unless the result would be nearly full.
     fn merged(left: &Self, separator: &[u8], right: &Self) -> Option<Self> {
         let fits = |bytes: usize| bytes + separator.len() <= KEY_BYTES_MAX / 4 * 3;
         match (left, right) {
@@ -331,8 +331,7 @@ impl LeafPage {
     }
 }
 
-/// Returns where to split after an insertion at `index`. Keys that arrive in order leave full pages
-/// behind them.
+/// Returns where to split after an insertion at `index`. Keys that arrive in order fill each page completely.
 fn biased_middle(index: usize, count: usize) -> usize {
     if index + 1 == count {
         count / 8 * 7

@@ -77,7 +77,7 @@ impl Expiries {
         if some.iter().all(|at| *at == NEVER) { Self::default() } else { Self(clone_entries(some)) }
     }
 
-    /// Returns those of two pages with this many keys.
+    /// Returns the concatenated expiries of two pages with these numbers of keys.
     pub(super) fn concat(
         (left, left_len): (&Self, usize),
         (right, right_len): (&Self, usize),

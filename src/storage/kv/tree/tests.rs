@@ -12,7 +12,7 @@ use super::*;
 type Model = BTreeMap<Vec<u8>, Leaf>;
 
 fn leaf(version: u64) -> Leaf {
-    // Some expire, most do not: pages of both kinds are split and put together.
+    // Some expire, most do not: pages of both kinds are split and merged.
     let expires_ms = if version % 7 == 3 { version.cast_signed() } else { NEVER };
     Leaf { segment: 3, position: 7, start: 1, partition: 2, version, expires_ms }
 }
@@ -34,7 +34,7 @@ impl Random {
     }
 }
 
-/// Keys with all that makes pages hard: empty, zeros, prefixes of each other, long, far apart.
+/// Keys that are hard for pages: empty, zeros, prefixes of each other, long, far apart.
 fn awkward_key(random: &mut Random) -> Vec<u8> {
     let number = random.below(3000);
     match random.below(8) {

@@ -1,4 +1,4 @@
-//! The producers' windows in a checkpoint, the longest silent first: the order of forgetting is kept.
+//! The producers' windows in a checkpoint, the longest idle first, which preserves the order of eviction.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Segments that a checkpoint spares from being read: they must be there, and long enough, and end in the
-//! entry that the checkpoint was taken at.
+//! Checks the segments that a start skips because of a checkpoint: they must exist, be long enough, and end with the
+//! checkpoint's entry.
 
 use std::{path::Path, sync::Arc};
 

@@ -1,16 +1,16 @@
-//! Opening a log after whatever happened to it.
+//! Opens a log after a clean stop or a crash.
 //!
 //! 1. *Survey*: the files of the directory and their first pages.
 //! 2. *Chain*: from the newest segment with a valid page back to the first. A segment that another
 //!    one names and that cannot be read was synced once: corruption.
 //! 3. *Scan*: every entry in order, from the first or from after a checkpoint, to the first place b
 //!    where chain or checksum fails.
-//! 4. *After b*: all that looks like a header there. W is the highest watermark seen anywhere.
-//! 5. *Judge*: if W lies above the last entry before b, something that was synced is missing: the
-//!    log is refused and nothing is changed. Otherwise the bytes at b are a torn tail.
-//! 6. *Settle*: entries above W were perhaps never on disk. They are copied into a new segment,
-//!    synced, and only then is its page written, which cuts the old ones after W. When that is
-//!    synced too, a SYNC entry after them says so: a later recovery need not doubt the page.
+//! 4. *After b*: every valid header after b. W is the highest watermark seen anywhere.
+//! 5. *Judge*: if W is above the last entry before b, synced data is missing: the log is refused and nothing is
+//!    changed. Otherwise the bytes at b are a torn tail.
+//! 6. *Settle*: entries above W were perhaps never on disk. They are copied into a new segment, synced, and only then
+//!    is its page written, which cuts the old ones after W. When that is synced too, a SYNC entry after them records
+//!    it: a later recovery need not doubt the page.
 
 mod chain;
 mod checkpointed;
@@ -56,14 +56,14 @@ pub struct Recovery {
 /// Facts about a log from outside its segments.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Evidence<'a> {
-    /// This was synced, whatever the files say.
+    /// The LSN that is known to be synced, even if the files do not show it.
     pub(crate) synced_lsn: Lsn,
     /// Reading may begin after a checkpoint.
     pub(crate) resume: Option<&'a Resume>,
 }
 
-/// A log that was read and found sound, and not yet changed: a caller with several can judge them
-/// all before the first is settled.
+/// A log that was read and found intact, and not yet changed. A caller with several logs can check them all before it
+/// changes the first.
 #[derive(Debug)]
 pub struct JudgedLog {
     log: Log,

@@ -1,4 +1,4 @@
-//! Reads a log from its first entry to where it breaks, and looks past the break.
+//! Reads a log from its first entry to where it breaks, and searches past the break.
 
 mod entries;
 
@@ -32,7 +32,7 @@ use crate::{
 pub(super) struct Scanned {
     pub(super) segments: Arc<Segments>,
     pub(super) summary: LogSummary,
-    /// The end of what was certainly synced.
+    /// The end of the entries that were certainly synced.
     pub(super) joint: Joint,
     /// Vote and purge mark there.
     pub(super) settled_state: HardState,
@@ -171,7 +171,7 @@ impl Scan<'_> {
         self.watermark = self.watermark.max(synced_lsn);
     }
 
-    /// Takes the segments before the checkpoint's as they are.
+    /// Accepts the segments before the checkpoint's without reading them.
     fn spare(&mut self, resume: &Resume) {
         for (number, len) in &resume.sealed {
             if let Some(found) = self.survey.any(*number) {

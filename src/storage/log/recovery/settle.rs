@@ -38,15 +38,15 @@ pub(super) struct Found {
     pub(super) page_only: Option<u64>,
     /// Vote and purge mark at the watermark.
     pub(super) settled_state: HardState,
-    /// Files that a cleaning has replaced, or was about to make.
+    /// Files that a cleaning has replaced, or left unfinished.
     pub(super) replaced: Vec<PathBuf>,
 }
 
 /// Files that were prepared and never written.
 struct Unused {
-    /// Those that the log can continue in, with their sizes.
+    /// The files in which the log can continue, with their sizes.
     ready: BTreeMap<u64, u64>,
-    /// Those that it cannot.
+    /// The files in which the log cannot continue.
     spare: BTreeSet<u64>,
 }
 
@@ -61,7 +61,7 @@ impl Log {
         found: Found,
         recovery: &mut Recovery,
     ) -> Result<(), StorageError> {
-        // A SYNC says what the watermark says already; a copy would add nothing.
+        // A SYNC entry only repeats the watermark, so it needs no copy.
         let copies: Vec<Above> = found
             .above
             .into_iter()
@@ -78,13 +78,13 @@ impl Log {
                 !path.is_some_and(|path| found.replaced.contains(path))
             })
             .collect();
-        // The manifest that does not name them must be there after a power cut too.
+        // The manifest that no longer names these files must survive a power cut first.
         if !found.replaced.is_empty() {
             self.disk.sync_dir(&self.dir).map_err(StorageError::io("sync log", &self.dir))?;
         }
         for path in &found.replaced {
             self.disk.remove(path).map_err(StorageError::io("remove replaced segment", path))?;
-            // It may have none, and one that stays does no harm.
+            // The segment may have no sidecar, and a leftover one does no harm.
             let _removed = self.disk.remove(&path.with_extension("index"));
         }
         let page_only: Vec<u64> = found.page_only.into_iter().collect();
@@ -101,7 +101,7 @@ impl Log {
             }
             return self.remove_unused(survey, &unused.spare);
         }
-        // Nothing but zeros is no evidence of anything, and a disk may have no other room for a copy.
+        // A file of zeros is no evidence, and the disk may need its space for a copy.
         self.remove_unused(survey, &unused.all())?;
         // A quarantined file may hold the only evidence of the watermark: the new page has it first.
         recovery.copied_entries = copies.len() as u64;
@@ -138,7 +138,7 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the files that hold nothing but zeros, if anything.
+    /// Returns the files that are empty or contain only zeros.
     fn unused(survey: &Survey) -> Result<Unused, StorageError> {
         let mut unused = Unused { ready: BTreeMap::new(), spare: BTreeSet::new() };
         let newest =
@@ -180,7 +180,7 @@ impl Log {
         capacity: u64,
     ) -> Result<(), StorageError> {
         let Some(found) = survey.files.get(&number) else { return Ok(()) };
-        // A crash may have come before its blocks or its name were made sure of: both are, again.
+        // A crash may have come before its blocks or its name were durable, so allocate and sync again.
         match found.file.allocate(0, capacity).and_then(|()| found.file.sync_all()) {
             Ok(()) => {}
             Err(error) if is_disk_full(&error) => {
@@ -197,8 +197,8 @@ impl Log {
         Ok(())
     }
 
-    /// Copies entries into a new segment: contents, sync, name, then the page that ties them to the
-    /// log, and last a SYNC entry that vouches for both.
+    /// Copies entries into a new segment: contents, sync, name, then the page that ties them to the log, and last a
+    /// SYNC entry that confirms both as synced.
     fn copy(&mut self, copies: &[Above], state: HardState) -> Result<(), StorageError> {
         let number = self.preparation.next_number;
         let path = segment_path(&self.dir, self.log_id, number);
@@ -212,7 +212,7 @@ impl Log {
         let mut active = Active { segment, position: header_bytes, capacity };
         let mut prev_crc = self.joint.prev_crc;
         if let Err(error) = self.copy_entries(copies, &mut active, &mut prev_crc) {
-            // Without a page it is nothing; its room would be missing at the next start, and the one after.
+            // Without a page the file is useless. Remove it, or each later start would lack its space.
             let _removed = self.disk.remove(&active.segment.path);
             return Err(error);
         }
@@ -224,8 +224,8 @@ impl Log {
             .map_err(StorageError::io("write segment header", &active.segment.path))?;
         sync(&active.segment)?;
         if let Some(last) = copies.last() {
-            // Only now: a page that vouched for itself would be trusted when it was read before it
-            // was synced, and be gone after the next power cut.
+            // Write the SYNC entry only now: a page that declared itself synced would be trusted before its sync, and
+            // lost in the next power cut.
             let lsn = self.next_lsn;
             let committed = self.summary.hard_state.committed;
             let stamp = Stamp { lsn, synced_lsn: last.header.lsn, committed, prev_crc };
@@ -241,7 +241,7 @@ impl Log {
         Ok(())
     }
 
-    /// Writes the entries, syncs them, and makes sure of the name.
+    /// Writes the entries, and syncs the file and its name.
     fn copy_entries(
         &mut self,
         copies: &[Above],
@@ -305,8 +305,7 @@ impl Log {
         }
     }
 
-    /// Renames the files that are neither part of the log nor ready to be used: what cannot be read
-    /// is never deleted.
+    /// Renames the files that are neither part of the log nor ready to be used: unreadable files are never deleted.
     fn set_aside(
         &mut self,
         survey: &Survey,

@@ -1,4 +1,4 @@
-//! Reads one entry after the other, and says why there is no further one.
+//! Reads one entry after the other, and reports why there is no further one.
 
 use bytes::Bytes;
 

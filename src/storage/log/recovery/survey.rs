@@ -1,4 +1,4 @@
-//! The files of a log's directory and what their first pages say.
+//! The files of a log's directory, and the content of their header pages.
 
 use std::{
     collections::BTreeMap,
@@ -64,7 +64,7 @@ pub(super) fn survey(
     let mut survey = Survey::default();
     let names = disk.list(dir).map_err(StorageError::io("list log", dir))?;
     for name in names {
-        // Names of ours are ASCII; whatever else lies here is not touched.
+        // Our names are ASCII; other files are ignored.
         let Some(name) = name.to_str() else { continue };
         let path = dir.join(name);
         if let Some((_, number)) = quarantined_name(name) {
@@ -150,7 +150,7 @@ fn check_owner(
 }
 
 impl Survey {
-    /// Returns the files of segments that a cleaning has replaced, or was about to make.
+    /// Returns the files of segments that a cleaning has replaced, or left unfinished.
     pub(super) fn replaced(&self, resume: &Resume) -> Vec<PathBuf> {
         let named = |number: &u64| resume.checkpointed_len(*number).is_some();
         let old = self

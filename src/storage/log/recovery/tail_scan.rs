@@ -23,7 +23,7 @@ pub(super) struct TailScan {
     pub(super) watermark: Lsn,
 }
 
-/// Looks for headers from `from` on, at every place where one may start.
+/// Searches for headers from `from` on, at every position where one may start.
 ///
 /// # Errors
 /// [`StorageError::NewerFormat`] and [`StorageError::Corrupt`] for a header that verifies and is

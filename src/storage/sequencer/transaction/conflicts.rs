@@ -46,8 +46,8 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Returns whether nothing was applied or accepted since a snapshot, and no key expired: then all keys are what they
-    /// were in it.
+    /// Returns whether nothing was applied or accepted since a snapshot, and no key expired: then all keys are
+    /// unchanged.
     fn is_unchanged_since(&self, state: &State, snapshot: &ShardSnapshot) -> bool {
         let (time_ms, _) = self.seen_time(state);
         self.overlay.is_empty()
@@ -55,7 +55,7 @@ impl Sequencer {
             && state.next_expiry_ms().is_none_or(|next_ms| next_ms > time_ms)
     }
 
-    /// Of two that write a key, the first to commit wins.
+    /// Of two transactions that write a key, the first to commit wins.
     pub(super) fn check_changes(
         &self,
         state: &State,
@@ -202,7 +202,7 @@ fn conflict(
     Verdict::Answered { rests_on, answer: Answer::Refused(refusal) }
 }
 
-/// Returns as much of a key as a message holds.
+/// Returns a key, shortened to fit into a message.
 fn begin(key: &[u8]) -> impl std::fmt::Display {
     key.get(..64).unwrap_or(key).escape_ascii()
 }

@@ -1,10 +1,10 @@
 //! Which segments are cleaned next.
 
-/// A segment is worth cleaning if such a part of its records is garbage.
+/// A segment is worth cleaning if this share of its records is garbage.
 const GARBAGE_PERCENT: u64 = 40;
 /// This many full segments are cleaned at once, at most.
 const RUN_SEGMENTS_MAX: u64 = 8;
-/// And this many bytes: all of them may be left, and places in a segment have 32 bits.
+/// The most bytes that are cleaned at once: all of them may be live, and positions in a segment have 32 bits.
 const RUN_BYTES_MAX: u64 = 2 << 30;
 
 /// The figures of a segment that cleaning uses.
@@ -15,7 +15,7 @@ pub(super) struct Candidate {
     pub(super) garbage: u64,
     pub(super) records: u64,
     pub(super) garbage_bytes: u64,
-    /// It holds records that were replaced or cut.
+    /// The segment has records that were replaced or trimmed.
     pub(super) has_superseded: bool,
     /// Its live records could not be copied.
     pub(super) is_unreadable: bool,
@@ -32,9 +32,8 @@ impl Candidate {
     }
 }
 
-/// Chooses neighbours that are worth cleaning, so that what is left of them fits into one segment, and no more
-/// are read at once than a stop may wait for: the one with the most garbage records, and those beside it that
-/// are worth it too or small.
+/// Chooses the segment with the most garbage records, and its neighbours that are also worth cleaning or small. Their
+/// live records must fit into one segment, and their total size is limited, since a stop waits for the cleaning.
 pub(super) fn choose(candidates: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
     let (best, _) = candidates
         .iter()
@@ -101,7 +100,7 @@ mod tests {
         assert_eq!(choose(&damaged, 1000), Some(vec![4]));
         assert_eq!(choose(&[], 1), None);
         assert_eq!(choose(&[candidate(9, 0, 0)], 1), Some(vec![9]), "it holds nothing");
-        // As if all were of one size little would be left; but all may be.
+        // If all records had the same size, little would be left; but the live ones may be the large ones.
         let (bytes, garbage_bytes) = (1 << 30, (1 << 30) / 100 * 99);
         let large = |number| Candidate { bytes, garbage_bytes, ..candidate(number, 100, 99) };
         let large: Vec<Candidate> = (1..=8).map(large).collect();

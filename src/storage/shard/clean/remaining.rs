@@ -27,7 +27,7 @@ pub(super) struct CleaningView {
     /// Collections with a key index.
     indexed: BTreeSet<u32>,
     partitions: BTreeMap<u32, Hosted>,
-    /// A tombstone that was appended at this time or before may go; none may for `None`.
+    /// Tombstones that were appended at this time or before may be removed; none for `None`.
     tombstones_before_ms: Option<i64>,
 }
 
@@ -38,11 +38,11 @@ struct Hosted {
     is_compacted: bool,
 }
 
-/// Where in some segments the latest records of keys are, in order.
+/// The positions of the keys' latest records in some segments, in order.
 #[derive(Debug)]
 pub(super) struct Latest(Vec<RecordPlace>);
 
-/// Looks them up. Asked in the order of the log, as it nearly always is, it answers without searching.
+/// Looks up positions. It needs no search if they are asked for in the order of the log, as they nearly always are.
 #[derive(Debug)]
 pub(super) struct LatestReader<'a> {
     places: &'a [RecordPlace],
@@ -77,7 +77,7 @@ impl LatestReader<'_> {
 pub(super) struct Remaining {
     /// `None`: nothing.
     pub(super) entry: Option<Entry>,
-    /// Tombstones among it that will go one day.
+    /// The number of kept tombstones that a later cleaning may remove.
     pub(super) tombstones: u64,
 }
 
@@ -113,17 +113,16 @@ impl CleaningView {
         (view, roots)
     }
 
-    /// Returns the collection of a partition that has a key index, and whether its records may go.
+    /// Returns the collection of a partition that has a key index, and whether it is compacted.
     pub(super) fn keyed(&self, partition: u32) -> Option<(u32, bool)> {
         let hosted = self.partitions.get(&partition)?;
         let is_indexed = self.indexed.contains(&hosted.collection);
         is_indexed.then_some((hosted.collection, hosted.is_compacted))
     }
 
-    /// Returns the positions of the keys' latest records in some segments, which compaction must
-    /// keep. One pass over the indexes is cheaper than to look up each record that was replaced,
-    /// and the roots are held no longer than that: as long as they are, apply copies what it
-    /// changes.
+    /// Returns the positions of the keys' latest records in some segments, which compaction must keep. One pass over
+    /// the indexes is cheaper than to look up each record that was replaced, and the roots are held no longer than
+    /// that: while they are held, apply copies each page that it changes.
     pub(super) fn latest_in(&self, roots: BTreeMap<u32, Root>, segments: &[u64]) -> Latest {
         let compacted = self.partitions.values().filter(|hosted| hosted.is_compacted);
         let collections: BTreeSet<u32> = compacted.map(|hosted| hosted.collection).collect();
@@ -143,7 +142,7 @@ impl CleaningView {
         Latest(places)
     }
 
-    /// Returns the live part of an entry that lies at a place.
+    /// Returns the live part of the entry at a position.
     pub(super) fn left_of(
         &self,
         entry: &Entry,

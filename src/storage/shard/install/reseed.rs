@@ -30,9 +30,9 @@ pub(super) struct Source {
     pub(super) number: u64,
     /// Its number as a history segment.
     pub(super) new: u64,
-    /// How many bytes of it count.
+    /// The segment's number of used bytes.
     pub(super) len: u64,
-    /// Where the entries lie that count; all do in a history segment.
+    /// The stretches of its live entries; in a history segment all entries are live.
     live: Option<Vec<Stretch>>,
     /// The id for filler entries before the first live one.
     first: LogId,
@@ -41,7 +41,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    /// Examines a segment that a manifest names; `None` for one that holds nothing that counts.
+    /// Examines a segment that a manifest names; `None` for one without live entries.
     pub(super) fn open(
         (file, path): (Arc<dyn DiskFile>, &Path),
         (number, len): (u64, u64),
@@ -84,7 +84,7 @@ impl Source {
         Ok(Some(Self { segment, number, new: new(), len, live, first, last }))
     }
 
-    /// Writes it, synced, and returns it with where its frames are.
+    /// Writes and syncs the segment, and returns it with the positions of its frames.
     pub(super) fn write(
         self,
         home: &Home,

@@ -1,4 +1,4 @@
-//! The index of streams of another replica, whose segments go under other numbers here.
+//! The index of streams of another replica, whose segments get other numbers here.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use super::{
 use crate::checkpoint::{Renumber, codec::Malformed};
 
 impl StreamIndex {
-    /// Gives the segments their new numbers. Those without one must have nothing of a partition.
+    /// Gives the segments their new numbers. A segment without a new number must contain no partition.
     pub(crate) fn renumber(&mut self, renumber: &Renumber) -> Result<(), Malformed> {
         let new = |number: u64| renumber.get(number).ok_or(Malformed);
         for partition in self.partitions.values_mut() {

@@ -1,6 +1,5 @@
-//! The index of streams in a checkpoint: bounds, which segments a partition is in, and the tracks of the
-//! segment that apply is in. Those of the segments before lie in their sidecars; one that is not there
-//! is made again from its segment.
+//! The index of streams in a checkpoint: bounds, which segments a partition is in, and the tracks of the segment that
+//! apply is in. Those of the segments before are in their sidecars; a missing sidecar is rebuilt from its segment.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -58,8 +57,7 @@ impl StreamIndex {
         to
     }
 
-    /// Returns the index that a section makes, with the sidecars that are there; and the segments whose
-    /// tracks are missing.
+    /// Builds the index from a section and the existing sidecars. Also returns the segments whose tracks are missing.
     pub(crate) fn load(
         mut from: Take<'_>,
         disk: Arc<dyn Disk>,
@@ -122,7 +120,7 @@ impl StreamIndex {
         finished
     }
 
-    /// Makes the tracks of a finished segment again, from its entries and where they lie.
+    /// Rebuilds the tracks of a finished segment from its entries and their positions.
     pub(crate) fn restore<'a>(
         &mut self,
         segment: u64,

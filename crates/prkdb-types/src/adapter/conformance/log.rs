@@ -32,7 +32,7 @@ pub(super) fn commits(fixture: &dyn Fixture) -> Result<(), Failure> {
     }
     let revisions = ten(&*adapter)?;
     if adapter.info().tiers.txn {
-        // What conflicts leaves no commit.
+        // A batch that conflicts leaves no commit.
         let before = snapshot(&*adapter)?;
         apply(&*adapter, WriteBatch::new().put("x", "1"))?;
         let read_set = ReadSet { revision: before.revision(), ..ReadSet::default() };
@@ -96,7 +96,7 @@ pub(super) fn trims(fixture: &dyn Fixture) -> Result<(), Failure> {
     let left = read(&*adapter, sixth, EVERYTHING)?;
     demand(left.len() == 5, || format!("{} commits are left from the sixth on", left.len()))?;
     match adapter.log(1, EVERYTHING) {
-        // All or some may have gone, and none may be passed over.
+        // The trim may have removed some or all commits, but the read must not skip any silently.
         Ok(all) => demand(all.len() == 10, || "commits are gone without a word".to_owned()),
         Err(AdapterError::Compacted { oldest }) => demand(oldest <= sixth, || {
             format!("the log begins at {oldest}, trimmed before {sixth}")

@@ -1,4 +1,4 @@
-//! Batches that rest on what was read.
+//! Batches with a read set.
 
 use std::{ops::Bound, thread};
 
@@ -42,7 +42,7 @@ fn opened(
 
 pub(super) fn holds(fixture: &dyn Fixture) -> Result<(), Failure> {
     let Some((adapter, _)) = opened(fixture)? else { return Ok(()) };
-    // The snapshot is held while others write beside what it read.
+    // The snapshot is held while other batches write keys that it did not read.
     let before = snapshot(&*adapter)?;
     let revision = before.revision();
     apply(&*adapter, WriteBatch::new().put("x", "2").delete("e"))?;
@@ -63,7 +63,7 @@ fn conflicts(
     }
 }
 
-/// What others do, what was read, what is written.
+/// Each case has the concurrent writes, the read set, and the batch's writes.
 type Case = (fn(WriteBatch) -> WriteBatch, fn(u64) -> ReadSet, &'static str, &'static str);
 
 fn each(fixture: &dyn Fixture, cases: &[Case]) -> Result<(), Failure> {

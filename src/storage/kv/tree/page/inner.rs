@@ -81,7 +81,7 @@ impl InnerPage {
         }
     }
 
-    /// Puts child `left` and the one after it together, if there is one and they fit into a page.
+    /// Merges child `left` with the next one, if there is one and both fit into a page.
     pub(super) fn merge(&mut self, left: usize, bytes: &mut usize) -> bool {
         let Some([one, other]) = self.children.get(left..left + 2) else { return false };
         let separator = self.separators.key(left);

@@ -1,7 +1,7 @@
 //! A log that was cleaned: its manifest lists the segments before the checkpoint.
 //!
-//! The segments there are those of the log and of history, in the order of the log, with holes where
-//! segments were replaced. Each is read by itself, whole; what they add up to is in the checkpoint.
+//! The list has ordinary and history segments, in the order of the log, with holes where segments were replaced. Each
+//! is read by itself, whole; the resulting state is in the checkpoint.
 
 use super::{
     super::{

@@ -1,9 +1,8 @@
-//! Ends a log after an entry, in a copy or where it lies.
+//! Truncates a log after an entry, in a copy or in place.
 //!
-//! Nothing is removed: what is cut off is kept under a name that is not the log's. Where the log lies,
-//! the files go in an order that leaves it refused, and not shorter than asked for, if the work is
-//! interrupted: first the shortened segment takes the place of the whole one, then the later segments
-//! go, the newest first.
+//! Nothing is deleted: the removed parts are kept under other names. In place, the files change in an order that makes
+//! a start refuse an interrupted truncation, and never leaves the log shorter than requested: first the shortened
+//! segment replaces the whole one, then the later segments are set aside, the newest first.
 
 use std::{
     ffi::OsString,
@@ -47,12 +46,12 @@ impl CutPlan {
             !matches!(segment.state, SegmentState::Prepared | SegmentState::Quarantined)
         };
         let later = report.segments.iter().filter(is_written).map(|segment| segment.number);
-        // Numbers of history are above all others, and its place is before the checkpoint.
+        // History segments have the highest numbers, but come before the checkpoint.
         let goes = |number: &u64| *number > last && !is_history(*number);
         Self { keep, aside: later.filter(goes).collect() }
     }
 
-    /// Returns whether a cut would lose what only the checkpoint of a cleaned log knows: it must not be made.
+    /// Returns whether a cut would lose state that only the checkpoint of a cleaned log has. Such a cut is not allowed.
     pub fn loses_history(&self, report: &LogReport) -> bool {
         let is_behind = match (self.keep, report.resume) {
             (Some(keep), Some(resume)) => !is_history(keep.0) && keep >= resume,
@@ -72,13 +71,13 @@ impl CutPlan {
         }
     }
 
-    /// Returns whether a segment will be the last one and shorter than it says.
+    /// Returns whether a segment will be the last one and shorter than its header page states.
     fn is_shortened(&self, segment: &SegmentReport) -> bool {
         let kept = self.keep.filter(|(number, _)| *number == segment.number);
         kept.is_some_and(|(_, len)| len < segment.file_bytes.max(segment.prepared_bytes))
     }
 
-    /// Returns the files that change or go, with what is kept of each.
+    /// Returns the files that are shortened or set aside, each with the length that is kept.
     pub fn changes<'a>(
         &'a self,
         report: &'a LogReport,
@@ -95,7 +94,7 @@ impl CutPlan {
     }
 }
 
-/// Ends the log in `dir`, which nobody may use meanwhile; returns the files that were set aside.
+/// Truncates the log in `dir`, which no other process may use meanwhile; returns the files that were set aside.
 ///
 /// # Errors
 /// [`StorageError::Io`]; the same call continues where it was interrupted.
@@ -107,7 +106,7 @@ pub fn cut_in_place(
     now_ms: i64,
 ) -> Result<Vec<PathBuf>, StorageError> {
     let mut aside = Vec::new();
-    // It may say more than the log will have; without it the whole log is read, where that is whole.
+    // The manifest may refer to entries that are cut off. Without it, a start reads the whole log, if that is complete.
     let manifest = dir.join(MANIFEST);
     if !report.was_cleaned
         && disk.exists(&manifest).map_err(StorageError::io("look for", &manifest))?
@@ -146,11 +145,11 @@ pub fn cut_in_place(
     Ok(aside)
 }
 
-/// Copies the log of a report from `dir` into `to`, an empty directory; with a plan, ended as it says.
-/// The checkpoint goes along where the log was cleaned, and is not needed elsewhere.
+/// Copies the log of a report from `dir` into `to`, an empty directory; with a plan, the copy is truncated accordingly.
+/// The checkpoint is copied only if the log was cleaned.
 ///
-/// A segment that is not copied keeps its number: an empty file stands for it under the name of one
-/// set aside, so that no later segment gets a name that the original has too.
+/// A segment that is not copied keeps its number: an empty file with the name of a quarantined segment reserves it, so
+/// that no later segment gets a name that the original has too.
 ///
 /// # Errors
 /// [`StorageError::Io`].
@@ -214,8 +213,8 @@ fn state_length(
     }
 }
 
-/// Copies the first bytes of a file beside it, under a name that is not the log's; what an interrupted
-/// call left under that name is taken away first.
+/// Copies the first bytes of a file beside it, under a name that is not the log's; first removes the leftover of an
+/// interrupted call.
 fn copy_beside(
     disk: &dyn Disk,
     path: &Path,

@@ -21,7 +21,7 @@ use crate::{
     log::{Damaged, EndsWith, header::Seed, read_for_damage, segments::Segment},
 };
 
-/// Returns what is damaged in the log in `dir`, each place with its file.
+/// Returns the damaged places of the log in `dir`, each with its file.
 ///
 /// # Errors
 /// As [`inspect`](super::inspect).
@@ -62,7 +62,7 @@ pub fn damaged(
     Ok(all)
 }
 
-/// Returns where a later segment cuts one off.
+/// Returns the position at which a later segment truncates this one.
 fn cut_by(survey: &Survey, number: u64) -> Option<(u64, EndsWith)> {
     let mut later = survey.files.values().filter_map(Found::header);
     let next = later.find(|header| header.predecessor == number && header.cut_lsn > 0)?;

@@ -1,4 +1,4 @@
-//! Looks for entries after the place where a log breaks: each is trusted by its own checksums.
+//! Searches for entries after the place where a log breaks: each is trusted by its own checksums.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ struct Found {
 }
 
 impl Search {
-    /// Looks through a file from `from` on for entries with an LSN above `after`.
+    /// Searches a file from `from` on for entries with an LSN above `after`.
     ///
     /// # Errors
     /// [`StorageError::Io`].
@@ -63,13 +63,13 @@ impl Search {
         }
     }
 
-    /// Takes the entry that starts here, if one does; returns how far the next may be.
+    /// Counts the entry that starts here, if there is one; returns the distance to the next possible entry.
     fn take(&mut self, segment: &Segment, position: u64, head: &[u8], after: Lsn) -> u64 {
         let Ok(head) = <&[u8; ENTRY_HEADER_BYTES]>::try_from(head) else { return ENTRY_ALIGNMENT };
         let Ok((header, _)) = EntryHeader::decode(head, &segment.seed) else {
             return ENTRY_ALIGNMENT;
         };
-        // A header that verifies and a body that does not: the next entry is looked for inside.
+        // The header is valid and the body is not, so search for the next entry inside the body.
         let Ok((_, item)) = segment.read_entry(position, Check::Full) else {
             return ENTRY_ALIGNMENT;
         };
@@ -81,7 +81,7 @@ impl Search {
         header.total_bytes()
     }
 
-    /// Adds up what was found; `committed` is the highest index that is stated anywhere.
+    /// Sums up the entries found; `committed` is the highest index that is stated anywhere.
     pub(super) fn sum(&self, committed: Option<u64>) -> Following {
         let is_committed =
             |found: &&Found| found.index.is_some_and(|index| Some(index) <= committed);

@@ -33,9 +33,9 @@ pub enum Depth {
 pub struct Visited<'a> {
     /// The number of its segment.
     pub segment: u64,
-    /// Where it starts there.
+    /// The entry's position in the segment.
     pub position: u64,
-    /// Where it ends.
+    /// The position after the entry.
     pub end: u64,
     /// Its header.
     pub header: &'a EntryHeader,
@@ -52,9 +52,9 @@ pub enum SegmentState {
     Active,
     /// Prepared and not yet written.
     Prepared,
-    /// It has bytes and no page that verifies.
+    /// The file has content, but no valid header page.
     Unreadable,
-    /// It has a page and no later segment leads to it.
+    /// The file has a header page, but no later segment refers to it.
     Apart,
     /// Recovery or a repair set it aside: it is not part of the log.
     Quarantined,
@@ -84,9 +84,9 @@ pub struct SegmentReport {
     pub state: SegmentState,
     /// The length of the file.
     pub file_bytes: u64,
-    /// How long it was prepared; 0 = it does not say.
+    /// The length to which the file was prepared; 0 if its page does not state it.
     pub prepared_bytes: u64,
-    /// Where its last entry ends; 0 if none was looked for.
+    /// The end of its last entry; 0 if the file was not searched.
     pub end: u64,
     /// Entries of all kinds.
     pub entries: u64,
@@ -100,7 +100,7 @@ pub struct SegmentReport {
     pub first_time_ms: Option<i64>,
     /// When the last one was.
     pub last_time_ms: Option<i64>,
-    /// Whether it was read to its end, as far as the log goes in it.
+    /// Whether all of the file's entries that belong to the log were read.
     pub is_read: bool,
 }
 
@@ -119,7 +119,7 @@ pub enum Problem {
     Short,
     /// The file is not there.
     Missing,
-    /// A batch does not hold the records that it says.
+    /// A batch does not contain the records that its header states.
     Records,
 }
 
@@ -161,7 +161,7 @@ pub struct Following {
     pub entries: u64,
     /// Records in them.
     pub records: u64,
-    /// Those of the records that the log says are committed.
+    /// How many of these records are committed according to the log.
     pub committed_records: u64,
     /// The largest index of the replicated ones.
     pub last_index: Option<u64>,
@@ -174,7 +174,7 @@ pub struct Torn {
     pub path: PathBuf,
     /// Where they start.
     pub position: u64,
-    /// How many, up to the last that is not zero.
+    /// Their number, up to the last byte that is not zero.
     pub bytes: u64,
     /// Entries among them, by their headers.
     pub entries: u64,
@@ -195,12 +195,12 @@ pub struct LogReport {
     pub last: Option<LogId>,
     /// The purge mark: nothing at or below it can be cut off.
     pub purged: Option<u64>,
-    /// Whether parts of it were taken out: only its checkpoint says what those added up to.
+    /// Whether the log was cleaned: only its checkpoint has the state of the removed parts.
     pub was_cleaned: bool,
-    /// Of a log that was cleaned, where the checkpoint ends: segment, and byte in it. `None` if the
-    /// checkpoint is of no use.
+    /// Of a log that was cleaned, where the checkpoint ends: segment, and byte in it. `None` if the checkpoint is
+    /// unusable.
     pub resume: Option<(u64, u64)>,
-    /// The highest index that the log says is committed.
+    /// The highest committed index that the log states.
     pub committed: Option<u64>,
     /// Where reading ended: segment, and byte in it. `None` if nothing was read.
     pub end: Option<(u64, u64)>,

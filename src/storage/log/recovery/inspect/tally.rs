@@ -43,7 +43,7 @@ impl Tally {
         }
     }
 
-    /// Writes it into the report of its segment.
+    /// Writes the counts into the report of their segment.
     pub(super) fn fill(&self, report: &mut SegmentReport) {
         report.end = self.end;
         report.entries = self.entries;
@@ -90,8 +90,8 @@ pub fn records(item: &Item) -> u64 {
     }
 }
 
-/// Reads every record of an entry; returns the frame that does not hold what it says, and why. In history a
-/// frame may hold fewer records than it has offsets.
+/// Reads every record of an entry; returns the frame whose records contradict its header, and why. In a history segment
+/// a frame may hold fewer records than it has offsets.
 pub(super) fn wrong_records(entry: &Entry, is_history: bool) -> Option<(usize, String)> {
     let Payload::Normal(write) = &entry.payload else { return None };
     for (number, frame) in write.frames.iter().enumerate() {
@@ -102,7 +102,7 @@ pub(super) fn wrong_records(entry: &Entry, is_history: bool) -> Option<(usize, S
             let found = format!("{has} records at {offsets} offsets where the frame says {says}");
             return Some((number, found));
         }
-        // The base offset of a void entry was never given.
+        // A void entry was never assigned a base offset.
         if !entry.is_void && frame.batch.base_offset() != frame.base_offset {
             let (says, has) = (frame.base_offset, frame.batch.base_offset());
             return Some((number, format!("base offset {has} where the frame says {says}")));

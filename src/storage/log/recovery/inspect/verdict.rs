@@ -76,7 +76,7 @@ pub fn inspect(
     Ok(report)
 }
 
-/// Returns whether a log was cleaned, and where it continues then; nothing if its checkpoint is of no use.
+/// Returns whether a log was cleaned, and if so where reading continues; nothing if its checkpoint is unusable.
 fn cleaned(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -111,7 +111,7 @@ pub fn verify(
     if report.damage.is_some() {
         return Ok(report);
     }
-    // No number is drawn but for a log that is begun, which is then forgotten.
+    // A random number is drawn only for a new log, which is discarded here.
     let mut rng = SeededRng::new(0);
     let options = ShardOptions {
         shard: owner.shard,
@@ -162,7 +162,7 @@ impl Walk<'_> {
         let mut torn = Vec::new();
         for (number, found) in &self.survey.files {
             if self.resume.is_some_and(|(first, _)| *number < first) {
-                // It lies before the checkpoint, which is above all that it can tell.
+                // The segment is before the checkpoint, whose watermark is higher than any in it.
                 continue;
             }
             let (from, is_tail) = match (&self.broken, self.end_in(*number)) {
@@ -211,7 +211,7 @@ impl Walk<'_> {
         self.committed = self.committed.max(search.committed);
         let following = search.sum(self.committed);
         let next_index = self.summary.last().map_or(0, |last| last.index + 1);
-        // A break in the last segment that is left of a broken chain is what its successor cut off.
+        // In a broken chain, a break in the last remaining segment is only the place where its successor cut it off.
         let last = self.last_read();
         let is_cut_off = |broken: &Break| chain_error.is_some() && broken.segment.number == last;
         let broken = self.broken.take().filter(|broken| !is_cut_off(broken));

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Sees each entry; `Break` ends the walk, and the report is then of no use.
+/// Sees each entry; `Break` ends the walk, and leaves the report incomplete.
 pub(super) type Visit<'a> = dyn FnMut(&Visited<'_>) -> ControlFlow<()> + 'a;
 
 pub(super) const PAGE_END: u64 = SEGMENT_HEADER_BYTES as u64;
@@ -207,7 +207,7 @@ impl<'a> Walk<'a> {
         self.broken = Some(Break { segment, position, problem, header, error });
     }
 
-    /// Takes an entry whose checksums hold; false if it breaks the log all the same.
+    /// Adds an entry with valid checksums; returns false if it breaks the log nevertheless.
     fn take(
         &mut self,
         segment: &Arc<Segment>,

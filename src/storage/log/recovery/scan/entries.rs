@@ -56,7 +56,7 @@ impl Scan<'_> {
         if self.end.segment == number { self.end.position } else { SEGMENT_HEADER_BYTES as u64 }
     }
 
-    /// A segment's page repeats the hard state; entries after it say the same or more.
+    /// A segment's page repeats the hard state; the entries after it have the same or a newer state.
     fn adopt_hard_state(&mut self, stated: &HardState) {
         let own = &mut self.summary.hard_state;
         let rank = |vote: Option<Vote>| vote.map(|vote| (vote.term, vote.is_committed));
@@ -119,7 +119,7 @@ impl Scan<'_> {
                     return Err(segment.header_fault(position, fault));
                 }
                 Err(_) if is_continued => return Ok(None),
-                // The end of the newest segment: nothing is there, so nothing broke.
+                // The newest segment ends here, which is no break.
                 Err(Stop::Zero) if next.is_none() => return Ok(None),
                 Err(stop) => {
                     let is_cut = matches!(stop, Stop::End);
