@@ -16,7 +16,7 @@ use super::exit;
 pub enum Outcome {
     /// It was not applied, and never will be.
     NotApplied,
-    /// It may or may not be applied.
+    /// The write may or may not be applied.
     Unknown,
     /// It was applied; a later step failed.
     Applied,

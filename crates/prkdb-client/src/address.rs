@@ -1,7 +1,7 @@
-//! Addresses of servers as people write them.
+//! Parses the addresses of servers.
 //!
-//! Owns the parsing of `host`, `host:port`, `[v6]:port` and `http://…`, and says which part is wrong.
-//! Resolves no names and opens no connections.
+//! Owns the parsing of `host`, `host:port`, `[v6]:port` and `http://…`, and reports which part is wrong. Resolves no
+//! names and opens no connections.
 
 use std::{
     cmp::Ordering,
@@ -94,7 +94,7 @@ impl Endpoint {
         Self { credentials, ..self }
     }
 
-    /// Returns what encrypts connections to the server; `None` if they are plain.
+    /// Returns the TLS connector for the server; `None` if connections are unencrypted.
     pub(crate) fn connector(&self) -> Option<&Connector> {
         let is_plain = self.scheme == Some(Scheme::Http) && self.is_loopback();
         self.credentials().filter(|_| !is_plain).map(Credentials::connector)
@@ -173,7 +173,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Separates host and port; the host comes back checked and without brackets.
+/// Separates host and port; the host is returned checked and without brackets.
 fn split_port(authority: &str) -> Result<(&str, Option<&str>), String> {
     if let Some(rest) = authority.strip_prefix('[') {
         let (host, after) =

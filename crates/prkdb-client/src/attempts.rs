@@ -1,8 +1,8 @@
-//! How often, how soon and where an operation is tried again, and what its last failure means.
+//! The retries of an operation: how often, how soon and where, and which error the last failure becomes.
 //!
-//! Owns the deadline, the retries and the follows of one operation, and remembers whether an earlier
-//! attempt may have been applied: from then on only a decision of the server about this very write ends
-//! the doubt. Sends nothing itself.
+//! Owns the deadline, the retries and the redirects of one operation, and remembers whether an earlier attempt may have
+//! been applied: from then on only a decision of the server about this very write settles the outcome. Sends nothing
+//! itself.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
     error::{Attempt, ClientError, Outcome, Refusal},
 };
 
-/// How often an answer that names another leader is followed.
+/// The maximum number of redirects to another leader.
 const FOLLOWS_MAX: u32 = 3;
 /// The first pause between attempts; each later one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The longest pause while a cluster elects a leader.
 const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// An operation without a deadline waits so long for a leader.
+/// An operation without a deadline waits this long for a leader.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// How often a transaction that conflicts is run.
@@ -47,7 +47,7 @@ impl Default for Pauses {
 }
 
 impl Pauses {
-    /// Waits before the next run; returns the conflict where there is none.
+    /// Waits before the next run; returns the conflict if no run is left.
     pub(crate) async fn rest(&mut self, conflict: ClientError) -> Result<(), ClientError> {
         if self.left == 0 {
             return Err(conflict);
@@ -59,14 +59,14 @@ impl Pauses {
     }
 }
 
-/// What an operation does to the store.
+/// The effect of an operation on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// Reads, or can be repeated without a trace.
+    /// A read, or another operation that a repeat does not affect.
     None,
-    /// Writes, and sent again changes nothing more: under a producer and sequence, or by its nature.
+    /// A write that is applied only once if it is repeated: it has a producer and sequence, or is idempotent.
     Repeatable,
-    /// Changes something and nothing tells a repeat from a second change.
+    /// A write whose repeat the server cannot distinguish from a second write.
     Once,
 }
 
@@ -81,16 +81,16 @@ pub(crate) enum Fault {
     Unsent { address: String, status: Arc<Status> },
     /// There was no connection.
     Unreachable(Vec<Attempt>),
-    /// There was no connection to the server that leads; others are known.
+    /// The leader could not be reached, and other servers are known.
     LeaderGone(Attempt),
-    /// The deadline passed; `sent` tells whether the request was under way.
+    /// The deadline passed; `sent` is whether the request had been sent.
     Expired { sent: bool },
-    /// Something that trying again cannot mend.
+    /// An error that a retry cannot fix.
     Final(ClientError),
 }
 
 impl Fault {
-    /// Sorts the status of a call: a server's decision, or a connection that broke.
+    /// Classifies the status of a call: a server's decision, or a broken connection.
     pub(crate) fn of_status(address: &str, status: Status) -> Self {
         if detail::is_transport(&status) {
             Self::Broken { address: address.to_owned(), status: Arc::new(status) }
@@ -122,21 +122,22 @@ pub(crate) enum Next {
 pub(crate) struct Attempts {
     operation: &'static str,
     effect: Effect,
-    /// For the message: how long the whole may take.
+    /// The time limit of the whole operation, for the error message.
     timeout: Duration,
     deadline: Option<Instant>,
     retries_left: u32,
-    /// How long it waits for a server that takes the operation, however many attempts that needs; `None` = it does not.
+    /// How long the operation waits for a server that accepts it, however many attempts that needs; `None` = it does
+    /// not wait.
     patience: Option<Duration>,
     /// Since when there is none.
     away_since: Option<Instant>,
-    /// Other servers may do what one of them cannot.
+    /// The cluster has other servers, which may take over.
     has_others: bool,
     follows: u32,
     pause: Duration,
     /// An attempt was sent whose outcome is not known.
     in_doubt: bool,
-    /// The error of the last attempt, if it reached no server that serves.
+    /// The error of the last attempt, if it reached no working server.
     not_reached: Option<Box<ClientError>>,
 }
 
@@ -148,7 +149,7 @@ impl Attempts {
         retries: u32,
     ) -> Self {
         let timeout = deadline.map_or(Duration::ZERO, |at| at.duration_since(Instant::now()));
-        // Told in whole milliseconds: the few microseconds since the caller set it are no news.
+        // Round to whole milliseconds: the microseconds since the caller set the deadline do not matter.
         let millis = timeout.as_micros().div_ceil(1_000);
         let timeout = Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
         Self {
@@ -168,7 +169,7 @@ impl Attempts {
         }
     }
 
-    /// Says whether the cluster has several nodes: then one that is gone or starting is a pause, not an error.
+    /// Sets whether the cluster has several nodes: then a node that is down or starting causes a pause, not an error.
     pub(crate) fn among_several(mut self, has_others: bool) -> Self {
         self.has_others = has_others;
         self
@@ -179,7 +180,7 @@ impl Attempts {
         self.in_doubt
     }
 
-    /// Gives what is tried next its own time.
+    /// Restarts the time limit for the next attempts.
     pub(crate) fn set_deadline(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline;
     }
@@ -189,7 +190,7 @@ impl Attempts {
         self.deadline.map(|at| at.duration_since(Instant::now()))
     }
 
-    /// Makes the request of a call that ends with the deadline on the server too.
+    /// Builds a request that passes the deadline on to the server.
     pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         if let Some(remaining) = self.remaining() {
@@ -198,12 +199,12 @@ impl Attempts {
         request
     }
 
-    /// Makes the error of a write about which nothing more can be learnt.
+    /// Builds the error of a write whose outcome stays unknown.
     pub(crate) fn unknown(&self, reason: String) -> ClientError {
         ClientError::UnknownOutcome { operation: self.operation, reason }
     }
 
-    /// Waits for `work` until the deadline. `sent` tells whether the request is under way meanwhile.
+    /// Waits for `work` until the deadline. `sent` is whether the request has been sent.
     pub(crate) async fn within<T>(
         &self,
         sent: bool,
@@ -234,7 +235,7 @@ impl Attempts {
         }
     }
 
-    /// Decides what follows on a fault, and waits before another attempt.
+    /// Decides whether to retry after a fault, and waits before the next attempt.
     pub(crate) async fn next(&mut self, fault: Fault) -> Result<Next, ClientError> {
         let (is_away, is_unreachable) = (self.is_away(&fault), is_unreachable(&fault));
         let not_reached = self.not_reached.take();
@@ -242,7 +243,7 @@ impl Attempts {
             Fault::Final(error) => return Err(error),
             Fault::Expired { sent } => {
                 self.in_doubt |= sent && self.effect != Effect::None;
-                // An attempt that begins just before the deadline has no time to learn the reason again.
+                // An attempt that begins just before the deadline has no time to find the reason again.
                 let reason = not_reached.filter(|_| !sent);
                 return Err(reason.map_or_else(|| self.expired(), |error| *error));
             }
@@ -283,7 +284,7 @@ impl Attempts {
                     self.not_reached = is_unreachable.then(|| Box::new(last));
                     Ok(Next::Again)
                 }
-                // That nobody could be reached, or serves yet, says more than that the time is over.
+                // "Unreachable" or "not ready" helps the caller more than "timed out".
                 Err(_) if is_unreachable => Err(last),
                 Err(expired) => Err(expired),
             };
@@ -298,7 +299,7 @@ impl Attempts {
         Ok(Next::Again)
     }
 
-    /// Returns whether a server that is away is still waited for.
+    /// Returns whether the operation still waits for an unavailable server.
     fn is_patient(&mut self) -> bool {
         let Some(patience) = self.patience else { return false };
         self.away_since.get_or_insert_with(Instant::now).elapsed() < patience
@@ -320,7 +321,7 @@ impl Attempts {
         }
     }
 
-    /// Learns from a refusal whether the write it is about may be applied.
+    /// Records whether the refused write may have been applied.
     fn note(&mut self, refusal: &Refusal) {
         if self.effect == Effect::None {
             return;
@@ -328,8 +329,8 @@ impl Attempts {
         match outcome_of(refusal) {
             Outcome::Unknown => self.in_doubt = true,
             Outcome::Applied => self.in_doubt = false,
-            // The server looks for an earlier attempt before it judges the request, so its judgement is
-            // about both; that it could not take the request at all says nothing about an earlier one.
+            // The server checks for an earlier attempt before it judges the request, so its verdict covers both. A
+            // refusal to accept the request at all says nothing about an earlier attempt.
             Outcome::NotApplied if is_judgement(refusal.code) => self.in_doubt = false,
             Outcome::NotApplied => {}
         }
@@ -371,7 +372,7 @@ impl Attempts {
     }
 }
 
-/// Returns what a refusal says about its write: its own word, else what its kind implies.
+/// Returns the outcome of a refused write: as the server states it, or else as the error's kind implies.
 pub(crate) fn outcome_of(refusal: &Refusal) -> Outcome {
     if let Some(outcome) = refusal.outcome {
         return outcome;
@@ -384,14 +385,14 @@ pub(crate) fn outcome_of(refusal: &Refusal) -> Outcome {
     }
 }
 
-/// Tells a judgement on the request from a server that could not take it, or has forgotten the producer and
-/// with it an earlier attempt.
+/// Returns whether a refusal is a verdict on the request. It is none if the server could not accept the request, or has
+/// forgotten the producer and so any earlier attempt.
 pub(crate) fn is_judgement(code: ErrorCode) -> bool {
     code != ErrorCode::UnknownProducer
         && matches!(code.kind(), ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Conflict)
 }
 
-/// Shortens a pause by up to a half, so that callers that failed together do not come back together.
+/// Shortens a pause by up to a half, so that callers that failed together do not retry together.
 fn jittered(pause: Duration) -> Duration {
     // Without random bytes the pause keeps its full length, which is correct and only less even.
     let random = getrandom::u32().unwrap_or(u32::MAX);
@@ -400,7 +401,7 @@ fn jittered(pause: Duration) -> Duration {
     let nanos = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX);
     half + Duration::from_nanos(nanos / 65_535 * part)
 }
-/// Returns whether nobody was reached who serves.
+/// Returns whether no working server was reached.
 fn is_unreachable(fault: &Fault) -> bool {
     match fault {
         Fault::Unreachable(_) | Fault::LeaderGone(_) => true,

@@ -13,9 +13,9 @@ use crate::{
     wire::backup_reply::Message,
 };
 
-/// The messages of a backup, in order: what it is of, then each file's name and its bytes, then the end. The
-/// deadline covers its beginning; the rest may take as long as it takes. It has a connection of its own, so that
-/// a writer that is slow holds up nothing else.
+/// The messages of a backup, in order: its description, then each file's name and its bytes, then the end. The deadline
+/// covers its beginning; the rest has no time limit. It has a connection of its own, so that a slow reader of the
+/// backup delays no other call.
 #[derive(Debug)]
 pub struct BackupStream {
     replies: Streaming<v1::BackupReply>,
@@ -24,7 +24,7 @@ pub struct BackupStream {
 }
 
 impl BackupStream {
-    /// Opens the stream, with retries: nothing was handed out yet.
+    /// Opens the stream, with retries: no message was returned yet.
     pub(crate) async fn open(
         shared: &Shared,
         mut attempts: Attempts,
@@ -49,10 +49,10 @@ impl BackupStream {
         }
     }
 
-    /// Returns the next message; `None` behind the end.
+    /// Returns the next message; `None` after the end.
     ///
     /// # Errors
-    /// What the server answered, or that the stream was cut short.
+    /// The server's error, or an error for a stream that ended early.
     pub async fn next(&mut self) -> Result<Option<Message>, ClientError> {
         if self.is_over {
             return Ok(None);

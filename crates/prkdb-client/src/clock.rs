@@ -8,7 +8,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-/// Tells the time that a record is stamped with.
+/// Returns the time that a record is stamped with.
 pub trait Clock: fmt::Debug + Send + Sync {
     /// Returns milliseconds since 1970, UTC.
     fn now_ms(&self) -> i64;

@@ -25,9 +25,9 @@ pub struct ClientConfig {
     pub max_retries: u32,
     /// Connections to each node, used in turn. Default 4, at least 1.
     pub max_connections_per_node: usize,
-    /// A node that failed so often in a row is passed over for a while. Default 3, at least 1.
+    /// A node that failed this many times in a row is avoided for a while. Default 3, at least 1.
     pub unhealthy_threshold: u32,
-    /// For how long it is passed over. Default 10 s.
+    /// How long such a node is avoided. Default 10 s.
     pub unhealthy_cooldown: Duration,
     /// How long one operation may take, with its retries. Default 10 s.
     pub timeout: Duration,
@@ -73,7 +73,7 @@ impl PrkDbClient {
     /// Connects to the first node that answers.
     ///
     /// # Errors
-    /// [`ClientError::Request`] for what is no address, [`ClientError::Unreachable`] with every address and its reason.
+    /// [`ClientError::Request`] for an invalid address, [`ClientError::Unreachable`] with every address and its reason.
     pub async fn new(servers: Vec<String>) -> Result<Self, ClientError> {
         Self::with_config(servers, ClientConfig::default()).await
     }
@@ -112,7 +112,7 @@ impl PrkDbClient {
         self.get_with(key, ReadMode::Linearizable).await
     }
 
-    /// Reads what the node that this client is connected to has now: it may lag behind.
+    /// Reads the current state of the node that this client is connected to: it may lag behind.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -147,7 +147,7 @@ impl PrkDbClient {
     /// Stores a value; returns once it is durable on a majority of the nodes.
     ///
     /// # Errors
-    /// See [`ClientError`]; [`ClientError::outcome`] says what is known about the write.
+    /// See [`ClientError`]; [`ClientError::outcome`] says whether the write may be applied.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,

@@ -1,4 +1,4 @@
-//! How a client proves who it is, and how it recognises its cluster.
+//! How a client authenticates itself, and how it recognises its cluster.
 
 use std::{env, fmt, panic::AssertUnwindSafe, path::Path, sync::Arc};
 

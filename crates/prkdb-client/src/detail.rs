@@ -1,7 +1,7 @@
 //! From the wire's errors to ours.
 //!
-//! Knows where a detail travels (`grpc-status-details-bin`, or inside a stream) and the table of gRPC
-//! codes for answers without one. Decides nothing about retries.
+//! Knows where an error's detail is sent (`grpc-status-details-bin`, or inside a stream) and the table of gRPC codes
+//! for answers without one. Decides nothing about retries.
 
 use prkdb_proto::{
     RpcStatus,
@@ -23,7 +23,7 @@ pub(crate) fn in_status(status: &Status) -> Option<ErrorDetail> {
     ErrorDetail::decode(found.value.as_slice()).ok()
 }
 
-/// Turns a status into a refusal: its detail, else what its gRPC code says.
+/// Converts a status into a refusal: by its detail, or else by its gRPC code.
 pub(crate) fn of_status(status: &Status) -> Refusal {
     match in_status(status) {
         Some(mut detail) => {
@@ -45,7 +45,7 @@ pub(crate) fn of_status(status: &Status) -> Refusal {
     }
 }
 
-/// Turns a detail into a refusal. A name of a newer server falls back to the gRPC code it came with.
+/// Turns a detail into a refusal. For an unknown error name of a newer server, it uses the gRPC code.
 pub(crate) fn refusal(detail: ErrorDetail, status: Option<Code>) -> Refusal {
     let outcome = match detail.outcome() {
         WireOutcome::Unspecified => None,
@@ -76,7 +76,7 @@ pub(crate) fn refusal(detail: ErrorDetail, status: Option<Code>) -> Refusal {
     }
 }
 
-/// Returns the code that stands for a gRPC code without a detail: one with the right kind and exit code.
+/// Returns the error code for a gRPC code without a detail: one with the right kind and exit code.
 pub(crate) fn code_of(code: Code) -> ErrorCode {
     match code {
         Code::Ok | Code::Unknown | Code::Internal => ErrorCode::Internal,
@@ -104,7 +104,7 @@ pub(crate) fn broken_code(status: &Status) -> ErrorCode {
     if is_transport(status) { ErrorCode::Unreachable } else { of_status(status).code }
 }
 
-/// Tells a status that the transport made from one that a server answered with.
+/// Distinguishes a status that the transport created from one that a server sent.
 pub(crate) fn is_transport(status: &Status) -> bool {
     let code = matches!(
         status.code(),

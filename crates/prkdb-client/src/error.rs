@@ -1,7 +1,7 @@
-//! What can go wrong for a caller, and what is known about the write when it does.
+//! The errors of the client, and the outcome of a write that fails with one.
 //!
-//! Every error answers from the one table in `prkdb-types`: name, kind and exit code. A server's own
-//! detail wins; the bare gRPC code counts only where there is none.
+//! Every error takes its name, kind and exit code from the table in `prkdb-types`. A server's own detail has priority;
+//! the bare gRPC code is used only if there is none.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -11,14 +11,14 @@ use prkdb_types::{BatchError, ErrorCode, ErrorKind, Retry, batch::InputError};
 
 use crate::detail;
 
-/// What is known about a write that ended with an error.
+/// The outcome of a write that ended with an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was not and never will be applied.
+    /// The write was not and never will be applied.
     NotApplied,
-    /// It may or may not be applied.
+    /// The write may or may not be applied.
     Unknown,
-    /// It is applied; what failed came after it.
+    /// The write is applied; a later step failed.
     Applied,
 }
 
@@ -42,7 +42,7 @@ pub struct Attempt {
     pub reason: String,
 }
 
-/// An answer of a server that says what failed.
+/// A server's refusal of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The code of the table.
@@ -53,13 +53,13 @@ pub struct Refusal {
     pub hint: String,
     /// Where the leader is, for `not_leader`; else empty.
     pub leader_address: String,
-    /// What is known about the write; `None` where the request was none.
+    /// The outcome of the write; `None` if the request was no write.
     pub outcome: Option<Outcome>,
     /// For `version_mismatch`: the version the key has now.
     pub current_version: Option<u64>,
     /// For `conflict_detected`: the first key at fault.
     pub conflict: Option<ConflictKey>,
-    /// Whether the server said so itself; else it was concluded from the gRPC code.
+    /// Whether the server sent these details; otherwise they were derived from the gRPC code.
     pub detailed: bool,
 }
 
@@ -79,9 +79,9 @@ pub enum ClientError {
     /// The address of a server cannot be read.
     #[error("server address '{address}': {reason}")]
     Address {
-        /// As it was given.
+        /// The address as it was given.
         address: String,
-        /// Which part of it is wrong.
+        /// The part of the address that is wrong.
         reason: String,
     },
     /// The caller asked for something that cannot be sent.
@@ -89,7 +89,7 @@ pub enum ClientError {
     Request {
         /// The code that a server would answer with.
         code: ErrorCode,
-        /// What is wrong.
+        /// The problem with the request.
         message: String,
     },
     /// None of the servers answered.
@@ -104,26 +104,26 @@ pub enum ClientError {
     /// The connection broke and the retries ran out; nothing was or will be written.
     #[error("{operation}: the connection to {address} broke")]
     Broken {
-        /// What was under way.
+        /// The operation in progress.
         operation: &'static str,
         /// The server.
         address: String,
-        /// What the transport said.
+        /// The transport's error message.
         #[source]
         source: Arc<tonic::Status>,
     },
     /// The deadline passed; nothing was or will be written.
     #[error("{operation}: no answer within {timeout:?}")]
     Deadline {
-        /// What was under way.
+        /// The operation in progress.
         operation: &'static str,
-        /// How long it was waited for.
+        /// How long the client waited.
         timeout: Duration,
     },
-    /// The write was sent and how it ended is not known.
+    /// The write was sent, and its outcome is unknown.
     #[error("{operation}: the write may or may not be applied: {reason}")]
     UnknownOutcome {
-        /// What was under way.
+        /// The operation in progress.
         operation: &'static str,
         /// Why nothing more is known.
         reason: String,
@@ -137,7 +137,7 @@ pub enum ClientError {
     /// The batch writer was finished or ended with an error before.
     #[error("the batch writer is closed")]
     Closed,
-    /// The system gave no random bytes for a producer id.
+    /// The system returned no random bytes for a producer id.
     #[error("draw a producer id")]
     Random {
         /// The operating system's error.
@@ -153,8 +153,8 @@ pub enum ClientError {
         collection: Arc<str>,
         /// The number of the partition in it.
         partition: u32,
-        /// The offset of the batch's first record; where not even that can be read, the offset that the
-        /// partition was read up to.
+        /// The offset of the batch's first record; if not even that can be read, the offset that the partition was read
+        /// up to.
         offset: u64,
         /// The cause.
         #[source]
@@ -163,7 +163,7 @@ pub enum ClientError {
     /// A blocking call was made inside of an async runtime, which it would have blocked.
     #[error("a blocking call inside of an async runtime")]
     InsideRuntime,
-    /// The system gave no thread for the runtime of a blocking client.
+    /// The thread for the runtime of a blocking client could not be started.
     #[error("start the client's runtime")]
     Runtime {
         /// The operating system's error.
@@ -175,7 +175,7 @@ pub enum ClientError {
     Protocol {
         /// The server.
         address: String,
-        /// What was wrong with the answer.
+        /// The problem with the answer.
         reason: String,
     },
 }
@@ -218,8 +218,8 @@ impl ClientError {
             )
     }
 
-    /// Returns what is known about the write: `NotApplied` also where there was nothing to write, `None`
-    /// where the error does not tell.
+    /// Returns the outcome of the write: `NotApplied` also if there was nothing to write, `None` if the error does not
+    /// determine it.
     pub fn outcome(&self) -> Option<Outcome> {
         match self {
             Self::Refused(refusal) => refusal.outcome,
@@ -238,7 +238,7 @@ impl ClientError {
         }
     }
 
-    /// Returns the version a key has now, where a write asked for another.
+    /// Returns the key's current version, if a write required another one.
     pub fn current_version(&self) -> Option<u64> {
         match self {
             Self::Refused(refusal) => refusal.current_version,
@@ -260,7 +260,7 @@ impl ClientError {
         crate::transaction::is_conflict(self.code())
     }
 
-    /// Returns whether node and client do not agree any more on which sequence comes next.
+    /// Returns whether node and client disagree on the next sequence.
     pub(crate) fn has_lost_count(&self) -> bool {
         matches!(
             self.code(),
@@ -280,7 +280,7 @@ impl ClientError {
 }
 
 impl From<InputError> for ClientError {
-    /// What a server would refuse is not sent.
+    /// The client does not send a request that a server would refuse.
     fn from(error: InputError) -> Self {
         Self::Request { code: error.code, message: error.message }
     }

@@ -1,8 +1,8 @@
 //! Many single operations over one stream, answered in any order.
 //!
-//! Owns the table of who waits for which request. The transport drains the queue of requests and packs
-//! what is ready into one write; one task reads the replies. When the stream ends everyone who waits
-//! learns why, and each decides for itself whether to send again.
+//! Owns the table of the callers that wait for a reply. The transport drains the queue of requests and packs those that
+//! are ready into one write; one task reads the replies. When the stream ends every waiting caller gets the reason, and
+//! decides for itself whether to send again.
 
 use std::{
     collections::HashMap,
@@ -25,7 +25,7 @@ use crate::{address::Endpoint, detail, failing::FailingServers};
 /// How many requests wait for the transport before callers wait for them.
 const QUEUE_MAX: usize = 1024;
 
-/// What comes back: the result of the reply, or why the stream ended.
+/// The result of the reply, or the reason why the stream ended.
 type Answer = Result<exchange_reply::Result, Arc<Status>>;
 
 /// An open stream.
@@ -171,7 +171,7 @@ async fn read(
 
 fn deliver(reply: ExchangeReply, waiting: &Waiting) {
     let answer = waiting.table().answers.remove(&reply.id);
-    // No one waits any more where the deadline passed or the caller went away.
+    // The caller no longer waits if its deadline passed or it was dropped.
     if let (Some(answer), Some(result)) = (answer, reply.result) {
         let _gone = answer.send(Ok(result));
     }

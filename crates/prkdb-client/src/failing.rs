@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 use crate::{address::Endpoint, link::Link};
 
-/// If a server owes an answer and sends nothing for so long, the client checks whether it still accepts connections.
+/// If a server owes an answer and sends nothing for this long, the client checks whether it still accepts connections.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
 /// Time limit for that check.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(1);
 /// Time for which a server without a leader is avoided, if others are known.
 const LEADERLESS: Duration = Duration::from_millis(500);
 
-/// Interval of attempts to reach an avoided server that is said to lead.
+/// Interval of attempts to reach an avoided server that another server names as the leader.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 /// Servers that failed recently.
@@ -52,8 +52,9 @@ impl FailingServers {
         until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// As [`FailingServers::contains`], for a server that is said to lead: now and then one caller may try whether it
-    /// works again. A server that only knew no leader is not held back, since it may have been elected meanwhile.
+    /// As [`FailingServers::contains`], for a server that another server names as the leader: now and then one caller
+    /// may try whether it works again. A server that only knew no leader is not held back, since it may have been
+    /// elected meanwhile.
     pub(crate) fn holds_back(&self, leader: &Endpoint) -> bool {
         let now = Instant::now();
         let mut known = self.known();

@@ -1,4 +1,4 @@
-//! What mutated bytes are given to: decoders of this crate that are not part of its interface.
+//! Entry points for fuzzing: decoders of this crate that are not part of its interface.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What single operations ask and answer.
+//! The requests and results of single operations.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use prkdb_proto::{
 };
 use prkdb_types::headers::Ttl;
 
-/// What must hold of a key for a write to be applied.
+/// The condition that a key must meet for a write to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// The key has no value.
@@ -51,7 +51,7 @@ impl Put {
         Self { request, timestamp_ms: None }
     }
 
-    /// Ends after so long, by the shard's time from the append on; what is above 100 years is cut to that.
+    /// Sets the time to live, counted by the shard's time from the append; at most 100 years are used.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.request.ttl_ms = ttl_ms(Ttl::of(ttl));
@@ -94,7 +94,7 @@ impl Put {
         self
     }
 
-    /// Returns the collection it goes to.
+    /// Returns the collection that the write is for.
     pub fn collection(&self) -> &str {
         &self.request.collection
     }
@@ -112,20 +112,19 @@ fn ttl_ms(ttl: Ttl) -> Option<u64> {
     }
 }
 
-/// A key whose value is given another time to live.
+/// A change of a key's time to live.
 #[derive(Clone, Debug)]
 pub struct Expire {
     pub(crate) request: v1::ExpireRequest,
 }
 
 impl Expire {
-    /// The value of `key` of `collection` ends after so long from now, by the shard's time; at once for
-    /// nothing.
+    /// Expires `key` of `collection` after this time from now, by the shard's time; at once for zero.
     pub fn after(collection: impl Into<String>, key: impl Into<Bytes>, ttl: Duration) -> Self {
         Self::new(collection, key, Ttl::of(ttl))
     }
 
-    /// The value of `key` of `collection` does not end by itself.
+    /// Removes the time to live of `key` of `collection`.
     pub fn never(collection: impl Into<String>, key: impl Into<Bytes>) -> Self {
         Self::new(collection, key, Ttl::Never)
     }
@@ -138,18 +137,18 @@ impl Expire {
     }
 }
 
-/// What giving a key another time to live found.
+/// The result of changing a key's time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// Whether the key had a value; nothing was changed where it had none.
+    /// Whether the key had a value; nothing was changed if it had none.
     pub existed: bool,
-    /// Whether it was to expire before.
+    /// Whether the key had a time to live before.
     pub expired_before: bool,
-    /// The version of the key now; 0 where it has no value.
+    /// The version of the key now; 0 if it has no value.
     pub version: u64,
     /// The number of the key's partition in its collection.
     pub partition: u32,
-    /// The revision at which it is so.
+    /// The revision at which this result is valid.
     pub revision: u64,
 }
 
@@ -203,7 +202,7 @@ impl Delete {
         self
     }
 
-    /// Returns the collection it goes to.
+    /// Returns the collection that the write is for.
     pub fn collection(&self) -> &str {
         &self.request.collection
     }
@@ -253,7 +252,7 @@ pub enum Consistency {
     /// Sees every write acknowledged before the read began.
     #[default]
     Linearizable,
-    /// What the node asked has now.
+    /// The current state of the node that is asked.
     Stale,
     /// As linearizable, served by whichever replica is asked.
     Follower,
@@ -312,7 +311,7 @@ impl MultiGet {
     }
 }
 
-/// What a key holds.
+/// The value of a key, with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     /// Its bytes.
@@ -323,7 +322,7 @@ pub struct Value {
     pub partition: u32,
     /// The producer's time, in milliseconds since 1970.
     pub timestamp_ms: i64,
-    /// Until when it lasts, by the shard's time; `None` where it does not expire.
+    /// When the value expires, by the shard's time; `None` if it never does.
     pub expires: Option<Expiry>,
 }
 
@@ -332,7 +331,7 @@ pub struct Value {
 pub struct Expiry {
     /// The shard's time then, in milliseconds since 1970.
     pub at_ms: i64,
-    /// How long that was from the shard's time when it was read.
+    /// The remaining time to live when the value was read, by the shard's time.
     pub remaining: Duration,
 }
 
@@ -354,7 +353,7 @@ impl From<wire::Value> for Value {
 /// The answer to a read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// What the key holds; `None` where it has no value.
+    /// The key's value; `None` if it has none.
     pub value: Option<Value>,
     /// The revision the key's shard was read at.
     pub revision: u64,

@@ -1,8 +1,8 @@
-//! Lanes: the producers that single writes go out under.
+//! Lanes: the producer ids under which single writes are sent.
 //!
-//! A lane is one random producer id with at most one write in flight, so its sequence in a partition is
-//! always the number of its records there. A lane whose write ended unknown is never used again: its next
-//! sequence would be a guess. Dropping a [`LaneGuard`] with a write in flight retires the lane.
+//! A lane is one random producer id with at most one write in flight, so its sequence in a partition is always the
+//! number of its records there. A lane whose write had an unknown outcome is never used again: its next sequence would
+//! be a guess. Dropping a [`LaneGuard`] with a write in flight retires the lane.
 
 use std::{
     collections::HashMap,
@@ -17,7 +17,7 @@ use crate::error::ClientError;
 
 /// Sequences have 31 bits and begin again at 0, as in Kafka.
 const SEQUENCE_MASK: u32 = u32::MAX >> 1;
-/// Producer ids are below this: they travel as a signed number.
+/// Producer ids are below this: they are sent as a signed number.
 const PRODUCER_MASK: u64 = u64::MAX >> 1;
 
 /// A partition of a collection, by numbers that are never given out twice.
@@ -62,7 +62,7 @@ impl Lanes {
         })
     }
 
-    /// Takes a free lane, or a new one, or waits until one comes back.
+    /// Takes a free lane, or a new one, or waits until one is released.
     ///
     /// Cancel safety: dropping the future takes no lane.
     pub(crate) async fn take(self: &Arc<Self>) -> Result<LaneGuard, ClientError> {
@@ -88,7 +88,7 @@ impl Lanes {
 #[derive(Debug)]
 pub(crate) struct LaneGuard {
     lanes: Arc<Lanes>,
-    /// Always there until the guard is dropped.
+    /// `Some` until the guard is dropped.
     lane: Option<Lane>,
     in_flight: bool,
     /// Released after the lane, so that its next holder finds the lane free.
@@ -107,7 +107,7 @@ impl LaneGuard {
         }
     }
 
-    /// Says whether a write is under way whose outcome is not known.
+    /// Sets whether a write with an unknown outcome is in flight.
     pub(crate) fn set_in_flight(&mut self, in_flight: bool) {
         self.in_flight = in_flight;
     }
@@ -125,7 +125,7 @@ impl LaneGuard {
         }
     }
 
-    /// Goes on under a new producer: the cluster has forgotten this one.
+    /// Continues under a new producer id: the cluster has forgotten this one.
     pub(crate) fn renew(&mut self) -> Result<(), ClientError> {
         self.lane = Some(Lane { producer_id: draw_producer_id()?, sequences: HashMap::new() });
         Ok(())

@@ -25,7 +25,7 @@ pub enum Transport {
 /// Settings of a [`crate::Client`].
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Servers to begin with, tried in order. Default: `127.0.0.1:9090`.
+    /// Addresses of cluster nodes, tried in order; one is enough. Default: `127.0.0.1:9090`.
     pub servers: Vec<Endpoint>,
     /// How long one operation may take, with its retries; `None` = no limit. Default 10 s.
     pub timeout: Option<Duration>,
@@ -36,7 +36,7 @@ pub struct ClientOptions {
     pub retries: u32,
     /// Connections to each server, used in turn. Default 1, at least 1.
     pub connections: usize,
-    /// How single operations travel. Default: over a stream.
+    /// How single operations are sent. Default: over a stream.
     pub transport: Transport,
     /// Stamps records whose caller gives no time. Default: the machine's clock.
     pub clock: Arc<dyn Clock>,
@@ -53,12 +53,12 @@ impl ClientOptions {
     /// ```
     ///
     /// # Errors
-    /// [`ClientError::Address`], as [`Endpoint::parse`] says.
+    /// [`ClientError::Address`], as for [`Endpoint::parse`].
     pub fn at(servers: &str) -> Result<Self, ClientError> {
         let named = servers.split(',').map(str::trim).filter(|address| !address.is_empty());
         let servers: Vec<Endpoint> = named.map(Endpoint::parse).collect::<Result<_, _>>()?;
         if servers.is_empty() {
-            // Says what is wrong with an empty address.
+            // Parsing an empty address gives the right error.
             Endpoint::parse("")?;
         }
         Ok(Self { servers, ..Self::default() })

@@ -1,4 +1,4 @@
-//! One read: its server, its attempts. A read leaves no trace, so every break is followed by a repeat.
+//! One read: its server, its attempts. A read changes nothing, so it is retried after every broken connection.
 
 use std::{pin::pin, sync::Arc};
 
@@ -100,7 +100,7 @@ impl Shared {
     }
 }
 
-/// What decides which server is asked.
+/// The inputs for choosing the server.
 struct Route {
     collection: String,
     key: bytes::Bytes,
@@ -108,7 +108,7 @@ struct Route {
 }
 
 impl Route {
-    /// Returns the leader's address where the read needs the leader; else none.
+    /// Returns the leader's address if the read needs the leader; else none.
     fn address(&self, partitions: &Arc<Partitions>) -> String {
         match self.consistency {
             v1::Consistency::Linearizable => partitions.leader(partitions.of(&self.key)).to_owned(),

@@ -1,7 +1,7 @@
 //! Which partition a key belongs to and where its leader answers.
 //!
-//! Owns what the client remembers of collections. It is a memory, not the truth: servers check, and an
-//! answer that contradicts it makes the client forget and ask again.
+//! Owns the client's cache of collections. It may be outdated: servers check, and an answer that contradicts it makes
+//! the client forget and ask again.
 
 use std::{
     borrow::Cow,
@@ -27,7 +27,7 @@ pub struct Partitions {
 }
 
 impl Partitions {
-    /// Checks what a server said of a collection.
+    /// Checks a server's description of a collection.
     pub(crate) fn new(collection: &v1::Collection) -> Result<Self, String> {
         let Some(settings) = collection.settings else {
             return Err(format!("collection '{}' has no settings", collection.name));
@@ -71,14 +71,14 @@ impl Partitions {
         self.table.partition(key)
     }
 
-    /// Returns the name of a partition that no other ever has.
+    /// Returns a key for a partition that no other partition ever has.
     pub(crate) fn key(&self, partition: u32) -> PartitionKey {
         PartitionKey { collection: self.collection.id, partition }
     }
 
-    /// Returns where a partition's leader answers; empty where that is not known.
+    /// Returns the address of a partition's leader; empty if it is unknown.
     pub(crate) fn leader(&self, partition: u32) -> &str {
-        // Places come by number; a server that left some out is not trusted to the index.
+        // Places are listed by number, but check it: a server may have left some out.
         let index = usize::try_from(partition).unwrap_or(usize::MAX);
         let place = self.collection.partitions.get(index);
         place
@@ -96,12 +96,12 @@ fn folded(name: &str) -> Cow<'_, str> {
     }
 }
 
-/// What is remembered of collections.
+/// The cache of collections.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     /// By their folded names.
     known: Mutex<HashMap<String, Arc<Partitions>>>,
-    /// Held while asking, so that one asks for all.
+    /// Held during a request, so that concurrent callers share one.
     asking: tokio::sync::Mutex<()>,
 }
 
@@ -126,7 +126,7 @@ impl Routes {
         partitions
     }
 
-    /// Forgets a collection, unless it was asked about since `seen`.
+    /// Removes a collection from the cache, unless it was refreshed since `seen`.
     pub(crate) fn forget(&self, seen: &Arc<Partitions>) {
         let name = folded(&seen.collection.name);
         let mut known = self.lock();

@@ -18,7 +18,7 @@ use crate::{
 
 pub use crate::wire::scan_reply::{Row, ShardRevision};
 
-/// Which keys to read, and what of them.
+/// The keys that a scan reads, and which of their fields.
 #[derive(Clone, Debug)]
 pub struct Scan {
     pub(crate) request: v1::ScanRequest,
@@ -41,7 +41,7 @@ impl Scan {
         Self { request }.consistency(Consistency::default())
     }
 
-    /// Only keys that begin with it.
+    /// Only keys with this prefix.
     #[must_use]
     pub fn prefix(mut self, prefix: impl Into<Bytes>) -> Self {
         self.request.prefix = prefix.into();
@@ -62,7 +62,7 @@ impl Scan {
         self
     }
 
-    /// At most so many keys; 0 = no limit.
+    /// The maximum number of keys; 0 = no limit.
     #[must_use]
     pub fn limit(mut self, keys: u64) -> Self {
         self.request.limit = keys;
@@ -98,14 +98,14 @@ impl Scan {
     }
 }
 
-/// Rows of a scan, in order, page by page. The deadline covers the first page: what follows may take as
-/// long as it takes, and a server that is gone is noticed by the connection's keep-alive.
+/// Rows of a scan, in order, page by page. The deadline covers the first page: later pages have no time limit, and the
+/// connection's keep-alive detects a dead server.
 ///
-/// It has a connection of its own, so that rows that wait for their reader hold up nothing else.
+/// It has a connection of its own, so that rows that wait for their reader delay no other call.
 #[derive(Debug)]
 pub struct ScanStream {
     pages: Streaming<v1::ScanReply>,
-    /// The connection and whom it goes back to, until the last page.
+    /// The connection and the pool that it returns to, until the last page.
     borrowed: Option<(Arc<Shared>, Arc<Link>)>,
     address: String,
     rows: std::vec::IntoIter<Row>,
@@ -114,7 +114,7 @@ pub struct ScanStream {
 }
 
 impl ScanStream {
-    /// Opens the stream and reads its first page, with retries: nothing was handed out yet.
+    /// Opens the stream and reads its first page, with retries: no row was returned yet.
     pub(crate) async fn open(
         shared: &Arc<Shared>,
         mut attempts: Attempts,
@@ -177,7 +177,7 @@ impl ScanStream {
     /// Cancel safety: dropping the future loses no row.
     ///
     /// # Errors
-    /// What the server answered, or that the stream ended before its end.
+    /// The server's error, or an error for a stream that ended early.
     pub async fn next_row(&mut self) -> Result<Option<Row>, ClientError> {
         loop {
             if let Some(row) = self.rows.next() {
@@ -205,7 +205,7 @@ impl ScanStream {
         Ok(self.count.unwrap_or(0))
     }
 
-    /// Returns what each shard was read at.
+    /// Returns the revision at which each shard was read.
     pub fn revisions(&self) -> &[ShardRevision] {
         &self.revisions
     }
@@ -222,7 +222,7 @@ impl ScanStream {
         if self.count.is_some()
             && let Some((shared, link)) = self.borrowed.take()
         {
-            // Nothing more comes that could fill its window.
+            // No more data can fill the connection's window.
             shared.pool.give_back(link);
         }
     }

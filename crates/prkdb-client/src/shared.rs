@@ -1,4 +1,4 @@
-//! What all clones of a client share, and the calls that are neither single operations nor batches.
+//! The state that all clones of a client share, and the calls that are neither single operations nor batches.
 
 use std::{pin::pin, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
     routes::{Partitions, Routes},
 };
 
-/// What all clones of a client share.
+/// The state that all clones of a client share.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) options: Arc<ClientOptions>,
@@ -48,7 +48,7 @@ impl Shared {
             .among_several(self.pool.knows_several())
     }
 
-    /// Sends one call until it is answered for good.
+    /// Sends one call, with retries, until it has a final answer.
     pub(crate) async fn call<Ask, Answer, Call>(
         &self,
         attempts: Attempts,
@@ -108,7 +108,7 @@ impl Shared {
         attempts.within(true, link.watch(answer)).await
     }
 
-    /// Returns the partitions of a collection, from memory or from the home server, in one attempt.
+    /// Returns the partitions of a collection, from the cache or from the home server, in one attempt.
     pub(crate) async fn partitions(&self, collection: &str) -> Result<Arc<Partitions>, Fault> {
         self.partitions_for(collection, Effect::None).await
     }
@@ -137,7 +137,7 @@ impl Shared {
         let asked = pin!(async { asked.await.map_err(|status| link.fault(status)) });
         let reply = match link.watch(asked).await {
             Ok(response) => response.into_inner(),
-            // Nothing but a question was sent, whatever the caller is about to write.
+            // Only a read was sent, even if the caller is about to write.
             Err(Fault::Broken { address, status }) => {
                 return Err(Fault::Unsent { address, status });
             }

@@ -1,7 +1,7 @@
 //! One write: its lane, its partition, its attempts.
 //!
-//! Every attempt of a write carries the same producer, sequence, partition and time, so that the server
-//! makes the same bytes of it and applies it once. The sequence moves on only when the write was applied.
+//! Every attempt of a write carries the same producer, sequence, partition and time, so that the server makes the same
+//! bytes of it and applies it once. The sequence advances only when the write was applied.
 
 use std::{pin::pin, sync::Arc};
 
@@ -65,7 +65,7 @@ impl Write {
         }
     }
 
-    /// Sets what the partition and the lane decide.
+    /// Sets the fields that depend on the partition and the lane.
     fn address_to(&mut self, partition: u32, producer: v1::Producer) {
         match self {
             Self::Put(request) => {
@@ -87,7 +87,7 @@ impl Write {
         }
     }
 
-    /// Returns whether the answer stands for a record: a delete that found nothing writes none.
+    /// Returns whether the write appended a record: a delete that found nothing appends none.
     fn wrote(&self, reply: &v1::WriteReply) -> bool {
         match self {
             Self::Put(_) => true,
@@ -105,11 +105,11 @@ struct Course {
     place: Option<(Arc<Partitions>, u32)>,
     /// The leader that the last answer named.
     leader: Option<String>,
-    /// The client's memory of the collection was wrong once; the second time the answer stands.
+    /// The cache of the collection was already refreshed once; a second refusal is final.
     asked_again: bool,
     /// The cluster had forgotten the lane's producer.
     renewed: bool,
-    /// An earlier attempt may still arrive. Its sequence is used for no other write: where the answer wrote no record, the
+    /// An earlier attempt may still arrive. Its sequence is used for no other write: if the answer wrote no record, the
     /// server remembers the sequence as used up.
     may_arrive_late: bool,
 }
@@ -117,7 +117,7 @@ struct Course {
 impl Shared {
     /// Writes, and returns once the write is durable and applied.
     ///
-    /// Cancel safety: dropping the future retires the lane where the write was under way.
+    /// Cancel safety: dropping the future retires the lane if the write was in flight.
     pub(crate) async fn write(
         &self,
         write: Write,
@@ -183,7 +183,7 @@ impl Shared {
         }
     }
 
-    /// Finds the partition and its leader. In doubt about an earlier attempt, the partition stays.
+    /// Finds the partition and its leader. If an earlier attempt may be applied, the partition stays the same.
     async fn place(
         &self,
         course: &mut Course,
@@ -195,7 +195,7 @@ impl Shared {
         let in_doubt = attempts.is_in_doubt();
         let partitions = match asked {
             Ok(partitions) => partitions,
-            // The question was refused, which decides nothing about the write.
+            // Only the lookup was refused, which says nothing about the write.
             Err(Fault::Refused(refusal))
                 if in_doubt && refusal.code.retry() != Retry::Automatic =>
             {
@@ -236,8 +236,8 @@ impl Shared {
         Ok(self.call(attempts, get.request, call).await?.found.map(|found| found.partition))
     }
 
-    /// Mends what made a server refuse a write that was not applied: the client's memory of the collection,
-    /// or a producer that the cluster has forgotten. Returns whether to try again.
+    /// Fixes the cause of a refused write that was not applied: an outdated cache of the collection, or a producer that
+    /// the cluster has forgotten. Returns whether to try again.
     fn mend(&self, course: &mut Course, fault: &Fault) -> Result<bool, ClientError> {
         match fault.refused_with() {
             Some(
@@ -295,7 +295,7 @@ impl Course {
         reply
     }
 
-    /// Leaves the lane as the last answer says; in doubt it is retired.
+    /// Updates the lane according to the last answer; after an unknown outcome the lane is retired.
     fn failed(&mut self, error: &ClientError, in_doubt: bool) {
         match error.outcome() {
             Some(Outcome::Applied) => self.settle(true),
@@ -312,7 +312,7 @@ impl Course {
         let (Some(lane), Some((partitions, partition))) = (&mut self.lane, &self.place) else {
             return;
         };
-        // In flight when it is dropped, the lane is never used again.
+        // A lane that is dropped with a write in flight is never used again.
         lane.set_in_flight(!wrote && self.may_arrive_late);
         if wrote {
             lane.advance(partitions.key(*partition));
@@ -320,7 +320,7 @@ impl Course {
     }
 }
 
-/// Returns whether a fault is a judgement on the write, which says nothing against the route.
+/// Returns whether a fault is a verdict on the write, and so no sign of a wrong route.
 fn is_about_the_write(fault: &Fault) -> bool {
     match fault.refused_with() {
         Some(code) => matches!(code.kind(), ErrorKind::Invalid | ErrorKind::Conflict),
@@ -345,10 +345,10 @@ async fn unary(
     attempts.within(true, link.watch(call)).await
 }
 
-/// Refuses here what the server would refuse, since a message above its limit ends the stream for all.
+/// Refuses a write that the server would refuse, since a message above its limit ends the stream for all callers.
 fn check_size(link: &Link, write: &Write, operation: &Operation) -> Result<(), Fault> {
     if let Some(limits) = link.greeting().and_then(|greeting| greeting.limits) {
-        // 0: an older server does not say.
+        // 0: an older server does not send its limit.
         let limit = |bytes| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
         let (key_max, value_max) = (limit(limits.max_key_bytes), limit(limits.max_value_bytes));
         check_key(write.key(), key_max.unwrap_or(usize::MAX))
@@ -376,5 +376,5 @@ pub(crate) fn check_message(link: &Link, operation: &Operation) -> Result<(), Fa
     Err(Fault::Final(ClientError::Request { code: ErrorCode::MessageTooLarge, message }))
 }
 
-/// What a request has around its operation, at most: three tags, two numbers and a length.
+/// The largest overhead of a request around its operation: three tags, two numbers and a length.
 const ENVELOPE_BYTES: usize = 32;

@@ -1,4 +1,4 @@
-//! What `#[collection(..)]` and `#[index(..)]` say.
+//! Parses the attributes `#[collection(..)]` and `#[index(..)]`.
 
 use syn::{
     Attribute, DeriveInput, Ident, LitStr, Result, Token, meta::ParseNestedMeta, parenthesized,
@@ -8,13 +8,13 @@ use syn::{
 /// The longest name of a collection: its indexes have the name with eight more characters.
 const NAME_BYTES_MAX: usize = 241;
 
-/// What an attribute says of an index.
+/// The options of an index, from its attribute.
 #[derive(Default)]
 pub(crate) struct IndexOptions {
     pub(crate) name: Option<LitStr>,
     pub(crate) is_unique: bool,
     pub(crate) is_sparse: bool,
-    /// Several fields, where the attribute stands at the struct.
+    /// Several fields, if the attribute is on the struct.
     pub(crate) fields: Vec<Ident>,
 }
 
@@ -52,7 +52,7 @@ impl IndexOptions {
     }
 }
 
-/// What the attributes of the struct say.
+/// The options from the attributes of the struct.
 pub(crate) struct CollectionOptions {
     pub(crate) name: String,
     pub(crate) key: Vec<Ident>,

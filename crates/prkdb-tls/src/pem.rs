@@ -38,7 +38,7 @@ impl Invalid {
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("read {}: {}", .0.display(), .1)]
     Read(PathBuf, io::Error),
     /// Its mode lets other users read a private key.

@@ -26,7 +26,7 @@ fn node(key: &ClusterKey) -> Acceptor {
     Acceptor::new(key, identity(key, &Holder::Node), None, &[]).unwrap()
 }
 
-/// Returns who the client is for the server, or the first error.
+/// Returns the client's identity as the server sees it, or the first error.
 async fn meet(
     server: &Acceptor,
     trusted: Vec<Fingerprint>,

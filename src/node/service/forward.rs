@@ -121,7 +121,7 @@ impl Stream {
             .map_err(|error| Failure::new(ErrorCode::NoLeader, format!("{address}: {error}")))?;
         let (requests, queue) = mpsc::channel(PLACES);
         let first = v1::ProduceRequest { message: Some(produce_request::Message::Open(open)) };
-        // The queue is empty, so there is a place.
+        // The queue is empty, so this fits.
         let _queued = requests.try_send(first);
         let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let answered = Arc::clone(&waiting);

@@ -1,4 +1,4 @@
-//! What became of each batch.
+//! The outcomes of batches.
 
 use tokio::sync::mpsc;
 use tokio_util::sync::DropGuard;
@@ -26,7 +26,7 @@ pub struct Acked {
     pub duplicate: bool,
 }
 
-/// A batch that failed; [`ClientError::outcome`] says what is known about it.
+/// A batch that failed; [`ClientError::outcome`] says whether it may be applied.
 #[derive(Clone, Debug)]
 pub struct BatchFailed {
     /// As given to [`crate::Slot::send`].
@@ -52,21 +52,21 @@ pub struct BatchNotApplied {
     pub records: u32,
 }
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Clone, Debug)]
 pub enum BatchAnswer {
-    /// It is applied.
+    /// The batch is applied.
     Acked(Acked),
-    /// It failed; its partition is halted. Behind one that failed it is the answer of those that may be applied
-    /// all the same: a stream that broke was given them, and no answer ends the doubt.
+    /// The batch failed, and its partition is halted. Later batches get this answer too if they may have been applied:
+    /// they were sent on a stream that broke, and no answer settles their outcome.
     Failed(BatchFailed),
-    /// One before it failed.
+    /// An earlier batch of the partition failed.
     NotApplied(BatchNotApplied),
 }
 
 /// The answers of a writer: one for each batch sent, in order per partition.
 ///
-/// Dropping it stops the writer: what is under way then may be applied or not.
+/// Dropping it stops the writer: batches in flight may then be applied or not.
 #[derive(Debug)]
 pub struct BatchAnswers {
     answers: mpsc::Receiver<BatchAnswer>,

@@ -1,9 +1,7 @@
-//! The stream of a batch writer: sends what the windows hold, reads the replies, and begins again after a
-//! break.
+//! The stream of a batch writer: sends the batches of the windows, reads the replies, and reconnects after a break.
 //!
-//! One task owns the stream. After a break everything without an answer goes out again under the same
-//! sequences, in order per partition, and the server tells repeats from news. A failure that passes by
-//! itself is handled as a break.
+//! One task owns the stream. After a break all unanswered batches are sent again under the same sequences, in order per
+//! partition, and the server recognises repeats. A temporary failure is handled as a break.
 
 use std::{
     sync::{
@@ -32,11 +30,11 @@ use crate::{
     link::Link,
 };
 
-/// How many batches lie ready for the transport; the windows hold the rest.
+/// How many batches are queued for the transport; the windows hold the rest.
 const QUEUE_MAX: usize = 4;
 /// How long the end of the stream is waited for once everything is answered.
 const GOODBYE: Duration = Duration::from_secs(1);
-/// What a message has around its batch, at most: three tags, two numbers and two lengths.
+/// The largest overhead of a message around its batch: three tags, two numbers and two lengths.
 const ENVELOPE_BYTES: u64 = 48;
 
 /// The driver between its streams.
@@ -62,7 +60,7 @@ struct Stream {
 enum End {
     /// Everything is answered and nothing more will come.
     Done,
-    /// It broke, or a batch met a failure that passes by itself; `progress` = some batch was answered.
+    /// The stream broke, or a batch had a temporary failure; `progress` = some batch was answered.
     Fault { fault: Fault, progress: bool },
 }
 
@@ -84,7 +82,7 @@ impl Driver {
         Ok((driver, limits))
     }
 
-    /// Returns what it shares with the caller's side.
+    /// Returns the state that the driver shares with the writer.
     pub(super) fn core(&self) -> Arc<Core> {
         Arc::clone(&self.core)
     }
@@ -92,12 +90,12 @@ impl Driver {
     /// Sends batches until everything is answered and nothing more will come.
     ///
     /// # Errors
-    /// What ended it before.
+    /// The error that ended the driver early.
     pub(super) async fn run(
         mut self,
         answers: mpsc::Sender<BatchAnswer>,
     ) -> Result<(), ClientError> {
-        // Also where the task is stopped: those who wait for a turn must not wait for ever.
+        // This also runs if the task is aborted: callers that wait for a slot must not wait forever.
         let closing = Closing(Arc::clone(&self.core));
         let ended = self.serve_all(&answers).await;
         let error = ended.clone().err().unwrap_or(ClientError::Closed);
@@ -150,7 +148,7 @@ impl Driver {
         }
     }
 
-    /// Opens a stream and waits for the server's word.
+    /// Opens a stream and waits for the server's first reply.
     async fn begin(&mut self, address: &str, attempts: &Attempts) -> Result<Limits, Fault> {
         let pool = &self.client.shared().pool;
         let opening = async {
@@ -162,7 +160,7 @@ impl Driver {
             };
             let open = produce_request::Message::Open(open);
             let first = ProduceRequest { message: Some(open) };
-            // The queue is empty, so there is a place.
+            // The queue is empty, so this fits.
             let _queued = requests.try_send(first);
             let requests_of_stream = ReceiverStream::new(queue);
             let opened = match self.core.purpose {
@@ -184,7 +182,7 @@ impl Driver {
         let (stream, opened) = attempts.within(false, opening).await?;
         let limits = limits(&stream.link, &opened);
         let batch_bytes_max = limits.max_message_bytes.saturating_sub(ENVELOPE_BYTES);
-        // What goes out again must not go into another collection that has the name by now.
+        // Repeated batches must not reach a new collection with the same name.
         self.core.collection_id.store(opened.collection_id, Ordering::Relaxed);
         self.core.with(|windows| windows.begin_stream(opened.credit_bytes, batch_bytes_max));
         self.core.room.notify_waiters();
@@ -199,7 +197,7 @@ impl Driver {
         loop {
             if self.core.with(|windows| windows.is_done()) {
                 drop(stream.requests);
-                // The server's own end of the stream is a courtesy, not a condition.
+                // The server need not end the stream itself.
                 let _end = timeout(GOODBYE, stream.replies.message()).await;
                 return End::Done;
             }
@@ -214,7 +212,7 @@ impl Driver {
                                 place.send(ProduceRequest { message: Some(message) });
                             }
                         }
-                        // The transport let go of the queue; the replies will say why.
+                        // The transport has dropped the queue; the replies will have the reason.
                         Err(_closed) => is_open = false,
                     }
                     continue;
@@ -265,10 +263,10 @@ impl Driver {
         }
     }
 
-    /// A failure that passes by itself begins the stream again; another is the batch's answer.
+    /// A temporary failure reopens the stream; any other failure is the batch's answer.
     fn failed(&self, failed: Failed) -> Result<Vec<BatchAnswer>, Fault> {
         if !self.core.with(|windows| windows.expects(&failed)) {
-            // It was answered when one before it failed.
+            // The batch was answered when an earlier one failed.
             return Ok(Vec::new());
         }
         let refusal = detail::refusal(failed.detail.unwrap_or_default(), None);
@@ -284,13 +282,13 @@ impl Driver {
     }
 
     fn attempts(&self) -> Attempts {
-        // What to repeat and what is in doubt is kept by the windows, batch by batch.
+        // The windows record for each batch whether to repeat it, and whether its outcome is unknown.
         let operation = self.core.purpose.operation();
         self.client.shared().attempts(operation, Effect::None, self.client.deadline())
     }
 }
 
-/// Ends the windows with the driver, however that ends.
+/// Ends the windows when the driver ends, for any reason.
 struct Closing(Arc<Core>);
 
 impl Drop for Closing {

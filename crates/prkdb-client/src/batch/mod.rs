@@ -1,9 +1,9 @@
 //! Sending record batches to the leaders of partitions, in order per partition, applied once.
 //!
-//! A [`BatchWriter`] hands out a [`Slot`] of a partition: the caller encodes its batch under the slot's
-//! producer and sequence and sends it. Answers come from [`BatchAnswers`], in order per partition.
-//! A partition whose batch failed is halted, and everything sent after that batch comes back as not
-//! applied, until the caller has decided and says [`BatchWriter::resume`].
+//! A [`BatchWriter`] hands out a [`Slot`] of a partition: the caller encodes its batch under the slot's producer and
+//! sequence and sends it. Answers come from [`BatchAnswers`], in order per partition. A partition whose batch failed is
+//! halted, and everything sent after that batch is answered as not applied, until the caller calls
+//! [`BatchWriter::resume`].
 
 mod answer;
 mod driver;

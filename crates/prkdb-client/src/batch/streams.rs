@@ -1,7 +1,7 @@
 //! One stream for each node that leads partitions of the collection.
 //!
-//! A partition changes streams only while all its batches are answered: a later batch could otherwise arrive first. Until
-//! then its node hands on what it does not lead.
+//! A partition changes streams only while all its batches are answered: a later batch could otherwise arrive first.
+//! Until then its node forwards its batches to the new leader.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use crate::{
     error::ClientError,
 };
 
-/// The leaders are asked for at most so often.
+/// The shortest interval between two requests for the leaders.
 const ASKED_EVERY: Duration = Duration::from_secs(1);
 
 /// The streams of one writer.
@@ -46,7 +46,7 @@ struct State {
     of_partition: BTreeMap<u32, usize>,
     /// `None`: nothing more will be sent.
     answers: Option<mpsc::Sender<BatchAnswer>>,
-    /// What ended the writer.
+    /// The error that ended the writer.
     error: Option<ClientError>,
 }
 
@@ -84,7 +84,7 @@ impl Streams {
         });
     }
 
-    /// Gives out the turn of a partition at its stream, if it is free and has room.
+    /// Returns a slot of a partition in its stream, if the slot is free and the window has room.
     pub(super) fn try_turn(
         self: &Arc<Self>,
         partition: u32,
@@ -112,7 +112,7 @@ impl Streams {
         state.core(partition)?.with(|windows| windows.resume(partition))
     }
 
-    /// Says that no more turns are wanted.
+    /// Signals that no more slots are needed.
     pub(super) fn finish(&self) {
         let mut state = self.state();
         state.answers = None;
@@ -131,8 +131,8 @@ impl State {
         self.cores.get(place).map(|(_, core)| Arc::clone(core)).ok_or(ClientError::Closed)
     }
 
-    /// Returns the stream to the leader of a partition, and opens it if there is none. A partition with batches under way
-    /// stays where it is.
+    /// Returns the stream to the leader of a partition, and opens it if there is none. A partition with batches in
+    /// flight keeps its stream.
     fn follow(
         &mut self,
         partition: u32,
@@ -166,7 +166,7 @@ impl State {
     }
 }
 
-/// Asks again who leads, unless that was done a moment ago.
+/// Refreshes the leaders, unless that was done a moment ago.
 pub(super) fn ask_for_leaders(client: &Client, collection: &str, is_asked: &Arc<AtomicBool>) {
     if is_asked.swap(true, Ordering::Relaxed) {
         return;
@@ -176,7 +176,7 @@ pub(super) fn ask_for_leaders(client: &Client, collection: &str, is_asked: &Arc<
         if let Some(known) = client.shared().routes.known(&name) {
             client.shared().routes.forget(&known);
         }
-        // Where nobody answers, the streams stay as they are.
+        // If no server answers, the streams stay unchanged.
         let _learned = client.shared().partitions(&name).await;
         sleep(ASKED_EVERY).await;
         is_asked.store(false, Ordering::Relaxed);

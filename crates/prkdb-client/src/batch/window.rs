@@ -1,7 +1,7 @@
 //! The unanswered batches of a batch writer, per partition.
 //!
-//! Pure state: gives out slots, keeps batches until they are answered, says what to send next and turns
-//! the server's replies into answers. Knows no stream and waits for nothing.
+//! Pure state: gives out slots, keeps batches until they are answered, selects the next batch to send and turns the
+//! server's replies into answers. Knows no stream and waits for nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,13 +24,13 @@ use crate::{
 pub(super) struct Windows {
     partitions: BTreeMap<u32, Window>,
     next_id: u64,
-    /// What the current stream was not given yet, in order.
+    /// The batches that were not yet sent on the current stream, in order.
     unsent: VecDeque<(u32, u64)>,
     /// Bytes of all batches without an answer.
     waiting_bytes: u64,
-    /// Bytes of those that the current stream was given.
+    /// The bytes of the batches that were sent on the current stream.
     sent_bytes: u64,
-    /// How many bytes the server lets wait.
+    /// The server's credit: how many bytes may be unanswered.
     credit_bytes: u64,
     /// The largest batch the server takes.
     batch_bytes_max: u64,
@@ -45,7 +45,7 @@ pub(super) struct Window {
     /// A slot is out.
     taken: bool,
     halted: bool,
-    /// Counts halts: a slot from before one is worth nothing.
+    /// Counts halts: a slot from before a halt is invalid.
     generation: u64,
 }
 
@@ -56,11 +56,11 @@ struct Waiting {
     base_sequence: u32,
     records: u32,
     batch: Bytes,
-    /// Given to the current stream, which has not said that it refused it.
+    /// Sent on the current stream, and not refused there.
     is_sent: bool,
-    /// Given to a stream that broke, so that it may be applied.
+    /// Sent on a stream that broke, so it may be applied.
     in_doubt: bool,
-    /// Came before the answers of batches before it.
+    /// An answer that arrived before those of earlier batches.
     answer: Option<BatchAnswer>,
 }
 
@@ -76,7 +76,7 @@ impl Waiting {
     }
 }
 
-/// What a slot stands for.
+/// The data of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Turn {
     pub(super) partition: u32,
@@ -92,13 +92,13 @@ impl Windows {
         Self { partitions, ..Self::default() }
     }
 
-    /// Returns empty windows for another stream, with what the server of this one allows until that one says more.
+    /// Returns empty windows for another stream. They have this server's limits until the other server sends its own.
     pub(super) fn beside(&self) -> Self {
         let (credit_bytes, batch_bytes_max) = (self.credit_bytes, self.batch_bytes_max);
         Self { credit_bytes, batch_bytes_max, ..Self::default() }
     }
 
-    /// Takes a partition out, to go on at another stream; `None` while anything of it is under way.
+    /// Removes a partition so that it can continue on another stream; `None` while it has batches in flight.
     pub(super) fn take_idle(&mut self, partition: u32) -> Option<Window> {
         let is_idle =
             |window: &Window| window.batches.is_empty() && !window.taken && !window.halted;
@@ -113,7 +113,7 @@ impl Windows {
         self.partitions.insert(partition, window);
     }
 
-    /// Gives out the turn of a partition, if it is free and the windows have room.
+    /// Returns a slot of a partition, if the slot is free and the windows have room.
     pub(super) fn try_turn(&mut self, partition: u32) -> Result<Option<Turn>, ClientError> {
         self.check_open()?;
         let is_full = self.waiting_bytes > 0 && self.waiting_bytes >= self.credit_bytes;
@@ -138,7 +138,7 @@ impl Windows {
         }
     }
 
-    /// Puts a batch behind the others of its partition.
+    /// Appends a batch to the window of its partition.
     pub(super) fn push(
         &mut self,
         turn: Turn,
@@ -193,7 +193,7 @@ impl Windows {
         Ok(())
     }
 
-    /// Begins a stream: everything without an answer goes out again, in the order it came.
+    /// Begins a stream: all unanswered batches are sent again, in their original order.
     pub(super) fn begin_stream(&mut self, credit_bytes: u64, batch_bytes_max: u64) {
         self.credit_bytes = credit_bytes;
         self.batch_bytes_max = batch_bytes_max;
@@ -212,7 +212,7 @@ impl Windows {
         self.unsent = unsent.into_iter().map(|(id, number)| (number, id)).collect();
     }
 
-    /// Returns whether the credit lets the next batch go out. One alone goes out whatever its size.
+    /// Returns whether the credit allows sending the next batch. If none is in flight, a batch of any size is sent.
     pub(super) fn may_send(&mut self) -> bool {
         while let Some((partition, id)) = self.unsent.front().copied() {
             match self.find(partition, id) {
@@ -220,14 +220,14 @@ impl Windows {
                     let sum = self.sent_bytes.saturating_add(size(&waiting.batch));
                     return self.sent_bytes == 0 || sum <= self.credit_bytes;
                 }
-                // Its partition's halt has answered it.
+                // The batch was answered when its partition halted.
                 _ => self.unsent.pop_front(),
             };
         }
         false
     }
 
-    /// Takes the batch that [`Self::may_send`] was about.
+    /// Takes the batch that [`Self::may_send`] has checked.
     pub(super) fn next_to_send(&mut self) -> Option<Batch> {
         let (partition, id) = self.unsent.pop_front()?;
         let waiting = self.find_mut(partition, id)?;
@@ -238,7 +238,7 @@ impl Windows {
         Some(Batch { id, partition, batch })
     }
 
-    /// Raises what the server lets wait.
+    /// Raises the server's credit.
     pub(super) fn add_credit(&mut self, bytes: u64) {
         self.credit_bytes = self.credit_bytes.saturating_add(bytes);
     }
@@ -268,8 +268,8 @@ impl Windows {
         found.is_some_and(|waiting| waiting.answer.is_none())
     }
 
-    /// Notes that the current stream did not apply a batch nor those after it in its partition. What an earlier
-    /// stream made of them stays as much in doubt as it was.
+    /// Notes that the current stream did not apply a batch nor those after it in its partition. Their outcome on an
+    /// earlier stream stays unknown.
     pub(super) fn not_applied(&mut self, partition: u32, id: u64) {
         if let Some(window) = self.partitions.get_mut(&partition) {
             for waiting in window.batches.iter_mut().filter(|waiting| waiting.id >= id) {
@@ -283,8 +283,8 @@ impl Windows {
         self.waiting_bytes > 0
     }
 
-    /// Takes a failure: the batch failed, those after it are not applied, the partition halts. Where a stream
-    /// that broke was given them, only a judgement of the server ends the doubt.
+    /// Records a failure: the batch failed, later ones are not applied, and the partition halts. If they were also sent
+    /// on a stream that broke, only a verdict of the server settles their outcome.
     pub(super) fn fail(
         &mut self,
         partition: u32,
@@ -318,7 +318,7 @@ impl Windows {
         self.settled(partition)
     }
 
-    /// Ends the writer: what was sent and not answered may be applied, the rest is not.
+    /// Ends the writer: unanswered batches that were sent may be applied; the others are not.
     pub(super) fn end(&mut self, operation: &'static str, error: &ClientError) -> Vec<BatchAnswer> {
         self.ended = Some(error.clone());
         self.unsent.clear();
@@ -340,7 +340,7 @@ impl Windows {
         answers
     }
 
-    /// Says that no more turns are wanted.
+    /// Signals that no more slots are needed.
     pub(super) fn finish(&mut self) {
         self.finished = true;
     }
@@ -388,7 +388,7 @@ impl Windows {
     }
 }
 
-/// Returns whether a failure is a judgement on the batch, and whether it says that this attempt is not applied.
+/// Returns whether a failure is a verdict on the batch, and whether it states that this attempt is not applied.
 fn said(error: &ClientError) -> (bool, bool) {
     match error {
         ClientError::Refused(refusal) => {

@@ -163,7 +163,7 @@ fn not_taken(code: ErrorCode) -> ClientError {
     }))
 }
 
-/// Returns tokens and outcomes; what is not applied because of one before it is told by no error.
+/// Returns tokens and outcomes; a batch that is not applied because of an earlier one has no error.
 fn outcomes(answers: Vec<BatchAnswer>) -> Vec<(u64, Option<Outcome>)> {
     let outcome = |answer| match answer {
         BatchAnswer::Failed(failed) => (failed.token, failed.error.outcome()),
@@ -173,7 +173,7 @@ fn outcomes(answers: Vec<BatchAnswer>) -> Vec<(u64, Option<Outcome>)> {
     answers.into_iter().map(outcome).collect()
 }
 
-/// Two batches that a stream which broke was given, and one that it was not.
+/// Two batches that were sent on a stream that broke, and one that was not sent.
 fn in_doubt() -> Windows {
     let mut windows = windows();
     for token in 0..3 {

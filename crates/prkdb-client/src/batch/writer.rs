@@ -24,10 +24,10 @@ use crate::{
     wire,
 };
 
-/// How many answers lie ready for the caller before the streams wait for it.
+/// How many answers are queued for the caller before the streams pause.
 const ANSWERS_MAX: usize = 1024;
 
-/// What a writer's batches are for.
+/// The purpose of a writer's batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
     /// Puts: the collection has a key index, and every record a key.
@@ -50,9 +50,9 @@ impl Purpose {
 /// How a writer begins.
 #[derive(Clone, Debug, Default)]
 pub struct WriterOptions {
-    /// What its batches are for. Default: puts.
+    /// The purpose of the batches. Default: puts.
     pub purpose: Purpose,
-    /// The producer to go on as, of 63 bits; `None` draws a new one.
+    /// The producer id to continue with, of 63 bits; `None` draws a new one.
     pub producer_id: Option<u64>,
     /// The sequence of the next record of each partition, of 31 bits; absent = 0.
     pub sequences: BTreeMap<u32, u32>,
@@ -60,9 +60,9 @@ pub struct WriterOptions {
 
 /// Sends record batches to the leaders of their partitions. Clones share it.
 ///
-/// A batch waits in memory until it is answered: at most 16 per partition, and together for each leader no more than its
-/// credit and one batch per partition. Read [`BatchAnswers`] at the same time, or a writer that
-/// waits for room waits for ever.
+/// A batch waits in memory until it is answered: at most 16 per partition, and together for each leader no more than
+/// its credit and one batch per partition. Read [`BatchAnswers`] at the same time, or a writer that waits for room
+/// waits forever.
 ///
 /// Dropping the last clone and slot is [`Self::finish`].
 #[derive(Clone, Debug)]
@@ -70,23 +70,23 @@ pub struct BatchWriter {
     handle: Arc<Handle>,
 }
 
-/// What the caller's side and the driver of one stream share.
+/// The state that the writer and the driver of one stream share.
 #[derive(Debug)]
 pub(super) struct Core {
     pub(super) purpose: Purpose,
     pub(super) collection: String,
     pub(super) producer_id: i64,
-    /// The number of the collection that the first stream was of; 0 before it.
+    /// The id of the collection that the first stream was opened for; 0 until then.
     pub(super) collection_id: Arc<AtomicU32>,
     windows: Mutex<Windows>,
-    /// Wakes those who wait for a turn, at any stream of the writer.
+    /// Wakes the callers that wait for a slot, on any stream of the writer.
     pub(super) room: Arc<Notify>,
     /// Wakes the driver.
     pub(super) work: Notify,
 }
 
 impl Core {
-    /// Returns what another stream of the same producer shares.
+    /// Returns the shared state for another stream of the same producer.
     pub(super) fn beside(&self) -> Self {
         Self {
             purpose: self.purpose,
@@ -124,8 +124,8 @@ impl BatchWriter {
     /// Opens a stream of batches to a collection.
     ///
     /// # Errors
-    /// `Invalid` for a producer id or sequence out of range; `NotFound` where the collection does not
-    /// exist; else see [`ClientError`].
+    /// `Invalid` for a producer id or sequence out of range; `NotFound` if the collection does not exist; else see
+    /// [`ClientError`].
     pub async fn open(
         client: &Client,
         collection: &str,
@@ -153,7 +153,7 @@ impl BatchWriter {
             work: Notify::new(),
         });
         let room = Arc::clone(&core.room);
-        // Where that is not known, any node takes the batches and says more.
+        // If the leader is unknown, any node accepts the batches and names the leader.
         let known = client.shared().partitions(collection).await.ok();
         let leader = known.map_or_else(String::new, |partitions| partitions.leader(0).to_owned());
         let (driver, limits) = Driver::open(client, core, leader.clone()).await?;
@@ -174,7 +174,7 @@ impl BatchWriter {
         self.handle.limits
     }
 
-    /// Waits for the turn and for room in a partition's window.
+    /// Waits until a partition's slot is free and its window has room.
     ///
     /// One slot per partition is out at a time; others wait until it is sent or dropped.
     ///
@@ -185,7 +185,7 @@ impl BatchWriter {
     pub async fn slot(&self, partition: u32) -> Result<Slot, ClientError> {
         loop {
             let mut room = std::pin::pin!(self.handle.room.notified());
-            // Listening begins before looking, so that no change falls between.
+            // Register for notifications before checking, so that no change is missed.
             room.as_mut().enable();
             if let Some((core, turn)) = self.handle.streams.try_turn(partition)? {
                 return Ok(Slot { _handle: Arc::clone(&self.handle), core, turn: Some(turn) });
@@ -196,8 +196,8 @@ impl BatchWriter {
 
     /// Resumes a halted partition with the sequence of the batch that failed.
     ///
-    /// Call it after the answers of everything sent to the partition have come, and send again what is to
-    /// be sent again first: what goes out next takes the place of the batch that failed.
+    /// Call it after all batches sent to the partition are answered, and send any repeats first: the next batch takes
+    /// the place of the one that failed.
     ///
     /// # Errors
     /// The error that ended the writer.
@@ -207,7 +207,7 @@ impl BatchWriter {
         Ok(())
     }
 
-    /// Says that nothing more will be sent; [`BatchAnswers`] ends after the last answer.
+    /// Signals that nothing more will be sent; [`BatchAnswers`] ends after the last answer.
     pub fn finish(&self) {
         self.handle.streams.finish();
     }
@@ -247,8 +247,8 @@ impl Slot {
     /// answer.
     ///
     /// # Errors
-    /// `Halted` where the partition halted since; `Invalid` where the batch is too large or empty; else
-    /// the error that ended the writer. The batch is not sent then and has no answer.
+    /// `Halted` if the partition halted since; `Invalid` if the batch is too large or empty; else the error that ended
+    /// the writer. The batch is not sent then and has no answer.
     pub fn send(mut self, batch: Bytes, records: u32, token: u64) -> Result<(), ClientError> {
         let Some(turn) = self.turn else { return Err(ClientError::Closed) };
         self.core.with(|windows| windows.push(turn, batch, records, token))?;

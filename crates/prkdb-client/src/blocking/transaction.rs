@@ -24,7 +24,7 @@ impl Client {
         Transaction { tx: self.client.begin_with(options), thread: Arc::clone(&self.thread) }
     }
 
-    /// Runs a transaction and commits it; runs it again where it conflicts.
+    /// Runs a transaction and commits it; runs it again if it conflicts.
     ///
     /// # Errors
     /// As [`crate::Client::transact`].
@@ -87,7 +87,7 @@ impl Transaction {
         self.tx.put(collection, key, value)
     }
 
-    /// Takes a key's value away. It is kept here until the commit.
+    /// Deletes a key. The deletion is kept here until the commit.
     ///
     /// # Errors
     /// As [`crate::Transaction::delete`].
@@ -103,7 +103,7 @@ impl Transaction {
         self.tx.savepoint(name)
     }
 
-    /// Undoes what was written since a mark.
+    /// Undoes the writes since a savepoint.
     ///
     /// # Errors
     /// As [`crate::Transaction::rollback_to_savepoint`].
@@ -127,7 +127,7 @@ impl Transaction {
         self.thread.wait(self.tx.rollback())
     }
 
-    /// Commits it.
+    /// Commits the transaction.
     ///
     /// # Errors
     /// As [`crate::Transaction::commit`].

@@ -132,14 +132,14 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Session timeout: without a heartbeat for so long, the member loses its partitions. 1 s to 30 min; default: 45
+    /// Session timeout: without a heartbeat for this long, the member loses its partitions. 1 s to 30 min; default: 45
     /// s. A member whose process ends loses them within 3 s.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.session = timeout;
         self
     }
 
-    /// Processing timeout: if the caller does not ask for more records for so long, the member loses its partitions.
+    /// Processing timeout: if the caller does not ask for more records for this long, the member loses its partitions.
     /// Default: 5 min.
     pub fn processing_timeout(mut self, timeout: Duration) -> Self {
         self.processing = timeout;

@@ -36,7 +36,7 @@ pub(super) struct Cursor {
 pub(super) enum Admission {
     /// Return its records in this range of offsets.
     Range { from: u64, until: u64 },
-    /// Drop it: it is behind the end.
+    /// Drop the batch: it is after the end.
     Behind,
 }
 
@@ -119,7 +119,7 @@ impl Cursors {
         Ok(Admission::Range { from: cursor.next, until: cursor.until })
     }
 
-    /// Moves the cursor of a partition behind a batch.
+    /// Moves the cursor of a partition past a batch.
     pub(super) fn pass(&mut self, partition: u32, batch: &Batch) {
         if let Some(cursor) = self.cursors.get_mut(&partition) {
             cursor.is_first = false;

@@ -32,7 +32,7 @@ impl StartAt {
     }
 }
 
-/// What a [`crate::Consumer`] reads.
+/// The partitions and offsets that a [`crate::Consumer`] reads.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerOptions {
     /// Where to start in partitions that `partitions` does not contain. Default: at the first record.

@@ -117,7 +117,7 @@ impl Progress {
         commits
     }
 
-    /// Records what was committed.
+    /// Records the committed offsets.
     pub(super) fn commit(&mut self, collection: &Arc<str>, offsets: &[(u32, u64)]) {
         for (partition, offset) in offsets {
             // The clone counts a reference.

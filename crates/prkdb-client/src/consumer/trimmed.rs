@@ -8,7 +8,7 @@ use prkdb_types::ErrorCode;
 use super::{Consumer, group::Work};
 use crate::error::ClientError;
 
-/// What a consumer does about removed records.
+/// A consumer's handling of removed records.
 #[derive(Default)]
 pub(super) struct Trimmed {
     /// Continue with the first record that is left; otherwise end with an error.

@@ -1,7 +1,7 @@
-//! What became of a record.
+//! The outcome of a record.
 //!
-//! A batch has one fate, which all its records share: a delivery is a reference to it and the record's place
-//! in the batch.
+//! A batch has one outcome, which all its records share: a delivery is a reference to it, plus the record's index in
+//! the batch.
 
 use std::{
     pin::Pin,
@@ -22,24 +22,24 @@ pub struct Delivered {
     pub append_time_ms: i64,
 }
 
-/// What becomes of a record: a future that ends when its batch is answered.
+/// The outcome of a record: a future that completes when its batch is answered.
 ///
 /// Dropping it costs nothing and changes nothing for the record.
 ///
-/// Cancel safety: it may be dropped and polled at will; once the batch is answered, every poll says the same.
+/// Cancel safety: it may be dropped and polled at will; once the batch is answered, every poll returns the same result.
 #[derive(Debug)]
 pub struct Delivery {
     fate: Arc<Fate>,
     ordinal: u32,
-    /// Its place among those who wait.
+    /// Its index among the wakers.
     place: Option<usize>,
 }
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Debug, Default)]
 pub(super) struct Fate {
     outcome: OnceLock<Result<Delivered, ClientError>>,
-    /// Those who wait. A dropped delivery leaves its waker until the batch is answered.
+    /// The wakers of the waiting deliveries. A dropped delivery leaves its waker until the batch is answered.
     wakers: Mutex<Vec<Waker>>,
 }
 
@@ -65,7 +65,7 @@ impl Delivery {
         Self { fate, ordinal, place: None }
     }
 
-    /// Returns what became of the record, if its batch is answered.
+    /// Returns the outcome of the record, if its batch is answered.
     pub fn outcome(&self) -> Option<Result<Delivered, ClientError>> {
         let told = self.fate.outcome.get()?;
         Some(match told {

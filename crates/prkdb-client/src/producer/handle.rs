@@ -23,19 +23,19 @@ use crate::{
 
 /// Sends records in batches, in order per partition, each applied once. Clones share it.
 ///
-/// A record is encoded into the batch of its partition when it is sent. The batch goes out when it is full,
-/// when it has waited for [`ProducerOptions::linger`], or, without that, as soon as the window of its
-/// partition has room: at most [`ProducerOptions::in_flight`] batches are under way, and a small one (64 KiB)
-/// goes out only while fewer than two are.
+/// A record is encoded into the batch of its partition when it is sent. The batch is sent when it is full, when it has
+/// waited for [`ProducerOptions::linger`], or, without that, as soon as the window of its partition has room: at most
+/// [`ProducerOptions::in_flight`] batches are in flight, and a small one (64 KiB) is sent only while fewer than two
+/// are.
 ///
-/// A record with a key goes to the key's partition; one without goes to the partition whose batch is being
-/// filled, until that is cut. The partitions are those that the collection had when the producer was opened.
+/// A record with a key goes to the key's partition; one without goes to the partition whose batch is being filled,
+/// until that batch is closed. The partitions are those that the collection had when the producer was opened.
 ///
-/// After a batch failed, its partition is halted: what was sent behind it is not applied, records without a
-/// key go to other partitions, and a record that belongs to it is refused until [`Self::resume`].
+/// After a batch failed, its partition is halted: its later records are not applied, records without a key go to other
+/// partitions, and a record that belongs to it is refused until [`Self::resume`].
 ///
-/// Call [`Self::close`] at the end: dropping the last clone gives up what is not acknowledged yet, and
-/// deliveries say so.
+/// Call [`Self::close`] at the end: dropping the last clone abandons the unacknowledged records, and their deliveries
+/// report that.
 ///
 /// ```no_run
 /// use prkdb_client::{Client, ClientOptions, Producer, ProducerOptions, Record};
@@ -55,7 +55,7 @@ pub struct Producer {
     handle: Arc<Handle>,
 }
 
-/// What a producer has done so far.
+/// The statistics of a producer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProducerCounts {
     /// Records that are acknowledged.
@@ -77,7 +77,7 @@ struct Handle {
     _tasks: [AbortOnDropHandle<()>; 2],
 }
 
-/// What the callers and the tasks share.
+/// The state that the callers and the tasks share.
 #[derive(Debug)]
 struct Core {
     settings: Arc<Settings>,
@@ -86,7 +86,7 @@ struct Core {
     outbox: Mutex<Outbox>,
     /// Wakes the sender.
     work: Notify,
-    /// Wakes those who wait for room.
+    /// Wakes the callers that wait for room.
     room: Notify,
 }
 
@@ -94,8 +94,7 @@ impl Producer {
     /// Opens a producer of a collection.
     ///
     /// # Errors
-    /// `NotFound` where the collection does not exist; `Invalid` for a producer id out of range; else see
-    /// [`ClientError`].
+    /// `NotFound` if the collection does not exist; `Invalid` for a producer id out of range; else see [`ClientError`].
     pub async fn open(
         client: &Client,
         collection: &str,
@@ -127,18 +126,17 @@ impl Producer {
         Ok(Self { handle: Arc::new(Handle { core, _tasks: tasks }) })
     }
 
-    /// Puts a record into the batch of its partition, and waits for room where too many bytes wait for
-    /// their answer. The delivery says what became of it.
+    /// Puts a record into the batch of its partition, and waits for room if too many bytes are unanswered. The delivery
+    /// returns the record's outcome.
     ///
-    /// The record is stored once its delivery says so. A producer that is dropped before [`Self::flush`] or [`Self::close`]
-    /// gives up what is not acknowledged yet, and writes a warning to the log.
+    /// The record is stored once its delivery succeeds. A producer that is dropped before [`Self::flush`] or
+    /// [`Self::close`] abandons the unacknowledged records, and writes a warning to the log.
     ///
     /// Cancel safety: a record whose call was dropped before it returned is not sent.
     ///
     /// # Errors
-    /// `Invalid` or `NotFound` for a record that the server would refuse; [`ClientError::Halted`] where its
-    /// partition stopped after a failure; else the error that ended the producer. The record is not sent
-    /// then.
+    /// `Invalid` or `NotFound` for a record that the server would refuse; [`ClientError::Halted`] if its partition
+    /// stopped after a failure; else the error that ended the producer. The record is not sent then.
     pub async fn send(&self, record: Record<'_>) -> Result<Delivery, ClientError> {
         loop {
             if let Some(delivery) = self.try_send(&record)? {
@@ -146,7 +144,7 @@ impl Producer {
             }
             let core = &self.handle.core;
             let mut room = std::pin::pin!(core.room.notified());
-            // Listening begins before looking, so that no change falls between.
+            // Register for notifications before checking, so that no change is missed.
             room.as_mut().enable();
             if let Some(delivery) = self.try_send(&record)? {
                 return Ok(delivery);
@@ -155,7 +153,7 @@ impl Producer {
         }
     }
 
-    /// Does what [`Self::send`] does, if there is room; else returns `None`.
+    /// Like [`Self::send`], but returns `None` if there is no room.
     ///
     /// # Errors
     /// As [`Self::send`].
@@ -182,7 +180,7 @@ impl Producer {
         }
     }
 
-    /// Sends what waits, and returns once everything that was sent before is answered.
+    /// Sends the buffered records, and returns once all earlier records are answered.
     ///
     /// Cancel safety: dropping the future changes nothing for the records.
     ///
@@ -202,8 +200,7 @@ impl Producer {
         first
     }
 
-    /// Takes no more records, from this clone or another, sends what waits, and returns once everything is
-    /// answered.
+    /// Accepts no more records, from this clone or another, sends the buffered ones, and returns once all are answered.
     ///
     /// # Errors
     /// As [`Self::flush`].
@@ -216,18 +213,18 @@ impl Producer {
 
     /// Returns why a partition is halted: the error of the batch that failed.
     ///
-    /// [`ClientError::outcome`] says what is known about that batch.
+    /// [`ClientError::outcome`] says whether that batch may be applied.
     pub fn failure(&self, partition: u32) -> Option<ClientError> {
         self.handle.core.with(|outbox| outbox.failure(partition).cloned())
     }
 
     /// Resumes a halted partition, once everything sent to it is answered.
     ///
-    /// Nothing is sent again by itself: what failed and is to be sent goes first. The next batch takes the
-    /// sequence of the one that failed; if that one was applied after all (its outcome was unknown), the
-    /// server refuses the next as `sequence_reused` and the partition halts again: then open another
-    /// producer. Open another one too where the server says `unknown_producer`: it has forgotten this one,
-    /// which was silent for more than 7 days, or for longest of more than it remembers.
+    /// Failed records are not sent again automatically: send those first that you want to repeat. The next batch takes
+    /// the sequence of the one that failed; if that one was applied after all (its outcome was unknown), the server
+    /// refuses the next as `sequence_reused` and the partition halts again: then open another producer. Open another
+    /// one too if the server answers `unknown_producer`: it has forgotten this producer, which was idle for more than 7
+    /// days, or was the longest idle when the server's memory for producers was full.
     ///
     /// Cancel safety: dropping the future leaves the partition halted.
     ///
@@ -237,7 +234,7 @@ impl Producer {
         let core = &self.handle.core;
         loop {
             let mut room = std::pin::pin!(core.room.notified());
-            // Listening begins before looking, so that no change falls between.
+            // Register for notifications before checking, so that no change is missed.
             room.as_mut().enable();
             if core.with(|outbox| outbox.is_idle(partition)) {
                 break;
@@ -249,7 +246,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Returns what was done so far.
+    /// Returns the producer's statistics.
     pub fn counts(&self) -> ProducerCounts {
         self.handle.core.with(|outbox| outbox.counts())
     }
@@ -293,7 +290,7 @@ async fn send_batches(core: Arc<Core>) {
             Turn::End => return,
             Turn::Wait(None) => core.work.notified().await,
             Turn::Wait(Some(due)) => {
-                // Whichever comes first, the outbox is looked at again.
+                // Whichever comes first, check the outbox again.
                 let _news = timeout_at(due, core.work.notified()).await;
             }
             Turn::Send(partition) => match core.writer.slot(partition).await {
@@ -302,7 +299,7 @@ async fn send_batches(core: Arc<Core>) {
                         send(&core, slot, batch, token);
                     }
                 }
-                // Its failure is on the way to the outbox.
+                // The batch's failure will reach the outbox.
                 Err(ClientError::Halted { .. }) => {}
                 Err(error) => return core.end(&error),
             },
@@ -325,7 +322,7 @@ fn send(core: &Core, slot: Slot, batch: Filling, token: u64) {
     let Err(error) = sent else { return };
     core.with(|outbox| {
         outbox.refuse(token, error.clone());
-        // The error that halted the writer's partition is on its way.
+        // The error that halted the writer's partition will arrive as an answer.
         if !matches!(error, ClientError::Halted { .. }) {
             outbox.fail(partition, error);
         }

@@ -1,8 +1,7 @@
 //! The batches of a producer, from their first record to their answer.
 //!
-//! Pure state: each partition has a queue of the batch being filled, those that are full, and how many are
-//! under way. It says which partition may send, and tells the fates of batches. Sends nothing and waits for
-//! nothing.
+//! Pure state: each partition has a queue of the batch being filled, those that are full, and how many are in flight.
+//! It decides which partition may send, and sets the outcomes of batches. Sends nothing and waits for nothing.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,7 +30,7 @@ pub(super) struct Outbox {
     ready: VecDeque<u32>,
     /// When batches have waited long enough, in order.
     due: VecDeque<(Instant, u32)>,
-    /// Where records without a key go until its batch is cut.
+    /// The partition for records without a key, until its batch is closed.
     sticky: u32,
     under_way: BTreeMap<u64, UnderWay>,
     next_token: u64,
@@ -49,21 +48,21 @@ struct UnderWay {
     fate: Arc<Fate>,
 }
 
-/// What the sender does next.
+/// The sender's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Turn {
     /// Sends a batch of this partition.
     Send(u32),
-    /// Waits for news, at most until this instant.
+    /// Wait for a change, at most until this instant.
     Wait(Option<Instant>),
     /// Ends.
     End,
 }
 
-/// What became of an attempt to add a record.
+/// The result of an attempt to add a record.
 #[derive(Debug)]
 pub(super) enum Added {
-    /// It is in a batch; `is_news` = the sender should know.
+    /// The record is in a batch; `is_news` = the sender must be woken.
     Into { delivery: Delivery, is_news: bool },
     /// There is no room at present.
     Full,
@@ -86,8 +85,8 @@ impl Outbox {
         }
     }
 
-    /// Encodes a record of at most `bytes_max` bytes into the batch of its partition: `own` is its key's,
-    /// where it has one.
+    /// Encodes a record of at most `bytes_max` bytes into the batch of its partition: `own` is its key's partition, if
+    /// it has a key.
     pub(super) fn add(
         &mut self,
         record: &Record<'_>,
@@ -106,7 +105,7 @@ impl Outbox {
             return Err(ClientError::Halted { partition });
         }
         if self.buffered_bytes > 0 && self.buffered_bytes >= settings.buffer_bytes {
-            // Nothing more can come before something goes out.
+            // No more records fit until a batch is sent.
             self.urge();
             return Ok(Added::Full);
         }
@@ -145,7 +144,7 @@ impl Outbox {
         if self.ended.is_some() { 0 } else { self.buffered_bytes }
     }
 
-    /// Says what the sender does next.
+    /// Returns the sender's next step.
     pub(super) fn turn(&mut self, now: Instant) -> Turn {
         if self.ended.is_some() {
             return Turn::End;
@@ -225,7 +224,7 @@ impl Outbox {
         }));
     }
 
-    /// Tells a batch under way that it failed.
+    /// Fails a batch that is in flight.
     pub(super) fn refuse(&mut self, token: u64, error: ClientError) {
         if let Some(batch) = self.release(token) {
             self.counts.failed_batches += 1;
@@ -243,7 +242,7 @@ impl Outbox {
         Some(batch)
     }
 
-    /// Halts a partition: what was not sent yet is not applied, and nothing more is taken.
+    /// Halts a partition: its unsent batches are not applied, and it accepts no more records.
     pub(super) fn fail(&mut self, partition: u32, error: ClientError) {
         let queue = self.queues.entry(partition).or_default();
         queue.failed.get_or_insert(error);
@@ -276,7 +275,7 @@ impl Outbox {
         }
     }
 
-    /// Ends everything: what is under way may be applied, what was not sent is not.
+    /// Ends all batches: those in flight may be applied, unsent ones are not.
     pub(super) fn end(&mut self, operation: &'static str, error: &ClientError) {
         self.ended.get_or_insert_with(|| error.clone());
         let partitions: Vec<u32> = self.queues.keys().copied().collect();
@@ -333,15 +332,14 @@ impl Outbox {
         self.queues.get_mut(&partition)?.filling.as_mut()
     }
 
-    /// Sends the next record without a key elsewhere, where its partition's batch was cut, after Kafka's
-    /// KIP-480.
+    /// Moves records without a key to another partition once their batch is closed, as in Kafka's KIP-480.
     fn move_on(&mut self, partition: u32) {
         if partition == self.sticky {
             self.sticky = (partition + 1) % self.settings.partitions.count();
         }
     }
 
-    /// Returns where a record without a key goes: past partitions that are halted.
+    /// Returns the partition for a record without a key, skipping halted ones.
     fn sticky(&mut self) -> Result<u32, ClientError> {
         let count = self.settings.partitions.count();
         for _ in 0..count {

@@ -1,4 +1,4 @@
-//! The batches of one partition that were not sent yet, and how many are under way.
+//! The batches of one partition that were not sent yet, and how many are in flight.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,11 +12,11 @@ use crate::{
 
 /// The most room that a batch begins with.
 const CAPACITY_MAX: usize = 1 << 20;
-/// Up to this size a batch is small: it goes out only while few others of its partition are under way, so
-/// that a busy producer makes few batches of many records, and an idle one never waits.
+/// Up to this size a batch is small: it is sent only while few others of its partition are in flight, so that a busy
+/// producer makes few batches of many records, and an idle one never waits.
 const SMALL_BYTES: usize = 64 << 10;
-/// How many others may be under way when a small batch goes out: one that the server works on, and one that
-/// it takes up next.
+/// How many others may be in flight when a small batch is sent: one that the server works on, and one that it takes up
+/// next.
 const SMALL_UNDER_WAY: usize = 2;
 
 /// The batches of one partition.
@@ -42,7 +42,7 @@ pub(super) struct Filling {
 
 impl Filling {
     fn begin(last_bytes: usize, bytes_max: usize, settings: &Settings) -> Self {
-        // As much as the last batch took, which is what the next one will.
+        // The size of the last batch, as an estimate for the next one.
         let likely = last_bytes + last_bytes / 8;
         let capacity = likely.min(settings.batch_bytes).min(CAPACITY_MAX).max(bytes_max);
         let (none, codec) = (ProducerStamp::NONE, settings.compression);
@@ -54,7 +54,7 @@ impl Filling {
     }
 }
 
-/// What a record became.
+/// The result of adding a record.
 #[derive(Debug)]
 pub(super) struct Encoded {
     /// Its place in its batch.
@@ -62,12 +62,12 @@ pub(super) struct Encoded {
     pub(super) fate: Arc<Fate>,
     /// How many bytes more there are.
     pub(super) bytes: usize,
-    /// When the batch is due that it began, if it has to wait.
+    /// When the batch that the record began is due, if it has to wait.
     pub(super) due: Option<Instant>,
 }
 
 impl Queue {
-    /// Appends a record to the batch being filled, and begins one where there is none.
+    /// Appends a record to the batch being filled, and begins one if there is none.
     pub(super) fn encode(
         &mut self,
         record: &Record<'_>,
@@ -98,7 +98,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether so many bytes more fit into the batch being filled.
+    /// Returns whether this many more bytes fit into the batch being filled.
     pub(super) fn fits(&self, bytes: usize, settings: &Settings) -> bool {
         let fits = |filling: &Filling| filling.builder.len_bytes() + bytes <= settings.batch_bytes;
         self.filling.as_ref().is_none_or(fits)
@@ -112,7 +112,7 @@ impl Queue {
         })
     }
 
-    /// Puts the batch being filled behind those that are full.
+    /// Moves the batch being filled to the end of the full ones.
     pub(super) fn cut(&mut self) {
         if let Some(filling) = self.filling.take() {
             self.last_bytes = filling.builder.len_bytes();
@@ -120,7 +120,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether a batch may go out.
+    /// Returns whether a batch may be sent.
     pub(super) fn may_send(&self, settings: &Settings) -> bool {
         let most = settings.in_flight;
         if self.under_way >= most {
@@ -135,7 +135,7 @@ impl Queue {
         })
     }
 
-    /// Returns whether it is to be listed among those that may send, and takes note.
+    /// Returns whether the partition must be added to the list of those that may send, and marks it as listed.
     pub(super) fn list(&mut self, settings: &Settings) -> bool {
         if self.is_listed || !self.may_send(settings) {
             return false;
@@ -144,7 +144,7 @@ impl Queue {
         true
     }
 
-    /// Takes note that it is not listed any more.
+    /// Marks the partition as no longer listed.
     pub(super) fn unlist(&mut self) {
         self.is_listed = false;
     }

@@ -42,7 +42,7 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Gives it headers.
+    /// Sets the record's headers.
     #[must_use]
     pub fn headers(mut self, headers: &'a [(&'a str, &'a [u8])]) -> Self {
         self.headers = headers;

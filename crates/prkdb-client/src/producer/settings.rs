@@ -1,4 +1,5 @@
-//! What a producer goes by: its options within the limits of server and collection, and what it refuses.
+//! The effective settings of a producer: its options within the limits of server and collection, and the checks of
+//! records.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::{
     routes::Partitions,
 };
 
-/// What a message has around its records, at most: the batch's fixed fields and those of the wire.
+/// The largest overhead of a message around its records: the batch's fixed fields and those of the protocol.
 const ENVELOPE_BYTES: usize = 128;
 
 /// The options of a producer, within the limits.
@@ -68,8 +69,8 @@ impl Settings {
         }
     }
 
-    /// Refuses a record for which the server would refuse the batch it is in, with everything else in it.
-    /// Returns how many bytes it adds to a batch at most.
+    /// Refuses a record that would make the server refuse its whole batch. Returns how many bytes it adds to a batch at
+    /// most.
     pub(super) fn check(&self, record: &Record<'_>) -> Result<usize, ClientError> {
         if let Some(partition) = record.partition
             && partition >= self.partitions.count()

@@ -1,8 +1,7 @@
 //! One commit: its lane, its partitions, its attempts.
 //!
-//! Every attempt has the same producer, sequences and time, so that the server makes the same bytes of it
-//! and applies it once: a repeat is known in each partition it writes to. The sequences move on only when
-//! it was applied.
+//! Every attempt has the same producer, sequences and time, so that the server makes the same bytes of it and applies
+//! it once: a repeat is recognised in each partition it writes to. The sequences advance only when it was applied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,9 +25,9 @@ struct Course {
     /// How many records each partition gets.
     counts: BTreeMap<PartitionKey, u32>,
     routes: Vec<Arc<Partitions>>,
-    /// Where the next attempt goes.
+    /// The server for the next attempt.
     address: String,
-    /// What made a server refuse it was mended once.
+    /// The cause of a refusal was already fixed once.
     mended: bool,
 }
 
@@ -43,7 +42,7 @@ fn is_about_another(fault: &Fault) -> bool {
 impl Shared {
     /// Commits, and returns once all of it is durable and applied.
     ///
-    /// Cancel safety: dropping the future retires the lane where the commit was under way.
+    /// Cancel safety: dropping the future retires the lane if the commit was in flight.
     pub(super) async fn commit(
         &self,
         buffer: &Buffer<Arc<str>>,
@@ -95,7 +94,7 @@ impl Shared {
         course: &mut Course,
         attempts: &Attempts,
     ) -> Result<v1::CommitTxnReply, Fault> {
-        // In doubt about an earlier attempt, everything stays as it was.
+        // If an earlier attempt may be applied, repeat it unchanged.
         if !attempts.is_in_doubt() || course.counts.is_empty() {
             self.place_commit(course, attempts).await?;
         }
@@ -116,7 +115,7 @@ impl Shared {
         attempts.within(true, answer).await
     }
 
-    /// Finds the partitions of what is written, and gives each its sequence.
+    /// Finds the partitions of the writes, and gives each its sequence.
     async fn place_commit(&self, course: &mut Course, attempts: &Attempts) -> Result<(), Fault> {
         (course.counts, course.routes) = (BTreeMap::new(), Vec::new());
         let producer = course.lane.producer(PartitionKey { collection: 0, partition: 0 });
@@ -146,8 +145,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Mends, once, what made a server refuse a commit that was not applied: the client's memory of a
-    /// collection, or a producer that the cluster has forgotten. Returns whether to try again.
+    /// Fixes, once, the cause of a refused commit that was not applied: an outdated cache of a collection, or a
+    /// producer that the cluster has forgotten. Returns whether to try again.
     fn mend_commit(&self, course: &mut Course, fault: &Fault) -> Result<bool, ClientError> {
         if course.mended {
             return Ok(false);
@@ -172,7 +171,7 @@ impl Shared {
 }
 
 impl Course {
-    /// Leaves the lane as the last answer says; in doubt it is retired.
+    /// Updates the lane according to the last answer; after an unknown outcome the lane is retired.
     fn failed(&mut self, error: &ClientError, in_doubt: bool) {
         match error.outcome() {
             Some(Outcome::Applied) => self.settle(true),

@@ -1,8 +1,8 @@
 //! Transactions: reads of one snapshot, writes that are kept here, one commit.
 //!
-//! The snapshot is taken with the first read, by the leader of the shard that the key lies in, which keeps
-//! it for as long as the transaction uses it. Everything else must lie in that shard. What is written stays
-//! here until the commit, and reads see it.
+//! The snapshot is taken with the first read, by the leader of the shard that has the key, which keeps it for as long
+//! as the transaction uses it. All other keys must be in that shard. Writes are buffered in the client until the
+//! commit, and reads see them.
 
 mod commit;
 mod run;
@@ -27,16 +27,15 @@ pub use run::TransactionHandle;
 
 /// Most rows that are asked for at once.
 const PAGE_ROWS: usize = 1000;
-/// Most bytes of a transaction's writes, unless it says otherwise.
+/// The default limit on the bytes of a transaction's writes.
 const WRITE_BYTES_MAX: usize = 64 << 20;
 
 /// How a transaction is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionOptions {
-    /// What it is kept from seeing. Default [`Isolation::Snapshot`].
+    /// The isolation level. Default [`Isolation::Snapshot`].
     pub isolation: Isolation,
-    /// Most bytes that its writes may take in memory. Default 64 MiB. What a server takes is checked when
-    /// it is committed.
+    /// Most bytes that its writes may take in memory. Default 64 MiB. The server's own limit is checked at the commit.
     pub bytes_max: usize,
 }
 
@@ -49,8 +48,8 @@ impl Default for TransactionOptions {
 /// A transaction that is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The entry that holds all of it. For one that wrote nothing, what its snapshot has; 0 if it read
-    /// nothing either.
+    /// The entry that contains all its writes. Without writes, the revision of its snapshot; 0 if it read nothing
+    /// either.
     pub revision: u64,
     /// The shard's time when it was appended, in milliseconds since 1970.
     pub append_time_ms: i64,
@@ -63,12 +62,12 @@ pub struct Committed {
 struct Kept {
     id: u64,
     revision: u64,
-    /// Where it is kept.
+    /// The server that keeps the snapshot.
     address: String,
 }
 
-/// A transaction under way. Dropped, nothing of it was ever there; its snapshot is let go when it was not
-/// used for a while, or at once by [`Transaction::rollback`].
+/// An open transaction. Dropping it discards its writes. The server releases its snapshot after it has been unused for
+/// a while, or at once on [`Transaction::rollback`].
 #[derive(Debug)]
 pub struct Transaction {
     client: Client,
@@ -82,7 +81,7 @@ impl Transaction {
         Self { client, buffer, kept: None }
     }
 
-    /// Returns what it is kept from seeing.
+    /// Returns the isolation level.
     pub fn isolation(&self) -> Isolation {
         self.buffer.isolation()
     }
@@ -95,8 +94,8 @@ impl Transaction {
     /// Reads a key.
     ///
     /// # Errors
-    /// `CrossShard` where it lies in another shard than the transaction; `SnapshotGone` where the server
-    /// does not keep the snapshot any more: run the transaction again. See [`ClientError`].
+    /// `CrossShard` if the key is in another shard than the transaction; `SnapshotGone` if the server does not keep the
+    /// snapshot any more: run the transaction again. See [`ClientError`].
     pub async fn get(
         &mut self,
         collection: &str,
@@ -122,8 +121,8 @@ impl Transaction {
         Ok(item.found.map(|found| found.value))
     }
 
-    /// Reads keys of a collection between two bounds, in order, at most `limit` of them. All partitions of
-    /// the collection must lie in the transaction's shard.
+    /// Reads keys of a collection between two bounds, in order, at most `limit` of them. All partitions of the
+    /// collection must be in the transaction's shard.
     ///
     /// # Errors
     /// As [`Transaction::get`].
@@ -141,7 +140,7 @@ impl Transaction {
         let (mut rest_from, mut rest_to) = (owned(from), owned(to));
         let written =
             self.buffer.merge(&name, (from, to), order, std::iter::empty::<(Bytes, ())>());
-        // So many rows below may be hidden by deletes: then there are still enough.
+        // The transaction's deletes may hide this many rows of the snapshot, so ask for that many more.
         let wanted = limit.saturating_add(self.buffer.len()).max(written.count());
         let mut base: Vec<(Bytes, Bytes)> = Vec::new();
         loop {
@@ -174,7 +173,7 @@ impl Transaction {
                 Source::Written(value) | Source::Base(value) => (key, value),
             })
             .collect();
-        // Behind the last row of a full page nothing was read.
+        // The range after the last row of a full page was not read.
         let last = rows.last().filter(|_| rows.len() == limit).map(|(key, _)| key.clone());
         let (from, to) = match (last, order) {
             (Some(last), Order::Forward) => (owned(from), Bound::Included(last)),
@@ -198,7 +197,7 @@ impl Transaction {
         self.buffer.put(collection.into(), key.into(), value.into()).map_err(refused)
     }
 
-    /// Takes a key's value away. It is kept here until the commit.
+    /// Deletes a key. The deletion is kept here until the commit.
     ///
     /// # Errors
     /// As [`Transaction::put`].
@@ -209,7 +208,7 @@ impl Transaction {
     /// Sets a savepoint that the transaction can roll back to.
     ///
     /// # Errors
-    /// `MessageTooLarge` where there are too many.
+    /// `MessageTooLarge` if there are too many.
     pub fn savepoint(&mut self, name: &str) -> Result<(), ClientError> {
         self.buffer.savepoint(name).map_err(refused)
     }
@@ -217,7 +216,7 @@ impl Transaction {
     /// Undoes the writes since a savepoint. Keeps that savepoint, and removes later ones.
     ///
     /// # Errors
-    /// `InvalidArgument` where there is none of that name.
+    /// `InvalidArgument` if there is none of that name.
     pub fn rollback_to_savepoint(&mut self, name: &str) -> Result<(), ClientError> {
         self.buffer.rollback_to(name).map_err(refused)
     }
@@ -230,7 +229,7 @@ impl Transaction {
         self.buffer.release(name).map_err(refused)
     }
 
-    /// Ends it: nothing of it is applied, and its snapshot is let go.
+    /// Ends the transaction without applying its writes, and releases its snapshot.
     ///
     /// # Errors
     /// The request to the server failed, which changes nothing.
@@ -244,15 +243,15 @@ impl Transaction {
         Ok(())
     }
 
-    /// Commits it: all of it is applied in one entry, or nothing is.
+    /// Commits the transaction: all its writes are applied in one entry, or none.
     ///
     /// # Errors
-    /// `ConflictDetected`, with [`ClientError::conflict`], and `SnapshotGone`: run it again.
-    /// `CrossShard` where its keys lie in two shards. `UnknownOutcome` where nobody knows.
+    /// `ConflictDetected`, with [`ClientError::conflict`], and `SnapshotGone`: run it again. `CrossShard` if its keys
+    /// are in two shards. `UnknownOutcome` if the commit may or may not be applied.
     pub async fn commit(self) -> Result<Committed, ClientError> {
         if self.buffer.is_empty() {
             let revision = self.revision().unwrap_or(0);
-            // It read one snapshot: nothing can conflict with that.
+            // A read-only transaction read one snapshot, so it cannot conflict.
             self.rollback().await?;
             return Ok(Committed { revision, append_time_ms: 0, duplicate: false });
         }

@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use super::{Committed, Transaction, TransactionOptions};
 use crate::{attempts::Pauses, client::Client, error::ClientError};
 
-/// The transaction of a closure that [`Client::run_transaction`] runs. It has the calls of [`Transaction`].
+/// The transaction of a closure that [`Client::run_transaction`] runs. It has the methods of [`Transaction`].
 #[derive(Debug)]
 pub struct TransactionHandle(OwnedMutexGuard<Transaction>);
 
@@ -34,8 +34,8 @@ fn with(isolation: Isolation) -> TransactionOptions {
 }
 
 impl Client {
-    /// Runs a transaction and commits it; runs it again where it conflicts, up to 64 times, after a pause that grows. `run`
-    /// must not do anything that cannot be done twice.
+    /// Runs a transaction and commits it; runs it again if it conflicts, up to 64 times, after a pause that grows.
+    /// `run` must not do anything that cannot be done twice.
     ///
     /// The future can be spawned, and awaited in the handler of a web service, whatever `run` borrows:
     ///
@@ -70,7 +70,7 @@ impl Client {
         let mut pauses = Pauses::default();
         loop {
             let shared = Arc::new(Mutex::new(self.begin_with(with(isolation))));
-            // The clone counts a reference. Nobody else has the lock.
+            // The clone counts a reference. No other task holds the lock.
             let handle = TransactionHandle(Arc::clone(&shared).lock_owned().await);
             let outcome = match run(handle).await {
                 Ok(value) => match Arc::into_inner(shared) {
@@ -86,11 +86,11 @@ impl Client {
         }
     }
 
-    /// Does what [`Client::run_transaction`] does, with a borrowed transaction. If `run` borrows anything, the future cannot
-    /// be spawned.
+    /// Like [`Client::run_transaction`], with a borrowed transaction. If `run` borrows anything, the future cannot be
+    /// spawned.
     ///
     /// # Errors
-    /// What `run` returned, or the commit.
+    /// The error of `run`, or of the commit.
     pub async fn transact<T, F>(
         &self,
         isolation: Isolation,

@@ -1,4 +1,4 @@
-//! Batches go out in order per partition, within window and credit, and again after a break.
+//! Batches are sent in order per partition, within window and credit, and again after a break.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ async fn open(fake: &Fake) -> (BatchWriter, BatchAnswers) {
     BatchWriter::open(&client, "default", WriterOptions::default()).await.unwrap()
 }
 
-/// Reads all answers and tells them by partition.
+/// Reads all answers and groups them by partition.
 async fn answers(mut answers: BatchAnswers) -> BTreeMap<u32, Vec<(u64, &'static str)>> {
     let mut told: BTreeMap<u32, Vec<_>> = BTreeMap::new();
     while let Some(answer) = answers.next_ack().await {
@@ -46,7 +46,7 @@ async fn answers(mut answers: BatchAnswers) -> BTreeMap<u32, Vec<(u64, &'static 
     told
 }
 
-/// Returns what came for a partition, as base sequences.
+/// Returns the base sequences of the batches that arrived for a partition.
 fn sequences(fake: &Fake, partition: u32) -> Vec<i32> {
     let state = fake.state();
     let seen = state.batches.iter().filter(|seen| seen.partition == partition);

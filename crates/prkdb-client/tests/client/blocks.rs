@@ -1,4 +1,4 @@
-//! Blocking calls do what the others do, and refuse to block a runtime.
+//! Blocking calls behave like the async ones, and refuse to block a runtime.
 
 use std::{collections::BTreeMap, thread};
 
@@ -90,7 +90,7 @@ async fn a_runtime_is_not_blocked_and_nothing_panics_in_it() {
     assert!(refused(consumer.next_batch().unwrap_err()));
     assert!(refused(consumer.next().unwrap().unwrap_err()));
     fake.hold_acks();
-    // What needs no waiting is done.
+    // Calls that need no waiting succeed.
     let delivery = producer.send(Record::new(b"1")).unwrap();
     assert!(refused(producer.send(Record::new(b"2")).unwrap_err()));
     drop((client, producer, consumer));
@@ -112,7 +112,7 @@ async fn a_thread_for_blocking_calls_is_no_runtime() {
     });
     let (read, client) = spawned.await.unwrap().unwrap();
     assert_eq!(read.value.unwrap().value.as_ref(), b"1");
-    // The steps that the look takes are given back: it may be repeated as often as one likes.
+    // The check restores the task's budget, so it can be repeated any number of times.
     for _ in 0..1_000 {
         let refused = put_and_get(&client).unwrap_err();
         assert!(matches!(refused, ClientError::InsideRuntime), "{refused}");

@@ -1,4 +1,4 @@
-//! Collections come and go through the client, and its other calls reach the server.
+//! The client creates and drops collections, and its other calls reach the server.
 
 use prkdb_client::{
     Client, ClientOptions, CollectionChanges, ErrorCode, Get, Health, Listing, Ttl, wire,

@@ -1,4 +1,4 @@
-//! Servers are tried in order, each for so long and no longer.
+//! Servers are tried in order, each within its time limit.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A producer's records are applied once, in order per partition, and each learns what became of it.
+//! A producer's records are applied once, in order per partition, and each gets its outcome.
 
 use std::{collections::BTreeMap, time::Duration};
 

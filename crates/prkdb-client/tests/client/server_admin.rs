@@ -1,4 +1,4 @@
-//! What the scripted server answers operators.
+//! The scripted server's answers to administrative calls.
 
 use bytes::Bytes;
 use prkdb_proto::v1::{self, admin_server};

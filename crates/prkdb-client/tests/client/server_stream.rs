@@ -30,7 +30,7 @@ pub(crate) enum Layout {
     Shredded(usize),
 }
 
-/// What the server does with the next fetch.
+/// The server's action for the next fetch.
 #[derive(Clone, Debug)]
 pub(crate) enum FetchStep {
     /// Ends the stream with an error after so many replies.
@@ -39,7 +39,7 @@ pub(crate) enum FetchStep {
     WithoutLeader(u32),
     /// Answers with this.
     Refuse(Status),
-    /// Does what it should.
+    /// Serves the request correctly.
     Serve,
 }
 
@@ -134,7 +134,7 @@ impl StreamState {
         }
     }
 
-    /// Takes what lies behind the places, one reply for each partition that has something.
+    /// Takes the batches after the positions, one reply for each partition that has any.
     fn next_replies(&self, places: &mut BTreeMap<u32, u64>) -> Vec<v1::FetchReply> {
         let mut replies = Vec::new();
         for (partition, place) in places {

@@ -243,7 +243,7 @@ async fn three_hundred_callers_share_256_lanes_and_each_record_is_written_once()
     ids.sort_unstable();
     ids.dedup();
     assert!(ids.len() <= 256, "{} lanes", ids.len());
-    // Callers that lost one connection share the greeting of the next and what is asked over it.
+    // Callers that lost one connection share the greeting of the next and its lookup of the partitions.
     let asked = fake.state().metadata_calls;
     assert!((3..=8).contains(&asked), "asked {asked} times");
 }

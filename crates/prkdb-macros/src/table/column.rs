@@ -1,4 +1,4 @@
-//! A field as a column: what `#[column(..)]`, `#[references(..)]` and `#[serde(default)]` say.
+//! A field as a column, from its attributes `#[column(..)]`, `#[references(..)]` and `#[serde(default)]`.
 
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote, quote_spanned};
@@ -81,7 +81,7 @@ impl<'a> SqlColumn<'a> {
         self.field.present.unwrap_or(self.field.ty)
     }
 
-    /// Returns the name of the constant that stands for the field in conditions.
+    /// Returns the name of the constant that represents the field in conditions.
     pub(super) fn constant(&self) -> Ident {
         format_ident!("{}", self.field.name().to_uppercase())
     }
@@ -151,7 +151,7 @@ fn optional(value: Option<TokenStream>) -> TokenStream {
     )
 }
 
-/// Returns the call that `#[serde(default)]` stands for, if the attribute is there.
+/// Returns the call that produces the value of `#[serde(default)]`, if the field has that attribute.
 fn serde_default(attrs: &[Attribute], ty: &TokenStream) -> Result<Option<TokenStream>> {
     let lists = attrs.iter().filter(|it| it.path().is_ident("serde"));
     let lists =
