@@ -40,7 +40,7 @@ pub struct Failure {
 pub enum Stop {
     /// Print an error.
     Failed(Box<Failure>),
-    /// Print nothing more: the output already says it, or its reader has ended.
+    /// Print nothing more: the output already shows the error, or its reader has ended.
     Quiet(u8),
 }
 
@@ -159,7 +159,7 @@ impl Failure {
         self
     }
 
-    /// Appends to the message what was done before the failure.
+    /// Appends a description of the work that was done before the failure.
     #[must_use]
     pub fn after(mut self, done: impl fmt::Display) -> Self {
         self.message = format!("{}; {done}", self.message);

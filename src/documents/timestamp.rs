@@ -19,7 +19,7 @@ impl TimestampFormat {
     /// Parses a format as in strftime.
     ///
     /// # Errors
-    /// A message that says what is wrong.
+    /// A message that names the problem.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() || StrftimeItems::new(text).any(|item| item == Item::Error) {
             return Err("not a format of strftime, such as '%Y-%m-%d %H:%M'".to_owned());
@@ -35,7 +35,7 @@ impl TimestampFormat {
     /// Returns a timestamp in milliseconds since 1970. Without a zone it is in UTC.
     ///
     /// # Errors
-    /// A message that says what is wrong.
+    /// A message that names the problem.
     pub fn read(&self, text: &[u8]) -> Result<i64, String> {
         let wrong = || format!("timestamp '{}'", super::escape::escape_bytes(text));
         let text = std::str::from_utf8(text).map_err(|_| format!("{} is not UTF-8", wrong()))?;

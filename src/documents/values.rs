@@ -8,7 +8,7 @@ use std::{num::NonZeroU64, str::FromStr as _, time::Duration};
 /// Parses a duration, or `0`.
 ///
 /// # Errors
-/// A message that says what is missing.
+/// A message that names the missing part.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if text == "0" {
@@ -23,7 +23,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// Parses a number of bytes.
 ///
 /// # Errors
-/// A message that says what is wrong.
+/// A message that names the problem.
 pub fn size(text: &str) -> Result<u64, String> {
     if text.trim_start().starts_with(['-', '+']) {
         return Err("a size has no sign".to_owned());
@@ -36,7 +36,7 @@ pub fn size(text: &str) -> Result<u64, String> {
 /// Parses a number of rows to print; a number above 64 bits means all.
 ///
 /// # Errors
-/// A message that says what is wrong.
+/// A message that names the problem.
 pub fn limit(text: &str) -> Result<u64, String> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err("not a number of rows".to_owned());
@@ -51,7 +51,7 @@ pub fn limit(text: &str) -> Result<u64, String> {
 /// Parses a rate, `1000` or `1000/s`.
 ///
 /// # Errors
-/// A message that says what is wrong.
+/// A message that names the problem.
 pub fn rate(text: &str) -> Result<NonZeroU64, String> {
     let digits = text.strip_suffix("/s").unwrap_or(text);
     digits.parse().map_err(|_| "not a rate; write a number of records, such as 5000/s".to_owned())
@@ -60,7 +60,7 @@ pub fn rate(text: &str) -> Result<NonZeroU64, String> {
 /// Parses an address with a port, or `none`, for `--http`.
 ///
 /// # Errors
-/// A message that says what is wrong.
+/// A message that names the problem.
 pub fn listen_address(text: &str) -> Result<String, String> {
     let (host, port) = text.rsplit_once(':').ok_or_else(|| format!("'{text}' has no port"))?;
     if host.is_empty() || (host.contains(':') && !(host.starts_with('[') && host.ends_with(']'))) {

@@ -1,4 +1,4 @@
-//! From the bytes of a producer to a write of one shard, whatever protocol brought them.
+//! Turns the bytes of a producer into a write of one shard, for every protocol.
 
 use bytes::Bytes;
 use prkdb_types::{

@@ -1,7 +1,7 @@
 //! Keeps the difference between the machine's clock and the time of the logs.
 //!
-//! The logs' time goes at the pace of real time. When the clock is set, the difference stays, and the next start has to
-//! know it: it would take the clock's jump for time that has passed, and end values early.
+//! The logs' time advances at the pace of real time. When the clock is set, the difference stays, and the next start
+//! has to know it: otherwise it would treat the clock's jump as elapsed time, and expire values early.
 
 use std::{sync::Arc, time::Duration};
 
@@ -60,7 +60,7 @@ pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: Cancell
                 info!(offset_ms, "the clock was set; times to live are not affected");
                 saved_ms = offset_ms;
             }
-            // Tried again at the next look.
+            // The next check retries.
             Ok(Err(error)) => warn!(%error, offset_ms, "cannot save the clock offset"),
             Err(error) => warn!(%error, offset_ms, "cannot save the clock offset"),
         }

@@ -166,7 +166,7 @@ pub async fn ensure_default(node: &Node) -> Result<(), Failure> {
     create(node, CollectionName::default_name(), settings).await.map(drop)
 }
 
-/// Creates a collection that the node keeps for itself, unless it is there.
+/// Creates an internal collection, unless it exists.
 ///
 /// # Errors
 /// A [`Failure`] of one of its writes.

@@ -39,7 +39,7 @@ pub struct Definition {
 }
 
 impl Definition {
-    /// Returns a collection as it is.
+    /// Returns the current definition of a collection.
     pub fn of(route: &Route) -> Self {
         let row = &route.collection;
         let (name, properties) = (row.name.clone(), route.properties.clone());
@@ -93,7 +93,7 @@ pub async fn define(node: &Arc<Node>, definition: Definition) -> Result<(), Fail
         Failure::unknown(format!("node {} leads the catalogue and did not answer", leader.node_id))
     };
     let reply = reply.ok().and_then(Result::ok).ok_or_else(lost)?.into_inner();
-    // The leader's answer holds even if this node cannot catch up now.
+    // The leader's answer is valid even if this node cannot catch up now.
     let _caught_up = metadata.read_barrier().await;
     match reply.code.as_str() {
         "" => Ok(()),

@@ -175,7 +175,7 @@ impl NodeError {
     }
 }
 
-/// Returns the data directory that a shard's directory, or a file in one, lies in.
+/// Returns the data directory that a shard's directory, or a file in one, belongs to.
 fn data_dir_of(path: &Path) -> Option<&Path> {
     let is_shards = |path: &&Path| {
         let name = path.file_name().and_then(|name| name.to_str());

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::{NodeError, metrics::Metrics};
 use crate::{driver::Observer, storage::StorageError};
 
-/// Counts what the threads of a shard do, and ends the node when its log fails.
+/// Counts the work of a shard's threads, and ends the node when its log fails.
 #[derive(Debug)]
 pub(crate) struct ShardObserver {
     pub(crate) shard: u32,

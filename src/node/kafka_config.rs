@@ -7,7 +7,7 @@ use super::Config;
 /// The settings of the Kafka listener.
 #[derive(Clone, Debug)]
 pub struct KafkaConfig {
-    /// Where it listens; `None`, the default: nowhere.
+    /// The address of the listener; `None`, the default: no listener.
     pub listen: Option<SocketAddr>,
     /// The address advertised to clients.
     pub advertise: Option<String>,

@@ -90,7 +90,7 @@ pub mod names {
     ];
 }
 
-/// An amount that may be taken up to a limit.
+/// A resource that may be used up to a limit.
 #[derive(Debug)]
 struct Budget {
     used: AtomicU64,
@@ -192,7 +192,7 @@ impl Connection {
         self.0.flow
     }
 
-    /// Returns whether it exceeds the limit, and so only gets an error.
+    /// Returns whether the connection exceeds the limit, and so only gets an error.
     pub fn is_beyond_limit(&self) -> bool {
         self.0.is_beyond_limit
     }
@@ -269,7 +269,7 @@ impl Limits {
         take_both((of_connection, &self.bytes), limits, bytes)
     }
 
-    /// Takes room for an answer, until the client has taken it.
+    /// Reserves memory for an answer, until the client has read it.
     ///
     /// # Errors
     /// As [`Limits::hold`].
@@ -280,7 +280,7 @@ impl Limits {
     ) -> Result<HeldBytes, NoRoom> {
         let of_connection = connection.map(|connection| &connection.0.answers);
         let limits = (names::CONNECTION_ANSWERS, names::NODE_ANSWERS);
-        // One that is larger than the limit is sent alone.
+        // An answer that is larger than the limit is sent alone.
         take_both((of_connection, &self.answers), limits, bytes.min(CONNECTION_ANSWERS_MAX))
     }
 

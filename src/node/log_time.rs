@@ -1,4 +1,4 @@
-//! The time of a shard's log, which every replica keeps: a new leader continues from it, whatever its own clock says.
+//! The time of a shard's log, which every replica keeps: a new leader continues from it, regardless of its own clock.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

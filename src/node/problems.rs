@@ -64,7 +64,7 @@ pub const PROBLEMS: &[Problem] = &[
 pub(super) struct Follower {
     pub(super) shard: u32,
     pub(super) node: u64,
-    /// Entries that it has not confirmed; `None` if no leader has heard from it.
+    /// Entries that it has not confirmed; `None` if it has answered no leader.
     pub(super) lag: Option<u64>,
     /// `None` if it has not answered this leader yet.
     pub(super) silence: Option<Duration>,

@@ -1,7 +1,7 @@
 //! Reads batches from several partitions in turn.
 //!
-//! A reader knows which of its partitions may have more: those that grew, and those it has not read to
-//! the end. It goes round them, a piece each, so that none waits for another to end.
+//! A reader knows which of its partitions may have more: those that grew, and those it has not read to the end. It
+//! reads them in turn, one piece each, so that none waits for another to end.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -44,7 +44,7 @@ pub struct Resolved {
     pub bounds: Bounds,
 }
 
-/// Finds the offset that a position stands for.
+/// Resolves a position to an offset.
 ///
 /// # Errors
 /// The errors of reading a segment, for a time.

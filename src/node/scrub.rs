@@ -78,8 +78,8 @@ impl Node {
     }
 }
 
-/// Returns the failure of a reader that came to a place of a partition: collection, number and offset. `next` is where the
-/// next batch begins.
+/// Returns the failure of a reader that reached damage in a partition, given as: collection, number and offset. `next`
+/// is where the next batch begins.
 pub(crate) fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageError) -> Failure {
     let failure = Failure::from(error);
     if failure.code != ErrorCode::Corrupt {
@@ -120,7 +120,7 @@ impl Scrubber {
     }
 }
 
-/// It is to stop.
+/// The thread was asked to stop.
 struct Stopped;
 
 fn run(node: &Node) {

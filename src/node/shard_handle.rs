@@ -47,7 +47,7 @@ impl ShardHandle {
     /// Returns once there is a checkpoint of everything that is applied.
     ///
     /// # Errors
-    /// It could not be written, for want of room too.
+    /// The checkpoint could not be written, for example for lack of space.
     pub async fn checkpoint(&self) -> Result<(), Failure> {
         let failed = |reason: &dyn fmt::Display| {
             let message = format!("no checkpoint of shard {}: {reason}", self.number);
@@ -63,7 +63,7 @@ impl ShardHandle {
         }
     }
 
-    /// Returns the node that leads, if it is another one. Without a majority nobody does.
+    /// Returns the node that leads, if it is another one. Without a majority no node leads.
     pub(crate) fn leader_elsewhere(&self) -> Option<Member> {
         self.group.leader_elsewhere().filter(|_| !self.group.is_cut_off())
     }
@@ -83,8 +83,8 @@ impl ShardHandle {
         self.group.replicas()
     }
 
-    /// Returns whether a replica has nearly everything: with a vote, or as the leader, one that is behind would hold up
-    /// every write until it has caught up. Only the leader knows.
+    /// Returns whether a replica has nearly caught up: as a voter or leader, a lagging replica would delay every write
+    /// until it has. Only the leader knows.
     pub(super) fn is_near(&self, replica: &Replica) -> bool {
         replica.matched.is_some_and(|matched| {
             matched + LAG_ENTRIES_MAX >= self.group.last_index()
@@ -140,7 +140,7 @@ impl ShardHandle {
 
     /// Waits until a read sees every write acknowledged before the call.
     ///
-    /// A shard with one voter acknowledges what it has applied, so its applied state is that.
+    /// A shard with one voter acknowledges only applied writes, so its applied state has all of them.
     ///
     /// # Errors
     /// [`ErrorCode::NoLeader`].

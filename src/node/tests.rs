@@ -230,7 +230,7 @@ fn a_small_write_does_not_wait_behind_the_backlog_of_another_flow() {
     let running = Running::start(dir.path());
     running.write(host_partition()).unwrap();
     let node = Arc::clone(&running.node);
-    // One task of the only thread: nothing is decided before all of it waits.
+    // This is one task on the only thread, so nothing is decided until all writes are queued.
     let answers = running.runtime.spawn(async move {
         let (loader, caller) = (Flow::new(), Flow::new());
         let submit = |flow, key: String, bytes: usize| {

@@ -45,7 +45,7 @@ async fn ask(node: &Node, replica: u64, place: &str) -> Found {
     }
 }
 
-/// Returns the first of some places at which a replica of this cluster answers.
+/// Returns the first of some addresses at which a replica of this cluster answers.
 pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -> Option<String> {
     for (number, place) in places.iter().enumerate() {
         let is_new = places.iter().take(number).all(|before| before != place);
@@ -56,7 +56,7 @@ pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -
     None
 }
 
-/// Looks for members that have moved, until the node stops.
+/// Searches for members that have moved, until the node stops.
 pub(in crate::node) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
     let mut silent_since = BTreeMap::new();
     loop {

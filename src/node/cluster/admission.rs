@@ -41,7 +41,7 @@ struct Candidate {
     asked: Instant,
 }
 
-/// The nodes that asked the leader lately to be members.
+/// The nodes that recently asked the leader for membership.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Candidates(Mutex<Known>);
 
@@ -82,7 +82,7 @@ impl Candidates {
         Leaving(self, node_id)
     }
 
-    /// Returns an id that no member has, the same one for the same address. `own` is that of the node that gives it.
+    /// Returns an id that no member has, the same one for the same address. `own` is the id of this node.
     pub(super) fn free_id(&self, address: &str, own: u64, members: &[Replica]) -> u64 {
         let taken = |id: u64| members.iter().any(|replica| id_of(own, replica) == id);
         let mut known = self.known();
@@ -167,7 +167,7 @@ impl Node {
             )));
         }
         if self.candidates.known().leaving.contains(&id) {
-            // It is not decided yet.
+            // The membership is not decided yet.
             return Ok(id);
         }
         let members = metadata.replicas();
@@ -190,7 +190,7 @@ impl Node {
         // Other nodes may lead other shards.
         self.check_remembered(&asks)?;
         if asks.replica == 0 || !asks.last.is_empty() {
-            // It has not begun yet.
+            // The cluster has not started yet.
             return Ok(id);
         }
         let member = Member { address: from.address, node_id: id, is_standby: asks.is_standby };
@@ -210,7 +210,7 @@ impl Node {
         });
         let Some((handle, reason)) = met else { return String::new() };
         if self.damage().of(handle.number).places == 0 {
-            // The logs are read whole, so that the operator learns of all that is damaged.
+            // Scrub the whole logs, so that the operator sees all damage.
             self.damage().hear(&Failure::new(ErrorCode::Corrupt, reason.clone()));
         }
         reason
@@ -227,7 +227,7 @@ fn id_of(own: u64, replica: &Replica) -> u64 {
     if replica.member.node_id == 0 { own } else { replica.member.node_id }
 }
 
-/// Makes the nodes that ask for it replicas of every shard that this one leads, until it stops.
+/// Adds the nodes that ask for membership to every shard that this node leads, until it stops.
 pub(in crate::node) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
     let mut goals = Goals::new();
     while !stop.is_cancelled() {
@@ -248,13 +248,13 @@ pub(in crate::node) async fn admit_candidates(node: Arc<Node>, stop: Cancellatio
             }
             let mut reached = reached(&node, candidates).await;
             if let Some((own, member)) = node.own_member() {
-                // A replica that was alone has no name yet.
+                // A replica that was registered alone has no node id yet.
                 reached.insert(own, member);
             }
             let caught_up = caught_up(&node, &reached, &mut goals);
             for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
                 if let Err(reason) = take_in(handle, &reached, &caught_up).await {
-                    // Another change is in progress, or the leader changed: it is tried again.
+                    // Another change is in progress, or the leader changed: the next round retries.
                     debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
                 }
             }
@@ -335,12 +335,13 @@ async fn reached(node: &Node, candidates: Vec<Candidate>) -> BTreeMap<u64, Membe
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// By shard and replica, the entry that a replica must have before it gets a vote: the last one when it was first nearly
-/// there. One that cannot be sent an entry never gets that far, and with a vote it would hold up every write.
+/// By shard and replica, the entry that a replica must have before it gets a vote: the leader's last entry when the
+/// replica had first nearly caught up. A replica that cannot be sent some entry never reaches it, and as a voter it
+/// would delay every write.
 type Goals = BTreeMap<(u32, u64), u64>;
 
-/// Returns the replicas that have caught up in every shard. A vote in one shard alone would make the cluster depend on a
-/// node that is not ready, and that its operator may give up.
+/// Returns the replicas that have caught up in every shard. A vote in one shard alone would make the cluster depend on
+/// a node that is not ready, and that its operator may abandon.
 fn caught_up(node: &Node, reached: &BTreeMap<u64, Member>, goals: &mut Goals) -> BTreeSet<u64> {
     goals.retain(|(_, replica), _| reached.contains_key(replica));
     let mut has_caught_up = |handle: &ShardHandle, replica: &Replica| {

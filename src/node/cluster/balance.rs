@@ -1,6 +1,6 @@
 //! Assigns leaders to shards, so that all nodes share the work.
 //!
-//! The metadata shard's log names a preferred leader for each shard. [`super::leaders`] keeps to them.
+//! The metadata shard's log names a preferred leader for each shard. [`super::leaders`] moves the leaderships there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ const GATHER_LOOKS: std::time::Duration = std::time::Duration::from_millis(20);
 pub struct LeaderMove {
     /// Its number.
     pub shard: u32,
-    /// The node that leads it; 0: none does.
+    /// The node that leads the shard; 0: none does.
     pub from: u64,
     /// The new leader.
     pub to: u64,
@@ -56,7 +56,7 @@ fn plan(homes: &BTreeMap<u32, u64>, nodes: &BTreeSet<u64>) -> BTreeMap<u32, u64>
         if many <= few + 1 {
             break;
         }
-        // Neighbours go to different nodes: a collection with few partitions lies in neighbours.
+        // Assign consecutive shards to different nodes: a collection with few partitions is in consecutive shards.
         let ideal = |shard: &u32| {
             let place = usize::try_from(shard.saturating_sub(1)).unwrap_or(0) % nodes.len().max(1);
             nodes.iter().nth(place) == Some(&next)
@@ -95,7 +95,7 @@ impl Node {
             let changed =
                 changed.map(|(shard, node)| PreferredLeader { shard: *shard, node: *node });
             self.prefer_leaders(changed.collect()).await?;
-            // Unasked, a shard returns to its preferred leader only after a delay.
+            // Without a request, a shard returns to its preferred leader only after a delay.
             let returns = self.shards().iter().filter_map(|handle| {
                 let to = plan.get(&handle.number)?;
                 (catalog.leaders.get(&handle.number) == Some(to) && leader(handle.number) != *to)
@@ -211,8 +211,8 @@ impl Node {
     }
 }
 
-/// Takes the next step towards another node's leading a shard that this one leads. If the first start of the cluster broke
-/// off, the other node has no vote in the shard yet.
+/// Takes the next step to transfer a shard that this node leads to another node. If the first start of the cluster was
+/// interrupted, the other node has no vote in the shard yet.
 pub(in crate::node) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
     let members = node.shard(0).map(|metadata| metadata.replicas()).unwrap_or_default();
     let member =

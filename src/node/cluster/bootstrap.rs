@@ -1,7 +1,7 @@
 //! The first start of a cluster: nodes meet before any of them has a directory.
 //!
-//! The node with the smallest id begins the cluster, once every peer has answered that it has none. The others
-//! wait for it and take its cluster's id. A peer that belongs to a cluster already is joined.
+//! The node with the smallest id creates the cluster, once every peer has answered that it has none. The others wait
+//! for it and take its cluster's id. If a peer already belongs to a cluster, the node joins that one.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -27,9 +27,9 @@ const ONE_DIRECTORY: &str =
 /// The role of a node at its first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::node) enum Role {
-    /// It begins the cluster.
+    /// The node creates the cluster.
     Begin,
-    /// It joins the cluster of its peers.
+    /// The node joins the cluster of its peers.
     Join {
         /// That cluster.
         cluster_id: ClusterId,
@@ -55,7 +55,7 @@ pub(super) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError
     NodeError::Cluster { code, reason, hint }
 }
 
-/// Asks all peers who they are, and compares their clocks with the own one.
+/// Asks all peers for their identity, and compares their clocks with the local one.
 async fn ask_all(node: &Node) -> Vec<Met> {
     let mut peers = node.config().peers.clone();
     // Those that joined later.
@@ -96,7 +96,7 @@ pub(super) async fn learn_time(node: &Node) {
     }
 }
 
-/// Waits until it is clear whether this node begins the cluster or joins it.
+/// Waits until it is clear whether this node creates the cluster or joins it.
 ///
 /// # Errors
 /// [`NodeError::Cluster`] if peers contradict each other or this node.
@@ -145,10 +145,9 @@ pub(in crate::node) async fn check_peers(node: &Node) -> Result<(), NodeError> {
     }
 }
 
-/// Looks for peers that are starting with a directory of another cluster, as after a backup was
-/// restored for each of them. One node may continue, that with the smallest id: it waits until the
-/// others have ended, since one that has begun to serve before it could know would continue.
-/// Returns whom it waits for.
+/// Searches for peers that are starting with a directory of another cluster, as after one backup was restored on each
+/// of them. Only the node with the smallest id may continue. It waits until the others have exited, since a node that
+/// started to serve before it detected the conflict would keep serving. Returns the nodes that it waits for.
 fn starts_another_cluster(own: &Own, peers: &[Met]) -> Result<Option<u64>, NodeError> {
     let said = peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref());
     let own = &own.said;
@@ -357,7 +356,7 @@ mod tests {
         };
         let error = decided(0).unwrap_err();
         assert_eq!((error.exit_code(), error.hint().as_ref()), (7, "prkdb member replace 3"));
-        // The directory that the cluster knows, begun again after a crash in the middle of the first start.
+        // The cluster knows this directory: the node restarted after a crash during its first start.
         decided(55).unwrap();
     }
 

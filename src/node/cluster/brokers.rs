@@ -1,4 +1,4 @@
-//! Where the nodes serve Kafka clients. Each node asks the others, which also tells it which of them are up.
+//! Where the nodes serve Kafka clients. Each node asks the others, and so also learns which of them are up.
 
 use std::{
     collections::BTreeMap,

@@ -53,7 +53,7 @@ pub enum Removal {
     ForGood,
     /// The node is a standby, and leaves.
     OfStandby,
-    /// It has lost its data, and comes back with an empty directory.
+    /// The node has lost its data, and will rejoin with an empty directory.
     ToComeBack,
 }
 
@@ -133,8 +133,8 @@ impl Node {
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`], also if the node leads: another one takes over, and is asked next.
-    /// [`ErrorCode::NodeNotFound`]; [`ErrorCode::MemberRefused`] if too few nodes would be left,
-    /// and for a node that runs and is to come back.
+    /// [`ErrorCode::NodeNotFound`]; [`ErrorCode::MemberRefused`] if too few nodes would be left, and for a node that
+    /// runs and is to be replaced.
     pub async fn remove_member(
         &self,
         node_id: u64,

@@ -87,7 +87,7 @@ impl Adoption {
 /// The cluster's answer.
 #[derive(Debug)]
 enum Answer {
-    /// The node is a member, or will be: under this id.
+    /// The node is a member, or will become one, with this id.
     Member(u64),
     Refused(NodeError),
     /// No leader was reached; contains the last error.
@@ -95,7 +95,7 @@ enum Answer {
 }
 
 impl Node {
-    /// Joins the cluster that asks for it, if this node waits for one.
+    /// Accepts a cluster's invitation, if this node waits for one.
     ///
     /// # Errors
     /// [`ErrorCode::MemberRefused`].
@@ -282,7 +282,7 @@ pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
         let Adopted { address, node_id, .. } = node.adoption.wait().await;
         match find_cluster(node, &address, node_id).await {
             Err(error) if error.code() == ErrorCode::Unreachable => {
-                // The address that the cluster gave is not one for this machine.
+                // The address in the invitation is not one of this machine.
                 warn!(%error, "cannot join; waiting for a cluster again");
                 node.adoption.adopted.send_replace(None);
             }

@@ -30,7 +30,7 @@ const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 const TRANSFER_LOOKS: Duration = Duration::from_millis(20);
 
-/// How long it waits for a change of the members.
+/// How long a transfer waits for a membership change.
 const TURN_TIME_MAX: Duration = Duration::from_millis(500);
 /// A preferred leader gets its shard back when it has been ready for this long.
 const READY_MS: u64 = 30_000;
@@ -47,9 +47,8 @@ struct Returns {
     asked: BTreeMap<u32, Instant>,
 }
 
-/// Hands shards that this node leads to those that are to lead them, until the node stops: the
-/// preferred leader, or else the node that leads the metadata shard. A node whose disk is full
-/// leads nothing if others can.
+/// Transfers shards that this node leads to their intended leaders, until the node stops: the preferred leader, or else
+/// the node that leads the metadata shard. A node whose disk is full leads no shard if others can.
 pub(in crate::node) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
     let mut left_at: Option<Instant> = None;
     let mut returns = Returns::default();
@@ -125,8 +124,8 @@ impl Returns {
     }
 }
 
-/// Hands every shard that this node leads to the replica that is furthest, before the node stops or while it cannot
-/// write: nobody then waits for an election.
+/// Transfers every shard that this node leads to its most up-to-date replica, before the node stops or while it cannot
+/// write. Clients then need not wait for an election.
 pub(in crate::node) async fn leave(node: &Node) {
     let leaving = async {
         // Transfer the metadata shard first: the other shards follow its leader.
@@ -147,8 +146,8 @@ pub(in crate::node) async fn leave(node: &Node) {
     }
 }
 
-/// While this node is drained: leads a shard that nobody else can lead, and hands it over as soon as another replica has
-/// caught up. The drained node may be the only one that runs and has the last writes.
+/// While this node is drained: leads a shard that no other node can lead, and hands it over as soon as another replica
+/// has caught up. The drained node may be the only one that runs and has the last writes.
 pub(in crate::node) async fn stand_in(node: Arc<Node>, stop: CancellationToken) {
     let mut without_leader = vec![0; node.shards().len()];
     while !stop.is_cancelled() {
@@ -173,7 +172,7 @@ pub(in crate::node) async fn stand_in(node: Arc<Node>, stop: CancellationToken) 
     }
 }
 
-/// Asks the replica that is furthest to lead a shard, if it has nearly everything.
+/// Asks the most up-to-date replica to lead a shard, if it has nearly caught up.
 async fn leave_shard(node: &Node, handle: &ShardHandle) {
     let mut others = handle.replicas();
     others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
@@ -215,7 +214,7 @@ impl Node {
         Err(refused(message).with_hint("prkdb status"))
     }
 
-    /// Lets this node lead again.
+    /// Undoes a drain, so that this node can lead again.
     pub fn undrain(&self) {
         self.shards().iter().for_each(|handle| handle.group.set_drained(false));
     }

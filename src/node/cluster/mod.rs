@@ -1,12 +1,11 @@
 //! How nodes become one cluster, and stay one.
 //!
-//! A node that has no data directory yet asks its peers who they are (`introduction`) and then either begins the
+//! A node that has no data directory yet asks its peers for their identity (`introduction`) and then either creates the
 //! cluster or joins it (`bootstrap`). It asks to be a member (`joining`), and the leader makes it one (`admission`).
-//! Operators change who is a member (`changes`). One node leads all shards, until an operator spreads them
-//! (`balance`, `leaders`). Each node finds out where the
-//! others are (`addresses`).
+//! Operators change the membership (`changes`). One node leads all shards, until an operator spreads them (`balance`,
+//! `leaders`). Each node finds out where the others are (`addresses`).
 //!
-//! Does not know: what clients ask for.
+//! Does not know: the requests of clients.
 
 mod addresses;
 mod admission;

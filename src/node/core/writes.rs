@@ -25,7 +25,7 @@ const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
 pub struct Submission {
     /// The write.
     pub request: WriteRequest,
-    /// What it comes from.
+    /// The source of the write, for fair queueing.
     pub from: Flow,
     /// Its weight in the fair queue.
     pub bytes: u64,
@@ -36,7 +36,7 @@ pub struct Submission {
     /// Whether the network may deliver another attempt of it later. An answer without a record then uses up its
     /// sequence.
     pub may_arrive_again: bool,
-    /// Where the answer goes.
+    /// The callback for the answer.
     pub reply: Reply,
 }
 

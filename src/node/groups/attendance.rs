@@ -32,7 +32,7 @@ struct Presence {
 pub(super) enum Wait {
     /// [`BACK`].
     Moment,
-    /// Its session: it rejoins under its instance id.
+    /// Wait for its session timeout: it rejoins under its instance id.
     Session,
 }
 

@@ -42,7 +42,7 @@ pub(super) fn admit(context: &Context, action: Action, group: &str) -> Result<()
     check_coordinates(&context.node, Some(group))
 }
 
-/// Changes a group that must be the one that was read. Creates the internal collection, if it is missing.
+/// Changes a group, provided that it is unchanged since it was read. Creates the internal collection, if it is missing.
 ///
 /// # Errors
 /// As [`store::write`].
@@ -270,7 +270,7 @@ fn of_collection(group: &Group, collection: u32) -> impl Iterator<Item = (&Commi
     group.commits.range(key(0)..=key(u32::MAX))
 }
 
-/// Returns the routes of the collections that a group has committed to and that are there still, by name.
+/// Returns the routes of the collections that a group has committed to and that still exist, by name.
 pub(super) fn committed_to(node: &Node, group: &Group) -> Result<Vec<Arc<Route>>, Failure> {
     let catalog = node.catalog();
     let mut routes = BTreeMap::new();

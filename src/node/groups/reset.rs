@@ -272,7 +272,7 @@ pub async fn reset(
             before.push(v1::PlannedOffset { current, ..(*planned).clone() });
         }
         let changed = u32::try_from(changes.len()).unwrap_or(u32::MAX);
-        // Members must not commit what they have read: they are removed, and own nothing.
+        // Members must not commit the offsets that they have read: they are removed, and own no partitions.
         let is_active = group.roster != Roster::default();
         if changes.is_empty() && !is_active {
             return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });

@@ -21,7 +21,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A batch is not waited for longer than this.
+/// The longest wait for a batch.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 
 /// Sweeps a shard until `stop`, as soon as it leads.

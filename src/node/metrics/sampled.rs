@@ -1,4 +1,5 @@
-//! The table of the metrics that are read from the node at each scrape. Their series end with what they describe.
+//! The table of the metrics that are read from the node at each scrape. A series disappears with its collection, group
+//! or replica.
 
 use std::{
     fmt::{self, Write as _},

@@ -1,13 +1,11 @@
 //! The one task per shard that decides writes and proposes entries.
 //!
-//! It owns the shard's [`Sequencer`] while this replica leads. Writes come in over a bounded queue,
-//! are decided in the order of the queue, gathered into an entry, and proposed when fewer than two
-//! entries are in progress or 256 KiB wait: what arrives meanwhile makes the next one. Answers are
-//! sent from the task that applies, not from here.
+//! It owns the shard's [`Sequencer`] while this replica leads. Writes come in over a bounded queue, are decided in the
+//! order of the queue, gathered into an entry, and proposed when fewer than two entries are in progress or 256 KiB
+//! wait: writes that arrive meanwhile form the next entry. Answers are sent from the task that applies, not from here.
 //!
-//! After an entry was refused or found void, everything decided on it is void too. Nothing is
-//! accepted then until every proposal of the term is resolved; a new sequencer starts from what was
-//! really applied.
+//! After an entry was refused or found void, everything decided on it is void too. Nothing is accepted then until every
+//! proposal of the term is resolved; a new sequencer starts from the applied state.
 
 mod progress;
 pub(super) mod queue;
@@ -100,7 +98,7 @@ impl Proposer {
                     self.open_term.send_replace(0);
                 }
                 Leadership::Stopped => {
-                    // Unless it was asked to, it stopped because its log or state failed.
+                    // Unless a stop was requested, Raft stopped because the log or the state failed.
                     if let Some(error) = self.group.stopped().filter(|_| !self.stop.is_cancelled())
                     {
                         tracing::error!(shard = self.number, %error, "consensus stopped");
@@ -173,7 +171,7 @@ impl Proposer {
                 write = self.queue.recv(), if takes_more => self.decide_queued(&mut term, write),
                 _ = full_disk.tick(), if !takes_more => {}
                 () = self.stop.cancelled(), if term.is_quiet() => break,
-                // Without a majority it would never be quiet.
+                // Without a majority its proposals would never be resolved.
                 () = &mut gives_up => break,
             }
         }
@@ -185,8 +183,8 @@ impl Proposer {
         term.refuse_resting();
     }
 
-    /// Waits until every proposal of a term is resolved. A leader that was cut off learns that from
-    /// the next one alone: callers get an unknown outcome before that.
+    /// Waits until every proposal of a term is resolved. A leader that was cut off learns their outcome only from the
+    /// next leader, so callers get an unknown outcome first.
     async fn wait_for_the_end(&mut self, progress: &Progress) {
         let given_up = tokio::time::sleep(UNRESOLVED_TIME_MAX);
         tokio::pin!(given_up);
@@ -281,8 +279,8 @@ impl Proposer {
         if is_missing { asked() } else { None }
     }
 
-    /// Answers a write that appends nothing. A refusal or "not found" depends on the state of a
-    /// term, and holds only if this replica still leads in it.
+    /// Answers a write that appends nothing. A refusal or "not found" depends on the state of a term, and is valid only
+    /// if this replica still leads in it.
     fn answer(&self, term: u64, to: Reply, answer: Answer) {
         if matches!(answer, Answer::Duplicate { .. }) || self.group.is_alone() {
             reply(to, answer, 0);

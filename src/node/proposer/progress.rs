@@ -27,7 +27,7 @@ pub(super) struct Progress {
     under_way: AtomicUsize,
     /// Callbacks by entry.
     waiting: Mutex<BTreeMap<u64, Waiters>>,
-    /// An entry was refused, void or lost: nothing decided after it holds.
+    /// An entry was refused, void or lost: all later decisions are invalid.
     is_broken: AtomicBool,
     changed: Notify,
 }
@@ -123,7 +123,7 @@ impl Waiters {
     }
 }
 
-/// One proposal in flight. Dropped without an end, its outcome is unknown.
+/// One proposal in flight. If it is dropped unresolved, its outcome is unknown.
 pub(super) struct Ticket {
     progress: Arc<Progress>,
     sequence: u64,

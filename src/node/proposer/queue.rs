@@ -71,7 +71,7 @@ pub(in crate::node) struct QueueReceiver(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// The queue was empty and is not any more.
+    /// Signals that the queue is no longer empty.
     filled: Notify,
 }
 
@@ -111,7 +111,7 @@ impl QueueSender {
     /// Puts a write after those of its flow. Never blocks.
     ///
     /// # Errors
-    /// The write, if it cannot be taken.
+    /// The write, if the queue cannot accept it.
     #[expect(clippy::result_large_err, reason = "the write is handed back and answered at once")]
     pub(in crate::node) fn push(&self, write: Submission) -> Result<(), PushError> {
         let mut state = self.0.state();
@@ -185,7 +185,7 @@ impl QueueReceiver {
         self.0.state().take()
     }
 
-    /// Takes out all writes but those of which `stays` is true, in the order in which they were next.
+    /// Removes and returns the writes for which `stays` is false, in queue order.
     pub(in crate::node) fn remove_all_but(
         &self,
         stays: impl Fn(&Submission) -> bool,
@@ -199,8 +199,7 @@ impl QueueReceiver {
         leaving
     }
 
-    /// Waits for the next write. Others of the runtime get their turn now and then, even where one always
-    /// waits.
+    /// Waits for the next write. Yields to other tasks now and then, even if the queue is never empty.
     ///
     /// Cancel safety: dropped, it has taken nothing.
     pub(in crate::node) async fn recv(&self) -> Submission {

@@ -36,7 +36,7 @@ pub(super) struct Term {
 
 /// A write that waits.
 pub(super) enum Blocked {
-    /// For the entry being gathered to be proposed: it has no room.
+    /// Waits until the entry being gathered is proposed: that entry has no room.
     Room(Submission),
     /// For this entry to be applied.
     Entry(Submission, u64),

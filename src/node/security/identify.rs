@@ -16,7 +16,7 @@ use crate::node::{Node, core::Phase, limits::names, outcome::Failure};
 const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(250);
 
 impl Users {
-    /// Returns who makes a call. On a node without a cluster key, every caller is anonymous.
+    /// Identifies a caller. On a node without a cluster key, every caller is anonymous.
     ///
     /// # Errors
     /// [`ErrorCode::Unauthenticated`], which is written to the audit log; [`ErrorCode::Overloaded`];
@@ -77,7 +77,7 @@ async fn principal(
         .with_hint("connect with TLS: set PRKDB_TOKEN, with a client that knows tokens"));
     }
     let is_user = has_secret || matches!(origin.certificate, Some((Holder::User(_), _)));
-    // So a role that was granted a moment ago holds on every node.
+    // This makes a role that was granted a moment ago valid on every node.
     let is_first = is_user && !origin.has_caught_up.swap(true, Ordering::Relaxed);
     let caught_up = if is_first { Some(catch_up(node).await) } else { None };
     let login = match (credential, &origin.certificate) {
@@ -118,7 +118,7 @@ fn by_token(node: &Node, keys: &Keys, token: &Token) -> Option<Login> {
     let users = node.security().users.load();
     let name = users.by_token.get(token.id())?;
     let row = users.by_name.get(name)?.row.tokens.get(token.id())?;
-    // The time of this comparison can give away only a part of a hash, which is of no use.
+    // The timing of this comparison can reveal only a part of a hash, which is useless to an attacker.
     (row.hash == token.hash() && keys.trusted.contains(&token.authority())).then(|| Login {
         name: name.clone(),
         proof: Proof::Token(token.id().to_owned()),

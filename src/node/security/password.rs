@@ -82,7 +82,7 @@ impl Passwords {
         stored: Option<&Verifier>,
         password: &str,
     ) -> Result<bool, Failure> {
-        // Also for a remembered password: otherwise a quick answer would tell a right guess from the wrong ones.
+        // Also for a remembered password: otherwise a quick answer would distinguish a right guess from the wrong ones.
         let turn = self.turn().await?;
         let stored = stored.cloned().unwrap_or(Verifier { rounds: ROUNDS, ..Verifier::default() });
         let salted = [stored.salt.as_slice(), password.as_bytes()].concat();

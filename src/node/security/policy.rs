@@ -1,4 +1,4 @@
-//! Actions, resources, and the trait that decides who may do which to which.
+//! Actions, resources, and the trait that decides whether a principal may perform an action on a resource.
 
 use std::fmt;
 
@@ -26,7 +26,7 @@ pub enum Action {
     Commit,
     /// The offsets of a group are set, or a member is removed from it.
     Reset,
-    /// A group, or some of what it has committed, is deleted.
+    /// A group, or some of its committed offsets, is deleted.
     Delete,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Resource<'_> {
     }
 }
 
-/// Decides what is allowed.
+/// Decides which actions are allowed.
 pub trait Policy: Send + Sync + fmt::Debug {
     /// Refuses an action that is not allowed.
     ///

@@ -181,7 +181,7 @@ impl Origin {
         self.certificate.is_some()
     }
 
-    /// Returns whether nobody on the network can read the connection.
+    /// Returns whether the connection is protected from eavesdropping on the network.
     pub(super) fn is_private(&self) -> bool {
         self.is_encrypted || self.address.is_loopback()
     }

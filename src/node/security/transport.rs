@@ -112,7 +112,7 @@ impl Security {
         }
     }
 
-    /// Completes when a plain connection to another node must give way to an encrypted one.
+    /// Completes when a plain connection to another node must be replaced by an encrypted one.
     async fn can_encrypt(self: Arc<Self>, address: String) {
         self.gets_key().await;
         while let Some(keys) = self.keys().filter(|keys| keys.config.allow_insecure) {

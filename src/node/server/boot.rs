@@ -141,7 +141,7 @@ fn own_replica(node: &Node, directory: &DataDir) -> OwnReplica {
     OwnReplica { id: identity.replica(), member, cluster_id: node.cluster_id() }
 }
 
-/// Returns whether the metadata shard has no replica but the own one.
+/// Returns whether the metadata shard has no replica but this node's.
 fn is_alone(
     node: &Node,
     directory: &DataDir,
@@ -294,7 +294,7 @@ impl Booted {
         let _stopped = off_runtime("stop", move || self.scrubber.stop()).await;
         let mut drivers = Vec::new();
         for Running { group, proposer, driver, cleaner } in self.shards {
-            // Its work in progress is given up; a purge that it waits for ends with consensus, or in time.
+            // The cleaner's work in progress is abandoned; a purge that it waits for ends with consensus, or in time.
             let _stopped = off_runtime("stop", move || cleaner.stop()).await;
             // A panic of the task has ended the process already.
             let _ended = proposer.await;

@@ -24,8 +24,8 @@ pub(super) fn wanted(config: &Config, joined: Option<(ClusterId, u64)>) -> Wante
     Wanted { kind: Kind::Node, node_id, cluster_id: joined.map(|(cluster_id, _)| cluster_id) }
 }
 
-/// Returns the id of the node that a directory belongs to, whether it runs or not. `None` if there
-/// is none, or it cannot be read: the opening says why.
+/// Returns the id of the node that a directory belongs to, whether it runs or not. `None` if there is none, or it
+/// cannot be read: opening the directory reports the reason.
 #[cfg(feature = "cli")]
 pub(crate) fn owner(path: &Path) -> Option<u64> {
     let opened = dir::OfflineDir::open(&RealDisk, path, dir::Use::ReadLive).ok()?;

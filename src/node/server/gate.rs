@@ -1,7 +1,8 @@
 //! Middleware for all services: connection limits, credentials, memory for answers, and the form of errors.
 //!
-//! An answer takes room until it has been sent. A client that asks and does not read would otherwise fill the memory of
-//! the node. Errors that the transport makes, of bytes that are no message, get the detail that all errors have.
+//! An answer counts against a memory limit until it has been sent. A client that asks and does not read would otherwise
+//! fill the memory of the node. The transport's own errors, for bytes that are no message, get the detail that all
+//! errors have.
 
 use std::{
     pin::Pin,
@@ -67,7 +68,7 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (node, spare) = (Arc::clone(&self.node), self.inner.clone());
-        // The one that was polled is the one that is ready.
+        // Use the service that was polled: only that one is ready.
         let mut services = std::mem::replace(&mut self.inner, spare);
         let (mut head, body) = request.into_parts();
         Box::pin(async move {
@@ -106,7 +107,7 @@ async fn let_in(node: &Node, head: &mut http::request::Parts) -> Result<Admitted
     })?;
     let security = node.security();
     if is_for_nodes {
-        // Checked here as well, because nodes may send larger messages, and have places of their own.
+        // Checked here as well, because nodes may send larger messages, and have connection slots of their own.
         security
             .authorise(&caller.principal, Action::Replicate, Resource::Cluster)
             .inspect_err(|failure| security.audit(&caller, call, "the cluster", Some(failure)))?;
@@ -163,7 +164,7 @@ fn of_transport(answer: &http::Response<Body>) -> Option<Failure> {
     Some(Failure::new(code, status.message().to_owned()))
 }
 
-/// A body that has room in memory until the client has taken it.
+/// A body that counts against the memory limit until the client has read it.
 struct Pieces {
     body: Body,
     /// The rest of a large frame.

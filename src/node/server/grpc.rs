@@ -46,14 +46,14 @@ use crate::node::{
 
 /// Largest message of another node: an entry, and a mebibyte of others.
 const PEER_MESSAGE_BYTES_MAX: usize = 80 << 20;
-/// Largest HTTP/2 frame: bulk bytes travel in pieces of this size.
+/// Largest HTTP/2 frame: bulk bytes are sent in pieces of this size.
 const FRAME_BYTES: u32 = 1 << 20;
 const HEADER_LIST_BYTES: u32 = 16 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this many streams that a client opened and reset it is turned away.
+/// After this many streams that a client opened and reset its connection is closed.
 const PENDING_RESETS_MAX: usize = 100;
-/// After a connection could not be accepted, the next one is tried so much later.
+/// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about refused connections.
 const TOLD_EVERY: Duration = Duration::from_mins(1);
@@ -201,7 +201,7 @@ async fn report_readiness(node: &Node, health: &tonic_health::server::HealthRepo
 struct Incoming {
     listener: TcpListener,
     node: Arc<Node>,
-    /// Each has a place among the connections, which bounds their number.
+    /// Each has a connection slot, which bounds their number.
     handshakes: JoinSet<io::Result<Connection>>,
     pause: Option<Pin<Box<Sleep>>>,
     /// When refused connections were last logged.
@@ -280,7 +280,7 @@ struct Opening {
 impl Connection {
     async fn accept(node: Arc<Node>, tcp: TcpStream, admitted: Admitted) -> io::Result<Self> {
         let opening = Some(Opening {
-            // One that has no place is closed in any case.
+            // A connection without a slot is closed in any case.
             bytes_left: if admitted.is_beyond_limit() { usize::MAX } else { PREFACE_BYTES },
             limit: Box::pin(sleep(HANDSHAKE_TIME_MAX)),
         });

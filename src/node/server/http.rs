@@ -116,7 +116,7 @@ fn takes_older_text(request: &Request<Incoming>) -> bool {
     takes("text/plain") && !takes("application/openmetrics-text")
 }
 
-/// Returns metrics in the format that Prometheus had before, 0.0.4: there a counter is called as its samples are.
+/// Returns metrics in the format that Prometheus had before, 0.0.4: there a counter has the same name as its samples.
 fn older_text(metrics: &str) -> String {
     let counters: Vec<&str> = metrics
         .lines()

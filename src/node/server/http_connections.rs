@@ -43,7 +43,7 @@ pub(super) async fn serve(
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
         while connections.try_join_next().is_some() {}
         let Ok((stream, _)) = accepted else {
-            // No descriptor is free, perhaps: others need the processor to give one back.
+            // Perhaps no descriptor is free: pause, so that other tasks can release one.
             sleep(ACCEPT_PAUSE).await;
             continue;
         };

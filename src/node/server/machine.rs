@@ -1,6 +1,6 @@
 //! Checks the machine before a node starts: files, clock, user, file system.
 //!
-//! Too few files end the start; the rest is logged and left to the operator.
+//! Too low a limit of open files ends the start; other problems are only logged.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use crate::node::{Config, NodeError, config::WINDOW_BYTES};
 use crate::storage::clock::Clock;
 
-/// Fewer files than this and no node starts: segments, sockets, runtimes.
+/// The lowest limit of open files with which a node starts: it needs them for segments, sockets and runtimes.
 const FILES_MIN: u64 = 256;
 /// Earliest plausible time of the clock: 1 January 2020.
 const CLOCK_MS_MIN: i64 = 1_577_836_800_000;

@@ -1,6 +1,6 @@
 //! Starts and stops a node: the process around it, its ports, its directory, its shards.
 //!
-//! Does not know: what operators ask of a node. Their services come from above, as a [`ControlPlane`].
+//! Does not know: the requests of operators. Their services come from above, as a [`ControlPlane`].
 
 pub(super) mod boot;
 mod check;

@@ -1,4 +1,4 @@
-//! When a node that has started can serve, and what it waits for until then.
+//! Decides when a starting node can serve, and reports the reason while it cannot.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::node::{Node, cluster, raft::Replica, shard_handle::ShardHandle};
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Waits until every shard has a leader, this node votes for it and has applied what was committed, and a cluster
-/// that begins has all of its nodes.
+/// Waits until every shard has a leader, this node votes for it and has applied the committed entries, and a new
+/// cluster has all of its nodes.
 ///
 /// Cancel safety: nothing is lost.
 pub(super) async fn serves(node: &Node) {
@@ -39,8 +39,8 @@ fn voters(handle: &ShardHandle) -> usize {
     handle.replicas().iter().filter(|replica| replica.is_voter).count()
 }
 
-/// Returns whether a shard has not got the replicas yet that it is begun with. Later the command line may name nodes
-/// that have gone.
+/// Returns whether a shard still lacks some of its initial replicas. After the first start, the command line may name
+/// nodes that were removed.
 fn begins(handle: &ShardHandle) -> bool {
     let follows = |replica: &Replica| !replica.is_voter && !replica.member.is_standby;
     voters(handle) <= 1 && (!handle.group.has_changed() || handle.replicas().iter().any(follows))
@@ -67,7 +67,7 @@ fn missing(node: &Node) -> Option<String> {
         }
         let own = replicas.iter().find(|replica| replica.id == handle.group.replica());
         let is_standby = own.is_some_and(|own| own.member.is_standby);
-        // Until then it cannot stand in for another node that dies.
+        // Until then this node cannot replace another one that dies.
         if !is_standby && !handle.group.has_vote() && voters(handle) < cluster::VOTERS_MAX {
             return Some(format!("waiting for a vote in shard {number}"));
         }

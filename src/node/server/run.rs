@@ -219,7 +219,7 @@ async fn live(
             booted = &mut booting => break booted,
             error = fatal.raised() => break Err(error),
             signal = signals.next() => return Ok(servers.abandon(signal)),
-            // All that it can do until then is to wait.
+            // Until then the node can only wait.
             () = node.adoption.begins(), if on_ready.is_some() => {
                 announce(&node, (grpc, http, kafka), on_ready.take())?;
             }
@@ -275,7 +275,7 @@ pub(in crate::node) async fn boot(
     let clock = node.clock();
     let path = &node.config().data_dir;
     let known = match DataDir::inspect(&RealDisk, path, &directory::wanted(node.config(), None)) {
-        // A process that is ending gives the lock back soon.
+        // A process that is ending releases the lock soon.
         Err(DirError::Locked { .. }) => true,
         Err(DirError::Io { .. }) => false,
         inspected => inspected?.is_some(),
@@ -397,7 +397,7 @@ async fn stop(node: &Arc<Node>, servers: Servers, booted: Booted) -> Result<(), 
     match tokio::time::timeout(limit, drained).await {
         Ok(Ok(Ok(())) | Err(_)) => {}
         Ok(Ok(Err(error))) => warn!(%error, "the server ended with an error"),
-        // A call that does not end holds up nobody's writes: those are finished next.
+        // A call that does not end delays no other writes: those are finished next.
         Err(_) => {
             warn!(?limit, "closing connections with unfinished calls");
             grpc_abort.abort();

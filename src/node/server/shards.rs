@@ -119,7 +119,7 @@ pub(in crate::node) fn existing_shards(data_dir: &Path) -> Result<Vec<u32>, Node
     }
 }
 
-/// The error for a shard whose directory has gone.
+/// The error for a shard whose directory is missing.
 fn missing(data_dir: &Path, shard: u32) -> NodeError {
     let source = StorageError::Corrupt {
         path: shard_dir(data_dir, shard),

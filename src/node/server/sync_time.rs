@@ -13,8 +13,8 @@ use crate::storage::clock::Clock;
 const NAME: &str = "SYNC.tmp";
 /// Number of measurements; the median counts.
 const TRIES: usize = 3;
-/// How many syncs fit into the shortest time without a leader: a vote of the candidate, one of its voters, and as much for
-/// what else the disk does.
+/// How many syncs fit into the shortest time without a leader: a vote of the candidate, one of its voters, and as much
+/// for the disk's other work.
 const SYNCS: u32 = 4;
 
 /// Returns the shortest and longest time without a leader before an election: as configured, or longer on a slow disk.

@@ -1,10 +1,9 @@
 //! `Kv.Exchange`: single operations over one stream, answered in any order.
 //!
-//! One task reads the stream. A get is answered there and then, or waits beside it (`reads`); a
-//! write's reply goes from the task that applies it straight into the stream. Pending operations
-//! are bounded: beyond the limit nothing more is read, and HTTP/2 tells the client to wait. When
-//! the node stops, the stream ends with that as its reason, after the replies to everything that
-//! was read.
+//! One task reads the stream. A get is answered at once, or waits concurrently (`reads`); a write's reply goes from the
+//! task that applies it straight into the stream. Pending operations are bounded: beyond the limit nothing more is
+//! read, and HTTP/2 flow control makes the client wait. When the node stops, the stream ends with that as its reason,
+//! after the replies to everything that was read.
 
 mod reads;
 
@@ -40,14 +39,14 @@ use crate::node::{
 
 /// Operations of one stream in flight at once.
 const OPERATIONS_MAX: u32 = 1024;
-/// One place more, for the reason why the stream ends.
+/// One more slot, for the reason why the stream ends.
 const PLACES: usize = 1025;
 
-/// A reply and what it holds until it leaves the channel: there are as many places as permits, so a
-/// reply never finds the channel full.
+/// A reply, with the permits that it holds until it leaves the channel. The channel has a slot for each permit, so it
+/// is never full.
 type Sender = mpsc::Sender<(Result<v1::ExchangeReply, Status>, Option<Permits>)>;
 
-/// A place in the channel, and a share of the bytes that one stream may have in memory.
+/// A slot in the channel, and a share of the bytes that one stream may have in memory.
 struct Permits {
     _place: OwnedSemaphorePermit,
     _share: Option<OwnedSemaphorePermit>,
@@ -107,7 +106,7 @@ impl Reader {
                     return self.end().await;
                 }
             };
-            // The client has nothing more to ask, or is gone; replies in flight still go out.
+            // The client has sent its last request, or has disconnected; pending replies are still sent.
             let Ok(Some(request)) = request else { return };
             self.begin(request, place).await;
         }
@@ -116,7 +115,7 @@ impl Reader {
     /// Sends the reason why the stream ends, once every reply has left.
     async fn end(self) {
         if let Ok(_all) = self.places.acquire_many(OPERATIONS_MAX).await {
-            // Closed: the client is gone and needs no reason.
+            // If the channel is closed, the client has disconnected and needs no reason.
             let _sent = self.replies.try_send((Err(to_status(&stopping())), None));
         }
     }
@@ -222,7 +221,7 @@ impl Responder {
             result.unwrap_or_else(|failure| exchange_reply::Result::Error(to_detail(&failure)));
         let reply = v1::ExchangeReply { id: self.id, result: Some(result) };
         let permits = Permits { _place: place, _share: self.share.take() };
-        // Closed: the client is gone.
+        // If the channel is closed, the client has disconnected.
         let _sent = self.replies.try_send((Ok(reply), Some(permits)));
     }
 

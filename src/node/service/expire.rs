@@ -1,8 +1,8 @@
-//! `Kv.Expire`: a key's value is given another time to live.
+//! `Kv.Expire`: changes the time to live of a key's value.
 //!
-//! The record is appended once more, as it is but for that header, on the condition that nothing was
-//! written to the key meanwhile. A client names the version that it means: an attempt that the network delivers late
-//! finds another one, and changes nothing.
+//! The record is appended once more, unchanged except for that header, on the condition that nothing was written to the
+//! key meanwhile. A client names the version that it means: an attempt that the network delivers late finds another
+//! one, and changes nothing.
 
 use prkdb_proto::v1;
 use prkdb_types::{ErrorCode, batch::check_key, headers::Ttl, limits::MAX_TTL_MS};

@@ -22,7 +22,7 @@ pub struct GroupsService {
 }
 
 impl GroupsService {
-    /// Returns the service of a node. Its streams end when `stop` is cancelled. Needs a runtime around it.
+    /// Returns the service of a node. Its streams end when `stop` is cancelled. Needs a tokio runtime.
     pub fn new(admission: Admission, stop: CancellationToken) -> Self {
         let node = Arc::clone(&admission.node);
         let watch = tokio::spawn(async move { node.coordinator().watch(&node).await });

@@ -18,14 +18,14 @@ use crate::node::{
     security::{Action, Caller, Principal, Resource},
 };
 
-/// The transport drops a call at its deadline without a word of ours. To be able to say whether a
-/// write was begun, we end it this much earlier, or an eighth of its time if that is less.
+/// The transport drops a call at its deadline before we can answer. To be able to report whether a write was begun, we
+/// end it this much earlier, or an eighth of its time if that is less.
 const MARGIN_MAX: Duration = Duration::from_millis(5);
 
-/// A smaller answer takes no room of its own: there are as many as requests.
+/// A smaller answer needs no memory reservation: the limit on requests bounds their number.
 const LARGE_ANSWER_BYTES: u64 = 64 << 10;
 
-/// How many bytes an answer has: it takes room until the client has taken it.
+/// The size of an answer, which counts against the memory limit until the client has read it.
 #[derive(Clone, Copy, Debug)]
 pub struct AnswerBytes(pub u64);
 

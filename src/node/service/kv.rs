@@ -68,8 +68,8 @@ pub(super) struct Write {
     pub(super) may_arrive_again: bool,
 }
 
-/// Writes and waits. The bytes are held until the write is answered, whether or not anybody waits
-/// for it still: a client that gives up does not make room for more.
+/// Writes and waits. The bytes are held until the write is answered, even if the caller no longer waits: a client that
+/// gives up does not make room for more.
 ///
 /// Cancel safety: dropped, the write may still be applied.
 pub(super) async fn submit(
@@ -127,7 +127,7 @@ pub(super) async fn wait_to_read(
     Ok(())
 }
 
-/// Reads one key as it is here.
+/// Reads one key from this replica.
 pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::GetReply, Failure> {
     check_key(key, context.node.config().max_key)?;
     let place = route.of(key)?;
@@ -158,7 +158,7 @@ pub(super) fn consistency(number: i32) -> Result<v1::Consistency, Failure> {
     })
 }
 
-/// Reads several keys of one collection as they are here.
+/// Reads several keys of one collection from this replica.
 pub(super) fn multi_get(
     context: &Context,
     route: &Route,

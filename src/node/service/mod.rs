@@ -1,6 +1,6 @@
 //! The data plane: each handler takes the [`Context`] of its request, authorises, makes one call, encodes.
 //!
-//! Does not know: how a write is decided, who leads, what a terminal shows.
+//! Does not know: how a write is decided, leaders, terminals.
 
 mod context;
 mod convert;

@@ -124,7 +124,7 @@ impl Peer for PeerService {
                 v1::AdmitReply { node_id, damage: node.unreadable(), ..Default::default() }
             }
             Err(failure) if failure.code == ErrorCode::IdentityMismatch => refuse(failure),
-            // Another node decides, or nobody does at present.
+            // Another node leads, or no node does at present.
             Err(failure) => match remembered {
                 // The leader that this node knows may be dead.
                 Err(old_copy) => refuse(old_copy),

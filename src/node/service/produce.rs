@@ -39,19 +39,19 @@ use crate::{
 
 /// Batches of one stream in flight at once.
 const BATCHES_MAX: u32 = 1024;
-/// Two places more: for the opening, and for an error that ends the stream.
+/// Two more slots: for the opening, and for an error that ends the stream.
 pub(super) const PLACES: usize = 1026;
 
 type Message = Result<v1::ProduceReply, Status>;
 type ReplySender = mpsc::Sender<(Message, Option<Permits>)>;
 
-/// A place in the channel, the batch's share of the credit, and the pin of its partition's route.
+/// A slot in the channel, the batch's share of the credit, and the pin of its partition's route.
 type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<OnItsWay>);
 
 /// The call a stream came by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BatchCall {
-    /// `Kv.BatchPut`: every record has a key, and an index that knows it.
+    /// `Kv.BatchPut`: every record has a key, and the collection has a key index.
     BatchPut,
     /// `Stream.Produce`: a record without a key is an event.
     Produce,
@@ -91,7 +91,7 @@ pub(super) fn serve(
         if let Err(failure) = reader.run(requests, &stop).await
             && let Ok(_all) = reader.places.acquire_many(BATCHES_MAX).await
         {
-            // Earlier batches are answered. Closed: the client is gone and needs no reason.
+            // Earlier batches are answered. If the channel is closed, the client has disconnected and needs no reason.
             let _sent = reader.replies.try_send((Err(to_status(&failure)), None));
         }
     }));
@@ -324,7 +324,7 @@ impl Responder {
                 detail: Some(to_detail(&failure)),
             }),
         });
-        // The permits go with the message and come back when it leaves the channel.
+        // The permits are released when the message leaves the channel.
         let _sent = self.replies.try_send((Ok(v1::ProduceReply { message }), Some(permits)));
     }
 

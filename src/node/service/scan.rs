@@ -21,8 +21,8 @@ use crate::{
     storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf},
 };
 
-/// A page that has this many bytes is sent. The row that got it there may be as large as a value can
-/// be, and the page must still fit into a message.
+/// A page that has this many bytes is sent. Its last row may be as large as a value can be, and the page must still fit
+/// into a message.
 const PAGE_BYTES: usize = 768 << 10;
 /// Maximum size of a row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 72;

@@ -181,7 +181,7 @@ struct Fetch {
     reader: Reader,
     /// Whether the others continue when a partition cannot be read.
     partition_errors: bool,
-    /// `None`: it follows.
+    /// `None`: the stream follows its partitions without an end.
     end: Option<End>,
     bytes: u64,
     is_over: bool,

@@ -4,7 +4,7 @@
 //! - `commit`: from a message to a request of the sequencer.
 //! - `elsewhere`: forwarding to the shard's leader.
 //!
-//! A transaction covers one shard: whatever leads to another is refused, and nothing is applied.
+//! A transaction covers one shard: any access to another shard is refused, and nothing is applied.
 
 mod commit;
 mod elsewhere;
@@ -55,7 +55,7 @@ pub struct TxnService {
 }
 
 impl TxnService {
-    /// Returns the service of a node. Needs a runtime around it.
+    /// Returns the service of a node. Needs a tokio runtime.
     pub fn new(admission: Admission) -> Self {
         let snapshots = Arc::new(Snapshots::default());
         let sweeper =

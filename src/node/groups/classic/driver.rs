@@ -147,7 +147,7 @@ async fn serve(
     Ok(())
 }
 
-/// Stores the members, unless somebody else has changed them.
+/// Stores the members, unless another request has changed them.
 async fn replace(
     node: &Arc<Node>,
     name: &str,

@@ -15,7 +15,7 @@ const MEMBERS_MAX: usize = 1000;
 /// it: a kafka-python consumer that leads before it has the metadata of its topics can stay without partitions.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 
-/// A group. `Ticket` says where the answer to a request goes.
+/// A group. `Ticket` identifies the receiver of a request's answer.
 #[derive(Debug)]
 pub(super) struct Machine<Ticket> {
     pub(super) group: ClassicGroup,
@@ -257,7 +257,7 @@ impl<Ticket> Machine<Ticket> {
             return;
         }
         let Some(first) = self.waiting.keys().next() else {
-            // Either no member is left, or only static ones that are away.
+            // Either no member is left, or only static ones that are disconnected.
             return self.enter(if is_complete { Phase::Stable } else { Phase::Joining });
         };
         if self.delay_end.is_some() && !is_late {

@@ -1,6 +1,6 @@
 //! Groups with Kafka's classic protocol: members join in generations, and one of them assigns the partitions.
 //!
-//! - `state`: what the group's row stores. `machine`: the protocol; pure, with the time as an argument.
+//! - `state`: the content of the group's row. `machine`: the protocol; pure, with the time as an argument.
 //! - `driver`: one task for each group, which stores each change before it answers.
 //! - `offsets`: commits, which are checked against the row.
 //!

@@ -1,4 +1,4 @@
-//! The stored state of a classic group, and the roster that it amounts to.
+//! The stored state of a classic group, and the roster derived from it.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -44,7 +44,7 @@ impl Membership {
         if !self.is_in(&lock(&live.present)) {
             return Ok(());
         }
-        // It keeps partitions that it was not asked to release.
+        // The member keeps partitions that it was not asked to release.
         let asked = self.assignment.borrow().revoked.clone();
         let released = asked.intersection(partitions).copied().collect();
         balance(&self.node, &self.group, &live, |roster| roster.release(&self.id, &released)).await

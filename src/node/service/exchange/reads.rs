@@ -39,13 +39,13 @@ impl Reads {
         Self { context, bytes, turn: Arc::default() }
     }
 
-    /// Answers a get; returns before that where it has to wait for other nodes.
+    /// Answers a get; returns earlier if the get has to wait for other nodes.
     pub(super) async fn serve(&self, read: Read, responder: Responder) {
         if self.context.node.is_alone() {
             self.answer(read, responder).await;
         } else {
             let reads = self.clone();
-            // Ends by itself: waiting has a limit, and a stream that has gone takes the answer at once.
+            // The task ends by itself: waiting has a time limit, and sending to a closed stream returns at once.
             tokio::spawn(async move { reads.answer(read, responder).await });
         }
     }
@@ -54,7 +54,7 @@ impl Reads {
         let waited = self.wait(&read).await;
         let _turn = self.turn.lock().await;
         let read = waited.and_then(|route| self.read(&route, &read));
-        // The request is done with; its room goes to the reply.
+        // The request is finished; its share of memory passes to the reply.
         responder.share = None;
         if let Ok(result) = &read {
             responder.share = share(&self.bytes, result.encoded_len()).await;

@@ -19,7 +19,7 @@ use crate::{
     storage::sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest},
 };
 
-/// The failure of a transaction whose keys lie in two shards.
+/// The failure of a transaction whose keys are in two shards.
 pub(super) fn cross_shard(one: u32, other: u32) -> Failure {
     let message = format!("keys of shards {one} and {other}: a transaction covers one shard");
     Failure::new(ErrorCode::CrossShard, message)
@@ -189,7 +189,7 @@ impl Gathered<'_> {
         Ok(())
     }
 
-    /// Returns the partition of a key, which must lie in the one shard.
+    /// Returns the partition of a key, which must be in the transaction's shard.
     fn place(&mut self, route: &Route, key: &Bytes) -> Result<u32, Failure> {
         check_key(key, self.context.node.config().max_key)?;
         if !route.is_keyed() {

@@ -76,7 +76,7 @@ impl Elsewhere {
         Ok(begun)
     }
 
-    /// Returns the node that keeps a snapshot; `None` if this one does, or nobody.
+    /// Returns the node that keeps a snapshot; `None` if this one does, or no node does.
     pub(super) fn keeper(
         &self,
         node: &Node,

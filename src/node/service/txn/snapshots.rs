@@ -1,8 +1,8 @@
 //! The snapshots that clients' transactions read.
 //!
-//! One is kept until its transaction ends, until it was not used for [`IDLE`], or until it is [`AGE_MAX`]
-//! old: it holds the pages of the index that changed since, and a client may be gone. There are at most
-//! [`SNAPSHOTS_MAX`]. A restart forgets them all.
+//! A snapshot is kept until its transaction ends, until it was not used for [`IDLE`], or until it is [`AGE_MAX`] old:
+//! it holds the pages of the index that changed since, and a client may have died. There are at most [`SNAPSHOTS_MAX`].
+//! A restart forgets them all.
 
 use std::{
     collections::BTreeMap,
@@ -41,11 +41,11 @@ struct OpenSnapshot {
 /// A client's snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
-    /// The shard it is of.
+    /// The snapshot's shard.
     pub(super) shard: u32,
     /// Its keys.
     pub(super) snapshot: Arc<ShardSnapshot>,
-    /// The highest number of a collection that there was when it was taken.
+    /// The highest collection id at the time of the snapshot.
     pub(super) last_collection: u32,
     /// The user who began the transaction. For others the snapshot does not exist.
     pub(super) owner: Arc<str>,
