@@ -7,7 +7,7 @@ use prkdb_types::{Cleanup, CollectionChanges, CollectionName, ErrorCode};
 use crate::{
     node::{
         Node,
-        collections::{put_row, resized_row, tell_shards},
+        collections::{put_row, resized_row, update_shards},
         definitions::{Definition, define},
         outcome::Failure,
     },
@@ -30,12 +30,12 @@ pub(super) async fn alter(
     })?;
     if settings == known.settings {
         // Repeating the request finishes a change that was interrupted.
-        tell_shards(node, known).await?;
+        update_shards(node, known).await?;
         return Ok((known.clone(), false));
     }
     let row = resized_row(node, known, settings)?;
     put_row(node, &row).await?;
-    tell_shards(node, &row).await?;
+    update_shards(node, &row).await?;
     Ok((row, true))
 }
 
@@ -76,6 +76,6 @@ pub(super) async fn rename(
     }
     let row = CollectionEntry { version: known.version + 1, name: new_name, ..known.clone() };
     put_row(node, &row).await?;
-    tell_shards(node, &row).await?;
+    update_shards(node, &row).await?;
     Ok(row)
 }

@@ -17,7 +17,7 @@ use crate::{
 /// # Errors
 /// Errors of the disk.
 pub(super) async fn take(node: &Node) -> Result<Vec<(u32, ShardCopy)>, Failure> {
-    let _catalogue_stands_still = node.admin_lock().lock().await;
+    let _catalog_lock = node.admin_lock().lock().await;
     for handle in node.shards() {
         handle.checkpoint().await?;
     }

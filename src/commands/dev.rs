@@ -25,7 +25,7 @@ Examples:
   prkdb dev --port 50051";
 
 /// Interval of checks whether a node has ended.
-const LOOKS: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `dev`.
 #[derive(Debug, clap::Args)]
@@ -59,9 +59,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         for node in &mut cluster.nodes {
             node.ready().await?;
         }
-        tell(session, &addresses, dir.path())?;
+        print_addresses(session, &addresses, dir.path())?;
         loop {
-            tokio::time::sleep(LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             for node in &mut cluster.nodes {
                 if let Some(command) = node.has_ended() {
                     session.stderr.notice(&command);
@@ -72,7 +72,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 }
 
 /// Prints the addresses of the nodes.
-fn tell(session: &mut Session, addresses: &[SocketAddr], dir: &Path) -> Result {
+fn print_addresses(session: &mut Session, addresses: &[SocketAddr], dir: &Path) -> Result {
     let servers: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     if session.output.options.format.is_json() {
         let mut report = Object::document("prkdb.dev/1");

@@ -16,7 +16,7 @@ use crate::commands::{
 };
 
 /// Interval at which `--wait` checks the node.
-const LOOKS: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const MEMBER_EXAMPLES: &str = "\
 Examples:
@@ -272,7 +272,7 @@ async fn votes(client: &Client, node: u64) {
                 return;
             }
         }
-        sleep(LOOKS).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

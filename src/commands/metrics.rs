@@ -74,11 +74,11 @@ struct NamesArgs {}
 /// # Errors
 /// 4 if the node does not answer.
 pub async fn run(session: &mut Session, args: Args) -> Result {
-    let mut looks = Looks::default();
-    repeat(session, args.watch, async |session| show(session, &args, &mut looks).await).await
+    let mut readings = Readings::default();
+    repeat(session, args.watch, async |session| show(session, &args, &mut readings).await).await
 }
 
-async fn show(session: &mut Session, args: &Args, looks: &mut Looks) -> Result {
+async fn show(session: &mut Session, args: &Args, readings: &mut Readings) -> Result {
     let is_text = session.output.options.format == Format::Prometheus;
     let listing = match &args.command {
         Some(_) => NAMES,
@@ -103,7 +103,7 @@ async fn show(session: &mut Session, args: &Args, looks: &mut Looks) -> Result {
     let rows = match &args.command {
         Some(Command::Names(NamesArgs {})) => names(&exposition),
         None if args.watch.is_on() => {
-            looks.again(&exposition, args.pattern.as_ref(), Instant::now())
+            readings.again(&exposition, args.pattern.as_ref(), Instant::now())
         }
         None => samples(&exposition, args.pattern.as_ref()),
     };
@@ -116,13 +116,13 @@ fn pattern(text: &str) -> std::result::Result<Regex, String> {
 
 /// Previous values, for the change per second.
 #[derive(Debug, Default)]
-struct Looks {
+struct Readings {
     at: Option<Instant>,
     /// Values by series.
     values: BTreeMap<String, f64>,
 }
 
-impl Looks {
+impl Readings {
     /// Returns the samples in order, each with its change per second. Without a pattern, zeros and the buckets of
     /// histograms are left out, so that the rest fits on a screen.
     fn again(&mut self, exposition: &str, pattern: Option<&Regex>, now: Instant) -> Vec<Vec<Cell>> {
@@ -253,13 +253,13 @@ mod tests {
 
     #[test]
     fn who_looks_again_sees_how_fast_a_number_changes() {
-        let mut looks = Looks::default();
+        let mut readings = Readings::default();
         let began = Instant::now();
-        let rows = looks.again(TEXT, None, began);
+        let rows = readings.again(TEXT, None, began);
         assert_eq!(rows.len(), 2, "without the bucket");
         assert_eq!(rows[0][3], Cell::Absent);
         let later = TEXT.replace("prkdb_keys 7", "prkdb_keys 27");
-        let rows = looks.again(&later, None, began + Duration::from_secs(2));
+        let rows = readings.again(&later, None, began + Duration::from_secs(2));
         assert_eq!(rows[0][2..], [Cell::Number(27), Cell::Float(10.0)]);
         assert_eq!(rows[1][3], Cell::Float(0.0));
     }

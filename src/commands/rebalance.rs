@@ -13,7 +13,7 @@ use crate::commands::{
 };
 
 /// Interval at which `--wait` checks the leaders.
-const LOOKS: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long `--wait` then waits for all nodes to know the new leaders.
 const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -76,7 +76,7 @@ async fn await_leaders(client: &Client, moves: &[LeaderMove], limit: Duration) -
             let failure = Failure::of(ErrorCode::Deadline, message);
             return Err(failure.hint("the node may still be catching up: prkdb shard list").into());
         }
-        sleep(LOOKS).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -90,7 +90,7 @@ async fn await_agreement(session: &Session, moves: &[LeaderMove]) {
             && let Ok((_, reasons)) = status::examine(&session.options).await
             && reasons.iter().any(|it| status::says_no_leader(it) && it.shard.is_some_and(is_moved))
         {
-            sleep(LOOKS).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     let _timed_out = timeout(AGREEMENT_TIME_MAX, agreed).await;

@@ -14,7 +14,7 @@ use crate::commands::{
 };
 
 /// Interval at which the lag of a standby is checked.
-const LOOKS: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A standby without an answer for this long is shown as unreachable.
 const SILENCE_MAX_MS: u64 = 2000;
 
@@ -176,7 +176,7 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
 /// Waits until standbys lack at most `most` entries.
 async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duration>) -> Result {
     let client = client.with_deadline(None);
-    let behind = async {
+    let caught_up = async {
         loop {
             let standbys = standbys(&client).await?;
             let mut asked =
@@ -191,11 +191,11 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
             if asked.all(|(_, lag)| lag.is_some_and(|lag| lag <= most)) {
                 return Ok(());
             }
-            sleep(LOOKS).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let Some(limit) = limit else { return behind.await };
-    timeout(limit, behind).await.unwrap_or_else(|_| {
+    let Some(limit) = limit else { return caught_up.await };
+    timeout(limit, caught_up).await.unwrap_or_else(|_| {
         let message = format!("the standbys are still behind after {limit:?}");
         Err(Failure::of(ErrorCode::Deadline, message).hint("prkdb replication list").into())
     })

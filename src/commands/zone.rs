@@ -56,7 +56,7 @@ fn is_zone(path: &Path) -> bool {
 fn is_rule(text: &str) -> bool {
     let mut parts = text.trim().split(',');
     let zones = parts.next().unwrap_or_default();
-    let Some(rest) = behind_name(zones).and_then(|rest| behind_time(rest, 24)) else {
+    let Some(rest) = after_name(zones).and_then(|rest| after_time(rest, 24)) else {
         return false;
     };
     let days: Vec<&str> = parts.collect();
@@ -64,11 +64,11 @@ fn is_rule(text: &str) -> bool {
         return days.is_empty();
     }
     let is_summer =
-        behind_name(rest).is_some_and(|rest| rest.is_empty() || behind_time(rest, 24) == Some(""));
+        after_name(rest).is_some_and(|rest| rest.is_empty() || after_time(rest, 24) == Some(""));
     is_summer && days.len() == 2 && days.into_iter().all(is_day)
 }
 
-fn behind_name(text: &str) -> Option<&str> {
+fn after_name(text: &str) -> Option<&str> {
     if let Some(quoted) = text.strip_prefix('<') {
         let (name, rest) = quoted.split_once('>')?;
         let is_name =
@@ -80,7 +80,7 @@ fn behind_name(text: &str) -> Option<&str> {
 }
 
 /// Returns the text after a time: hours, or hours, minutes and seconds.
-fn behind_time(text: &str, hours_max: u32) -> Option<&str> {
+fn after_time(text: &str, hours_max: u32) -> Option<&str> {
     let text = text.strip_prefix(['+', '-']).unwrap_or(text);
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':').unwrap_or(text.len());
     let (time, rest) = text.split_at_checked(end)?;
@@ -105,7 +105,7 @@ fn is_day(text: &str) -> bool {
         Some(("J", rest)) => within(rest, 1, 365),
         _ => within(day, 0, 365),
     };
-    is_day && behind_time(time, 24) == Some("")
+    is_day && after_time(time, 24) == Some("")
 }
 
 #[cfg(test)]

@@ -158,18 +158,18 @@ impl Engine {
             return reply(Err(refusal));
         }
         core.waiting.push_back(Submission { request, reply });
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         if core.waiting.len() == 1 {
             core.waits_for = None;
-            self.advance(&mut core, &mut told);
+            self.advance(&mut core, &mut replies);
         }
         drop(core);
-        tell(told);
+        send_replies(replies);
     }
 
     /// Decides as many queued writes as possible. Replies after releasing the lock: a callback may call back into the
     /// engine, or drop the last handle of the database.
-    fn advance(&self, core: &mut Core, told: &mut Vec<Told>) {
+    fn advance(&self, core: &mut Core, replies: &mut Vec<PendingReply>) {
         while core.waits_for.is_none() && core.sequencer.has_room() {
             let Some(Submission { request, reply }) = core.waiting.pop_front() else { return };
             let now = core.log_clock.now(self.clock.wall_ms(), self.clock.monotonic());
@@ -184,9 +184,9 @@ impl Engine {
                     core.waiting.push_front(Submission { request, reply });
                 }
                 // Unreachable: each write gets its own entry.
-                Verdict::Full => told.push((reply, Err(DbError::Closed))),
+                Verdict::Full => replies.push((reply, Err(DbError::Closed))),
                 Verdict::Answered { rests_on: None, answer } => {
-                    told.push((reply, self.answered(answer, None)));
+                    replies.push((reply, self.answered(answer, None)));
                 }
                 Verdict::Answered { rests_on: Some(entry), answer } => {
                     core.waiting_answers.entry(entry).or_default().push((reply, answer));
@@ -220,22 +220,22 @@ impl Engine {
     /// Records that entries up to `sequence` are applied, the last one as `revision`.
     pub(super) fn applied(&self, sequence: u64, revision: u64) {
         self.feeds.wake();
-        let mut told = Vec::new();
+        let mut replies = Vec::new();
         let mut core = self.core();
         core.sequencer.resolved(sequence);
         while let Some(entry) =
             core.waiting_answers.first_entry().filter(|entry| *entry.key() <= sequence)
         {
             for (reply, answer) in entry.remove() {
-                told.push((reply, self.answered(answer, Some(revision))));
+                replies.push((reply, self.answered(answer, Some(revision))));
             }
         }
         if core.waits_for.is_none_or(|entry| entry <= sequence) {
             core.waits_for = None;
-            self.advance(&mut core, &mut told);
+            self.advance(&mut core, &mut replies);
         }
         drop(core);
-        tell(told);
+        send_replies(replies);
     }
 
     /// Answers when everything that was appended before the call is synced.
@@ -299,10 +299,10 @@ impl Engine {
 }
 
 /// An answer and its callback.
-type Told = (OnDone, Result<Done, DbError>);
+type PendingReply = (OnDone, Result<Done, DbError>);
 
-fn tell(told: Vec<Told>) {
-    for (reply, answer) in told {
+fn send_replies(replies: Vec<PendingReply>) {
+    for (reply, answer) in replies {
         reply(answer);
     }
 }
@@ -318,11 +318,11 @@ impl Purge for OwnPurge {
     fn purge(&self, up_to: LogId) -> Result<(), String> {
         let lsn = self.shard.purge(up_to).map_err(|error| error.to_string())?;
         let (done, synced) = std::sync::mpsc::channel();
-        let told = move || {
+        let on_synced = move || {
             // The receiver is dropped if the cleaner has ended.
             let _sent = done.send(());
         };
-        self.flusher.when_synced(lsn, Box::new(told));
+        self.flusher.when_synced(lsn, Box::new(on_synced));
         let waited = synced.recv_timeout(PURGE_LIMIT);
         waited.map_err(|_| "the mark is not on the disk yet".to_owned())
     }

@@ -23,7 +23,7 @@ use super::{
 use crate::storage::sequencer::{LogClock, WriteRequest};
 
 /// Interval of checks for due work.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -94,7 +94,7 @@ struct Work {
 
 impl Work {
     fn run(&mut self) {
-        while !self.is_stopped_within(LOOK_EVERY) {
+        while !self.is_stopped_within(CHECK_INTERVAL) {
             // The next check retries refused writes. A full disk refuses tombstones, but accepts
             // writes that free space.
             if let Err(error) = self.sweep() {

@@ -10,7 +10,7 @@ use crate::storage::{TrimPoint, sequencer::WriteRequest};
 pub(super) const KEYS_AT_ONCE: usize = 1000;
 pub(super) const BYTES_AT_ONCE: usize = 256 << 10;
 /// Number of keys that one step examines.
-const LOOKS_AT_ONCE: usize = 20_000;
+const EXAMINED_AT_ONCE: usize = 20_000;
 
 /// Trims a partition, given its first offset when the trim point was found. First deletes the keys
 /// whose latest record is removed. `is_stopped` is checked between batches; an aborted trim must be
@@ -23,10 +23,10 @@ pub(super) fn trim(
 ) -> Result<(), DbError> {
     let log_start = point.log_start;
     let (partition, collection) = place;
-    let mut behind: Option<Vec<u8>> = None;
+    let mut after: Option<Vec<u8>> = None;
     loop {
-        let at_once = (LOOKS_AT_ONCE, KEYS_AT_ONCE, BYTES_AT_ONCE);
-        let (found, last) = engine.shard.keys_before(place, log_start, behind.as_deref(), at_once);
+        let at_once = (EXAMINED_AT_ONCE, KEYS_AT_ONCE, BYTES_AT_ONCE);
+        let (found, last) = engine.shard.keys_before(place, log_start, after.as_deref(), at_once);
         if !found.keys.is_empty() {
             let (keys, reason) = (found.keys, Operation::Trimmed);
             engine.write(WriteRequest::Sweep { partition, collection, keys, reason })?;
@@ -35,7 +35,7 @@ pub(super) fn trim(
         if is_stopped() {
             return Ok(());
         }
-        behind = Some(last);
+        after = Some(last);
     }
     if let Some(point) = engine.shard.still_to_trim(partition, begun, point) {
         engine.write(WriteRequest::trim(partition, point, engine.clock.wall_ms()))?;

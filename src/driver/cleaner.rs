@@ -8,9 +8,9 @@ use super::{Checkpointer, Observer, sidecars};
 use crate::storage::{CleanJob, CleanStep, Shard, clock::Clock, log::entry::LogId};
 
 /// Interval of checks for garbage.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest time between a reader's lookup of a position and its read.
-const READERS_LOOK_MAX: Duration = Duration::from_secs(5);
+const READ_TIME_MAX: Duration = Duration::from_secs(5);
 /// Pause after a failed cleaning or sidecar.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Bytes to read between two checks of the time.
@@ -60,12 +60,12 @@ impl Cleaner {
         let (stop, stopped) = std::sync::mpsc::channel();
         let name = format!("clean-{}", parts.number);
         let thread = thread::Builder::new().name(name).spawn(move || {
-            let (mut pause, mut forgotten) = (LOOK_EVERY, parts.clock.monotonic());
+            let (mut pause, mut forgotten) = (CHECK_INTERVAL, parts.clock.monotonic());
             let mut retried = forgotten;
             // Any result but a timeout is a request to stop.
             while stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let now = parts.clock.monotonic();
-                if now.saturating_sub(forgotten) >= READERS_LOOK_MAX {
+                if now.saturating_sub(forgotten) >= READ_TIME_MAX {
                     parts.shard.forget_removed();
                     forgotten = now;
                 }
@@ -73,7 +73,7 @@ impl Cleaner {
                     parts.shard.retry_sidecars();
                     retried = now;
                 }
-                pause = match parts.look(&stopped) {
+                pause = match parts.clean_next(&stopped) {
                     Ok(pause) => pause,
                     Err(Stopped) => return,
                 };
@@ -92,18 +92,18 @@ impl Cleaner {
 }
 
 impl CleanerParts {
-    fn look(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<Duration, Stopped> {
+    fn clean_next(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<Duration, Stopped> {
         // The next checkpoint commits finished cleanings, if they free enough space.
         self.checkpointer.wake();
         // An idle log wakes no other thread.
         sidecars::write(self.number, &self.shard);
         match self.shard.next_cleaning() {
-            None => Ok(LOOK_EVERY),
+            None => Ok(CHECK_INTERVAL),
             Some(CleanStep::Purge(up_to)) => match self.purge.purge(up_to) {
                 Ok(()) => Ok(Duration::ZERO),
                 Err(reason) => {
                     debug!(shard = self.number, reason, "cannot purge the log; will retry");
-                    Ok(LOOK_EVERY)
+                    Ok(CHECK_INTERVAL)
                 }
             },
             Some(CleanStep::Clean(job)) => self.clean(job, stop),
@@ -135,7 +135,7 @@ impl CleanerParts {
                 warn!(shard = self.number, error = %failed, "the log was not cleaned");
                 self.shard.not_cleaned(&failed);
                 // Clean the readable segments, and skip the others.
-                return Ok(if failed.unreadable.is_some() { LOOK_EVERY } else { RETRY_AFTER });
+                return Ok(if failed.unreadable.is_some() { CHECK_INTERVAL } else { RETRY_AFTER });
             }
         };
         let (read, written) = (done.read_bytes, done.written_bytes);

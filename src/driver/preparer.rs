@@ -80,7 +80,7 @@ pub(super) fn run(shared: &Shared) {
             shared.shard.on_reserve(has_released);
             retry = has_released.then_some(FULL_DISK_RETRY);
         }
-        room.look(shared.number, &shared.shard);
+        room.check(shared.number, &shared.shard);
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) struct Room {
 
 impl Room {
     /// Checks the state again.
-    pub(super) fn look(&mut self, number: u32, shard: &Shard) {
+    pub(super) fn check(&mut self, number: u32, shard: &Shard) {
         let is_full = shard.disk_is_full();
         if is_full == self.is_full {
             return;

@@ -35,7 +35,7 @@ const IDLE_BEFORE_SYNC: Duration = Duration::from_millis(100);
 /// A slower group is logged at debug level.
 const SLOW_GROUP: Duration = Duration::from_millis(10);
 /// The other threads are woken after this many bytes: no checkpoint is due after fewer.
-const LOOK_BYTES: u64 = 64 << 10;
+const WAKE_BYTES: u64 = 64 << 10;
 
 /// Observes the threads of a shard. Its methods run on those threads, and must be short.
 pub(crate) trait Observer: Send + Sync + fmt::Debug {
@@ -120,10 +120,10 @@ impl Shared {
 
     /// Wakes the other threads only if they have work: waking them for each group costs more than
     /// the work.
-    fn tell_others(&self, bytes: u64) {
+    fn wake_others(&self, bytes: u64) {
         let unseen = self.unseen_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let is_asked = lock(&self.orders).is_asked();
-        if unseen >= LOOK_BYTES || is_asked || self.shard.must_prepare() {
+        if unseen >= WAKE_BYTES || is_asked || self.shard.must_prepare() {
             self.unseen_bytes.store(0, Ordering::Relaxed);
             self.prepare.wake();
         }
@@ -149,11 +149,11 @@ impl Flusher {
     #[cfg(feature = "server")]
     pub(crate) fn synced(&self, lsn: Lsn) -> oneshot::Receiver<()> {
         let (done, synced) = oneshot::channel();
-        let told = move || {
+        let on_synced = move || {
             // The caller has stopped waiting.
             let _sent = done.send(());
         };
-        self.when_synced(lsn, Box::new(told));
+        self.when_synced(lsn, Box::new(on_synced));
         synced
     }
 
@@ -330,7 +330,7 @@ pub(super) fn flush_all(
             Err(source) => return end(shared, "write", source),
         }
         count += 1;
-        shared.tell_others(bytes);
+        shared.wake_others(bytes);
         if mode == FlushMode::Written {
             // There may always be another group.
             sync_if_due(shared, synced_at)?;

@@ -48,7 +48,7 @@ impl Subscriber {
         std::mem::take(&mut *lock(&self.grown))
     }
 
-    fn hear(&self, partition: u32) {
+    fn mark_grown(&self, partition: u32) {
         if lock(&self.grown).insert(partition) {
             self.notify.notify_one();
         }
@@ -82,7 +82,7 @@ impl AppendNotifier {
         let by_partition = lock(&self.by_partition);
         for partition in partitions {
             for subscriber in by_partition.get(&partition).map_or(&[][..], Vec::as_slice) {
-                subscriber.hear(partition);
+                subscriber.mark_grown(partition);
             }
         }
     }
@@ -91,7 +91,7 @@ impl AppendNotifier {
     pub(super) fn changed(&self) {
         for (partition, listening) in lock(&self.by_partition).iter() {
             for subscriber in listening {
-                subscriber.hear(*partition);
+                subscriber.mark_grown(*partition);
             }
         }
     }

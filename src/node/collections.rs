@@ -58,7 +58,7 @@ pub async fn put_row(node: &Node, row: &CollectionEntry) -> Result<(), Failure> 
 }
 
 /// Sends the shards the commands for a row that they have not applied yet.
-pub async fn tell_shards(node: &Node, row: &CollectionEntry) -> Result<(), Failure> {
+pub async fn update_shards(node: &Node, row: &CollectionEntry) -> Result<(), Failure> {
     let shards: BTreeSet<u32> = row.partitions.iter().map(|place| place.shard).collect();
     for number in shards {
         let hosted = node.shard(number)?.shard.catalog();
@@ -141,12 +141,12 @@ pub async fn create(
                 .with_hint(format!("prkdb collection describe {}", name.as_str())));
         }
         // A creation that was interrupted is finished by the same request.
-        tell_shards(node, known).await?;
+        update_shards(node, known).await?;
         return Ok((known.clone(), false));
     }
     let row = new_row(node, name, settings)?;
     put_row(node, &row).await?;
-    tell_shards(node, &row).await?;
+    update_shards(node, &row).await?;
     Ok((row, true))
 }
 
@@ -189,7 +189,7 @@ pub async fn ensure_internal(
 pub async fn reconcile(node: &Node) -> Result<(), Failure> {
     let _one_at_a_time = node.lead_catalog().await?;
     for row in node.catalog().collections.values() {
-        tell_shards(node, row).await?;
+        update_shards(node, row).await?;
     }
     Ok(())
 }
@@ -214,7 +214,7 @@ pub async fn drop_collection(node: &Node, name: &CollectionName) -> Result<(), F
         .filter(|row| row.is_dropped && row.name.folded() == name.folded());
     if !is_live && let Some(row) = gone.next_back() {
         // A drop that was interrupted is finished by the same request.
-        tell_shards(node, row).await?;
+        update_shards(node, row).await?;
     }
     let route = node.route(name.as_str())?;
     let row = CollectionEntry {
@@ -223,5 +223,5 @@ pub async fn drop_collection(node: &Node, name: &CollectionName) -> Result<(), F
         ..route.collection.clone()
     };
     put_row(node, &row).await?;
-    tell_shards(node, &row).await
+    update_shards(node, &row).await
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{
     Node,
-    collections::{new_row, outlive, resized_row, tell_shards},
+    collections::{new_row, outlive, resized_row, update_shards},
     outcome::Failure,
     proposer::no_leader,
     raft::Purpose,
@@ -135,7 +135,7 @@ pub(super) async fn define_here(node: &Arc<Node>, definition: Definition) -> Res
         let records = vec![row.command().to_record(), properties.into_record()];
         node.write_catalog(WriteRequest::Catalog { records, timestamp_ms: node.clock().wall_ms() })
             .await?;
-        tell_shards(&node, &row).await
+        update_shards(&node, &row).await
     })
     .await
 }

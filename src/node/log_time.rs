@@ -37,7 +37,7 @@ impl SharedLogTime {
     }
 
     /// Sets how far the local clock is ahead of the other nodes.
-    pub(super) fn learn(&self, ahead_ms: i64) {
+    pub(super) fn set_clock_ahead(&self, ahead_ms: i64) {
         self.observe(self.clock.wall_ms().saturating_sub(ahead_ms));
     }
 
@@ -94,7 +94,7 @@ mod tests {
         let clock = Arc::new(ManualClock::new(10 * DAY_MS));
         let time = SharedLogTime::going_on(clock, 9 * DAY_MS);
         assert_eq!(time.now().ms, 9 * DAY_MS);
-        time.learn(DAY_MS / 2);
+        time.set_clock_ahead(DAY_MS / 2);
         assert_eq!(time.now().ms, 9 * DAY_MS + DAY_MS / 2);
     }
 

@@ -94,7 +94,7 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
 /// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.
 pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
     let mut reasons = Vec::new();
-    let mut tell = |severity: v1::Severity, code: &str, shard, message: String, hint: &str| {
+    let mut report = |severity: v1::Severity, code: &str, shard, message: String, hint: &str| {
         reasons.push(v1::Reason {
             severity: severity.into(),
             code: code.to_owned(),
@@ -109,12 +109,12 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
         let number = handle.number;
         if !handle.has_leader() {
             let message = format!("shard {number} has no leader");
-            tell(v1::Severity::Critical, "leaderless_shard", shard, message, "");
+            report(v1::Severity::Critical, "leaderless_shard", shard, message, "");
         }
         if handle.lacks_quorum() {
             let message = format!("shard {number}: no majority of its nodes answers");
             let hint = "start the nodes that are down";
-            tell(v1::Severity::Critical, "no_quorum", shard, message, hint);
+            report(v1::Severity::Critical, "no_quorum", shard, message, hint);
         }
         if let Some(message) = lacks_room(handle) {
             let hint = "free space on the disk of the data directory";
@@ -122,14 +122,14 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
             let is_needed = handle.is_leading() || !handle.has_leader() || voters < 3;
             let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
-            tell(severity, "disk_full", shard, message, hint);
+            report(severity, "disk_full", shard, message, hint);
         }
         let damage = node.damage().of(number);
         if damage.places > 0 {
             let message =
                 format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
             let hint = "the log of the node names them; an earlier backup may have what is lost, and so may other nodes";
-            tell(v1::Severity::Critical, "damaged", shard, message, hint);
+            report(v1::Severity::Critical, "damaged", shard, message, hint);
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {
@@ -140,27 +140,27 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             );
             let hint = "check the machine's clock. To let the shard's time jump to it, which ends values by as much, \
                         stop the node, remove the file CLOCK in its data directory, and start it";
-            tell(v1::Severity::Degraded, "clock_skew", shard, message, hint);
+            report(v1::Severity::Degraded, "clock_skew", shard, message, hint);
         }
         let index_bytes = handle.shard.stats().index_bytes;
         if index_bytes > node.config().index_memory {
             let message = format!("the key index of shard {number} has {index_bytes} bytes");
             let hint = "prkdb serve --index-memory SIZE";
-            tell(v1::Severity::Degraded, "index_memory", shard, message, hint);
+            report(v1::Severity::Degraded, "index_memory", shard, message, hint);
         }
     }
     if node.shards().iter().any(|handle| handle.is_drained()) {
         let message = format!("node {} is drained: it leads nothing", node.node_id());
         let hint = format!("prkdb drain {} --undo", node.node_id());
-        tell(v1::Severity::Degraded, "drained", None, message, &hint);
+        report(v1::Severity::Degraded, "drained", None, message, &hint);
     }
     if let Some((free, total)) = space.filter(is_low) {
         let message = format!("{free} of {total} bytes are free on the disk of the data directory");
         let hint = "free space on it: writes are refused once it is full";
-        tell(v1::Severity::Degraded, "disk_low", None, message, hint);
+        report(v1::Severity::Degraded, "disk_low", None, message, hint);
     }
     for warning in node.security().warnings() {
-        tell(v1::Severity::Degraded, warning.code, None, warning.message, warning.hint);
+        report(v1::Severity::Degraded, warning.code, None, warning.message, warning.hint);
     }
     reasons
 }

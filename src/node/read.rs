@@ -77,7 +77,7 @@ struct Cursor {
     handle: Arc<ShardHandle>,
     next_offset: u64,
     /// Whether a piece was sent, even one with only the bounds.
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// A piece of a partition.
@@ -171,7 +171,7 @@ impl Reader {
             match found {
                 Ok(next_offset) => {
                     let handle = Arc::clone(handle);
-                    let cursor = Cursor { number, handle, next_offset, is_told: false };
+                    let cursor = Cursor { number, handle, next_offset, is_reported: false };
                     self.cursors.insert(place.partition, cursor);
                     partitions.push(place.partition);
                 }
@@ -200,7 +200,7 @@ impl Reader {
         if let Some((number, failure)) = self.take_failure() {
             return Some(Piece { number, fetched: Err(failure) });
         }
-        self.hear();
+        self.collect_grown();
         while let Some(partition) = self.ready.pop_front() {
             let Some(mut cursor) = self.cursors.remove(&partition) else { continue };
             let number = cursor.number;
@@ -246,15 +246,15 @@ impl Reader {
         if fetched.next_offset < fetched.bounds.high_watermark {
             self.ready.push_back(partition);
         }
-        let is_news = fetched.bytes > 0 || fetched.next_offset > from || !cursor.is_told;
-        cursor.is_told |= is_news;
+        let is_news = fetched.bytes > 0 || fetched.next_offset > from || !cursor.is_reported;
+        cursor.is_reported |= is_news;
         Ok(is_news.then_some(fetched))
     }
 
     /// Makes the next piece report the bounds of a partition once more, though nothing was appended.
-    pub fn tell_again(&mut self) {
+    pub fn report_again(&mut self) {
         if let Some((partition, cursor)) = self.cursors.iter_mut().next() {
-            cursor.is_told = false;
+            cursor.is_reported = false;
             if !self.ready.contains(partition) {
                 self.ready.push_front(*partition);
             }
@@ -269,7 +269,7 @@ impl Reader {
     }
 
     /// Notes which partitions have grown.
-    fn hear(&mut self) {
+    fn collect_grown(&mut self) {
         let grown = self.subscriber.take();
         if grown.is_empty() {
             return;

@@ -30,7 +30,7 @@ use crate::{
 /// Minimum pause between two scrubs.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Maximum number of damaged places that are logged individually.
-const PLACES_TOLD_MAX: usize = 1000;
+const PLACES_LOGGED_MAX: usize = 1000;
 
 /// The known damage.
 #[derive(Default)]
@@ -63,7 +63,7 @@ impl Damage {
     }
 
     /// Schedules a scrub if a request failed because of damage.
-    pub(super) fn hear(&self, failure: &Failure) {
+    pub(super) fn note_failure(&self, failure: &Failure) {
         if failure.code == ErrorCode::Corrupt && !self.is_met.swap(true, Ordering::AcqRel) {
             error!(%failure, "a read found damage");
             self.signal.wake();
@@ -126,13 +126,13 @@ struct Stopped;
 fn run(node: &Node) {
     let every = node.config().scrub_every;
     let signal = &node.damage.signal;
-    let mut told = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     // The first reading begins at once.
     let mut limit = (!every.is_zero()).then_some(Duration::ZERO);
     while signal.wait(limit) != Wake::Stop {
         let started = node.clock().monotonic();
         node.damage.is_met.store(false, Ordering::Release);
-        if read_all(node, &mut told).is_err() {
+        if read_all(node, &mut logged).is_err() {
             return;
         }
         let pause = if every.is_zero() { PAUSE_MIN } else { every.min(PAUSE_MIN) };
@@ -148,25 +148,25 @@ fn run(node: &Node) {
     }
 }
 
-fn read_all(node: &Node, told: &mut BTreeSet<String>) -> Result<(), Stopped> {
+fn read_all(node: &Node, logged: &mut BTreeSet<String>) -> Result<(), Stopped> {
     for handle in node.shards() {
-        read(node, handle, told)?;
+        read(node, handle, logged)?;
     }
     Ok(())
 }
 
 /// Scrubs the log of a shard, and logs new damage.
-fn read(node: &Node, handle: &ShardHandle, told: &mut BTreeSet<String>) -> Result<(), Stopped> {
+fn read(node: &Node, handle: &ShardHandle, logged: &mut BTreeSet<String>) -> Result<(), Stopped> {
     let shard = handle.number;
     let mut found = ShardDamage::default();
-    let mut tell = |path: &Path, damaged: Damaged| {
+    let mut on_damage = |path: &Path, damaged: Damaged| {
         let what = describe(node, handle, &damaged);
         let place = format!("{} at byte {}", path.display(), damaged.position);
         if found.places == 0 {
             found.first = format!("{what} ({place})");
         }
         found.places += 1;
-        if told.len() < PLACES_TOLD_MAX && told.insert(place.clone()) {
+        if logged.len() < PLACES_LOGGED_MAX && logged.insert(place.clone()) {
             error!(shard, place, "damaged: {what}");
         }
     };
@@ -179,7 +179,7 @@ fn read(node: &Node, handle: &ShardHandle, told: &mut BTreeSet<String>) -> Resul
         since = node.clock().monotonic();
         if wake == Wake::Stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
-    let read = handle.shard.read_for_damage(&mut pace, &mut tell).ok_or(Stopped)?;
+    let read = handle.shard.read_for_damage(&mut pace, &mut on_damage).ok_or(Stopped)?;
     debug!(shard, entries = read.entries, bytes = read.bytes, damaged = read.damaged, "log read");
     lock(&node.damage.shards).insert(shard, found);
     Ok(())

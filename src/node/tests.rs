@@ -136,7 +136,7 @@ fn a_write_that_comes_before_its_partition_is_one_to_repeat() {
         partitions: vec![PartitionPlace { partition: 1, number: 0, shard: 1 }],
         is_dropped,
     };
-    let tell_catalogue = |version, is_dropped| {
+    let write_row = |version, is_dropped| {
         let commands = vec![row(version, is_dropped).command()];
         let request = WriteRequest::Control { commands, timestamp_ms: 0 };
         running.runtime.block_on(running.node.write(0, request, None)).unwrap();
@@ -149,10 +149,10 @@ fn a_write_that_comes_before_its_partition_is_one_to_repeat() {
     assert_eq!(refused().0, ErrorCode::PartitionNotFound, "nobody knows of it");
 
     // The catalogue has the partition, but the shard gets no command.
-    tell_catalogue(1, false);
+    write_row(1, false);
     let message = "partition 0 of collection 'orders' is being created".to_owned();
     assert_eq!(refused(), (ErrorCode::NoLeader, message));
-    tell_catalogue(2, true);
+    write_row(2, true);
     assert_eq!(refused().0, ErrorCode::PartitionNotFound, "it was dropped");
 
     running.write(host_partition()).unwrap();

@@ -249,7 +249,7 @@ impl Shard {
         // The clone counts a reference.
         let named_on = Arc::clone(&disk);
         let log = Log::judge(disk, dir, log_options, evidence, rng, now_ms)?;
-        if checkpoint.loaded.is_none() && log.begins_behind_its_mark() {
+        if checkpoint.loaded.is_none() && log.begins_after_its_mark() {
             // An installed snapshot whose manifest is gone would read as a shard that is nearly empty.
             refuse_history(named_on.as_ref(), dir, "no such file")?;
         }

@@ -88,15 +88,15 @@ pub(super) fn read(segment: Option<&Segment>, leaf: Leaf) -> Result<Found, Stora
 ///
 /// # Errors
 /// As [`read`].
-pub(super) fn look<T>(
+pub(super) fn with_value<T>(
     segment: Option<&Segment>,
     leaf: Leaf,
-    look: impl FnOnce(&[u8]) -> T,
+    visit: impl FnOnce(&[u8]) -> T,
 ) -> Result<T, StorageError> {
     let segment = known(segment, leaf)?;
     segment.with_record(u64::from(leaf.position), leaf.start, |record| {
         check_offset(segment, leaf, record)?;
-        record.value.map(look).ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
+        record.value.map(visit).ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
     })?
 }
 

@@ -115,7 +115,7 @@ impl Routes {
         self.asking.lock().await
     }
 
-    pub(crate) fn learn(&self, partitions: Partitions) -> Arc<Partitions> {
+    pub(crate) fn store(&self, partitions: Partitions) -> Arc<Partitions> {
         let partitions = Arc::new(partitions);
         let mut known = self.lock();
         if known.len() >= COLLECTIONS_MAX {

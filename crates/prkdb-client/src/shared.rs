@@ -149,6 +149,6 @@ impl Shared {
         let partitions = Partitions::new(&found).map_err(|reason| {
             Fault::Final(ClientError::Protocol { address: link.address().to_owned(), reason })
         })?;
-        Ok(self.routes.learn(partitions))
+        Ok(self.routes.store(partitions))
     }
 }

@@ -88,7 +88,7 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
         let out = BufWriter::with_capacity(1 << 20, io::stdout());
         let (mut out, written) = receive(&client, out, args).await?;
         out.flush().map_err(|error| Failure::io("write standard output", &error))?;
-        tell_missing(session, &written, args.consistency);
+        report_missing(session, &written, args.consistency);
         return Ok(());
     }
     let path = &args.file;
@@ -122,11 +122,11 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
         _ => failed(error.error),
     })?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
-    tell_missing(session, &written, args.consistency);
+    report_missing(session, &written, args.consistency);
     report(session, path, &written, size, started)
 }
 
-fn tell_missing(session: &Session, written: &Written, consistency: Freshness) {
+fn report_missing(session: &Session, written: &Written, consistency: Freshness) {
     if consistency == Freshness::Stale {
         let node = written.begin.node_id;
         session.stderr.warning(&format!(

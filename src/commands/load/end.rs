@@ -115,12 +115,12 @@ pub(crate) fn conclude(
         End::Finished => tally.rejected > 0 && job.stops_at_error(),
     };
     let checkpoint = job.run.checkpoint.as_ref().filter(|_| has_checkpoint);
-    let told = printed.and_then(|()| tell(session, job, tally, elapsed, checkpoint));
+    let summarised = printed.and_then(|()| print_summary(session, job, tally, elapsed, checkpoint));
     if let End::Interrupted { failure, .. } = end {
         return Err(failure.into());
     }
     // If nobody reads the output, the exit code still shows the result.
-    if let Err(Stop::Failed(failure)) = told {
+    if let Err(Stop::Failed(failure)) = summarised {
         return Err(Stop::Failed(failure));
     }
     let Some((_, message)) = &tally.first_error else { return Ok(()) };
@@ -134,7 +134,7 @@ pub(crate) fn conclude(
     Err(failure.details(tally.details(job.kind)).into())
 }
 
-fn tell(
+fn print_summary(
     session: &mut Session,
     job: &Job<'_>,
     tally: &Tally,

@@ -46,11 +46,11 @@ fn give(stopped: &mpsc::Receiver<()>) {
         let pause = match (IS_READY.load(Ordering::Acquire), watched) {
             (false, _) => {
                 let status = NotifyState::Status("reading the logs");
-                tell(&[NotifyState::ExtendTimeoutUsec(PATIENCE_US), status]);
+                notify_systemd(&[NotifyState::ExtendTimeoutUsec(PATIENCE_US), status]);
                 SIGN_EVERY
             }
             (true, Some(limit)) => {
-                tell(&[NotifyState::Watchdog]);
+                notify_systemd(&[NotifyState::Watchdog]);
                 limit / 2
             }
             (true, None) => return,
@@ -66,12 +66,12 @@ fn give(stopped: &mpsc::Receiver<()>) {
 /// Reports that the node serves.
 pub(super) fn ready() {
     IS_READY.store(true, Ordering::Release);
-    tell(&[NotifyState::Ready, NotifyState::Status("serving")]);
+    notify_systemd(&[NotifyState::Ready, NotifyState::Status("serving")]);
 }
 
 /// Reports that the node is stopping.
 pub(super) fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
 }
 
 /// Reports that the configuration is being reloaded; [`reloaded`] must follow. Ignored until the node is ready.
@@ -80,8 +80,8 @@ pub(super) fn reloading() {
         return;
     }
     match NotifyState::monotonic_usec_now() {
-        Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(_) => tell(&[NotifyState::Reloading]),
+        Ok(now) => notify_systemd(&[NotifyState::Reloading, now]),
+        Err(_) => notify_systemd(&[NotifyState::Reloading]),
     }
 }
 
@@ -92,7 +92,7 @@ pub(super) fn reloaded() {
     }
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn notify_systemd(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }

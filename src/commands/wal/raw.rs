@@ -73,7 +73,7 @@ pub(super) fn run(
             .flush()
             .and_then(|()| writer.get_ref().sync_all())
             .map_err(|error| failed(&error))?;
-        told(session, file, &written)?;
+        print_written(session, file, &written)?;
     }
     end(session, args.shard, &report)
 }
@@ -116,7 +116,7 @@ fn entry(
     Ok(())
 }
 
-fn told(session: &mut Session, file: &Path, written: &Written) -> Result {
+fn print_written(session: &mut Session, file: &Path, written: &Written) -> Result {
     let Written { batches, records, bytes } = *written;
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.wal-batches/1");

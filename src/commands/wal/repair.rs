@@ -81,7 +81,7 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
     }
     let lost: u64 =
         logs.iter().filter_map(Log::damage).map(|damage| damage.following.records).sum();
-    tell_plan(session.stderr, &logs);
+    print_plan(session.stderr, &logs);
     let records = messages::count(
         lost,
         "record that can still be read is",
@@ -108,7 +108,7 @@ pub(super) fn run(session: &mut Session, args: &RepairArgs) -> Result {
         Some(to) => check_result(&OpenDirectory::copy(to)?)?,
         None => check_result(&place)?,
     }
-    tell(&mut session.output, args, &logs, &aside)
+    print_result(&mut session.output, args, &logs, &aside)
 }
 
 fn nothing(session: &mut Session, args: &RepairArgs) -> Result {
@@ -165,7 +165,7 @@ fn check_target(from: &Path, to: &Path) -> Result {
     }
 }
 
-fn tell_plan(stderr: Stderr, logs: &[Log]) {
+fn print_plan(stderr: Stderr, logs: &[Log]) {
     for log in logs {
         let (Some(damage), Some(plan)) = (log.damage(), &log.plan) else { continue };
         stderr.notice(&messages::damage(log.shard, damage));
@@ -279,7 +279,7 @@ fn document(args: &RepairArgs, logs: &[Log], aside: &[PathBuf]) -> Object {
     document
 }
 
-fn tell(output: &mut Output, args: &RepairArgs, logs: &[Log], aside: &[PathBuf]) -> Result {
+fn print_result(output: &mut Output, args: &RepairArgs, logs: &[Log], aside: &[PathBuf]) -> Result {
     if output.options.format.is_json() {
         return output.document(&document(args, logs, aside));
     }

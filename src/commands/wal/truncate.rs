@@ -30,7 +30,7 @@ struct Search {
     /// Segment of the entry, and the position of its end there.
     found: Option<(u64, u64)>,
     /// Number of records of the entries after it, by index.
-    behind: BTreeMap<u64, u64>,
+    later: BTreeMap<u64, u64>,
 }
 
 impl Search {
@@ -41,13 +41,13 @@ impl Search {
                 if index == self.after {
                     self.found = Some((visited.segment, visited.end));
                 } else if index > self.after {
-                    self.behind.insert(index, inspect::records(visited.item));
+                    self.later.insert(index, inspect::records(visited.item));
                 }
             }
             // Entries that an earlier truncation removed may have been written again at another place.
             Item::Control(Control::Truncate(kept)) => {
                 let first_gone = kept.map_or(0, |kept| kept.index + 1);
-                self.behind.split_off(&first_gone);
+                self.later.split_off(&first_gone);
                 if self.after >= first_gone {
                     self.found = None;
                 }
@@ -64,7 +64,7 @@ impl Search {
 pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     let place = OpenDirectory::change(session, &args.data_dir)?;
     place.shards(Some(args.shard))?;
-    let mut search = Search { after: args.after, found: None, behind: BTreeMap::new() };
+    let mut search = Search { after: args.after, found: None, later: BTreeMap::new() };
     let walked = place.walk(args.shard, |visited| {
         search.take(visited);
         ControlFlow::Continue(())
@@ -73,7 +73,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     // A damaged log needs `repair`, which determines the last entry itself.
     dump::end(session, args.shard, &report)?;
     if report.last.is_none_or(|last| last.index <= args.after) {
-        return tell(session, args, &report, None);
+        return print_result(session, args, &report, None);
     }
     let Some(keep) = search.found.filter(|_| report.purged.is_none_or(|mark| mark < args.after))
     else {
@@ -87,11 +87,11 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         let left = Names::read_to(&place, args.after);
         check_catalogue(&place, &left, &place.shards(None)?)?;
     }
-    let plan = CutPlan::behind(&report, Some(keep));
+    let plan = CutPlan::after(&report, Some(keep));
     check_history(args.shard, &report, &plan)?;
-    let records: u64 = search.behind.values().sum();
+    let records: u64 = search.later.values().sum();
     let committed: u64 = search
-        .behind
+        .later
         .iter()
         .filter(|(index, _)| report.committed.is_some_and(|committed| **index <= committed))
         .map(|(_, records)| records)
@@ -101,7 +101,7 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
         session.stderr.notice(&format!("{} {what}", messages::file(path)));
     }
     session.stderr.notice(FORGETS);
-    let entries = messages::count(search.behind.len() as u64, "entry", "entries");
+    let entries = messages::count(search.later.len() as u64, "entry", "entries");
     let lost = messages::count(records, "record", "records");
     session.confirmation.destructive(&format!(
         "cut {entries} with {lost}, {committed} of them committed, off the log of shard {} in {}",
@@ -112,8 +112,8 @@ pub(super) fn run(session: &mut Session, args: &TruncateArgs) -> Result {
     let now_ms = SystemClock::new().wall_ms();
     let aside = inspect::cut_in_place(place.disk(), &dir, &report, &plan, now_ms)
         .map_err(|error| of_log(args.shard, &error))?;
-    let cut = Cut { entries: search.behind.len() as u64, records, committed, aside };
-    tell(session, args, &report, Some(&cut))
+    let cut = Cut { entries: search.later.len() as u64, records, committed, aside };
+    print_result(session, args, &report, Some(&cut))
 }
 
 /// The removed part.
@@ -124,7 +124,7 @@ struct Cut {
     aside: Vec<PathBuf>,
 }
 
-fn tell(
+fn print_result(
     session: &mut Session,
     args: &TruncateArgs,
     report: &LogReport,

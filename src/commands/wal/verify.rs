@@ -62,7 +62,7 @@ pub(super) fn run(session: &mut Session, args: &VerifyArgs) -> Result {
         failures.extend(missing(&place, &shards));
     }
     session.output.list(LOGS, rows, &session.stderr)?;
-    told(session, &place, failures)
+    report_failures(session, &place, failures)
 }
 
 /// Returns the shards without a directory: shards are numbered without gaps, and the catalogue names the shard of
@@ -80,7 +80,7 @@ pub(super) fn missing(place: &OpenDirectory, shards: &[u32]) -> Vec<Failure> {
 }
 
 /// Prints all failures; returns damage, if there is any, else the first failure.
-fn told(session: &Session, place: &OpenDirectory, mut failures: Vec<Failure>) -> Result {
+fn report_failures(session: &Session, place: &OpenDirectory, mut failures: Vec<Failure>) -> Result {
     let is_damage = |failure: &Failure| failure.code() == ErrorCode::Corrupt.name();
     let last = failures.iter().position(is_damage).unwrap_or(0);
     if last >= failures.len() {

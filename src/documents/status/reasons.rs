@@ -39,14 +39,14 @@ pub(crate) fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
         }
     }
     let down = asked.iter().filter(|node| node.answer.is_err()).count();
-    let is_told = all.iter().any(|reason| reason.code == NO_QUORUM);
+    let is_reported = all.iter().any(|reason| reason.code == NO_QUORUM);
     // A leader proves that a majority of the voters runs; standbys do not count.
     let leads = |node: &Asked| {
         let status = node.answer.as_ref().ok().and_then(|reply| reply.node.as_ref());
         status.is_some_and(|status| status.role() == wire::Role::Leader)
     };
     let has_leader = asked.iter().any(leads);
-    if down > 0 && 2 * (asked.len() - down) <= asked.len() && !is_told && !has_leader {
+    if down > 0 && 2 * (asked.len() - down) <= asked.len() && !is_reported && !has_leader {
         let answer = asked.len() - down;
         all.push(wire::Reason {
             severity: wire::Severity::Critical.into(),

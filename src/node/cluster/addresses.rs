@@ -63,9 +63,10 @@ pub(in crate::node) async fn keep_addresses(node: Arc<Node>, stop: CancellationT
         let own = node.identity().map_or(0, Identity::replica);
         let replicas = node.shards().first().map(|metadata| metadata.replicas());
         let others = replicas.unwrap_or_default().into_iter().filter(|replica| replica.id != own);
-        let looks = others.map(|replica| look_for(&node, silent_since.get(&replica.id), replica));
-        let looks = futures_util::future::join_all(looks).await;
-        silent_since = looks.into_iter().flatten().collect();
+        let searches =
+            others.map(|replica| search_for(&node, silent_since.get(&replica.id), replica));
+        let searches = futures_util::future::join_all(searches).await;
+        silent_since = searches.into_iter().flatten().collect();
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
             () = stop.cancelled() => return,
@@ -74,7 +75,7 @@ pub(in crate::node) async fn keep_addresses(node: Arc<Node>, stop: CancellationT
 }
 
 /// Tries other addresses if a member is not at its last one. Returns since when it has been silent there.
-async fn look_for(
+async fn search_for(
     node: &Node,
     silent_since: Option<&Instant>,
     replica: Replica,

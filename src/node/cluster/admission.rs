@@ -211,7 +211,7 @@ impl Node {
         let Some((handle, reason)) = met else { return String::new() };
         if self.damage().of(handle.number).places == 0 {
             // Scrub the whole logs, so that the operator sees all damage.
-            self.damage().hear(&Failure::new(ErrorCode::Corrupt, reason.clone()));
+            self.damage().note_failure(&Failure::new(ErrorCode::Corrupt, reason.clone()));
         }
         reason
     }

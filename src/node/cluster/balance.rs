@@ -12,7 +12,7 @@ use crate::node::{Node, core::Phase, outcome::Failure, raft::Purpose, shard_hand
 
 /// How long other leaders may take to hand their shards over, and the polling interval.
 const GATHER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
-const GATHER_LOOKS: std::time::Duration = std::time::Duration::from_millis(20);
+const GATHER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// A shard that gets another leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,7 +181,7 @@ impl Node {
                     return Err(refused(message).with_hint("prkdb shard list"));
                 }
                 self.ask_to_hand_over(handle, self.node_id()).await;
-                sleep(GATHER_LOOKS).await;
+                sleep(GATHER_POLL_INTERVAL).await;
             }
         }
         Ok(())

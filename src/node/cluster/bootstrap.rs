@@ -84,14 +84,14 @@ async fn ask_all(node: &Node) -> Vec<Met> {
 }
 
 /// Asks the peers for their time, if none reported it at the start.
-pub(super) async fn learn_time(node: &Node) {
+pub(super) async fn ask_peers_for_time(node: &Node) {
     if node.clock_ahead_ms().is_some() {
         return;
     }
     ask_all(node).await;
     if let Some(ahead_ms) = node.clock_ahead_ms() {
         for handle in node.shards() {
-            handle.log_time.learn(ahead_ms);
+            handle.log_time.set_clock_ahead(ahead_ms);
         }
     }
 }

@@ -31,7 +31,7 @@ const TURN_TIME_MAX: Duration = Duration::from_secs(5);
 /// Time limit for an invited node to start following.
 const ADOPTION_TIME_MAX: Duration = Duration::from_secs(8);
 /// Polling interval while waiting for that.
-const LOOKS: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn refused(message: String) -> Failure {
     Failure::new(ErrorCode::MemberRefused, message)
@@ -282,7 +282,7 @@ impl Node {
                     format!("node {node_id} ({address}) was invited, and has not joined yet");
                 return Err(Failure::unknown(message).with_hint("prkdb member list"));
             }
-            sleep(LOOKS).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::{admission::has_missing, bootstrap::learn_time, changes::refused};
+use super::{admission::has_missing, bootstrap::ask_peers_for_time, changes::refused};
 use crate::{
     node::{Node, outcome::Failure, shard_handle::ShardHandle},
     storage::kv::catalog::Catalog,
@@ -20,15 +20,15 @@ use crate::{
 /// Interval at which the leaders are checked.
 const PAUSE: Duration = Duration::from_millis(250);
 /// A drained node leads after this many consecutive checks without a leader.
-const LOOKS_WITHOUT_LEADER: u32 = 3;
+const CHECKS_WITHOUT_LEADER: u32 = 3;
 /// How long a stop waits for others to take over, and the polling interval.
 const LEAVING_TIME_MAX: Duration = Duration::from_secs(2);
-const LEAVING_LOOKS: Duration = Duration::from_millis(20);
+const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause between handovers of a node with a full disk: the other disks may be full too.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// Time limit of a transfer that an operator requests, and the polling interval.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
-const TRANSFER_LOOKS: Duration = Duration::from_millis(20);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a transfer waits for a membership change.
 const TURN_TIME_MAX: Duration = Duration::from_millis(500);
@@ -53,13 +53,13 @@ pub(in crate::node) async fn keep_leaderships(node: Arc<Node>, stop: Cancellatio
     let mut left_at: Option<Instant> = None;
     let mut returns = Returns::default();
     while !stop.is_cancelled() {
-        learn_time(&node).await;
+        ask_peers_for_time(&node).await;
         let is_full = node.shards().iter().any(|handle| handle.shard.disk_is_full());
         if is_full && left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE) {
             leave(&node).await;
             left_at = Some(Instant::now());
         }
-        returns.look(node.catalog());
+        returns.note_changes(node.catalog());
         returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
         let catalog = node.catalog();
         let leader = node.shards().first().and_then(|metadata| metadata.leader_elsewhere());
@@ -79,7 +79,7 @@ pub(in crate::node) async fn keep_leaderships(node: Arc<Node>, stop: Cancellatio
 
 impl Returns {
     /// Records changes of the preferred leaders.
-    fn look(&mut self, catalog: Arc<Catalog>) {
+    fn note_changes(&mut self, catalog: Arc<Catalog>) {
         let Some(known) = &self.known else {
             self.known = Some(catalog);
             return;
@@ -137,7 +137,7 @@ pub(in crate::node) async fn leave(node: &Node) {
             let Some(next) = others.max_by_key(|replica| replica.matched) else { continue };
             while handle.leads_group() {
                 hand_over(handle, next.member.node_id).await;
-                tokio::time::sleep(LEAVING_LOOKS).await;
+                tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
             }
         }
     };
@@ -148,21 +148,21 @@ pub(in crate::node) async fn leave(node: &Node) {
 
 /// While this node is drained: leads a shard that no other node can lead, and hands it over as soon as another replica
 /// has caught up. The drained node may be the only one that runs and has the last writes.
-pub(in crate::node) async fn stand_in(node: Arc<Node>, stop: CancellationToken) {
+pub(in crate::node) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken) {
     let mut without_leader = vec![0; node.shards().len()];
     while !stop.is_cancelled() {
-        for (handle, looks) in node.shards().iter().zip(&mut without_leader) {
+        for (handle, checks) in node.shards().iter().zip(&mut without_leader) {
             if !handle.is_drained() {
                 continue;
             }
             if handle.leads_group() {
                 leave_shard(&node, handle).await;
             } else if handle.read_barrier().await.is_ok() {
-                *looks = 0;
+                *checks = 0;
                 handle.group.set_stands_in(false);
             } else {
-                *looks += 1;
-                handle.group.set_stands_in(*looks >= LOOKS_WITHOUT_LEADER);
+                *checks += 1;
+                handle.group.set_stands_in(*checks >= CHECKS_WITHOUT_LEADER);
             }
         }
         tokio::select! {
@@ -257,7 +257,7 @@ impl Node {
                 if handle.leads_group() {
                     hand_over(handle, node_id).await;
                 }
-                tokio::time::sleep(TRANSFER_LOOKS).await;
+                tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
             }
         }
         Ok(node_id)

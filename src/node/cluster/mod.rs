@@ -27,5 +27,5 @@ pub(super) use bootstrap::{Role, check_peers, meet};
 pub(super) use brokers::Brokers;
 pub use changes::{Removal, Voters};
 pub(super) use joining::{Adoption, check_directory, stay_member};
-pub(super) use leaders::{keep_leaderships, leave, stand_in};
+pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::Levels;

@@ -23,7 +23,7 @@ pub(super) struct Attendance {
 struct Presence {
     session: Duration,
     /// `None`: no heartbeat since this node coordinates the group.
-    heard: Option<Instant>,
+    last_heartbeat: Option<Instant>,
     until: Instant,
 }
 
@@ -39,14 +39,14 @@ pub(super) enum Wait {
 impl Attendance {
     /// Starts a session of a member.
     pub(super) fn expect(&mut self, id: &str, session: Duration, now: Instant) {
-        let presence = Presence { session, heard: None, until: now + session };
+        let presence = Presence { session, last_heartbeat: None, until: now + session };
         self.members.insert(id.to_owned(), presence);
     }
 
     /// Records a heartbeat.
     pub(super) fn heartbeat(&mut self, id: &str, now: Instant) {
         if let Some(presence) = self.members.get_mut(id) {
-            presence.heard = Some(now);
+            presence.last_heartbeat = Some(now);
             presence.until = now + presence.session;
         }
     }
@@ -55,7 +55,9 @@ impl Attendance {
     pub(super) fn lose(&mut self, id: &str, wait: Wait, now: Instant) {
         if let Some(presence) = self.members.get_mut(id)
             && wait == Wait::Moment
-            && presence.heard.is_some_and(|heard| now.duration_since(heard) < HANGS)
+            && presence
+                .last_heartbeat
+                .is_some_and(|last_heartbeat| now.duration_since(last_heartbeat) < HANGS)
         {
             presence.until = presence.until.min(now + BACK);
         }
@@ -79,7 +81,7 @@ impl Attendance {
 
     /// Returns the time since the last heartbeat of a member; `None` if there was none.
     pub(super) fn idle_time(&self, id: &str, now: Instant) -> Option<Duration> {
-        Some(now.duration_since(self.members.get(id)?.heard?))
+        Some(now.duration_since(self.members.get(id)?.last_heartbeat?))
     }
 }
 

@@ -21,14 +21,14 @@ const PARTITIONS: u32 = 12;
 #[derive(Default)]
 struct Model {
     roster: Roster,
-    told: Assignment,
+    latest: Assignment,
     reading: BTreeMap<String, BTreeSet<CommitKey>>,
     joined: u32,
 }
 
 impl Model {
     fn balance(&mut self) {
-        self.told = self.roster.balance(&BTreeMap::from([(1, PARTITIONS)]));
+        self.latest = self.roster.balance(&BTreeMap::from([(1, PARTITIONS)]));
     }
 
     fn join(&mut self) {
@@ -52,10 +52,11 @@ impl Model {
     }
 
     /// A member follows its assignment: it reads its own partitions, and releases those that others are to get.
-    fn hear(&mut self, id: &str) {
+    fn follow_assignment(&mut self, id: &str) {
         let own = self.roster.owners.iter().filter(|(_, owner)| *owner == id);
         let own: BTreeSet<CommitKey> = own.map(|(key, _)| *key).collect();
-        let revoked: BTreeSet<CommitKey> = own.intersection(&self.told.revoked).copied().collect();
+        let revoked: BTreeSet<CommitKey> =
+            own.intersection(&self.latest.revoked).copied().collect();
         self.reading.insert(id.to_owned(), own.difference(&revoked).copied().collect());
         if !revoked.is_empty() {
             self.roster.release(id, &revoked);
@@ -86,7 +87,7 @@ fn run(seed: u64) -> Result<(), String> {
         match ids.get(at % (ids.len() + 1)) {
             None if ids.len() < 6 => model.join(),
             Some(id) if at >= 58 => model.leave(id),
-            Some(id) => model.hear(id),
+            Some(id) => model.follow_assignment(id),
             None => {}
         }
         model.check().map_err(|why| format!("seed {seed}: {why}"))?;
@@ -97,7 +98,7 @@ fn run(seed: u64) -> Result<(), String> {
     }
     for _ in 0..3 {
         for id in model.reading.keys().cloned().collect::<Vec<_>>() {
-            model.hear(&id);
+            model.follow_assignment(&id);
         }
     }
     let read: usize = model.reading.values().map(BTreeSet::len).sum();

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Interval of checks for expired keys.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The longest wait for a batch.
@@ -43,7 +43,7 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
             _ = leading.changed() => {}
         }
     }

@@ -34,7 +34,7 @@ impl Purge for ThroughRaft {
 }
 
 /// Waits for the next check, and until this replica leads. Returns false once it has stopped.
-async fn next_look(leading: &mut watch::Receiver<u64>, every: Duration) -> bool {
+async fn next_check(leading: &mut watch::Receiver<u64>, every: Duration) -> bool {
     tokio::time::sleep(every).await;
     leading.wait_for(|term| *term != 0).await.is_ok()
 }

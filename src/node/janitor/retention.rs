@@ -9,7 +9,7 @@ use prkdb_types::headers::Operation;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::{BYTES_AT_ONCE, KEYS_AT_ONCE, next_look};
+use super::{BYTES_AT_ONCE, KEYS_AT_ONCE, next_check};
 use crate::{
     node::{
         core::Node,
@@ -20,9 +20,9 @@ use crate::{
 };
 
 /// Interval of checks for partitions beyond their retention.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of keys that one step examines.
-const LOOKS_AT_ONCE: usize = 20_000;
+const EXAMINED_AT_ONCE: usize = 20_000;
 
 /// Trims a shard until `stop`.
 pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
@@ -30,7 +30,7 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            leads = next_look(&mut leading, LOOK_EVERY) => if !leads { return },
+            leads = next_check(&mut leading, CHECK_INTERVAL) => if !leads { return },
         }
         // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
         let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
@@ -89,10 +89,10 @@ async fn sweep_before(
     has_written: &mut bool,
 ) -> Result<(), Failure> {
     let (partition, collection) = place;
-    let mut behind: Option<Vec<u8>> = None;
+    let mut after: Option<Vec<u8>> = None;
     loop {
-        let at_once = (LOOKS_AT_ONCE, KEYS_AT_ONCE, BYTES_AT_ONCE);
-        let (found, last) = handle.shard.keys_before(place, log_start, behind.as_deref(), at_once);
+        let at_once = (EXAMINED_AT_ONCE, KEYS_AT_ONCE, BYTES_AT_ONCE);
+        let (found, last) = handle.shard.keys_before(place, log_start, after.as_deref(), at_once);
         if !found.keys.is_empty() {
             let (keys, reason) = (found.keys, Operation::Trimmed);
             let request = WriteRequest::Sweep { partition, collection, keys, reason };
@@ -100,7 +100,7 @@ async fn sweep_before(
             *has_written |= written.kind == WrittenKind::Appended;
         }
         let Some(last) = last else { return Ok(()) };
-        behind = Some(last);
+        after = Some(last);
         // Others get their turn.
         tokio::task::yield_now().await;
     }

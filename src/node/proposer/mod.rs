@@ -52,9 +52,9 @@ const DECISIONS_AT_ONCE: usize = 1024;
 /// Time that another node gets to take over after the disk fills up.
 const TAKE_OVER_TIME: Duration = Duration::from_secs(3);
 /// How often a leader checks whether a majority still answers.
-const QUORUM_LOOK: Duration = Duration::from_millis(250);
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval at which a stalled proposer checks for a full disk.
-const FULL_DISK_LOOK: Duration = Duration::from_millis(100);
+const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Dependencies of a proposer.
 pub(super) struct Proposer {
@@ -108,7 +108,7 @@ impl Proposer {
                 }
                 found @ (Leadership::Unconfirmed(_) | Leadership::Following) => {
                     tokio::select! {
-                        () = tokio::time::sleep(QUORUM_LOOK), if found != Leadership::Following => {}
+                        () = tokio::time::sleep(QUORUM_CHECK_INTERVAL), if found != Leadership::Following => {}
                         () = self.group.leadership_changed(&mut watch) => {}
                         () = self.stop.cancelled() => {}
                         write = self.queue.recv() => {
@@ -128,9 +128,9 @@ impl Proposer {
         // Not the first sequencer of the term, if an entry of the one before was refused or void.
         let last = self.shard.last_sequence(number);
         let mut term = Term::new(number, Sequencer::reopen(number, last, self.limits), last);
-        let mut full_disk = tokio::time::interval(FULL_DISK_LOOK);
+        let mut full_disk = tokio::time::interval(FULL_DISK_CHECK_INTERVAL);
         full_disk.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut quorum = tokio::time::interval(QUORUM_LOOK);
+        let mut quorum = tokio::time::interval(QUORUM_CHECK_INTERVAL);
         quorum.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let stop = self.stop.clone();
         let gives_up = async move {

@@ -117,7 +117,7 @@ pub(in crate::node) async fn start(
     }
     tasks.push(tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())));
     tasks.push(tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())));
-    tasks.push(tokio::spawn(cluster::stand_in(Arc::clone(node), stop.clone())));
+    tasks.push(tokio::spawn(cluster::lead_as_last_resort(Arc::clone(node), stop.clone())));
     let asking = cluster::stay_member(Arc::clone(node), fatal.clone(), stop.clone());
     tasks.push(tokio::spawn(asking));
     tasks.push(tokio::spawn(cluster::keep_addresses(Arc::clone(node), stop.clone())));

@@ -56,7 +56,7 @@ const PENDING_RESETS_MAX: usize = 100;
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about refused connections.
-const TOLD_EVERY: Duration = Duration::from_mins(1);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// Length of the HTTP/2 preface.
 const PREFACE_BYTES: usize = 24;
 /// How often a secured node updates its readiness in the health service.
@@ -133,7 +133,7 @@ pub(in crate::node) async fn serve(
         node: Arc::clone(&node),
         handshakes: JoinSet::new(),
         pause: None,
-        told: None,
+        logged_at: None,
     };
     let services = builder()
         .layer(GateLayer(Arc::clone(&node)))
@@ -205,7 +205,7 @@ struct Incoming {
     handshakes: JoinSet<io::Result<Connection>>,
     pause: Option<Pin<Box<Sleep>>>,
     /// When refused connections were last logged.
-    told: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl Incoming {
@@ -217,8 +217,8 @@ impl Incoming {
         }
         self.node.metrics().limit(limits::names::CONNECTIONS);
         let limit = self.node.config().max_connections;
-        if self.told.is_none_or(|told| told.elapsed() > TOLD_EVERY) {
-            self.told = Some(Instant::now());
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() > LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
             warn!(%peer, limit, "connections are refused: the node has as many as max-connections allows");
         }
         limits.connect_beyond_limit(peer.ip())

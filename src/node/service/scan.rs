@@ -134,7 +134,7 @@ pub(super) async fn serve(
         tokio::task::yield_now().await;
         let page = if stop.is_cancelled() { Err(stopping()) } else { scan.page() };
         if let Err(failure) = &page {
-            node.damage().hear(failure);
+            node.damage().note_failure(failure);
         }
         let page = page.map_err(|failure| to_status(&of_a_read(failure)));
         scan.is_done |= page.is_err();

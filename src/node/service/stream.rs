@@ -195,7 +195,7 @@ impl Fetch {
         let result = self.step().await.transpose()?;
         self.is_over = result.is_err();
         if let Err(failure) = &result {
-            self.context.node.damage().hear(failure);
+            self.context.node.damage().note_failure(failure);
         }
         Some(result.map_err(|failure| to_status(&of_a_read(failure))))
     }
@@ -224,7 +224,7 @@ impl Fetch {
             let partitions = self.count_partitions();
             if self.end.is_none() && partitions > self.partitions {
                 self.partitions = partitions;
-                self.reader.tell_again();
+                self.reader.report_again();
                 continue;
             }
             let deadline = self.end.map(|end| end.deadline);
@@ -260,7 +260,7 @@ impl Fetch {
 
     /// Reports why a partition cannot be read.
     fn failed(&self, number: u32, failure: Failure) -> v1::FetchReply {
-        self.context.node.damage().hear(&failure);
+        self.context.node.damage().note_failure(&failure);
         v1::FetchReply {
             collection_id: self.collection_id,
             partition: number,

@@ -60,7 +60,7 @@ impl Watch for WatchService {
                 match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
                     Ok(page) => Ok(Some((reply(page), state))),
                     Err(failure) => {
-                        context.node.damage().hear(&failure);
+                        context.node.damage().note_failure(&failure);
                         Err(to_status(&of_a_read(failure)))
                     }
                 }

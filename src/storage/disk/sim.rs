@@ -81,7 +81,7 @@ impl Inner {
         result
     }
 
-    fn look<T>(&mut self, run: impl FnOnce(&State) -> io::Result<T>) -> io::Result<T> {
+    fn observe<T>(&mut self, run: impl FnOnce(&State) -> io::Result<T>) -> io::Result<T> {
         match self.faults.judge(Call::Read) {
             Verdict::Fail(errno) => Err(errno.into()),
             Verdict::Go | Verdict::Half | Verdict::Ignore => run(&self.state),
@@ -237,7 +237,7 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        self.lock().look(|state| Ok(state.names(state.find(dir)?)?.keys().cloned().collect()))
+        self.lock().observe(|state| Ok(state.names(state.find(dir)?)?.keys().cloned().collect()))
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -250,7 +250,7 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let inode = self.lock().look(|state| {
+        let inode = self.lock().observe(|state| {
             let inode = state.find(path)?;
             // A directory is refused, as opening one for writing is.
             state.content(inode)?;
@@ -268,7 +268,7 @@ impl Disk for SimDisk {
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.lock().look(|state| match state.find(path) {
+        self.lock().observe(|state| match state.find(path) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
@@ -276,7 +276,7 @@ impl Disk for SimDisk {
     }
 
     fn make_private(&self, dir: &Path) -> io::Result<Privacy> {
-        self.lock().look(|state| state.find(dir).map(|_| Privacy::WasPrivate))
+        self.lock().observe(|state| state.find(dir).map(|_| Privacy::WasPrivate))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -284,7 +284,7 @@ impl Disk for SimDisk {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        self.lock().look(|state| {
+        self.lock().observe(|state| {
             state.find(dir)?;
             let total = state.capacity.unwrap_or(UNLIMITED_BYTES);
             Ok(Space { total, free: total.saturating_sub(state.used) })

@@ -40,27 +40,27 @@ impl Segment {
         &self,
         position: u64,
         start: u32,
-        look: impl FnOnce(&RecordView<'_>) -> T,
+        visit: impl FnOnce(&RecordView<'_>) -> T,
     ) -> Result<T, StorageError> {
         let wrong = |error: BatchError| {
             self.corrupt(position, "a batch with the record", &error.to_string())
         };
         if let Some((header, place, left)) = self.plain(position, start)? {
-            let first = self.look(place, FIRST_READ_BYTES.min(left))?;
+            let first = self.bytes_at(place, FIRST_READ_BYTES.min(left))?;
             match Records::first_len(&first) {
                 Some(len) if len <= first.len() => {
-                    return Ok(look(&RecordView::first_of(&header, &first).map_err(wrong)?));
+                    return Ok(visit(&RecordView::first_of(&header, &first).map_err(wrong)?));
                 }
                 Some(len) if len <= left => {
                     let records = Records::part_of(&header, self.read(place, len)?);
-                    return Ok(look(&records.get_at(0).map_err(wrong)?));
+                    return Ok(visit(&records.get_at(0).map_err(wrong)?));
                 }
                 // Reading the whole batch reports the error.
                 _ => {}
             }
         }
         let records = self.read_batch(position)?.records(DECOMPRESS_LIMIT).map_err(wrong)?;
-        Ok(look(&records.get_at(start).map_err(wrong)?))
+        Ok(visit(&records.get_at(start).map_err(wrong)?))
     }
 
     /// For a large batch that is uncompressed and verified, returns its header, the file position of the record at
@@ -73,7 +73,7 @@ impl Segment {
         if matches!(self.trust, Trust::ByBatch(_)) {
             return Ok(None);
         }
-        let Some(header) = BatchHeader::peek(&self.look(position, HEADER_LEN)?) else {
+        let Some(header) = BatchHeader::peek(&self.bytes_at(position, HEADER_LEN)?) else {
             return Ok(None);
         };
         // The length field of a batch counts the bytes after it.

@@ -190,9 +190,9 @@ impl DamageScan {
         if self.rest.len() < len {
             return false;
         }
-        let is_behind_damage = self.lost_from.is_some();
+        let follows_damage = self.lost_from.is_some();
         self.end_lost();
-        if !is_behind_damage && self.prev_crc.is_some_and(|before| before != header.prev_crc) {
+        if !follows_damage && self.prev_crc.is_some_and(|before| before != header.prev_crc) {
             self.note(self.position, Lost::Bytes(0));
         }
         let start = self.position;
@@ -258,7 +258,7 @@ pub(crate) fn read_for_damage(
     (log_id, segment): (u64, &Segment),
     (end, ends_with): (u64, EndsWith),
     pace: &mut Pace<'_>,
-    tell: &mut dyn FnMut(Damaged),
+    on_damage: &mut dyn FnMut(Damaged),
 ) -> ControlFlow<(), u64> {
     // Use `pread`: a read error in a memory map would end the process.
     let reader = segment.unmapped();
@@ -278,13 +278,13 @@ pub(crate) fn read_for_damage(
             Err(_) => scan.skip(want),
         }
         position += want;
-        scan.take().into_iter().for_each(&mut *tell);
+        scan.take().into_iter().for_each(&mut *on_damage);
         pace(want)?;
     }
     let (entries, damaged) = match ends_with {
         EndsWith::Entry => scan.finish(),
         EndsWith::Prepared => scan.finish_prepared(),
     };
-    damaged.into_iter().for_each(tell);
+    damaged.into_iter().for_each(on_damage);
     ControlFlow::Continue(entries)
 }

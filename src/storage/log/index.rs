@@ -255,7 +255,7 @@ impl EntryIndex {
     }
 
     /// Forgets the entries up to one that is written: the log begins after it.
-    pub(super) fn begin_behind(&mut self, last: u64) {
+    pub(super) fn begin_after(&mut self, last: u64) {
         self.older.clear();
         self.stretches.clear();
         while self.first <= last && self.places.pop_front().is_some() {
@@ -359,12 +359,12 @@ mod tests {
             index.set_place(id(at / 4, at), LogPosition { segment: 1, position });
         }
         index.forget(3);
-        index.begin_behind(7);
+        index.begin_after(7);
         assert_eq!((index.first(), index.last()), (Some(id(2, 8)), Some(id(2, 9))));
         assert_eq!(index.place(8), Some(LogPosition { segment: 1, position: 800 }));
         assert_eq!((index.place(7), index.id_at(7), index.stretches_in(1)), (None, None, vec![]));
         assert_eq!(index.past(9).terms, [(8, 2)]);
-        index.begin_behind(9);
+        index.begin_after(9);
         assert_eq!((index.first(), index.last()), (None, None));
         index.push(id(3, 10));
         assert_eq!((index.first(), index.last()), (Some(id(3, 10)), Some(id(3, 10))));

@@ -71,7 +71,7 @@ impl GrowingMap {
     }
 
     /// As [`GrowingMap::read`], for as long as the map is borrowed.
-    pub(super) fn look(&self, written: u64, position: u64, len: usize) -> Option<&[u8]> {
+    pub(super) fn bytes_at(&self, written: u64, position: u64, len: usize) -> Option<&[u8]> {
         let (start, len) = self.place(written, position, len)?;
         Some(self.slice(start, len))
     }
@@ -143,8 +143,8 @@ mod tests {
         file.write_all(&[1; 5000]).unwrap();
         let first = map.read(5000, 4990, 100).unwrap();
         assert_eq!(first.as_ref(), [1; 10]);
-        assert_eq!(map.look(5000, 4990, 100), Some([1; 10].as_slice()));
-        assert_eq!(map.look(5000, 5000, 1), None);
+        assert_eq!(map.bytes_at(5000, 4990, 100), Some([1; 10].as_slice()));
+        assert_eq!(map.bytes_at(5000, 5000, 1), None);
         assert!(map.read(5000, 5000, 1).is_none());
         file.write_all(&[2; 4000]).unwrap();
         assert_eq!(map.read(9000, 5000, usize::MAX).unwrap().as_ref(), [2; 4000]);

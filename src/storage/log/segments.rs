@@ -131,18 +131,22 @@ impl Segment {
     ///
     /// # Errors
     /// The same errors.
-    pub(super) fn look(&self, position: u64, len: usize) -> Result<Looked<'_>, StorageError> {
+    pub(super) fn bytes_at(
+        &self,
+        position: u64,
+        len: usize,
+    ) -> Result<SegmentBytes<'_>, StorageError> {
         if let Some(map) = self.mapped() {
             let start = usize::try_from(position).unwrap_or(usize::MAX).min(map.len());
             let end = start.saturating_add(len).min(map.len());
-            return Ok(Looked::Mapped(map.get(start..end).unwrap_or_default()));
+            return Ok(SegmentBytes::Mapped(map.get(start..end).unwrap_or_default()));
         }
         if let Some(bytes) =
-            self.growing(position).and_then(|(map, written)| map.look(written, position, len))
+            self.growing(position).and_then(|(map, written)| map.bytes_at(written, position, len))
         {
-            return Ok(Looked::Mapped(bytes));
+            return Ok(SegmentBytes::Mapped(bytes));
         }
-        self.read(position, len).map(Looked::Read)
+        self.read(position, len).map(SegmentBytes::Read)
     }
 
     /// Returns whether the segment is sealed.
@@ -230,12 +234,12 @@ impl Segment {
 
 /// Bytes of a segment.
 #[derive(Debug)]
-pub(super) enum Looked<'a> {
+pub(super) enum SegmentBytes<'a> {
     Mapped(&'a [u8]),
     Read(Bytes),
 }
 
-impl Deref for Looked<'_> {
+impl Deref for SegmentBytes<'_> {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -289,8 +293,8 @@ impl Segments {
     }
 
     /// Examines the segment of that number, without counting a reference.
-    pub(crate) fn with<T>(&self, number: u64, look: impl FnOnce(Option<&Segment>) -> T) -> T {
-        look(self.known.load().by_number.get(&number).map(Arc::as_ref))
+    pub(crate) fn with<T>(&self, number: u64, visit: impl FnOnce(Option<&Segment>) -> T) -> T {
+        visit(self.known.load().by_number.get(&number).map(Arc::as_ref))
     }
 
     /// Returns the segments as they are now, without counting a reference.

@@ -78,7 +78,7 @@ impl LogSummary {
         self.past_chain = chain;
         self.covered = Some(applied.index);
         if keeps_own {
-            self.index.begin_behind(applied.index);
+            self.index.begin_after(applied.index);
         } else {
             self.index.clear();
             (self.chain, self.next_offsets) = (chain, next_offsets);

@@ -65,8 +65,8 @@ impl TailCache {
         &self,
         is_at_or_before: impl Fn(u64) -> bool,
     ) -> impl Iterator<Item = &Entry> {
-        let behind = self.entries.partition_point(|cached| is_at_or_before(cached.entry.id.index));
-        self.entries.range(behind.saturating_sub(1)..).map(|cached| &cached.entry)
+        let after = self.entries.partition_point(|cached| is_at_or_before(cached.entry.id.index));
+        self.entries.range(after.saturating_sub(1)..).map(|cached| &cached.entry)
     }
 
     /// Drops the entries after `kept`; all of them for `None`.

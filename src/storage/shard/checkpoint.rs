@@ -200,8 +200,8 @@ impl Shard {
             // Apply holds the state while it adds to the streams: both are of one entry.
             (saved, state.next_offsets(), likely, self.stream().save())
         };
-        let is_behind = known.applied.is_none_or(|last| state.applied.index > last.index);
-        if !is_behind && known.retired.is_empty() {
+        let has_new_entries = known.applied.is_none_or(|last| state.applied.index > last.index);
+        if !has_new_entries && known.retired.is_empty() {
             return None;
         }
         let log = self.log();

@@ -28,10 +28,10 @@ impl Shard {
     pub fn read_for_damage(
         &self,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-        tell: &mut dyn FnMut(&Path, Damaged),
+        on_damage: &mut dyn FnMut(&Path, Damaged),
     ) -> Option<LogRead> {
         let (log_id, segments) = written(&self.log());
-        read(log_id, segments, pace, tell)
+        read(log_id, segments, pace, on_damage)
     }
 }
 
@@ -40,8 +40,8 @@ impl JudgedShard {
     pub fn read_for_damage(&self) -> (LogRead, Vec<(PathBuf, Damaged)>) {
         let (log_id, segments) = written(self.log.log());
         let mut damaged = Vec::new();
-        let mut tell = |path: &Path, place| damaged.push((path.to_path_buf(), place));
-        let log_read = read(log_id, segments, &mut |_| ControlFlow::Continue(()), &mut tell);
+        let mut on_damage = |path: &Path, place| damaged.push((path.to_path_buf(), place));
+        let log_read = read(log_id, segments, &mut |_| ControlFlow::Continue(()), &mut on_damage);
         (log_read.unwrap_or_default(), damaged)
     }
 }
@@ -56,16 +56,16 @@ fn read(
     log_id: u64,
     segments: Vec<(Arc<Segment>, u64)>,
     pace: &mut Pace<'_>,
-    tell: &mut dyn FnMut(&Path, Damaged),
+    on_damage: &mut dyn FnMut(&Path, Damaged),
 ) -> Option<LogRead> {
     let mut sum = LogRead::default();
     for (segment, end) in segments {
         let mut count = 0;
-        let mut tell = |damaged| {
+        let mut on_damage = |damaged| {
             count += 1;
-            tell(&segment.path, damaged);
+            on_damage(&segment.path, damaged);
         };
-        match read_for_damage((log_id, &segment), (end, EndsWith::Entry), pace, &mut tell) {
+        match read_for_damage((log_id, &segment), (end, EndsWith::Entry), pace, &mut on_damage) {
             ControlFlow::Continue(entries) => sum.entries += entries,
             ControlFlow::Break(()) => return None,
         }

@@ -111,17 +111,21 @@ impl<const N: usize> Newest<N> {
         &self,
         collection: usize,
         key: &[u8],
-        look: impl FnOnce(&[u8]) -> T,
+        visit: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, StorageError> {
-        self.leaf(collection, key).map(|leaf| self.look_at(leaf, look)).transpose()
+        self.leaf(collection, key).map(|leaf| self.look_at(leaf, visit)).transpose()
     }
 
     /// Examines the value of the record at a leaf.
     ///
     /// # Errors
     /// As [`Newest::look`].
-    pub fn look_at<T>(&self, leaf: Leaf, look: impl FnOnce(&[u8]) -> T) -> Result<T, StorageError> {
-        values::look(self.segments.get(leaf.segment.into()), leaf, look)
+    pub fn look_at<T>(
+        &self,
+        leaf: Leaf,
+        visit: impl FnOnce(&[u8]) -> T,
+    ) -> Result<T, StorageError> {
+        values::with_value(self.segments.get(leaf.segment.into()), leaf, visit)
     }
 }
 
@@ -153,9 +157,9 @@ impl Shard {
         &self,
         collection: u32,
         key: &[u8],
-        look: impl FnOnce(&[u8]) -> T,
+        visit: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, StorageError> {
-        self.newest([collection]).look(0, key, look)
+        self.newest([collection]).look(0, key, visit)
     }
 
     /// Returns where the latest record of a key is, unless it is expired.

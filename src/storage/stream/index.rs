@@ -200,8 +200,9 @@ impl StreamIndex {
                 if summary.max_timestamp_ms < time_ms || summary.next_offset <= from {
                     return None;
                 }
-                let is_behind = |frame: &FrameRef| frame.next_offset() > from;
-                let near: Vec<FrameRef> = view.near_time(time_ms).filter(is_behind).collect();
+                let ends_after_start = |frame: &FrameRef| frame.next_offset() > from;
+                let near: Vec<FrameRef> =
+                    view.near_time(time_ms).filter(ends_after_start).collect();
                 if !near.is_empty() {
                     return Some(near);
                 }
@@ -219,12 +220,12 @@ impl StreamIndex {
         &self,
         segment: u64,
         partition: u32,
-        look: impl FnOnce(super::track::View<'_>) -> T,
+        visit: impl FnOnce(super::track::View<'_>) -> T,
     ) -> Option<T> {
         if segment == self.current {
-            return self.tracks.get(&partition).map(|track| look(track.view()));
+            return self.tracks.get(&partition).map(|track| visit(track.view()));
         }
-        self.finished.get(&segment)?.view(partition).map(look)
+        self.finished.get(&segment)?.view(partition).map(visit)
     }
 
     /// Returns how many bytes of memory the frames take.

@@ -219,18 +219,18 @@ impl Driver {
                 }
                 () = self.core.work.notified() => continue,
             };
-            let told = match reply {
+            let answered = match reply {
                 Ok(Some(reply)) => self.take(&stream.link, reply),
                 Ok(None) => {
                     Err(stream.link.fault(Status::unavailable("the server ended the stream")))
                 }
                 Err(status) => Err(stream.link.fault(status)),
             };
-            match told {
-                Ok(told) => {
-                    progress |= !told.is_empty();
+            match answered {
+                Ok(answered) => {
+                    progress |= !answered.is_empty();
                     self.core.room.notify_waiters();
-                    for answer in told {
+                    for answer in answered {
                         if answers.send(answer).await.is_err() {
                             return End::Done;
                         }

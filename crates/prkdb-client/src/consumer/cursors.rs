@@ -37,7 +37,7 @@ pub(super) enum Admission {
     /// Return its records in this range of offsets.
     Range { from: u64, until: u64 },
     /// Drop the batch: it is after the end.
-    Behind,
+    AfterEnd,
 }
 
 impl Cursors {
@@ -94,7 +94,7 @@ impl Cursors {
     }
 
     /// Stores the end of a partition from a reply.
-    pub(super) fn hear(&mut self, partition: u32, high_watermark: u64) {
+    pub(super) fn set_end(&mut self, partition: u32, high_watermark: u64) {
         if let Some(cursor) = self.cursors.get_mut(&partition) {
             cursor.high_watermark = cursor.high_watermark.max(high_watermark);
         }
@@ -105,7 +105,7 @@ impl Cursors {
     /// # Errors
     /// The reason why the batch cannot follow the previous one.
     pub(super) fn admit(&self, partition: u32, batch: &Batch) -> Result<Admission, String> {
-        let Some(cursor) = self.get(partition) else { return Ok(Admission::Behind) };
+        let Some(cursor) = self.get(partition) else { return Ok(Admission::AfterEnd) };
         let (base, next) = (batch.base_offset(), batch.next_offset());
         if next <= cursor.next || (base < cursor.next && !cursor.is_first) {
             return Err(format!(
@@ -114,7 +114,7 @@ impl Cursors {
             ));
         }
         if base >= cursor.until {
-            return Ok(Admission::Behind);
+            return Ok(Admission::AfterEnd);
         }
         Ok(Admission::Range { from: cursor.next, until: cursor.until })
     }
@@ -225,10 +225,10 @@ mod tests {
     #[test]
     fn a_batch_at_the_end_or_behind_is_dropped() {
         let mut cursors = cursors(StartAt::Offset(5), 5, Some(8));
-        assert_eq!(cursors.admit(3, &batch(8, 1)), Ok(Admission::Behind));
+        assert_eq!(cursors.admit(3, &batch(8, 1)), Ok(Admission::AfterEnd));
         assert_eq!(cursors.admit(3, &batch(6, 5)), Ok(Admission::Range { from: 5, until: 8 }));
-        cursors.hear(3, 101);
-        cursors.hear(3, 90);
+        cursors.set_end(3, 101);
+        cursors.set_end(3, 90);
         assert_eq!(cursors.get(3).map(Cursor::high_watermark), Some(101));
     }
 }

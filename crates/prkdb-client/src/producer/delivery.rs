@@ -67,8 +67,8 @@ impl Delivery {
 
     /// Returns the outcome of the record, if its batch is answered.
     pub fn outcome(&self) -> Option<Result<Delivered, ClientError>> {
-        let told = self.fate.outcome.get()?;
-        Some(match told {
+        let outcome = self.fate.outcome.get()?;
+        Some(match outcome {
             Ok(first) => {
                 let offset = first.offset.saturating_add(u64::from(self.ordinal));
                 Ok(Delivered { offset, ..*first })

@@ -39,20 +39,21 @@ impl Settings {
     pub(super) fn new(
         options: &ProducerOptions,
         partitions: Arc<Partitions>,
-        told: &Limits,
+        reported: &Limits,
     ) -> Self {
-        let limit = |told: u64, default: usize| match usize::try_from(told).unwrap_or(usize::MAX) {
-            0 => default,
-            told => told,
-        };
-        let message_bytes = limit(told.max_message_bytes, limits::MAX_MESSAGE_DEFAULT);
+        let limit =
+            |reported: u64, default: usize| match usize::try_from(reported).unwrap_or(usize::MAX) {
+                0 => default,
+                reported => reported,
+            };
+        let message_bytes = limit(reported.max_message_bytes, limits::MAX_MESSAGE_DEFAULT);
         let record_bytes_max = message_bytes.saturating_sub(ENVELOPE_BYTES);
         let settings = partitions.collection().settings.unwrap_or_default();
         let is_keyed = settings.key_index() == KeyIndex::On;
-        let records_max = match told.max_keyed_batch_records {
+        let records_max = match reported.max_keyed_batch_records {
             _ if !is_keyed => u32::MAX,
             0 => limits::MAX_KEYED_BATCH_RECORDS,
-            told => told,
+            reported => reported,
         };
         Self {
             partitions,
@@ -64,8 +65,8 @@ impl Settings {
             buffer_bytes: options.buffer_bytes,
             is_keyed,
             record_bytes_max,
-            key_bytes_max: limit(told.max_key_bytes, limits::MAX_KEY_CEILING),
-            value_bytes_max: limit(told.max_value_bytes, limits::MAX_VALUE_CEILING),
+            key_bytes_max: limit(reported.max_key_bytes, limits::MAX_KEY_CEILING),
+            value_bytes_max: limit(reported.max_value_bytes, limits::MAX_VALUE_CEILING),
         }
     }
 

@@ -12,18 +12,18 @@ use super::{Batch, BatchError, HEAD_LEN, HEADER_LEN};
 #[derive(Debug, Default)]
 pub struct Batches {
     rest: Bytes,
-    behind: std::vec::IntoIter<Bytes>,
+    later_parts: std::vec::IntoIter<Bytes>,
 }
 
 impl Batches {
     /// Returns the batches of these parts.
     pub fn new(parts: Vec<Bytes>) -> Self {
-        Self { rest: Bytes::new(), behind: parts.into_iter() }
+        Self { rest: Bytes::new(), later_parts: parts.into_iter() }
     }
 
     fn step(&mut self) -> Result<Option<Batch>, BatchError> {
         while self.rest.is_empty() {
-            let Some(part) = self.behind.next() else { return Ok(None) };
+            let Some(part) = self.later_parts.next() else { return Ok(None) };
             self.rest = part;
         }
         let needed = match Batch::split_first(&self.rest) {
@@ -44,25 +44,26 @@ impl Batches {
     fn apart(&mut self, needed: usize) -> Option<([u8; HEAD_LEN], Bytes)> {
         let head = <[u8; HEAD_LEN]>::try_from(self.rest.as_ref()).ok()?;
         let tail_len = needed.checked_sub(HEAD_LEN)?;
-        let next = self.behind.as_slice().first()?;
+        let next = self.later_parts.as_slice().first()?;
         if next.len() < tail_len {
             return None;
         }
-        self.rest = self.behind.next()?;
+        self.rest = self.later_parts.next()?;
         Some((head, self.rest.split_to(tail_len)))
     }
 
     /// Copies the parts of the first batch together.
     fn joined(&mut self, mut needed: usize) -> Result<Batch, BatchError> {
         // The length may be wrong: reserve no more than what was received.
-        let there = self.behind.as_slice().iter().map(Bytes::len).sum::<usize>() + self.rest.len();
+        let there =
+            self.later_parts.as_slice().iter().map(Bytes::len).sum::<usize>() + self.rest.len();
         let mut bytes = BytesMut::with_capacity(needed.max(HEADER_LEN).min(there));
         loop {
             while bytes.len() < needed {
                 if self.rest.is_empty() {
                     let found = bytes.len();
                     let truncated = BatchError::Truncated { needed, found };
-                    self.rest = self.behind.next().ok_or(truncated)?;
+                    self.rest = self.later_parts.next().ok_or(truncated)?;
                 }
                 let missing = (needed - bytes.len()).min(self.rest.len());
                 bytes.extend_from_slice(&self.rest.split_to(missing));

@@ -2,7 +2,7 @@
 
 /// Form of a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Look {
+enum FieldKind {
     Number,
     /// A date, a time, or both.
     Time,
@@ -11,7 +11,7 @@ enum Look {
     Other,
 }
 
-impl Look {
+impl FieldKind {
     fn of(field: &[u8]) -> Self {
         let text = std::str::from_utf8(field).unwrap_or_default();
         let is_small = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
@@ -53,7 +53,7 @@ pub(crate) fn looks_like_names(begin: &[u8], separator: u8) -> bool {
     let mut rows = begin.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let (Some(first), Some(second)) = (rows.next(), rows.next()) else { return false };
     let (names, values) = (fields(first, separator), fields(second, separator));
-    let differs = |(name, value): (&Vec<u8>, &Vec<u8>)| Look::of(name) != Look::of(value);
+    let differs = |(name, value): (&Vec<u8>, &Vec<u8>)| FieldKind::of(name) != FieldKind::of(value);
     !second.is_empty()
         && names.iter().all(|name| is_name(name))
         && names.iter().zip(&values).any(differs)
@@ -108,10 +108,10 @@ pub(crate) fn first_row(begin: &[u8], separator: u8, comment: &[u8]) -> FirstRow
     let mut rows = rows(begin, separator, comment).map(|(row, separator)| fields(row, separator));
     let Some(names) = rows.next() else { return FirstRow::Names };
     let values = rows.next();
-    let looks = |row: &[Vec<u8>]| row.iter().map(|field| Look::of(field)).collect::<Vec<_>>();
-    let first = looks(&names);
-    let is_alike = values.as_ref().is_some_and(|values| looks(values) == first);
-    let has_values = first.iter().any(|look| matches!(look, Look::Number | Look::Time));
+    let kinds = |row: &[Vec<u8>]| row.iter().map(|field| FieldKind::of(field)).collect::<Vec<_>>();
+    let first = kinds(&names);
+    let is_alike = values.as_ref().is_some_and(|values| kinds(values) == first);
+    let has_values = first.iter().any(|kind| matches!(kind, FieldKind::Number | FieldKind::Time));
     match (is_alike, has_values) {
         (true, true) => FirstRow::Record,
         (false, false) if names.iter().all(|name| name.is_empty() || is_name(name)) => {

@@ -39,7 +39,7 @@ impl Ends for Terminator {
 }
 
 /// Skips a byte order mark; returns its length.
-fn behind_mark(mut input: Input) -> io::Result<(Input, u64)> {
+fn skip_byte_order_mark(mut input: Input) -> io::Result<(Input, u64)> {
     let begin = input.fill_buf()?;
     if begin.starts_with(BOM) {
         input.consume(BOM.len());
@@ -67,7 +67,7 @@ impl Scanner {
     pub fn new(input: Input, mut place: InputPosition) -> io::Result<Self> {
         let mut input = input;
         if place.offset == 0 {
-            (input, place.offset) = behind_mark(input)?;
+            (input, place.offset) = skip_byte_order_mark(input)?;
         }
         let limit = RECORD_BYTES_MAX;
         let (raw, is_too_long, stops_at_limit) = (Vec::new(), false, false);

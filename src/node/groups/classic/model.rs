@@ -109,7 +109,7 @@ impl World {
             assert!(self.unanswered.remove(&ticket));
             let asked = |client: &&mut Client| client.waits.is_some_and(|(own, _)| own == ticket);
             if let Some(client) = self.clients.iter_mut().find(asked) {
-                client.hear(answer);
+                client.receive(answer);
             }
         }
         let owned = self.committable();
@@ -140,7 +140,7 @@ impl World {
 }
 
 impl Client {
-    fn hear(&mut self, answer: Result<Answer, Refusal>) {
+    fn receive(&mut self, answer: Result<Answer, Refusal>) {
         let (_, is_join) = self.waits.take().unwrap();
         match answer {
             Ok(answer) if is_join => {

@@ -8,7 +8,7 @@ use super::{Coordinator, Live, balance, lock, store, term};
 use crate::node::{Node, outcome::Failure};
 
 /// Interval of checks for added partitions and new leaders.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before a failed write is tried again.
 const AGAIN: Duration = Duration::from_millis(500);
 
@@ -19,7 +19,7 @@ impl Coordinator {
         let (mut seen, mut led) = (node.catalog(), BTreeMap::new());
         loop {
             let now = Instant::now();
-            let mut next = now + LOOK;
+            let mut next = now + CHECK_INTERVAL;
             let terms = store::terms(node);
             if terms != led {
                 match self.take_over(node).await {

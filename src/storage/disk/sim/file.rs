@@ -71,11 +71,11 @@ impl DiskFile for SimFile {
     fn read_at(&self, position: u64, into: &mut [u8]) -> io::Result<usize> {
         // A position that no file reaches is after the end of this one.
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        self.disk.lock().look(|state| Ok(state.content(self.inode)?.read(position, into)))
+        self.disk.lock().observe(|state| Ok(state.content(self.inode)?.read(position, into)))
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.disk.lock().look(|state| Ok(byte_count(state.content(self.inode)?.len())))
+        self.disk.lock().observe(|state| Ok(byte_count(state.content(self.inode)?.len())))
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {

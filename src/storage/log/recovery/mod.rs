@@ -74,7 +74,7 @@ pub struct JudgedLog {
 
 impl JudgedLog {
     /// Returns whether the log has none of the entries up to its purge mark.
-    pub(crate) fn begins_behind_its_mark(&self) -> bool {
+    pub(crate) fn begins_after_its_mark(&self) -> bool {
         let mark = self.log.state().purged.map(|mark| mark.index);
         mark.is_some_and(|mark| self.log.first_index().is_none_or(|first| first > mark))
     }

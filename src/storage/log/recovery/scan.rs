@@ -11,7 +11,7 @@ use std::{
 use super::{
     Evidence, Recovery, checkpointed,
     survey::{Page, Survey},
-    tail_scan::look,
+    tail_scan::search,
 };
 use crate::{
     StorageError,
@@ -149,7 +149,7 @@ pub(super) fn scan(
         }
     }
     let broken = scan.read_chain(chain)?;
-    scan.look_behind(chain, broken.as_ref())?;
+    scan.search_tail(chain, broken.as_ref())?;
     let newest = chain.last().copied();
     let is_cut =
         broken.as_ref().is_some_and(|broken| broken.is_cut && Some(broken.segment) == newest);
@@ -196,7 +196,7 @@ impl Scan<'_> {
     }
 
     /// Searches past the end for headers, which reveal used LSNs and watermarks.
-    fn look_behind(&mut self, chain: &[u64], broken: Option<&Break>) -> Result<(), StorageError> {
+    fn search_tail(&mut self, chain: &[u64], broken: Option<&Break>) -> Result<(), StorageError> {
         let newest = chain.last().copied();
         for (number, found) in &self.survey.files {
             if self.resume.is_some_and(|resume| *number < resume.segment) {
@@ -212,15 +212,15 @@ impl Scan<'_> {
                 }
                 _ => (0, true),
             };
-            let behind = look(found, &Seed::new(self.log_id, *number), from)?;
-            self.largest_lsn = self.largest_lsn.max(behind.largest_lsn);
-            self.watermark = self.watermark.max(behind.watermark);
-            if behind.bytes > 0 {
+            let past_end = search(found, &Seed::new(self.log_id, *number), from)?;
+            self.largest_lsn = self.largest_lsn.max(past_end.largest_lsn);
+            self.watermark = self.watermark.max(past_end.watermark);
+            if past_end.bytes > 0 {
                 self.dirty.insert(*number);
             }
             if is_tail {
-                self.recovery.cut_bytes += behind.bytes;
-                self.recovery.cut_entries += behind.entries;
+                self.recovery.cut_bytes += past_end.bytes;
+                self.recovery.cut_entries += past_end.entries;
             }
         }
         Ok(())

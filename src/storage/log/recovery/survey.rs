@@ -80,7 +80,7 @@ pub(super) fn survey(
             });
         }
         survey.log_id = Some(log_id);
-        let found = look(disk, path, log_id, number, options)?;
+        let found = examine(disk, path, log_id, number, options)?;
         if is_history(number) {
             survey.history.insert(number, found);
             continue;
@@ -97,7 +97,7 @@ fn quarantined_name(name: &str) -> Option<(u64, u64)> {
     parse_file_name(original)
 }
 
-fn look(
+fn examine(
     disk: &dyn Disk,
     path: PathBuf,
     log_id: u64,
@@ -165,8 +165,8 @@ impl Survey {
     /// whole before its page is written, and none is cut before it has a successor. `newest` has
     /// the last page that can be read.
     pub(super) fn cut_short(&self, newest: Option<u64>) -> Option<StorageError> {
-        let behind = newest.map_or(0, |newest| newest + 1);
-        let mut pages = self.files.range(behind..).map(|(_, found)| found);
+        let next_number = newest.map_or(0, |newest| newest + 1);
+        let mut pages = self.files.range(next_number..).map(|(_, found)| found);
         let torn_page = pages.find(|found| {
             matches!(found.page, Page::Damaged { .. }) && found.len < SEGMENT_HEADER_BYTES as u64
         });

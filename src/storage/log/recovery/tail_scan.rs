@@ -28,8 +28,8 @@ pub(super) struct TailScan {
 /// # Errors
 /// [`StorageError::NewerFormat`] and [`StorageError::Corrupt`] for a header that verifies and is
 /// not understood: it was not torn, it is of a later version.
-pub(super) fn look(found: &Found, seed: &Seed, from: u64) -> Result<TailScan, StorageError> {
-    let mut behind = TailScan::default();
+pub(super) fn search(found: &Found, seed: &Seed, from: u64) -> Result<TailScan, StorageError> {
+    let mut past_end = TailScan::default();
     let mut position = from;
     let window = WINDOW_BYTES.min(found.len.saturating_sub(from));
     let mut buffer = vec![0; usize::try_from(window).unwrap_or(usize::MAX)];
@@ -41,10 +41,10 @@ pub(super) fn look(found: &Found, seed: &Seed, from: u64) -> Result<TailScan, St
         let bytes = buffer.get(..read).unwrap_or_default();
         let written = written_len(bytes);
         if written > 0 {
-            behind.bytes = position + written as u64 - from;
+            past_end.bytes = position + written as u64 - from;
             // A header may end in zeros.
-            let looked_at = bytes.get(..written + ENTRY_HEADER_BYTES).unwrap_or(bytes);
-            look_in(looked_at, seed, &mut behind)
+            let searched = bytes.get(..written + ENTRY_HEADER_BYTES).unwrap_or(bytes);
+            search_in(searched, seed, &mut past_end)
                 .map_err(|(at, fault)| header_fault(&found.path, position + at, fault))?;
         }
         if read < buffer.len() || position + read as u64 >= found.len {
@@ -54,21 +54,21 @@ pub(super) fn look(found: &Found, seed: &Seed, from: u64) -> Result<TailScan, St
         let overlap = (ENTRY_HEADER_BYTES as u64).next_multiple_of(ENTRY_ALIGNMENT);
         position += read as u64 - overlap;
     }
-    Ok(behind)
+    Ok(past_end)
 }
 
-fn look_in(bytes: &[u8], seed: &Seed, behind: &mut TailScan) -> Result<(), (u64, HeaderFault)> {
+fn search_in(bytes: &[u8], seed: &Seed, past_end: &mut TailScan) -> Result<(), (u64, HeaderFault)> {
     let step = usize::try_from(ENTRY_ALIGNMENT).unwrap_or(1);
     let mut at = 0;
     while let Some(head) = bytes.get(at..at + ENTRY_HEADER_BYTES) {
         if let Ok(head) = <&[u8; ENTRY_HEADER_BYTES]>::try_from(head) {
             match EntryHeader::decode(head, seed) {
                 Ok((header, _)) => {
-                    if header.lsn > behind.largest_lsn {
-                        behind.entries += 1;
+                    if header.lsn > past_end.largest_lsn {
+                        past_end.entries += 1;
                     }
-                    behind.largest_lsn = behind.largest_lsn.max(header.lsn);
-                    behind.watermark = behind.watermark.max(header.synced_lsn);
+                    past_end.largest_lsn = past_end.largest_lsn.max(header.lsn);
+                    past_end.watermark = past_end.watermark.max(header.synced_lsn);
                 }
                 Err(fault) if fault.is_verified() => return Err((at as u64, fault)),
                 Err(_) => {}

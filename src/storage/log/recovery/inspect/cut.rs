@@ -36,11 +36,11 @@ pub struct CutPlan {
 impl CutPlan {
     /// Ends a log after the last entry that could be read in order.
     pub fn at_end(report: &LogReport) -> Self {
-        Self::behind(report, report.end)
+        Self::after(report, report.end)
     }
 
     /// Ends a log at a byte of a segment.
-    pub fn behind(report: &LogReport, keep: Option<(u64, u64)>) -> Self {
+    pub fn after(report: &LogReport, keep: Option<(u64, u64)>) -> Self {
         let last = keep.map_or(0, |(segment, _)| segment);
         let is_written = |segment: &&SegmentReport| {
             !matches!(segment.state, SegmentState::Prepared | SegmentState::Quarantined)
@@ -53,11 +53,11 @@ impl CutPlan {
 
     /// Returns whether a cut would lose state that only the checkpoint of a cleaned log has. Such a cut is not allowed.
     pub fn loses_history(&self, report: &LogReport) -> bool {
-        let is_behind = match (self.keep, report.resume) {
+        let is_after_checkpoint = match (self.keep, report.resume) {
             (Some(keep), Some(resume)) => !is_history(keep.0) && keep >= resume,
             _ => false,
         };
-        report.was_cleaned && !is_behind
+        report.was_cleaned && !is_after_checkpoint
     }
 
     /// Returns how long a segment is afterwards; `None` if it is not kept.

@@ -54,10 +54,10 @@ pub fn damaged(
         let Found { path, file, .. } = found;
         let seed = Seed::new(log_id, number);
         let segment = Segment::new(number, path.clone(), Arc::clone(file), seed);
-        let mut tell = |damaged| all.push((path.clone(), damaged));
+        let mut on_damage = |damaged| all.push((path.clone(), damaged));
         let mut pace = |_| ControlFlow::Continue(());
         // This scan is never aborted.
-        let _read = read_for_damage((log_id, &segment), end, &mut pace, &mut tell);
+        let _read = read_for_damage((log_id, &segment), end, &mut pace, &mut on_damage);
     }
     Ok(all)
 }

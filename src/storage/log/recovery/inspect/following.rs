@@ -38,7 +38,7 @@ impl Search {
     ///
     /// # Errors
     /// [`StorageError::Io`].
-    pub(super) fn look(
+    pub(super) fn scan(
         &mut self,
         segment: &Segment,
         from: u64,

@@ -60,7 +60,7 @@ pub fn inspect(
         walk.read_chain(&chain.numbers, visit)?;
     }
     // A caller that stopped the walk needs no search past that point.
-    let behind = if walk.is_stopped { Vec::new() } else { walk.look_behind(&chain.numbers)? };
+    let past_end = if walk.is_stopped { Vec::new() } else { walk.search_tail(&chain.numbers)? };
     let newest = chain.numbers.last().copied();
     walk.refuse_cut(newest);
     let has_synced = walk.watermark <= walk.end.lsn;
@@ -70,7 +70,7 @@ pub fn inspect(
     let spared = resume.map_or_else(Vec::new, |resume| resume.sealed);
     let live: Vec<u64> =
         spared.iter().map(|(number, _)| *number).chain(chain.numbers.iter().copied()).collect();
-    let mut report = walk.finish(&live, damage, behind);
+    let mut report = walk.finish(&live, damage, past_end);
     report.segments.extend(quarantined(disk.as_ref(), dir)?);
     report.segments.sort_by_key(|segment| segment.number);
     Ok(report)
@@ -158,7 +158,7 @@ pub(super) fn options(owner: LogOwner) -> LogOptions {
 
 impl Walk<'_> {
     /// Searches past the end for watermarks; returns the bytes there as a torn tail.
-    fn look_behind(&mut self, chain: &[u64]) -> Result<Vec<Torn>, StorageError> {
+    fn search_tail(&mut self, chain: &[u64]) -> Result<Vec<Torn>, StorageError> {
         let mut torn = Vec::new();
         for (number, found) in &self.survey.files {
             if self.resume.is_some_and(|(first, _)| *number < first) {
@@ -172,16 +172,16 @@ impl Walk<'_> {
                 (broken, Some(end)) => (end, broken.is_none() && chain.last() == Some(number)),
                 (_, None) => (0, true),
             };
-            let behind = tail_scan::look(found, &Seed::new(self.log_id, *number), from)?;
+            let past_end = tail_scan::search(found, &Seed::new(self.log_id, *number), from)?;
             if !bug!(BehindNotRead) {
-                self.watermark = self.watermark.max(behind.watermark);
+                self.watermark = self.watermark.max(past_end.watermark);
             }
-            if is_tail && behind.bytes > 0 {
+            if is_tail && past_end.bytes > 0 {
                 torn.push(Torn {
                     path: found.path.clone(),
                     position: from,
-                    bytes: behind.bytes,
-                    entries: behind.entries,
+                    bytes: past_end.bytes,
+                    entries: past_end.entries,
                 });
             }
         }
@@ -206,7 +206,7 @@ impl Walk<'_> {
         let mut search = Search::default();
         for (number, found) in &self.survey.files {
             let from = self.end_in(*number).unwrap_or(PAGE_END);
-            search.look(&self.segment(*number, found), from, self.end.lsn)?;
+            search.scan(&self.segment(*number, found), from, self.end.lsn)?;
         }
         self.committed = self.committed.max(search.committed);
         let following = search.sum(self.committed);
