@@ -18,7 +18,7 @@ use super::{
     scrub,
     shard_handle::ShardHandle,
 };
-use crate::storage::{Bounds, Fetched, Shard};
+use crate::storage::{Bounds, Fetched, Shard, kv::catalog::CONTROL_PARTITION};
 
 /// A place in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +179,16 @@ impl Reader {
             }
         }
         self.listeners.push(handle.append_notifier().listen(partitions, &self.subscriber));
+        Ok(())
+    }
+
+    /// Makes [`Reader::grown`] also return after a change of the catalogue, which may have added partitions.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Replaying`] while the shards are opened.
+    pub fn watch_catalog(&mut self, node: &Node) -> Result<(), Failure> {
+        let notifier = node.shard(0)?.append_notifier();
+        self.listeners.push(notifier.listen(vec![CONTROL_PARTITION], &self.subscriber));
         Ok(())
     }
 

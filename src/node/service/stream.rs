@@ -33,7 +33,7 @@ const WAIT_DEFAULT: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Bytes of a fetch that ends by itself.
 const FETCH_BYTES_DEFAULT: u64 = 16 << 20;
-/// How often a stream that follows checks whether its collection has more partitions.
+/// How often a stream that follows checks for added partitions, while their shards do not have them yet.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// Partitions of one request: more are asked for by several.
 const PARTITIONS_MAX: usize = 100_000;
@@ -80,6 +80,9 @@ impl StreamService {
             && let Some((_, failure)) = reader.take_failure()
         {
             return Err(failure);
+        }
+        if request.follow {
+            reader.watch_catalog(&context.node)?;
         }
         let wait = request.max_wait_ms.map_or(WAIT_DEFAULT, |ms| Duration::from_millis(ms.into()));
         let end = (!request.follow).then(|| End {
@@ -232,10 +235,13 @@ impl Fetch {
             if is_enough || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Ok(None);
             }
+            let awaits_partitions = self.awaits_partitions();
             let passed = async {
                 match deadline {
                     Some(deadline) => tokio::time::sleep_until(deadline).await,
-                    None => tokio::time::sleep(COUNT_INTERVAL).await,
+                    None if awaits_partitions => tokio::time::sleep(COUNT_INTERVAL).await,
+                    // An idle stream has no timer, so that thousands of them cost no time.
+                    None => std::future::pending().await,
                 }
             };
             tokio::select! {
@@ -256,6 +262,13 @@ impl Fetch {
         };
         let later = row.partitions.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
         known + u32::try_from(later.take_while(is_there).count()).unwrap_or_default()
+    }
+
+    /// Returns whether the catalogue has partitions of the collection that were not counted yet.
+    fn awaits_partitions(&self) -> bool {
+        let catalog = self.context.node.catalog();
+        let row = catalog.collections.get(&self.collection_id);
+        row.is_some_and(|row| row.settings.partitions > self.partitions)
     }
 
     /// Reports why a partition cannot be read.
