@@ -39,6 +39,8 @@ struct Candidate {
     replica: u64,
     member: Member,
     asked: Instant,
+    /// The term of the metadata shard in which this node accepted the request.
+    term: u64,
 }
 
 /// The nodes that recently asked the leader for membership.
@@ -120,9 +122,10 @@ impl Candidates {
         is_new && !damage.is_empty()
     }
 
-    fn current(&self) -> Vec<Candidate> {
+    /// Returns the recent candidates of a term. One of an earlier term may have been removed by another leader since.
+    fn current(&self, term: u64) -> Vec<Candidate> {
         let mut known = self.known();
-        known.asking.retain(|_, candidate| candidate.asked.elapsed() < CANDIDATE_TIME);
+        known.asking.retain(|_, it| it.term == term && it.asked.elapsed() < CANDIDATE_TIME);
         known.asking.values().cloned().collect()
     }
 }
@@ -140,6 +143,7 @@ impl Node {
     pub(in crate::node) async fn admit(&self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
         self.check_leads(0)?;
         let metadata = self.shard(0)?;
+        let term = metadata.current_term();
         // A deposed leader has an outdated list of members.
         metadata.read_barrier().await?;
         self.check_leads(0)?;
@@ -194,7 +198,7 @@ impl Node {
             return Ok(id);
         }
         let member = Member { address: from.address, node_id: id, is_standby: asks.is_standby };
-        let candidate = Candidate { replica: asks.replica, member, asked: Instant::now() };
+        let candidate = Candidate { replica: asks.replica, member, asked: Instant::now(), term };
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
             known.asking.insert(id, candidate);
@@ -304,7 +308,8 @@ pub(super) fn has_missing(node: &Node) -> bool {
 
 /// Returns the candidates that lack their final role in some shard.
 fn missing(node: &Node) -> Vec<Candidate> {
-    let mut candidates = node.candidates.current();
+    let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
+    let mut candidates = node.candidates.current(term);
     if candidates.is_empty() {
         return candidates;
     }
@@ -417,6 +422,14 @@ mod tests {
         assert_eq!(candidates.free_id("a:1", 1, &members), 8);
         // The node is already a member, and another one is starting at its old address.
         assert_eq!(candidates.free_id("a:1", 1, &[member(1), member(7), member(8)]), 10);
+    }
+
+    #[test]
+    fn a_node_that_leads_again_has_no_candidates_of_its_earlier_term() {
+        let candidates = Candidates::default();
+        let (member, asked) = (Member::default(), Instant::now());
+        candidates.known().asking.insert(2, Candidate { replica: 102, member, asked, term: 1 });
+        assert!(candidates.current(3).is_empty());
     }
 
     #[test]
