@@ -19,7 +19,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 const HANDOVERS: usize = 50;
 
 /// Returns the node that leads each shard, counted from 0; `None` while one has no leader.
-fn leaders(cluster: &Cluster, node: usize) -> Option<BTreeMap<u32, usize>> {
+pub(crate) fn leaders(cluster: &Cluster, node: usize) -> Option<BTreeMap<u32, usize>> {
     let list = ["shard", "list", "--columns", "shard,leader", "--no-headers"];
     let listed = cluster.prkdb(node, &list);
     let listed = String::from_utf8(listed.stdout).unwrap();
@@ -31,7 +31,7 @@ fn leaders(cluster: &Cluster, node: usize) -> Option<BTreeMap<u32, usize>> {
 }
 
 /// Starts three nodes, of which each leads one of three data shards.
-fn spread() -> Cluster {
+pub(crate) fn spread() -> Cluster {
     let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
     cluster.start_again(&ALL);
     let balanced = cluster.prkdb(1, &["rebalance", "--wait"]);

@@ -6,54 +6,46 @@ use prkdb_client::Transport;
 use tokio::time::timeout;
 
 use crate::{
+    balance::{leaders, spread},
     clients::client_of,
     nodes::{Cluster, PATIENCE},
 };
 
-/// So many that the shards are told in several entries each.
+/// So many that each shard gets its partitions in several entries.
 const PARTITIONS: usize = 30_000;
-
-/// So often a leader is killed while a collection is created: the creation may be faster.
-const ATTEMPTS: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_collection_whose_creation_was_interrupted_is_finished() {
-    let mut cluster = Cluster::start(3);
-    let mut attempts = 0..ATTEMPTS;
-    let (name, witness) = loop {
-        let attempt = attempts.next().expect("a leader dies before a collection is created");
-        let name = format!("half-{attempt}");
-        let leader = cluster.leader_among(&[0, 1, 2]).await;
-        let witness = (leader + 1) % 3;
-        let partitions = PARTITIONS.to_string();
-        let create = ["collection", "create", &name, "--partitions", &partitions, "--retries", "0"];
-        let mut creating = cluster.client(leader, &create).stderr(Stdio::null()).spawn().unwrap();
-        let client =
-            client_of(&[*cluster.addresses.get(witness).unwrap()], Transport::Unary, u32::MAX)
-                .await;
-        let is_in_catalogue = async { while client.describe_collection(&name).await.is_err() {} };
-        timeout(PATIENCE, is_in_catalogue).await.expect("the collection comes into the catalogue");
-        cluster.kill(&[leader]);
-        if !creating.wait().unwrap().success() {
-            break (name, witness);
-        }
-        // It was created before the leader died.
-        cluster.start_again(&[leader]);
-    };
+    let mut cluster = spread();
+    let leader = leaders(&cluster, 0).unwrap()[&0];
+    let (witness, frozen) = ((leader + 1) % 3, (leader + 2) % 3);
+    let client =
+        client_of(&[*cluster.addresses.get(witness).unwrap()], Transport::Unary, u32::MAX).await;
+    // The creation writes its row, and then stalls at the data shard that the frozen node leads.
+    cluster.signal(frozen, "STOP");
+    let (name, partitions) = ("half", PARTITIONS.to_string());
+    let create = ["collection", "create", name, "--partitions", &partitions, "--retries", "0"];
+    let mut creating = cluster.client(leader, &create).stderr(Stdio::null()).spawn().unwrap();
+    let is_in_catalogue = async { while client.describe_collection(name).await.is_err() {} };
+    timeout(PATIENCE, is_in_catalogue).await.expect("the collection comes into the catalogue");
+    cluster.kill(&[leader]);
+    cluster.signal(frozen, "CONT");
+    // On a stalled machine the creation may have succeeded after an election. The rest holds then, too.
+    creating.wait().unwrap();
 
-    // Nobody asks for it again, and all of its partitions come to be there.
+    // No client repeats the request, and yet all partitions are created.
     let record = cluster.home().join("record");
     fs::write(&record, "x\n").unwrap();
     let partitions = (0..3).chain(PARTITIONS - 3..PARTITIONS);
     for partition in partitions.clone().map(|partition| partition.to_string()) {
         let record = record.to_str().unwrap();
-        let produce = ["produce", &name, record, "--partition", &partition, "--timeout", "60s"];
+        let produce = ["produce", name, record, "--partition", &partition, "--timeout", "60s"];
         let produced = cluster.prkdb(witness, &produce);
         assert!(produced.status.success(), "partition {partition}: {produced:?}");
     }
     let consumed = cluster.prkdb(
         witness,
-        &["consume", &name, "--from", "earliest", "--exit-at-end", "--columns", "value"],
+        &["consume", name, "--from", "earliest", "--exit-at-end", "--columns", "value"],
     );
     assert_eq!(consumed.stdout, "x\n".repeat(partitions.count()).into_bytes(), "{consumed:?}");
 }
