@@ -8,11 +8,14 @@ use std::{borrow::Borrow, fmt, sync::Arc};
 /// A page with more entries is split in two.
 const PAGE_ENTRIES_MAX: usize = 64;
 
+/// Entries in the order of their keys. A vector, so that a page that is not shared can grow in place.
+type Page<K, V> = Vec<(K, V)>;
+
 /// An ordered map whose clones share the pages that neither has changed.
 #[derive(Clone)]
 pub struct PagedMap<K, V> {
     /// In the order of their keys. No page is empty.
-    pages: Vec<Arc<Vec<(K, V)>>>,
+    pages: Vec<Arc<Page<K, V>>>,
 }
 
 impl<K, V> PagedMap<K, V> {
@@ -68,7 +71,7 @@ impl<K, V> PagedMap<K, V> {
         })
     }
 
-    fn has_page(&self, page: &Arc<Vec<(K, V)>>) -> bool
+    fn has_page(&self, page: &Arc<Page<K, V>>) -> bool
     where
         K: Ord,
     {
