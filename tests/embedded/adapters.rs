@@ -86,13 +86,12 @@ fn what_is_not_trimmed_stays_readable_however_much_is_cleaned() {
         let builder = builder.with_segment_bytes(4 << 20).with_checkpoint_bytes(2 << 20);
         SegmentedLog::open_with(builder).unwrap()
     };
-    let files = || -> u64 {
+    let files = |extension: &str| -> Vec<(PathBuf, u64)> {
         let shard = fs::read_dir(data.join("shard-0000000000")).unwrap();
         let files = shard.map(|file| file.unwrap().path());
-        let of_log =
-            |path: &PathBuf| path.extension().is_some_and(|it| it == "log" || it == "history");
+        let files = files.filter(|path| path.extension().is_some_and(|it| it == extension));
         // One that is removed meanwhile has no size.
-        files.filter(of_log).filter_map(|path| Some(fs::metadata(path).ok()?.len())).sum()
+        files.filter_map(|path| fs::metadata(&path).ok().map(|it| (path, it.len()))).collect()
     };
     let log = open();
     let value = vec![7; 256 << 10];
@@ -101,7 +100,7 @@ fn what_is_not_trimmed_stays_readable_however_much_is_cleaned() {
         wait(log.apply(batch)).unwrap().revision
     };
     let revisions: Vec<_> = (0..160).map(append).collect();
-    let before = files();
+    let before = files("log");
     // In the middle of a segment, of about ten.
     log.trim_log(revisions[70]).unwrap();
     let check = |log: &SegmentedLog| {
@@ -114,7 +113,12 @@ fn what_is_not_trimmed_stays_readable_however_much_is_cleaned() {
             "{refused}"
         );
     };
-    until("what is trimmed gives its room back", || files() + (12 << 20) < before);
+    until("what is trimmed gives its room back", || {
+        // Segments that are prepared meanwhile must not count against the removed ones.
+        let removed = before.iter().filter(|(path, _)| !path.exists()).map(|(_, bytes)| bytes);
+        let history: u64 = files("history").iter().map(|(_, bytes)| bytes).sum();
+        removed.sum::<u64>() > history + (12 << 20)
+    });
     check(&log);
     drop(log);
     let log = open();
