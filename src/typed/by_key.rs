@@ -38,7 +38,7 @@ impl<V> ByKey<V> {
         &mut self.places[at].1
     }
 
-    /// Returns the value of a key, which is made if there is none.
+    /// Returns the value of a key, and inserts one if there is none.
     #[expect(clippy::indexing_slicing, reason = "places and values only grow, together")]
     pub(super) fn entry(&mut self, space: Space, key: Bytes, make: impl FnOnce() -> V) -> &mut V {
         let next = self.values.len();

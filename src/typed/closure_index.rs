@@ -135,7 +135,7 @@ impl Store {
     }
 
     /// Returns the records that have one of these words in a text index. Those with the most of them come first, and
-    /// equals in the order of their keys.
+    /// ties are ordered by key.
     ///
     /// # Errors
     /// The errors of [`Store::query_compound`].
@@ -150,7 +150,7 @@ impl Store {
                 }
             }
             let mut hits: Vec<(usize, T)> = hits.into_values().collect();
-            // The sort is stable: equals stay in the order of their keys.
+            // The sort is stable: ties stay in the order of their keys.
             hits.sort_by_key(|(words, _)| std::cmp::Reverse(*words));
             Ok(hits.into_iter().map(|(_, record)| record).collect())
         });

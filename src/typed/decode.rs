@@ -1,9 +1,8 @@
 //! Reads the fields of a record, which are stored as `MessagePack` by their names.
 //!
-//! `rmp-serde` reads all of `MessagePack`. The common subset is read here, since lookups spend a
-//! good part of their time on it: a map with the names of the fields in their order, texts, numbers
-//! and options. Whatever is written in another way is left to `rmp-serde`, value by value, so both
-//! read the same.
+//! `rmp-serde` reads all of `MessagePack`. The common subset is read here, since lookups spend much of their time on
+//! it: a map with the names of the fields in their order, texts, numbers and options. `rmp-serde` reads every other
+//! value, so both give the same result.
 
 use rmp_serde::{MSGPACK_EXT_STRUCT_NAME, decode::Error};
 use serde::{
@@ -30,7 +29,7 @@ pub(super) fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     T::deserialize(Value { rest: &mut rest })
 }
 
-/// Reads one value, and moves on to what follows it.
+/// Reads one value, and advances past it.
 struct Value<'r, 'b> {
     rest: &'r mut &'b [u8],
 }
@@ -38,7 +37,7 @@ struct Value<'r, 'b> {
 type Whole<'b> = rmp_serde::Deserializer<rmp_serde::decode::ReadReader<&'b [u8]>>;
 
 impl<'b> Value<'_, 'b> {
-    /// Has `rmp-serde` read the value.
+    /// Delegates the value to `rmp-serde`.
     fn whole<V>(self, read: impl FnOnce(&mut Whole<'b>) -> Result<V, Error>) -> Result<V, Error> {
         let mut whole = rmp_serde::Deserializer::new(*self.rest);
         let value = read(&mut whole)?;
@@ -79,7 +78,7 @@ impl<'b> Value<'_, 'b> {
     }
 }
 
-/// Returns the bytes of a text of less than 256 bytes, and what follows it.
+/// Returns the bytes of a text of less than 256 bytes, and the remaining input.
 fn split_text(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     match bytes {
         [short @ 0xa0..0xc0, rest @ ..] => rest.split_at_checked(usize::from(short & 0x1f)),
@@ -88,7 +87,7 @@ fn split_text(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Reads these as `rmp-serde` does.
+/// Delegates these methods to `rmp-serde`.
 macro_rules! leave {
     ($($read:ident($($name:ident: $type:ty),*))+) => {$(
         fn $read<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, Error> {
@@ -203,7 +202,7 @@ impl<'de> Deserializer<'de> for Value<'_, '_> {
     }
 }
 
-/// The fields of a struct with less than 16.
+/// The fields of a struct that has fewer than 16.
 struct Fields<'r, 'b> {
     rest: &'r mut &'b [u8],
     left: usize,
@@ -220,7 +219,7 @@ impl<'de> MapAccess<'de> for Fields<'_, '_> {
     ) -> Result<Option<K::Value>, Error> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
-        // The names are nearly always written in their order. One that is known need not be checked for being text.
+        // The names are nearly always written in their order. A known name needs no UTF-8 check.
         if let Some((name, rest)) = split_text(self.rest)
             && let Some(at) = self.names.iter().position(|known| known.as_bytes() == name)
             && let Some((name, names)) = self.names.get(at..).and_then(<[_]>::split_first)

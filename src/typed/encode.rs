@@ -1,8 +1,8 @@
-//! Writes the fields of a record as `MessagePack`, and notes what serde may not read back.
+//! Writes the fields of a record as `MessagePack`, and notes the constructs that serde may not read back.
 //!
-//! Some types are written and then read as something else, or not at all: a field that is left out and has no default, or
-//! binary values below serde's `flatten`, `untagged` and `tag`, which have no place for them. Nothing shows that but reading
-//! the record back. That is done once for each place in a type where one of these is met: see [`Places`].
+//! Some types are written and then read as another value, or not at all: an omitted field without a default, or binary
+//! values below serde's `flatten`, `untagged` and `tag`, which cannot represent them. Only reading the record back
+//! detects this. That happens once for each place in a type that has such a construct: see [`Places`].
 //!
 //! `Vec<u8>` is written as bytes, unless the type cannot read them.
 
@@ -22,11 +22,11 @@ use serde::ser::{
 pub(super) enum Doubt {
     /// A field was left out.
     LeftOut,
-    /// Bytes, integers of 128 bits, and types that have a form for people and another one for programs.
+    /// Bytes, integers of 128 bits, and types that have both a human-readable and a compact form.
     Binary,
     /// `Some(None)`.
     NoneInSome,
-    /// A struct with flattened fields, which does not tell which fields it leaves out.
+    /// A struct with flattened fields, which does not report the fields that it omits.
     Flattened,
 }
 
@@ -35,7 +35,7 @@ const DOUBTS: usize = 4;
 /// A doubt, and the field that it is about.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    /// A number that other places of the type do not have.
+    /// Unique among the places of the type.
     id: u64,
     pub(super) doubt: Doubt,
     pub(super) field: &'static str,
@@ -72,7 +72,7 @@ impl<'p> Notes<'p> {
         Self { known, writes_bytes, new: RefCell::default(), counts: Cell::default() }
     }
 
-    /// Returns how often a doubt was met. A record that is read back has the same counts.
+    /// Returns how often a doubt occurred. A record that is read back has the same counts.
     pub(super) fn count(&self, doubt: Doubt) -> u32 {
         self.counts.get().get(doubt as usize).copied().unwrap_or_default()
     }
@@ -92,11 +92,11 @@ impl<'p> Notes<'p> {
     }
 }
 
-/// Where in a record something is written.
+/// The position of a value in its record.
 #[derive(Clone, Copy)]
 struct At<'n> {
     notes: &'n Notes<'n>,
-    /// Made of the fields and variants that lead there.
+    /// A hash of the enclosing fields and variants.
     path: u64,
     field: &'static str,
     in_some: bool,
@@ -132,13 +132,13 @@ fn step(path: u64, to: u64) -> u64 {
     (path.rotate_left(23) ^ to).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// Writes a value and notes what is met.
+/// Writes a value and notes its doubts.
 struct Noting<'n, S> {
     inner: S,
     at: At<'n>,
 }
 
-/// A value below another one.
+/// A nested value.
 struct Below<'n, 'v, T: ?Sized> {
     value: &'v T,
     at: At<'n>,
@@ -151,7 +151,7 @@ impl<T: Serialize + ?Sized> Serialize for Below<'_, '_, T> {
     }
 }
 
-/// The parts of a value that has several.
+/// The parts of a compound value.
 struct Parts<'n, C> {
     inner: C,
     at: At<'n>,
@@ -193,7 +193,7 @@ impl<'n, S: Serializer> Serializer for Noting<'n, S> {
     }
     binary! { serialize_i128(i128) serialize_u128(u128) serialize_bytes(&[u8]) }
 
-    /// Asked by types that have two forms. Below `flatten` and the like they are read in the other one.
+    /// Types with two forms call this. Below `flatten` and the like, serde reads them in the other form.
     fn is_human_readable(&self) -> bool {
         self.at.note(Doubt::Binary);
         self.inner.is_human_readable()

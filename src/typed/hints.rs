@@ -1,10 +1,9 @@
-//! Where a unique value was found last: the key of its record, and where the record was, kept in memory.
+//! An in-memory cache from a unique value to the key and position of the record that had it last.
 //!
-//! An index leads from a value to the key of a record by two steps: its entry is looked for, and
-//! then read from the log. A hint saves both, and the search for the key as long as no record of
-//! the collection is written. It is never trusted: the caller reads the record and compares its
-//! value. So hints need no lock and no update on writes. Of a half-written one at most the key is
-//! used.
+//! An index leads from a value to a record's key in two steps: find the entry, then read it from the log. A hint saves
+//! both, and also the search for the key while the collection is unchanged. It is never trusted: the caller reads the
+//! record and compares its value. So hints need no lock and no update on writes. Of a half-written hint, at most the
+//! key is used.
 
 use std::{
     array,
@@ -20,11 +19,11 @@ use super::port::FoundAt;
 const KEY_WORDS: usize = 3;
 const KEY_BYTES_MAX: usize = KEY_WORDS * 8;
 
-/// How many hints the tables have room for, as powers of two. The next one is taken when many hints of the one before
-/// were replaced by others. All together have 22 MiB.
+/// Capacities of the tables, as powers of two. The next table is used when many hints of the current one were evicted.
+/// All tables together take 22 MiB.
 const SIZES: [u32; 5] = [10, 12, 14, 16, 18];
 
-/// The low byte of a hash gives way to the length of the key; 0 = there is none.
+/// The length of the key replaces the low byte of a hash; 0 means no key.
 const LEN_MASK: u64 = 0xff;
 
 /// The hints of one index.
@@ -43,11 +42,11 @@ pub(super) struct Hints {
 struct Hint {
     hash_and_len: AtomicU64,
     key: [AtomicU64; KEY_WORDS],
-    /// The first word is mixed with the others: words of two writes make a number that nothing has.
+    /// The first word is mixed with the others, so that words of two different writes give an invalid number.
     found_at: [AtomicU64; 4],
 }
 
-/// The key of a record that had a value lately.
+/// The key of a record that recently had a value.
 pub(super) struct HintedKey {
     bytes: [u8; KEY_BYTES_MAX],
     len: usize,
@@ -121,7 +120,7 @@ impl Hints {
     }
 }
 
-/// Mixes the first word with the others, or takes them out again.
+/// Mixes the first word with the others. A second call undoes the first.
 fn mixed([number, first, second, third]: FoundAt) -> FoundAt {
     const FACTORS: [u64; 3] = [0x9e37_79b9_7f4a_7c15, 0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb];
     let words = [first, second, third].into_iter().zip(FACTORS);

@@ -1,6 +1,6 @@
-//! Defects that a test can plant in the typed layer, to show that the model test sees them.
+//! Defects that a test can plant in the typed layer, to show that the model test detects them.
 //!
-//! A defect is planted for the calling thread, in builds with `debug_assertions` alone: a release has none of this.
+//! A defect is planted for the calling thread, and only in builds with `debug_assertions`.
 
 /// A defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,13 +10,13 @@ pub enum Defect {
     SparseIndexTrusted,
     /// The end of a range is not read.
     RangeEndMissing,
-    /// The results of an index are taken without a look at the other filters.
+    /// The results of an index bypass the other filters.
     FiltersForgotten,
     /// The results stay in the order of the index.
     ResultsNotSorted,
     /// An entry is trusted whose record has another value.
     StaleEntryBelieved,
-    /// An update leaves the entries of the values before.
+    /// An update leaves the entries of the old values.
     OldEntriesKept,
 }
 

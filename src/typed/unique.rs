@@ -54,16 +54,16 @@ impl Store {
         hint: &HintedKey,
     ) -> Result<(Option<T>, FoundAt), DbError> {
         let (mut found, mut found_at) = (None, hint.found_at);
-        self.0.look_again(T::DESCRIPTOR.name, hint.as_ref(), &mut found_at, &mut |stored| {
+        self.0.read_hinted(T::DESCRIPTOR.name, hint.as_ref(), &mut found_at, &mut |stored| {
             found = Some(schema.record(hint.as_ref(), stored)?);
             Ok(())
         })?;
         Ok((found, found_at))
     }
 
-    /// Reads the record with a value in a unique index, without a view. The value is in `entry`,
-    /// after two bytes for the number of the index. Returns `None` if that cannot tell: the
-    /// collection is not open yet, or the entry and the record are of different moments.
+    /// Reads the record with a value in a unique index, without a view. The value is in `entry`, after two bytes for
+    /// the number of the index. Returns `None` if the caller needs a view: the collection is not open yet, or the
+    /// record changed after the entry was read.
     fn latest_with<T: Collection>(
         &self,
         position: usize,
@@ -74,7 +74,7 @@ impl Store {
             let Some((declared, index)) = declared.zip(schema.open_index(position)) else {
                 return Ok(None);
             };
-            // Of several fields, the first ones may have been asked for alone: that is a range.
+            // The caller may have given only the first of several fields, which is a range.
             if matches!(declared.kind, ValueKind::Tuple(_))
                 && entry.get(2..).and_then(|value| declared.kind.skip(value)).is_none()
             {
@@ -100,7 +100,7 @@ impl Store {
                 return Ok(Some(Some(record)));
             }
             let mut found = None;
-            let is_there = self.0.look_by_entry(T::DESCRIPTOR.name, entry, &mut |stored| {
+            let is_there = self.0.read_by_entry(T::DESCRIPTOR.name, entry, &mut |stored| {
                 found = Some(schema.record(&[], stored)?);
                 Ok(())
             })?;

@@ -27,7 +27,7 @@ pub struct Verification {
 }
 
 impl Verification {
-    /// Returns whether records and indexes fit together.
+    /// Returns whether records and indexes are consistent.
     pub fn is_clean(&self) -> bool {
         self.problems.is_empty()
     }
@@ -59,7 +59,7 @@ pub enum ProblemKind {
     UnreadableRecord,
     /// A record lacks an entry: a query by that index does not find it.
     MissingEntry,
-    /// An entry has no record with its value. Queries pass it over.
+    /// An entry has no record with its value. Queries skip the entry.
     StaleEntry,
 }
 

@@ -72,7 +72,7 @@ fn not_stored<T: Collection>(record: &T, problem: &str) -> DbError {
     refused(ErrorCode::InvalidArgument, message)
 }
 
-/// Reads a record back. Returns what is wrong with it.
+/// Reads a record back. Returns the problem, if there is one.
 fn problem_of<T: Collection>(written: &[u8], notes: &Notes<'_>, new: &[Place]) -> Option<String> {
     let record: T = match decode::read(written) {
         Ok(record) => record,

@@ -1,7 +1,7 @@
 //! One task for each watched collection decodes new batches once, and puts events into the inboxes of the watchers.
 //!
 //! An inbox has all matching events from its `since` offsets up to the hub's. A full inbox is emptied, and so is every
-//! inbox after a read that failed or had a gap. Their watchers then read the log themselves, and meet any error there.
+//! inbox after a read that failed or had a gap. Their watchers then read the log themselves, and get any error there.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -77,7 +77,7 @@ struct Inbox {
     wake: Arc<Notify>,
 }
 
-/// A watcher's place in a hub.
+/// A watcher's registration with a hub.
 #[derive(Debug)]
 pub(super) struct Subscription {
     hub: Arc<Hub>,
@@ -86,7 +86,7 @@ pub(super) struct Subscription {
     pub(super) wake: Arc<Notify>,
 }
 
-/// What a watcher gets from its inbox.
+/// The result of reading an inbox.
 pub(super) enum Delivery {
     /// The watcher must read these partitions from the log first.
     Behind(Vec<u32>),
@@ -238,7 +238,7 @@ impl State {
     }
 }
 
-/// Reads what is appended to the collection.
+/// Reads new batches of the collection into the inboxes.
 async fn follow(source: &Source, state: &Mutex<State>) {
     let subscriber = Arc::new(Subscriber::default());
     let places = &source.route.collection.partitions;

@@ -22,7 +22,7 @@ use bytes::Bytes;
 pub(super) use hub::Hubs;
 pub use watcher::Watcher;
 
-/// What to watch.
+/// The keys and the start of a watch.
 #[derive(Clone, Debug, Default)]
 pub struct WatchOptions {
     /// Only keys that start with these bytes.
@@ -45,7 +45,7 @@ pub enum Start {
     Token(String),
 }
 
-/// What happened to a key.
+/// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     /// The key got a value.
@@ -59,7 +59,7 @@ pub enum EventKind {
 /// A change of a key.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// What happened.
+    /// The kind of the change.
     pub kind: EventKind,
     /// The key.
     pub key: Bytes,

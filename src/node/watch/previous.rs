@@ -95,7 +95,7 @@ impl Previous {
         Ok(false)
     }
 
-    /// Notes an event, and returns the value that it replaced if the log still has it.
+    /// Records an event, and returns the value that it replaced if the log still has it.
     pub(super) fn replace(
         &mut self,
         source: &Source,

@@ -75,12 +75,12 @@ impl Source {
         numbers.map(|number| Ok(self.bounds(number)?.high_watermark)).collect()
     }
 
-    /// Calls `see` with each record that has a key, from an offset on, for about `bytes_max` bytes.
+    /// Calls `visit` with each record that has a key, from an offset on, for about `bytes_max` bytes.
     pub(super) fn read(
         &self,
         (number, from): (u32, u64),
         bytes_max: usize,
-        mut see: impl FnMut(&[u8], &RecordView<'_>),
+        mut visit: impl FnMut(&[u8], &RecordView<'_>),
     ) -> Result<Read, Failure> {
         let (shard, partition) = self.place(number)?;
         let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
@@ -111,7 +111,7 @@ impl Source {
                 }
                 expected = record.offset + 1;
                 if let Some(key) = record.key.filter(|key| !key.is_empty()) {
-                    see(key, &record);
+                    visit(key, &record);
                 }
             }
             // Compressed batches can grow far beyond the bytes that were fetched.

@@ -158,7 +158,7 @@ fn a_watcher_whose_inbox_overflows_catches_up_from_the_log() {
 }
 
 #[test]
-fn after_compaction_an_old_token_is_refused_and_a_young_one_is_told() {
+fn after_compaction_an_old_token_is_refused_and_a_young_one_reports_the_gap() {
     with_node(Cleanup::Compact, async |node| {
         let young = open(node, "", Start::Now).await.next().await.unwrap().token;
         let mut old = Token::parse(&young).unwrap();

@@ -22,16 +22,16 @@ use crate::{
 pub(super) trait HasEntry: Send + Sync {
     /// Returns whether a record has an entry once the draft is applied.
     fn has_entry(&self, draft: &Draft, key: &Bytes, entry: &Bytes) -> Result<bool, DbError>;
-    /// Returns the key of a record as people read it.
+    /// Returns the key of a record as text.
     fn id_text(&self, key: &Bytes) -> String;
-    /// Returns the fields of an index as people read them.
+    /// Returns the fields of an index as text.
     fn fields_of(&self, index: &str) -> String;
 }
 
-/// A value of a unique index that the draft gives or takes.
+/// A value of a unique index that the draft assigns or releases.
 pub(super) struct UniqueValue {
     index: &'static str,
-    /// The records that want it, with when they expire: one, if all goes well.
+    /// The records that claim the value, with their expiry times. More than one is a violation.
     pub(super) wanted_by: Vec<(Bytes, Option<i64>)>,
     schema: Arc<dyn HasEntry>,
 }
@@ -51,8 +51,8 @@ impl Draft {
         })
     }
 
-    /// Gives each unique value to the one record that wants it. An entry whose record is gone, or has another value,
-    /// holds none.
+    /// Assigns each unique value to the one record that claims it. An entry whose record was removed, or has another
+    /// value, does not count as a claim.
     pub(super) fn settle_unique_values(&mut self) -> Result<(), DbError> {
         let unique = std::mem::replace(&mut self.unique, ByKey::new());
         for (space, entry, UniqueValue { index, mut wanted_by, schema }) in unique.into_values() {

@@ -1,4 +1,4 @@
-//! The entries of a record that cannot be read. They do not follow from it, so they are looked for.
+//! The entries of an unreadable record. They cannot be computed from it, so the indexes are scanned.
 
 use std::sync::Arc;
 

@@ -34,7 +34,7 @@ pub enum Comparison {
     AtMost,
 }
 
-/// Where in a field a text is looked for.
+/// The part of a field that must match a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names say it")]
 pub enum TextMatch {
@@ -76,7 +76,7 @@ impl Condition {
         Some(Self { field, ranges: vec![range], is_exact, may_be_missing })
     }
 
-    /// Appends bytes that other conditions do not have.
+    /// Appends bytes that identify the condition.
     pub(super) fn describe(&self, out: &mut Vec<u8>) {
         out.push(0);
         out.extend(self.field.as_bytes());

@@ -50,9 +50,9 @@ pub struct QueryPlan {
     pub is_by_key: bool,
     /// Whether the query orders its results.
     pub is_ordered: bool,
-    /// Whether the results are sorted. Otherwise they are read in their order, and no more of them than the limit.
+    /// Whether the results are sorted after reading. Otherwise they are read in order, and reading stops at the limit.
     pub is_sorted: bool,
-    /// The most results.
+    /// The maximum number of results.
     pub limit: Option<usize>,
 }
 

@@ -27,7 +27,7 @@ pub(super) struct Walk<'w, T> {
 }
 
 /// Returns the part of a range after a key.
-fn behind((from, to): KeyRange, key: &Bytes) -> KeyRange {
+fn part_after((from, to): KeyRange, key: &Bytes) -> KeyRange {
     let is_before = match &from {
         Bound::Included(from) | Bound::Excluded(from) => from <= key,
         Bound::Unbounded => true,
@@ -55,7 +55,7 @@ impl<T: Collection> Query<'_, T> {
         }
     }
 
-    /// Hands the records to a closure until it breaks.
+    /// Passes the records to a closure until it breaks.
     pub(super) fn walk(
         &self,
         walk: &Walk<'_, T>,
@@ -69,7 +69,7 @@ impl<T: Collection> Query<'_, T> {
         for range in ranges {
             let range = match resume {
                 Some(key) if ends_before(&range, key) => continue,
-                Some(key) => behind(range, key),
+                Some(key) => part_after(range, key),
                 None => range,
             };
             if Self::read(walk, range, visit)?.is_break() {
@@ -79,7 +79,7 @@ impl<T: Collection> Query<'_, T> {
         Ok(())
     }
 
-    /// Begins with the greatest values. Records with the same ones still come by their keys, so each group of them is read
+    /// Begins with the greatest values. Records with equal values are still ordered by key, so each such group is read
     /// forward.
     fn walk_backward(
         &self,
@@ -104,7 +104,7 @@ impl<T: Collection> Query<'_, T> {
                     continue;
                 }
                 let group = group_of(key, skipped, grouped);
-                let rest = behind(group.clone(), key);
+                let rest = part_after(group.clone(), key);
                 to = group.0.map(|first| first);
                 if let Bound::Included(first) = to {
                     to = Bound::Excluded(first);
