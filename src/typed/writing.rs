@@ -1,8 +1,11 @@
 //! Writing the fields of a record, and reading them back where a type may not be able to.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use prkdb_types::{ErrorCode, record::Key};
 
 use super::{
@@ -22,17 +25,31 @@ pub(super) struct Writing {
     has_no_bytes: AtomicBool,
 }
 
+/// The places that were read back, loaded once for all records of a call.
+pub(super) type KnownPlaces = Guard<Arc<Places>>;
+
+impl Writing {
+    pub(super) fn known_places(&self) -> KnownPlaces {
+        self.places.load()
+    }
+}
+
 impl<T: Collection> Schema<T> {
     /// Appends the fields of a record.
-    pub(super) fn put_fields(&self, record: &T, out: &mut Vec<u8>) -> Result<(), DbError> {
+    pub(super) fn put_fields(
+        &self,
+        record: &T,
+        known: &mut KnownPlaces,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DbError> {
         let begin = out.len();
         let has_no_bytes = self.writing.has_no_bytes.load(Ordering::Relaxed);
-        let outcome = self.put_fields_as(record, !has_no_bytes, out);
+        let outcome = self.put_fields_as(record, !has_no_bytes, known, out);
         if outcome.is_ok() || has_no_bytes {
             return outcome;
         }
         out.truncate(begin);
-        if self.put_fields_as(record, false, out).is_err() {
+        if self.put_fields_as(record, false, known, out).is_err() {
             return outcome;
         }
         self.writing.has_no_bytes.store(true, Ordering::Relaxed);
@@ -43,11 +60,11 @@ impl<T: Collection> Schema<T> {
         &self,
         record: &T,
         writes_bytes: bool,
+        known: &mut KnownPlaces,
         out: &mut Vec<u8>,
     ) -> Result<(), DbError> {
         let begin = out.len();
-        let known = self.writing.places.load();
-        let notes = Notes::new(&known, writes_bytes);
+        let notes = Notes::new(known, writes_bytes);
         notes.write(record, out).map_err(|error| not_stored(record, &error.to_string()))?;
         let new = notes.new.take();
         if new.is_empty() {
@@ -62,6 +79,7 @@ impl<T: Collection> Schema<T> {
             known.add(&new);
             known
         });
+        *known = self.writing.known_places();
         Ok(())
     }
 }
