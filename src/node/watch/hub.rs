@@ -4,7 +4,7 @@
 //! inbox after a read that failed or had a gap. Their watchers then read the log themselves, and get any error there.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
@@ -19,6 +19,7 @@ use tokio::{
 
 use super::{
     Event,
+    pace::{PAUSE_MAX, Pace},
     source::{READ_BYTES, Source, event},
 };
 use crate::node::{append_notifier::Subscriber, outcome::Failure};
@@ -29,13 +30,8 @@ const INBOX_BYTES_MAX: usize = 1 << 20;
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Watches end if this node reaches no majority for this long, so that their clients try another node.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
-/// Each wake-up of a watcher costs a write to a socket. On average the hub wakes one watcher in this time, and events
-/// beyond that rate are sent together, so that watchers do not take the processors from writers.
-const WAKE_INTERVAL: Duration = Duration::from_micros(500);
-/// Wake-ups of so much time may happen at once.
-const WAKE_BURST: Duration = Duration::from_millis(100);
-/// No wake-up is deferred for longer.
-const WAKE_DELAY_MAX: Duration = Duration::from_millis(100);
+/// An empty inbox makes room for this many events at its first one.
+const INBOX_EVENTS_FIRST: usize = 16;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // A panic ends the process.
@@ -64,8 +60,8 @@ struct State {
     inboxes: BTreeMap<u64, Inbox>,
     /// Ids of the inboxes by the length of their prefix, and by the prefix.
     by_prefix: BTreeMap<usize, BTreeMap<Bytes, BTreeSet<u64>>>,
-    /// Watchers to wake, and since when.
-    due: VecDeque<(Instant, Arc<Notify>)>,
+    /// Watchers whose inboxes got their first event in the last read.
+    to_wake: Vec<Arc<Notify>>,
 }
 
 #[derive(Debug, Default)]
@@ -202,39 +198,27 @@ impl State {
     fn deliver(&mut self, number: u32, key: &[u8], record: &RecordView<'_>) {
         let lengths = self.by_prefix.range(..=key.len());
         let ids = lengths.filter_map(|(length, prefixes)| prefixes.get(key.get(..*length)?));
-        let mut shared = None;
-        for id in ids.flatten() {
+        let (mut ids, mut shared) = (ids.flatten().peekable(), None);
+        while let Some(id) = ids.next() {
             let inbox = self.inboxes.get_mut(id).filter(|inbox| inbox.since.is_some());
             let Some(inbox) = inbox else { continue };
             if inbox.bytes >= INBOX_BYTES_MAX {
                 inbox.reset();
                 continue;
             }
-            let event: &Event = shared.get_or_insert_with(|| event(number, key, record));
+            let event = shared.take().unwrap_or_else(|| event(number, key, record));
+            // The first clone allocates, and most events have one watcher.
+            shared = ids.peek().map(|_| event.clone());
             if inbox.events.is_empty() {
-                self.due.push_back((Instant::now(), Arc::clone(&inbox.wake)));
+                inbox.events.reserve(INBOX_EVENTS_FIRST);
+                self.to_wake.push(Arc::clone(&inbox.wake));
             }
             inbox.bytes += event.bytes();
-            inbox.events.push(event.clone());
+            inbox.events.push(event);
             if inbox.bytes >= INBOX_BYTES_MAX / 4 {
                 inbox.wake.notify_one();
             }
         }
-    }
-
-    /// Wakes as many watchers as the rate allows; `spent` is the time up to which it is used. Returns when to continue.
-    fn wake(&mut self, spent: &mut Instant) -> Option<Instant> {
-        let now = Instant::now();
-        while let Some((since, watcher)) = self.due.front() {
-            if *spent < now + WAKE_BURST {
-                *spent = now.max(*spent) + WAKE_INTERVAL;
-            } else if now < *since + WAKE_DELAY_MAX {
-                return Some(now + WAKE_INTERVAL);
-            }
-            watcher.notify_one();
-            self.due.pop_front();
-        }
-        None
     }
 }
 
@@ -248,13 +232,21 @@ async fn follow(source: &Source, state: &Mutex<State>) {
     });
     let _listeners: Vec<_> = listen.collect();
     let mut grown: BTreeSet<u32> = places.iter().map(|place| place.partition).collect();
-    let mut spent = Instant::now();
+    let mut pace = Pace::new(Instant::now());
     loop {
         grown.retain(|partition| lock(state).read(source, source.route.number_of(*partition)));
-        let deferred = lock(state).wake(&mut spent);
-        match deferred {
+        let now = Instant::now();
+        pace.add(lock(state).to_wake.drain(..), now);
+        while let Some(watcher) = pace.next_due(now) {
+            watcher.notify_one();
+            // Deferred watchers are woken one by one: they occupy one worker, and requests run between them.
+            if pace.is_deferring() && now.elapsed() < PAUSE_MAX {
+                tokio::task::yield_now().await;
+            }
+        }
+        match pace.pause() {
             _ if !grown.is_empty() => tokio::task::yield_now().await,
-            Some(until) => tokio::time::sleep_until(until).await,
+            Some(pause) => tokio::time::sleep_until(now + pause).await,
             None => subscriber.wait().await,
         }
         grown.append(&mut subscriber.take());

@@ -2,7 +2,8 @@
 //!
 //! - `watcher`: one watch. It reads the log itself while it is behind, and takes events from the hub once it has caught
 //!   up.
-//! - `hub`: one task for each watched collection, which decodes new batches once for all watchers.
+//! - `hub`: one task for each watched collection, which decodes new batches once for all watchers. `pace`: when it
+//!   wakes them.
 //! - `source`: turns batches into events. `initial`: the current keys. `previous`: replaced values.
 //! - `token`: the position of a watch, as text.
 //!
@@ -10,6 +11,7 @@
 
 mod hub;
 mod initial;
+mod pace;
 mod previous;
 mod source;
 #[cfg(test)]

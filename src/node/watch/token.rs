@@ -41,16 +41,19 @@ impl Token {
 
     pub(super) fn text(&self) -> String {
         let mut text = String::with_capacity(48 + 8 * self.offsets.len());
-        // Writing to a string cannot fail.
-        let _ = write!(text, "w1.{:x}.{:x}.{:x}", self.cluster, self.collection, self.time_s);
+        text.push_str("w1");
+        for number in [self.cluster.into(), self.collection.into(), self.time_s] {
+            push_hex(&mut text, '.', number, 1);
+        }
         for (index, offset) in self.offsets.iter().enumerate() {
-            let _ = write!(text, "{}{offset:x}", if index == 0 { '.' } else { '-' });
+            push_hex(&mut text, if index == 0 { '.' } else { '-' }, *offset, 1);
         }
         if let Some(key) = &self.initial_after {
+            // Writing to a string cannot fail.
             let _ = write!(text, ".k{key:x}");
         }
         let checksum = crc32c(text.as_bytes());
-        let _ = write!(text, ".{checksum:08x}");
+        push_hex(&mut text, '.', checksum.into(), 8);
         text
     }
 
@@ -83,9 +86,28 @@ impl Token {
     }
 }
 
+/// Appends a separator and a number. Every event has a token, and `write!` is slow for so many short numbers.
+fn push_hex(text: &mut String, separator: char, number: u64, digits_min: u32) {
+    text.push(separator);
+    let digits = (u64::BITS - number.leading_zeros()).div_ceil(4).max(digits_min);
+    for digit in (0..digits).rev() {
+        text.extend(char::from_digit(((number >> (4 * digit)) & 0xf) as u32, 16));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_are_written_as_by_format() {
+        for number in [0, 9, 0xf, 0x10, 0xabc_def0, 0x1234_5678, u64::MAX] {
+            let mut text = String::new();
+            push_hex(&mut text, '.', number, 1);
+            push_hex(&mut text, '-', number, 8);
+            assert_eq!(text, format!(".{number:x}-{number:08x}"));
+        }
+    }
 
     #[test]
     fn a_token_reads_back_and_no_part_of_it_does() {

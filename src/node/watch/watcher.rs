@@ -160,7 +160,8 @@ impl Watcher {
     }
 
     fn take_events(&mut self) -> Result<Vec<Event>, Failure> {
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let (mut events, mut bytes) =
+            (Vec::with_capacity(self.unsent.len().min(PAGE_BYTES / size_of::<Event>())), 0);
         while bytes < PAGE_BYTES
             && let Some(mut event) = self.take_event()?
         {
