@@ -1,67 +1,41 @@
 // Measures watches of a running PrkDB node or etcd member, with the same gRPC client for both.
 //
-//	go run . -prkdb 127.0.0.1:9090 -rate 1000 -watchers 1
-//	go run . -etcd 127.0.0.1:2379 -rate 1000 -watchers 1
-//	go run . -prkdb 127.0.0.1:9090 -rate 10000 -prefixes 100 -watchers 100 -exchange
+//	go run . -prkdb 127.0.0.1:9090 -etcd 127.0.0.1:2379
+//	go run . -prkdb 127.0.0.1:9090 -rate 10000 -prefixes 100 -watchers 100 -exchange -place idle
 //
+// With two servers it compares them. With one it compares puts without and with watchers. The two sides alternate.
 // Puts start at a fixed rate, whether earlier ones are answered or not. Each watcher has a connection of its own.
 package main
 
 import (
 	"context"
 	"encoding/binary"
+	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log"
-	"slices"
-	"sync"
+	"os"
+	"os/exec"
 	"time"
-
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/protobuf/encoding/protowire"
 )
+
+// Answers and events that arrive later than this after the last put count as missing.
+const lateMax = 500 * time.Millisecond
 
 var (
 	prkdb    = flag.String("prkdb", "", "address of a PrkDB node")
 	etcd     = flag.String("etcd", "", "address of an etcd member")
 	rate     = flag.Int("rate", 1000, "puts a second")
-	seconds  = flag.Int("seconds", 5, "duration")
+	seconds  = flag.Int("seconds", 1, "duration of one side in one round")
+	rounds   = flag.Int("rounds", 21, "number of rounds")
 	prefixes = flag.Int("prefixes", 1, "prefixes that are written in turn")
 	watchers = flag.Int("watchers", 1, "how many of the prefixes are watched")
-	exchange = flag.Bool("exchange", false, "send the puts over one stream, as PrkDB's own client does")
-	began    = time.Now()
+	exchange = flag.Bool("exchange", false, "send PrkDB's puts over one stream, as its own client does")
+	place    = flag.String("place", "writer",
+		"process of the watchers: that of the writer, their own, or their own with idle priority (writer, own, idle)")
+	isChild = flag.Bool("child", false, "internal: be the process of the watchers")
 )
-
-// raw passes encoded messages through, so that no generated code is needed.
-type raw struct{}
-
-func (raw) Name() string                        { return "proto" }
-func (raw) Marshal(message any) ([]byte, error) { return message.([]byte), nil }
-func (raw) Unmarshal(data []byte, message any) error {
-	*message.(*[]byte) = slices.Clone(data)
-	return nil
-}
-
-func field(number protowire.Number, parts ...[]byte) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(nil, number, protowire.BytesType), slices.Concat(parts...))
-}
-
-// each visits the fields at a path of field numbers.
-func each(message []byte, path []protowire.Number, visit func([]byte)) {
-	if len(path) == 0 {
-		visit(message)
-		return
-	}
-	for len(message) > 0 {
-		number, kind, tag := protowire.ConsumeTag(message)
-		if number == path[0] {
-			inner, _ := protowire.ConsumeBytes(message[tag:])
-			each(inner, path[1:], visit)
-		}
-		message = message[tag+protowire.ConsumeFieldValue(number, kind, message[tag:]):]
-	}
-}
 
 func check(err error) {
 	if err != nil {
@@ -69,118 +43,115 @@ func check(err error) {
 	}
 }
 
-func connect() *grpc.ClientConn {
-	connection, err := grpc.NewClient(*prkdb+*etcd, grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithStaticStreamWindowSize(16<<20), grpc.WithStaticConnWindowSize(16<<20),
-		grpc.WithDefaultCallOptions(grpc.ForceCodec(raw{})))
+// side is one column of the comparison.
+type side struct {
+	name string
+	server
+	watchers int
+}
+
+func (s side) expectedEvents() int { return *rate * *seconds * s.watchers / *prefixes }
+
+// watchHere starts the watchers. The returned function waits for their last events.
+func (s side) watchHere(ctx context.Context) func() []time.Duration {
+	var events latencies
+	for number := range s.watchers {
+		s.watch(ctx, number, &events)
+	}
+	return func() []time.Duration { return events.wait(s.expectedEvents()) }
+}
+
+// watchInChild is watchHere in another process, so that watchers share no scheduler or garbage collector with the writer.
+func (s side) watchInChild() func() []time.Duration {
+	program, err := os.Executable()
 	check(err)
-	return connection
-}
-
-func open(method string) grpc.ClientStream {
-	both := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
-	stream, err := connect().NewStream(context.Background(), both, method)
+	words := append([]string{program}, os.Args[1:]...)
+	words = append(words, "-child", fmt.Sprint("-watchers=", s.watchers))
+	if *place == "idle" {
+		words = append([]string{"chrt", "--idle", "0"}, words...)
+	}
+	child := exec.Command(words[0], words[1:]...)
+	child.Stderr = os.Stderr
+	input, err := child.StdinPipe()
 	check(err)
-	return stream
-}
-
-func receive(stream grpc.ClientStream) (reply []byte) {
-	check(stream.RecvMsg(&reply))
-	return reply
-}
-
-type latencies struct {
-	sync.Mutex
-	all []time.Duration
-}
-
-func (l *latencies) since(start uint64) {
-	l.Lock()
-	defer l.Unlock()
-	l.all = append(l.all, time.Since(began)-time.Duration(start))
-}
-
-func (l *latencies) report(name string, expected int) {
-	l.Lock()
-	defer l.Unlock()
-	slices.Sort(l.all)
-	fmt.Printf("%s=%d/%d ", name, len(l.all), expected)
-	if count := len(l.all); count > 0 {
-		fmt.Printf("p50_us=%d p99_us=%d ", l.all[count/2].Microseconds(), l.all[count*99/100].Microseconds())
+	output, err := child.StdoutPipe()
+	check(err)
+	check(child.Start())
+	replies := json.NewDecoder(output)
+	check(replies.Decode(new(string)))
+	return func() (events []time.Duration) {
+		check(input.Close())
+		check(replies.Decode(&events))
+		check(child.Wait())
+		return events
 	}
 }
 
-func watch(number int, events *latencies) {
-	prefix := fmt.Appendf(nil, "p%d:", number)
-	var stream grpc.ClientStream
-	values := []protowire.Number{1, 3}
-	if *etcd != "" {
-		stream, values = open("/etcdserverpb.Watch/Watch"), []protowire.Number{11, 2, 5}
-		check(stream.SendMsg(field(1, field(1, prefix), field(2, fmt.Appendf(nil, "p%d;", number)))))
+// serveParent watches until the parent closes stdin, and prints the latencies.
+func (s side) serveParent() {
+	finish, replies := s.watchHere(context.Background()), json.NewEncoder(os.Stdout)
+	check(replies.Encode("watching"))
+	_, err := io.Copy(io.Discard, os.Stdin)
+	check(err)
+	check(replies.Encode(finish()))
+}
+
+// measure runs one side once. It ends the program if an answer or event is missing.
+func (s side) measure() round {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	var finish func() []time.Duration
+	if *place == "writer" {
+		finish = s.watchHere(ctx)
 	} else {
-		stream = open("/prkdb.v1.Watch/Watch")
-		check(stream.SendMsg(append(field(1, []byte("default")), field(2, prefix)...)))
-		check(stream.CloseSend())
+		finish = s.watchInChild()
 	}
-	receive(stream)
-	go func() {
-		for {
-			each(receive(stream), values, func(value []byte) { events.since(binary.BigEndian.Uint64(value)) })
-		}
-	}()
-}
-
-// putter returns a function that starts a put.
-func putter(puts *latencies) func(key, value []byte, start uint64) {
-	ours := func(key, value []byte) []byte {
-		return slices.Concat(field(1, []byte("default")), field(3, key), field(4, value))
+	var puts latencies
+	put, count, first := s.putter(ctx, &puts), *rate**seconds, time.Now()
+	for number := range count {
+		time.Sleep(time.Until(first.Add(time.Duration(number) * time.Second / time.Duration(*rate))))
+		value, start := make([]byte, 100), now()
+		binary.BigEndian.PutUint64(value, start)
+		put(fmt.Appendf(nil, "p%d:%d", number%*prefixes, number%1000), value, start)
 	}
-	if *exchange {
-		stream := open("/prkdb.v1.Kv/Exchange")
-		go func() {
-			for {
-				reply := receive(stream)
-				start, _ := protowire.ConsumeVarint(reply[1:])
-				each(reply, []protowire.Number{3}, func([]byte) { puts.since(start) })
-			}
-		}()
-		return func(key, value []byte, start uint64) {
-			id := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), start)
-			check(stream.SendMsg(append(id, field(3, ours(key, value))...)))
-		}
+	result := round{puts: puts.wait(count), events: finish()}
+	if len(result.puts) != count || len(result.events) != s.expectedEvents() {
+		log.Fatalf("%s: %d of %d answers, %d of %d events", s.name, len(result.puts), count, len(result.events),
+			s.expectedEvents())
 	}
-	connection := connect()
-	return func(key, value []byte, start uint64) {
-		method, request := "/prkdb.v1.Kv/Put", ours(key, value)
-		if *etcd != "" {
-			method, request = "/etcdserverpb.KV/Put", append(field(1, key), field(2, value)...)
-		}
-		go func() {
-			check(connection.Invoke(context.Background(), method, request, new([]byte)))
-			puts.since(start)
-		}()
-	}
+	return result
 }
 
 func main() {
 	flag.Parse()
-	if (*prkdb == "") == (*etcd == "") {
-		log.Fatal("name one server, with -prkdb or -etcd")
+	ours, theirs := side{"PrkDB", server{*prkdb, false}, *watchers}, side{"etcd", server{*etcd, true}, *watchers}
+	switch {
+	case *prkdb == "" && *etcd == "":
+		log.Fatal("name a server, with -prkdb or -etcd")
+	case *place != "writer" && *place != "own" && *place != "idle":
+		log.Fatal("-place is writer, own or idle")
+	case *place != "writer" && *prkdb != "" && *etcd != "":
+		log.Fatal("-place needs a single server")
+	case *rounds < 1 || *rate < 1 || *seconds < 1 || *watchers > *prefixes:
+		log.Fatal("-rounds, -rate and -seconds must be positive, and -watchers at most -prefixes")
 	}
-	var puts, events latencies
-	for number := range *watchers {
-		watch(number, &events)
+	sides := [2]side{theirs, ours}
+	if *prkdb == "" || *etcd == "" {
+		only := ours
+		if *prkdb == "" {
+			only = theirs
+		}
+		if *isChild {
+			only.serveParent()
+			return
+		}
+		sides = [2]side{{"no watcher", only.server, 0}, {"with watchers", only.server, *watchers}}
 	}
-	put, count, first := putter(&puts), *rate**seconds, time.Now()
-	for number := range count {
-		time.Sleep(time.Until(first.Add(time.Duration(number) * time.Second / time.Duration(*rate))))
-		value, start := make([]byte, 100), uint64(time.Since(began))
-		binary.BigEndian.PutUint64(value, start)
-		put(fmt.Appendf(nil, "p%d:%d", number%*prefixes, number%1000), value, start)
+	var results [2][]round
+	for number := range *rounds {
+		for _, turn := range []int{number % 2, 1 - number%2} {
+			results[turn] = append(results[turn], sides[turn].measure())
+		}
 	}
-	// Answers and events that take longer count as missing.
-	time.Sleep(500 * time.Millisecond)
-	puts.report("puts", count)
-	events.report("events", count**watchers / *prefixes)
-	fmt.Println()
+	report(sides, results)
 }
