@@ -15,7 +15,7 @@ finish() {
 }
 trap finish EXIT
 until_ready() {
-  until grep -q '^prkdb ready' "$work/ready"; do
+  until grep -qs '^prkdb ready' "$work/ready"; do
     kill -0 "$node" || fail "$1"
     sleep 0.01
   done
@@ -87,27 +87,45 @@ start_again "the node did not start again"
 prkdb get "key-$last" --raw | cmp - "$work/value" || fail "an acknowledged value is gone"
 echo "space came back: writes went on by themselves; all there after kill -9"
 
-# What filled the disk is dropped: the space comes back, though a checkpoint that frees it needs some itself.
-kill -9 "$node"
-wait "$node" 2>/dev/null || true
-rm -r "$work/disk/data"
-: >"$work/ready"
-"$binary" serve --listen "$PRKDB_SERVER" --http none --data-dir "$work/disk/data" \
-  --segment-bytes 8MiB --checkpoint-bytes 16MiB >"$work/ready" 2>>"$work/log" &
-node=$!
-until_ready "the node did not start on an empty disk"
-prkdb collection create big --no-index -q
-if head -c 300000000 /dev/urandom | base64 -w 1000 | prkdb produce big -q 2>"$work/error"; then
-  fail "the disk was never full"
-fi
-prkdb collection drop big --confirm big -q
+# A collection is dropped on a full disk: the space comes back, though the checkpoint that frees it needs some itself.
+start_empty() {
+  kill -9 "$node"
+  wait "$node" 2>/dev/null || true
+  rm -r "$work/disk/data"
+  : >"$work/ready"
+  "$binary" serve --listen "$PRKDB_SERVER" --http none --data-dir "$work/disk/data" \
+    --segment-bytes 8MiB --checkpoint-bytes 16MiB >"$work/ready" 2>>"$work/log" &
+  node=$!
+  until_ready "the node did not start on an empty disk"
+  prkdb collection create big --no-index -q
+}
+produce() { head -c "$1" /dev/urandom | base64 -w 1000 | prkdb produce big -q 2>"$work/error"; }
 free() { df --output=avail -B1M "$work/disk" | tail -n 1; }
-for n in $(seq 300); do
-  if [ "$(free)" -gt 100 ] && prkdb put after dropped -q 2>"$work/error"; then break; fi
-  [ "$n" -lt 300 ] || fail "after a drop $(free) MiB are free, and a put says: $(cat "$work/error")"
-  sleep 0.1
-done
+# Drops the collection, and waits until $1 MiB are free and writes go on.
+drop_frees() {
+  prkdb collection drop big --confirm big -q
+  for n in $(seq 600); do
+    if [ "$(free)" -gt "$1" ] && prkdb put after dropped -q 2>"$work/error"; then break; fi
+    [ "$n" -lt 600 ] || fail "after a drop $(free) MiB are free, and a put says: $(cat "$work/error")"
+    sleep 0.1
+  done
+}
+start_empty
+if produce 300000000; then fail "the disk was never full"; fi
+drop_frees 100
 echo "the collection that filled the disk was dropped: $(free) MiB are free, writes go on"
+
+start_empty
+produce 75000000 || fail "produce: $(cat "$work/error")"
+# The file system and the node may each give back some space after the first attempt.
+for n in $(seq 100); do
+  cat /dev/zero >>"$work/disk/filler" 2>/dev/null || true
+  sync --file-system "$work/disk"
+  if [ "$n" -ge 3 ] && [ "$(free)" -le 1 ]; then break; fi
+  [ "$n" -lt 100 ] || fail "another program did not fill the disk: $(free) MiB are free"
+done
+drop_frees 48
+echo "another program filled the disk, a collection was dropped: $(free) MiB are free, writes go on"
 
 # A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
 # was acknowledged is gone. The node also syncs between two puts: where that fails, the next put finds no node, and

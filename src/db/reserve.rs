@@ -78,4 +78,16 @@ impl Reserve for GrownReserve {
     fn is_lacking(&self) -> bool {
         !self.is_there.load(Ordering::Acquire) && self.is_due()
     }
+
+    fn is_in_use(&self) -> bool {
+        self.ballast.get().is_some_and(Reserve::is_in_use)
+    }
+
+    fn lend(&self, needed_bytes: u64) -> io::Result<bool> {
+        self.ballast.get().map_or(Ok(false), |ballast| ballast.lend(needed_bytes))
+    }
+
+    fn end_loan(&self) {
+        self.directory.end_ballast_loan();
+    }
 }

@@ -7,10 +7,7 @@ use std::{
 };
 
 use super::Reserve;
-use crate::storage::{
-    dir::{BALLAST, DataDir, DirError},
-    disk::Disk,
-};
+use crate::storage::{dir::DataDir, disk::Disk};
 
 /// A file and some file descriptors that can be released when the disk is full.
 #[derive(Debug)]
@@ -47,23 +44,29 @@ impl Ballast {
 impl Reserve for Ballast {
     fn release(&self) -> io::Result<()> {
         self.spare().clear();
-        let removed = self.disk.remove(&self.directory.path().join(BALLAST));
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => self.disk.sync_dir(self.directory.path()),
-        }
+        self.directory.release_ballast(self.disk.as_ref()).map_err(io::Error::other)
     }
 
     fn restore(&self) -> io::Result<()> {
         if self.spare().is_empty() {
             self.open_spare()?;
         }
-        self.directory
-            .ensure_ballast(self.disk.as_ref())
-            .map_err(|error: DirError| io::Error::other(error))
+        self.directory.ensure_ballast(self.disk.as_ref()).map_err(io::Error::other)
     }
 
     fn is_lacking(&self) -> bool {
         self.directory.lacks_ballast()
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.directory.uses_ballast()
+    }
+
+    fn lend(&self, needed_bytes: u64) -> io::Result<bool> {
+        self.directory.lend_ballast(self.disk.as_ref(), needed_bytes).map_err(io::Error::other)
+    }
+
+    fn end_loan(&self) {
+        self.directory.end_ballast_loan();
     }
 }

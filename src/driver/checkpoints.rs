@@ -1,16 +1,20 @@
 //! The thread that takes a shard's checkpoints, when due and on request. It also runs work that
 //! must not overlap a checkpoint.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 use tracing::{debug, warn};
 
 use super::{
+    room,
     signal::{Wake, lock},
     threads::Shared,
 };
 use crate::storage::{CheckpointDone, CheckpointJob, Shard, StorageError};
+
+/// Interval of attempts at a checkpoint that frees space. On a full disk no write comes that would cause one.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a checkpoint was not taken.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -65,6 +69,11 @@ impl Checkpointer {
         self.0.checkpoint.wake();
     }
 
+    /// Runs work that frees space but needs `needed_bytes` first. On a full disk it borrows the reserve.
+    pub(super) fn with_room<T>(&self, needed_bytes: u64, work: impl FnOnce() -> T) -> T {
+        room::with_room(&self.0, needed_bytes, work)
+    }
+
     /// Requests a checkpoint of everything applied so far. The receiver gets no result if the
     /// thread ends first.
     pub(crate) fn ask(&self) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
@@ -101,7 +110,12 @@ impl Checkpointer {
 
 /// Takes checkpoints. Without one the next start reads more.
 pub(super) fn run(shared: &Shared) {
+    let mut failed_at = None;
     while shared.checkpoint.wait(None) != Wake::Stop {
+        let now = shared.clock.monotonic();
+        if failed_at.take_if(|at| now.saturating_sub(*at) >= RETRY_INTERVAL).is_some() {
+            shared.shard.retry_checkpoint();
+        }
         loop {
             let work = lock(&shared.orders).works.pop_front();
             let Some(work) = work else { break };
@@ -114,6 +128,9 @@ pub(super) fn run(shared: &Shared) {
             shared.shard.checkpoint_now()
         };
         let taken = job.map_or(Ok(()), |job| take(shared, job));
+        if taken.is_err() {
+            failed_at = Some(shared.clock.monotonic());
+        }
         for one in asked {
             answer(shared, one, &taken);
         }
@@ -155,7 +172,10 @@ fn answer(shared: &Shared, one: Asked, taken: &Result<(), NoCheckpoint>) {
 fn take(shared: &Shared, job: CheckpointJob) -> Result<(), NoCheckpoint> {
     let (index, started) = (job.applied().index, shared.clock.monotonic());
     debug!(shard = shared.number, index, "checkpoint");
-    let (finished, result) = job.run();
+    let (finished, result) = match job.bytes_to_free_space() {
+        Some(bytes) => room::with_room(shared, bytes, || job.run()),
+        None => job.run(),
+    };
     let took = shared.clock.monotonic().saturating_sub(started);
     shared.shard.checkpointed(finished, &result);
     match result {

@@ -119,7 +119,7 @@ impl CleanerParts {
         let mut pieces = Pieces { bytes: 0, since: started };
         let mut is_stopped = false;
         let garbage_bytes = job.garbage_bytes;
-        let written = job.run(&mut |bytes| {
+        let mut pace = |bytes| {
             pieces.bytes += bytes;
             if pieces.bytes < PIECE_BYTES || is_stopped {
                 return;
@@ -128,7 +128,8 @@ impl CleanerParts {
             is_stopped |= stop.recv_timeout(pause_after(took, garbage_bytes))
                 != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
             pieces = Pieces { bytes: 0, since: self.clock.monotonic() };
-        });
+        };
+        let written = self.checkpointer.with_room(job.needed_bytes, || job.run(&mut pace));
         let done = match written {
             Ok(done) => done,
             Err(failed) => {

@@ -23,7 +23,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// Runs until the driver stops.
 pub(super) fn run(shared: &Shared) {
     let mut retry = None;
-    let mut has_released = false;
+    let mut is_on_reserve = false;
     let mut rate = AppendRate::default();
     let mut room = Room::default();
     loop {
@@ -36,9 +36,15 @@ pub(super) fn run(shared: &Shared) {
             return;
         }
         rate.sample(shared.clock.monotonic(), shared.observer.written_bytes());
+        if !is_on_reserve && shared.reserve.is_in_use() {
+            is_on_reserve = true;
+            shared.shard.on_reserve(true);
+        }
+        // Another shard may have restored the reserve since the last round.
+        let mut has_released = false;
         while let Some(job) = shared.shard.next_prepare() {
             rate.sample(shared.clock.monotonic(), shared.observer.written_bytes());
-            let is_calm = rate.bytes_per_second < ZERO_BELOW_BYTES_PER_SECOND && !has_released;
+            let is_calm = rate.bytes_per_second < ZERO_BELOW_BYTES_PER_SECOND && !is_on_reserve;
             let mode = if is_calm { PrepareMode::Zero } else { PrepareMode::Allocate };
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
             let result = job.run_paced(mode, pace(shared, &mut rate));
@@ -53,12 +59,10 @@ pub(super) fn run(shared: &Shared) {
                 Ok(Prepared::DiskFull) => {
                     let reason = reason.unwrap_or_default();
                     debug!(shard = shared.number, reason, "cannot prepare a segment; will retry");
-                    if !has_released && shared.shard.has_unflushed() {
-                        has_released =
-                            room::release(shared.number, &shared.shard, &*shared.reserve);
-                        if has_released {
-                            continue;
-                        }
+                    if !has_released && shared.shard.has_unflushed() && room::release(shared) {
+                        (has_released, is_on_reserve) = (true, true);
+                        shared.shard.on_reserve(true);
+                        continue;
                     }
                     retry = Some(FULL_DISK_RETRY);
                     break;
@@ -71,14 +75,14 @@ pub(super) fn run(shared: &Shared) {
         }
         sidecars::write(shared.number, &shared.shard);
         shared.checkpoint.wake();
-        if !has_released && retry.is_none() && shared.reserve.is_lacking() {
+        if !is_on_reserve && retry.is_none() && shared.reserve.is_lacking() {
             // The shard started without a reserve, so a failure here does not stop writes.
             let _later = shared.reserve.restore();
         }
-        if has_released && retry.is_none() {
-            has_released = shared.reserve.restore().is_err();
-            shared.shard.on_reserve(has_released);
-            retry = has_released.then_some(FULL_DISK_RETRY);
+        if is_on_reserve && retry.is_none() {
+            is_on_reserve = shared.reserve.restore().is_err();
+            shared.shard.on_reserve(is_on_reserve);
+            retry = is_on_reserve.then_some(FULL_DISK_RETRY);
         }
         room.check(shared.number, &shared.shard);
     }

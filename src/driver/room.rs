@@ -2,7 +2,7 @@
 
 use tracing::{error, info, warn};
 
-use super::Reserve;
+use super::{sidecars, threads::Shared};
 use crate::storage::Shard;
 
 /// The state that was logged last.
@@ -27,17 +27,35 @@ impl Room {
     }
 }
 
-/// Releases the reserve for writes that were admitted before the disk filled up.
-pub(super) fn release(number: u32, shard: &Shard, reserve: &dyn Reserve) -> bool {
-    warn!(shard = number, "the disk is full: releasing the reserve for admitted writes");
-    match reserve.release() {
-        Ok(()) => {
-            shard.on_reserve(true);
-            true
-        }
-        Err(error) => {
-            error!(shard = number, %error, "cannot release the disk reserve");
-            false
-        }
+/// Releases the reserve for writes that were admitted before the disk filled up. Returns whether it did.
+pub(super) fn release(shared: &Shared) -> bool {
+    let shard = shared.number;
+    if !shared.reserve.is_in_use() {
+        warn!(shard, "the disk is full: releasing the reserve for admitted writes");
     }
+    let released = shared.reserve.release();
+    released.inspect_err(|error| error!(shard, %error, "cannot release the disk reserve")).is_ok()
+}
+
+/// Runs work that frees space but needs `needed_bytes` first. On a full disk it borrows the reserve.
+pub(super) fn with_room<T>(shared: &Shared, needed_bytes: u64, work: impl FnOnce() -> T) -> T {
+    let shard = shared.number;
+    let is_lent = shared.reserve.lend(needed_bytes).unwrap_or_else(|error| {
+        error!(shard, %error, "cannot release the disk reserve");
+        false
+    });
+    if !is_lent {
+        return work();
+    }
+    warn!(shard, "the disk is full: using the reserve to free space");
+    let done = work();
+    // A segment is not cleaned while its sidecar is missing.
+    shared.shard.retry_sidecars();
+    sidecars::write(shard, &shared.shard);
+    shared.reserve.end_loan();
+    if shared.reserve.restore().is_err() {
+        // The preparer refuses writes until it can restore the reserve.
+        shared.prepare.wake();
+    }
+    done
 }

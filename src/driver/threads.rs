@@ -68,6 +68,19 @@ pub(crate) trait Reserve: Send + Sync + fmt::Debug {
     fn is_lacking(&self) -> bool {
         false
     }
+    /// Returns whether any shard of the directory has released or borrowed it.
+    fn is_in_use(&self) -> bool {
+        false
+    }
+    /// Frees its space if `needed_bytes` are free only then, and returns whether it did.
+    ///
+    /// # Errors
+    /// Errors of the disk.
+    fn lend(&self, _needed_bytes: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+    /// Allows a reserve that was lent to be restored.
+    fn end_loan(&self) {}
 }
 
 /// State shared by both threads and every handle.

@@ -5,12 +5,13 @@
 //! |---|---|
 //! | `LOCK` | see `lock.rs` |
 //! | `IDENTITY` | see `identity.rs` |
-//! | `BALLAST` | zeros: room that is freed when the disk is full |
+//! | `BALLAST` | see `ballast.rs` |
 //! | `CLOCK` | see `clock.rs` |
 //!
 //! A foreign directory is left unchanged. A directory is ours if it has an `IDENTITY`, or contains
 //! only leftovers of an interrupted creation. Other files in our directory are ignored.
 
+mod ballast;
 mod clock;
 mod error;
 mod identity;
@@ -23,27 +24,22 @@ use std::{
     ffi::{OsStr, OsString},
     io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::Mutex,
 };
 
+use self::{ballast::Ballast, error::io_error, identity::IDENTITY_TEMP, lock::Lock};
 pub use self::{
+    ballast::{BALLAST, BALLAST_BYTES},
     clock::CLOCK,
     error::DirError,
     identity::{ClusterId, FORMAT, IDENTITY, Identity, Kind},
     lock::{Holder, LOCK},
     offline::{OfflineDir, Use},
 };
-use self::{error::io_error, identity::IDENTITY_TEMP, lock::Lock};
 use super::{
     clock::{Clock, Rng},
-    disk::{Access, Disk, Privacy},
+    disk::{Disk, Privacy},
 };
-
-/// The name of the file that reserves space for a full disk.
-pub const BALLAST: &str = "BALLAST";
-
-/// The reserved space: enough for the votes and control entries of many hours.
-pub const BALLAST_BYTES: u64 = 64 << 20;
 
 /// Names that a directory may contain and still count as empty.
 const HARMLESS: [&str; 3] = ["lost+found", LOCK, IDENTITY_TEMP];
@@ -80,8 +76,7 @@ pub struct DataDir {
     identity: Identity,
     age: Age,
     privacy: Privacy,
-    /// There was no room for the ballast at the start.
-    lacks_ballast: AtomicBool,
+    ballast: Mutex<Ballast>,
     /// Never read; dropped last.
     _lock: Lock,
 }
@@ -126,8 +121,8 @@ impl DataDir {
             identity.write(disk, path)?;
             (identity, Age::New)
         };
-        let lacks_ballast = AtomicBool::new(false);
-        Ok(Self { path: path.into(), identity, age, privacy, lacks_ballast, _lock: lock })
+        let ballast = Mutex::new(Ballast::Kept);
+        Ok(Self { path: path.into(), identity, age, privacy, ballast, _lock: lock })
     }
 
     /// Reads the identity of a directory, and changes nothing; `None` if it is empty.
@@ -200,67 +195,6 @@ impl DataDir {
     /// Returns whether other users had access to the directory until now, which deserves a warning.
     pub fn privacy(&self) -> Privacy {
         self.privacy
-    }
-
-    /// Creates the ballast at a start if it is missing, and records a failure to do so.
-    ///
-    /// # Errors
-    /// As [`DataDir::ensure_ballast`].
-    pub fn begin_ballast(&self, disk: &dyn Disk) -> Result<(), DirError> {
-        let done = self.ensure_ballast(disk);
-        self.lacks_ballast.store(done.is_err(), Ordering::Release);
-        done
-    }
-
-    /// Returns whether there was no room for the ballast at the start, and it is not there yet.
-    pub fn lacks_ballast(&self) -> bool {
-        self.lacks_ballast.load(Ordering::Acquire)
-    }
-
-    /// Makes sure that the ballast is there, with blocks, and durable.
-    ///
-    /// # Errors
-    /// `Io`; a full disk is recognised by [`is_disk_full`](super::disk::is_disk_full) on the source.
-    pub fn ensure_ballast(&self, disk: &dyn Disk) -> Result<(), DirError> {
-        let path = self.path.join(BALLAST);
-        let failed = |source| io_error("allocate", &path, source);
-        let file = match disk.create(&path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                disk.open(&path, Access::ReadWrite)
-            }
-            created => created,
-        }
-        .map_err(failed)?;
-        // Even if the file has its full length: its blocks may not be synced.
-        if let Err(source) = file.allocate(0, BALLAST_BYTES).and_then(|()| file.sync_all()) {
-            // A partial ballast is useless, and takes scarce space.
-            let _removed = disk.remove(&path);
-            return Err(failed(source));
-        }
-        sync_name(disk, &path)?;
-        self.lacks_ballast.store(false, Ordering::Release);
-        Ok(())
-    }
-
-    /// Removes the ballast if the disk has less free space than its size: opening a log may need some.
-    ///
-    /// # Errors
-    /// `Io`.
-    pub fn make_room(&self, disk: &dyn Disk) -> Result<(), DirError> {
-        let space = disk.space(&self.path);
-        let space = space.map_err(|source| io_error("ask for room on", &self.path, source))?;
-        if space.free >= BALLAST_BYTES {
-            return Ok(());
-        }
-        let path = self.path.join(BALLAST);
-        match disk.remove(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(source) => Err(io_error("remove", &path, source)),
-            Ok(()) => {
-                let synced = disk.sync_dir(&self.path);
-                synced.map_err(|source| io_error("sync", &self.path, source))
-            }
-        }
     }
 }
 

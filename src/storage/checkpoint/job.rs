@@ -77,6 +77,11 @@ impl CheckpointJob {
         self.capture.state.applied
     }
 
+    /// Returns how many free bytes it needs, if it frees space itself.
+    pub fn bytes_to_free_space(&self) -> Option<u64> {
+        self.capture.gives_back.then(|| self.capture.needed_bytes())
+    }
+
     pub(crate) fn chain(&self) -> Chain {
         self.capture.state.chain
     }
@@ -105,13 +110,17 @@ pub struct Finished {
 }
 
 impl Capture {
+    fn needed_bytes(&self) -> u64 {
+        let room = if self.gives_back { ROOM_BYTES_CLEANED } else { ROOM_BYTES };
+        self.bytes_likely.saturating_add(room)
+    }
+
     fn write(self) -> CheckpointResult {
         let dir = self.dir.clone();
         let path = dir.join(checkpoint_name(self.log_id, self.generation));
         let failed = |source| StorageError::io("write checkpoint", &path)(source);
         let space = self.disk.space(&dir).map_err(failed)?;
-        let room = if self.gives_back { ROOM_BYTES_CLEANED } else { ROOM_BYTES };
-        if space.free < self.bytes_likely.saturating_add(room) {
+        if space.free < self.needed_bytes() {
             return Ok(CheckpointDone::NoRoom);
         }
         let temporary = path.with_extension("checkpoint-new");

@@ -225,9 +225,33 @@ fn the_ballast_is_durable_and_says_when_the_disk_is_full() {
     disk.set_capacity(Some(2 * BALLAST_BYTES));
     dir.ensure_ballast(&disk).unwrap();
     let lost = disk.crash_image(Loss::All);
-    let file = lost.open(Path::new("/data/BALLAST"), Access::Read).unwrap();
+    let file = lost.open(Path::new("/data/BALLAST"), crate::disk::Access::Read).unwrap();
     assert_eq!(file.len().unwrap(), BALLAST_BYTES);
     assert!(lost.space(Path::new("/")).unwrap().free < BALLAST_BYTES);
+}
+
+#[test]
+fn the_ballast_is_lent_only_where_that_helps_and_comes_back_after_the_loan() {
+    let disk = SimDisk::new();
+    let dir = open_on(&disk, Path::new("/data"), &NODE_1).unwrap();
+    disk.set_capacity(Some(2 * BALLAST_BYTES));
+    let free = || disk.space(Path::new("/data")).unwrap().free;
+    assert!(!dir.lend_ballast(&disk, free() + 1).unwrap(), "there is none yet");
+    dir.ensure_ballast(&disk).unwrap();
+    let before = free();
+    assert!(!dir.lend_ballast(&disk, before).unwrap(), "the work fits without it");
+    assert!(!dir.lend_ballast(&disk, before + BALLAST_BYTES + 1).unwrap(), "it never fits");
+    assert!(!dir.uses_ballast());
+
+    assert!(dir.lend_ballast(&disk, before + BALLAST_BYTES).unwrap());
+    dir.release_ballast(&disk).unwrap();
+    dir.ensure_ballast(&disk).expect_err("another shard must not take the space back");
+    assert_eq!((free(), dir.uses_ballast()), (before + BALLAST_BYTES, true));
+
+    dir.end_ballast_loan();
+    assert!(dir.uses_ballast(), "until it is restored");
+    dir.ensure_ballast(&disk).unwrap();
+    assert_eq!((free(), dir.uses_ballast()), (before, false));
 }
 
 #[test]

@@ -263,7 +263,7 @@ impl Log {
     fn next_segment_bytes(&self) -> u64 {
         let first = self.options.segment_bytes_first;
         let wanted = self.preparation.wanted_bytes.next_multiple_of(SEGMENT_HEADER_BYTES as u64);
-        if self.preparation.is_full {
+        if self.preparation.is_full || self.preparation.is_on_reserve {
             // The remaining space, the reserve included, must serve votes and admitted writes.
             return first.max(wanted);
         }

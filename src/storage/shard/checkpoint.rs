@@ -189,6 +189,7 @@ impl Shard {
         if known.is_under_way || known.refuses().is_some() {
             return None;
         }
+        let gives_back = gives_back || !known.retired.is_empty();
         // Saving the state takes a while, in which nothing is applied.
         if !self.applied().0.is_some_and(|applied| self.log().is_synced(applied)) {
             return None;
@@ -196,7 +197,8 @@ impl Shard {
         let (state, next_offsets, bytes_likely, streams) = {
             let state = self.state();
             let saved = state.save()?;
-            let likely = state.index_bytes().max(known.bytes);
+            // After a drop the last checkpoint may be much larger than this one.
+            let likely = state.index_bytes().max(if gives_back { 0 } else { known.bytes });
             // Apply holds the state while it adds to the streams: both are of one entry.
             (saved, state.next_offsets(), likely, self.stream().save())
         };
@@ -222,7 +224,7 @@ impl Shard {
                 generation: known.next_generation(),
                 is_cleaned: known.is_cleaned,
                 retired: known.retired.len(),
-                gives_back: gives_back || !known.retired.is_empty(),
+                gives_back,
                 bytes_likely,
                 grown_bytes,
             },
@@ -247,6 +249,11 @@ impl Shard {
             self.remove_files(&gone);
             self.log().covered(finished.applied, finished.chain);
         }
+    }
+
+    /// Allows another attempt at a checkpoint that frees space, though nothing has changed in the log.
+    pub fn retry_checkpoint(&self) {
+        self.checkpoints().failed_at = None;
     }
 
     /// Returns where the last checkpoint was taken, and its size.

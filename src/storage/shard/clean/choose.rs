@@ -32,6 +32,13 @@ impl Candidate {
     }
 }
 
+/// Estimates the free space that cleaning a run needs: for its live records, with a margin.
+pub(super) fn needed_bytes(candidates: &[Candidate], run: &[u64]) -> u64 {
+    let chosen = candidates.iter().filter(|it| run.contains(&it.number));
+    let left: u64 = chosen.map(Candidate::left_bytes).sum();
+    left + left / 4 + (1 << 20)
+}
+
 /// Chooses the segment with the most garbage records, and its neighbours that are also worth cleaning or small. Their
 /// live records must fit into one segment, and their total size is limited, since a stop waits for the cleaning.
 pub(super) fn choose(candidates: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
