@@ -25,6 +25,8 @@ pub struct Route {
     pub table: Arc<PartitionTable>,
     /// Its named texts.
     pub properties: BTreeMap<String, String>,
+    /// The shard, if one has all its partitions.
+    only_shard: Option<u32>,
 }
 
 impl Route {
@@ -32,7 +34,11 @@ impl Route {
         let settings = &collection.settings;
         let table = PartitionTable::shared(settings.partitioner, settings.partitions);
         let properties = catalog.properties.get(&collection.id).cloned().unwrap_or_default();
-        Self { collection, table, properties }
+        let places = &collection.partitions;
+        let is_complete = u32::try_from(places.len()) == Ok(table.partitions());
+        let first = places.first().map(|place| place.shard).filter(|_| is_complete);
+        let only_shard = first.filter(|shard| places.iter().all(|place| place.shard == *shard));
+        Self { collection, table, properties, only_shard }
     }
 
     /// Returns whether producers choose the partition of a key. The table then only places new keys.
@@ -55,6 +61,14 @@ impl Route {
     /// A [`Failure`] if the catalogue has no such partition: it is being written.
     pub fn of(&self, key: &[u8]) -> Result<PartitionPlace, Failure> {
         self.place(self.table.partition(key))
+    }
+
+    /// Returns the shard that has a key.
+    ///
+    /// # Errors
+    /// As [`Route::of`].
+    pub fn shard_of(&self, key: &[u8]) -> Result<u32, Failure> {
+        self.only_shard.map_or_else(|| self.of(key).map(|place| place.shard), Ok)
     }
 
     /// Returns the partition with a number.

@@ -7,7 +7,7 @@
 
 mod reads;
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, exchange_reply, exchange_request};
@@ -96,12 +96,15 @@ struct Reader {
 
 impl Reader {
     async fn run(self, mut requests: Streaming<v1::ExchangeRequest>, stop: CancellationToken) {
+        let replies = self.replies.clone();
+        // Outside the loop, so that they do not register a waiter for each request.
+        let (mut closed, mut stopped) = (pin!(replies.closed()), pin!(stop.cancelled()));
         loop {
             let Ok(place) = Arc::clone(&self.places).acquire_owned().await else { return };
             let request = tokio::select! {
                 request = requests.message() => request,
-                () = self.replies.closed() => return,
-                () = stop.cancelled() => {
+                () = &mut closed => return,
+                () = &mut stopped => {
                     drop(place);
                     return self.end().await;
                 }
@@ -131,23 +134,33 @@ impl Reader {
             place: Some(place),
             share: share(&self.bytes, size).await,
         };
-        let timeout = u64::from(request.timeout_ms);
-        let timeout = (timeout > 0).then(|| Duration::from_millis(timeout));
-        let deadline = deadline_after(timeout);
-        let context = &self.context;
-        if let Some(operation) = &request.operation {
-            context.wait_for_collection(collection_of(operation)).await;
-        }
-        let routed = match request.operation {
-            Some(exchange_request::Operation::Put(put)) => kv::route_put(context, put),
-            Some(exchange_request::Operation::Delete(delete)) => kv::route_delete(context, &delete),
+        let change = match request.operation {
+            Some(exchange_request::Operation::Put(put)) => Change::Put(put),
+            Some(exchange_request::Operation::Delete(delete)) => Change::Delete(delete),
             Some(exchange_request::Operation::Get(get)) => {
                 return self.reads.serve(Read::One(get), responder).await;
             }
             Some(exchange_request::Operation::MultiGet(get)) => {
                 return self.reads.serve(Read::Many(get), responder).await;
             }
-            None => Err(Failure::new(ErrorCode::InvalidArgument, "the request has no operation")),
+            None => {
+                let message = "the request has no operation";
+                return responder.send(Err(Failure::new(ErrorCode::InvalidArgument, message)));
+            }
+        };
+        let timeout = u64::from(request.timeout_ms);
+        let timeout = (timeout > 0).then(|| Duration::from_millis(timeout));
+        let deadline = deadline_after(timeout);
+        let context = &self.context;
+        let routed = match change {
+            Change::Put(put) => {
+                context.wait_for_collection(&put.collection).await;
+                kv::route_put(context, put)
+            }
+            Change::Delete(delete) => {
+                context.wait_for_collection(&delete.collection).await;
+                kv::route_delete(context, &delete)
+            }
         };
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
@@ -179,13 +192,10 @@ impl Reader {
     }
 }
 
-fn collection_of(operation: &exchange_request::Operation) -> &str {
-    match operation {
-        exchange_request::Operation::Put(put) => &put.collection,
-        exchange_request::Operation::Get(get) => &get.collection,
-        exchange_request::Operation::Delete(delete) => &delete.collection,
-        exchange_request::Operation::MultiGet(get) => &get.collection,
-    }
+/// A request that changes a key.
+enum Change {
+    Put(v1::PutRequest),
+    Delete(v1::DeleteRequest),
 }
 
 fn method_of(operation: Option<&exchange_request::Operation>) -> Method {

@@ -1,6 +1,6 @@
 //! The service `Kv`: single calls, and the entry points of its streams.
 
-use std::{collections::BTreeSet, pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc};
 
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
@@ -119,9 +119,18 @@ pub(super) async fn wait_to_read(
     if consistency == v1::Consistency::Stale {
         return Ok(());
     }
-    let shards =
-        keys.map(|key| Ok(route.of(key)?.shard)).collect::<Result<BTreeSet<u32>, Failure>>()?;
+    let mut shards = keys.map(|key| route.shard_of(key));
+    let Some(first) = shards.next().transpose()? else { return Ok(()) };
+    // Most reads have one key: they allocate nothing here.
+    let mut others = Vec::new();
     for shard in shards {
+        let shard = shard?;
+        if shard != first && !others.contains(&shard) {
+            others.push(shard);
+        }
+    }
+    context.node.shard(first)?.read_barrier().await?;
+    for shard in others {
         context.node.shard(shard)?.read_barrier().await?;
     }
     Ok(())
@@ -130,8 +139,7 @@ pub(super) async fn wait_to_read(
 /// Reads one key from this replica.
 pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::GetReply, Failure> {
     check_key(key, context.node.config().max_key)?;
-    let place = route.of(key)?;
-    let handle = context.node.shard(place.shard)?;
+    let handle = context.node.shard(route.shard_of(key)?)?;
     let revision = handle.shard.revision();
     let found =
         handle.shard.get(route.collection.id, key).map_err(|error| Failure::from(&error))?;

@@ -35,8 +35,7 @@ pub(crate) struct Replica {
 impl Group {
     /// Returns the replicas.
     pub(crate) fn replicas(&self) -> Vec<Replica> {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         let set = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = set.voter_ids().collect();
         let matched = |id: &u64| Some(metrics.replication.as_ref()?.get(id)?.as_ref()?.index());
@@ -67,18 +66,17 @@ impl Group {
 
     /// Returns whether this replica is the only voter, and none is about to become one.
     pub(crate) fn is_alone(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         let configs = metrics.membership_config.membership().get_joint_config();
-        let is_own = |voters: &BTreeSet<u64>| voters.iter().eq([&self.options.own.id]);
+        let is_own =
+            |voters: &BTreeSet<u64>| voters.len() == 1 && voters.contains(&self.options.own.id);
         !configs.is_empty() && configs.iter().all(is_own)
     }
 
     /// Returns whether a change of the voters was begun and not finished: a majority of the old and one of the new ones
     /// are needed for as long.
     pub(crate) fn is_half_changed(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         metrics.membership_config.membership().get_joint_config().len() > 1
     }
 
@@ -93,8 +91,7 @@ impl Group {
 
     /// Returns whether replicas have come or gone since the shard began.
     pub(crate) fn has_changed(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         metrics.membership_config.log_id().is_some_and(|id| id.index > 0)
     }
 
@@ -110,8 +107,7 @@ impl Group {
 
     /// Returns whether this replica votes, and did not just begin or cease to.
     pub(crate) fn has_vote(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         let configs = metrics.membership_config.membership().get_joint_config();
         !configs.is_empty() && configs.iter().all(|voters| voters.contains(&self.options.own.id))
     }

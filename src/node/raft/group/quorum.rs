@@ -17,8 +17,7 @@ impl Group {
     /// Returns whether this replica leads, and a majority has not answered it so long that others
     /// may elect another leader.
     pub(crate) fn lacks_quorum(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&metrics);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         let acked = metrics.last_quorum_acked;
         let is_leader = metrics.state == ServerState::Leader;
         // Drop this guard before taking another: a writer waiting between the two would deadlock.

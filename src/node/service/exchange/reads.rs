@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use prkdb_proto::v1::{self, exchange_reply};
+use prkdb_types::ErrorCode;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::{Responder, share};
@@ -69,7 +70,14 @@ impl Reads {
             Read::One(get) => (&get.collection, get.consistency),
             Read::Many(get) => (&get.collection, get.consistency),
         };
-        let route = kv::read_route(context, collection)?;
+        let route = match kv::read_route(context, collection) {
+            Err(failure) if failure.code == ErrorCode::CollectionNotFound => {
+                // Boxed, or every read would be as large.
+                Box::pin(context.wait_for_collection(collection)).await;
+                kv::read_route(context, collection)
+            }
+            route => route,
+        }?;
         let consistency = kv::consistency(consistency)?;
         match read {
             Read::One(get) => {
