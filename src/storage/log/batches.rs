@@ -63,7 +63,7 @@ impl Segment {
         Ok(visit(&records.get_at(start).map_err(wrong)?))
     }
 
-    /// For a large batch that is uncompressed and verified, returns its header, the file position of the record at
+    /// For a batch that is uncompressed and verified, returns its header, the file position of the record at
     /// `start`, and the bytes of the batch from there on. Returns `None` for any other batch.
     fn plain(
         &self,
@@ -78,8 +78,7 @@ impl Segment {
         };
         // The length field of a batch counts the bytes after it.
         let batch_len = usize::try_from(header.length).unwrap_or_default().saturating_add(12);
-        let is_plain = matches!(header.compression(), Ok(Compression::None));
-        if !is_plain || batch_len <= FIRST_READ_BYTES {
+        if !matches!(header.compression(), Ok(Compression::None)) {
             return Ok(None);
         }
         let at = HEADER_LEN.saturating_add(usize::try_from(start).unwrap_or(usize::MAX));
