@@ -172,12 +172,16 @@ def check(node, known, writers, events, acked_events):
     for key, value in found.items():
         if value not in (known.get(key), doubts.get(key)):
             fail(f"{key} is {value!r}, which nobody put")
-    values = node.must("consume", "events", "--exit-at-end", "-o", "ndjson").splitlines()
-    numbers = [int(json.loads(line)["value"].split()[1]) for line in values]
-    if any(after != before + 1 for before, after in zip(numbers, numbers[1:])):
+    # The retention runs meanwhile, and may remove events that the consumer has not reached yet.
+    lines = node.must("consume", "events", "--exit-at-end", "--skip-trimmed", "-o", "ndjson").splitlines()
+    rows = [json.loads(line) for line in lines]
+    numbers = [int(row["value"].split()[1]) for row in rows]
+    if numbers != [row["offset"] for row in rows] or numbers != sorted(set(numbers)):
         fail("events are missing in the middle, stand twice or out of order")
-    # The first ones may have gone, by the retention.
-    end = numbers[-1] + 1 if numbers else 0
+    (partition,) = json.loads(node.must("collection", "describe", "events", "-o", "json"))["partitions"]
+    start, end = partition["log_start"], numbers[-1] + 1 if numbers else 0
+    if [number for number in numbers if number >= start] != list(range(start, end)):
+        fail(f"events between {start} and {end} are missing, and the retention has not removed them")
     if end < acked_events:
         fail(f"{acked_events} events were acknowledged, {end} are there")
     return found, end
