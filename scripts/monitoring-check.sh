@@ -10,7 +10,7 @@ tools=$(mktemp -d)
 trap 'rm -rf "$tools"' EXIT
 compose=(docker compose)
 if ! docker compose version > /dev/null 2>&1; then
-  micromamba create --quiet --yes --prefix "$tools/env" --channel conda-forge docker-compose
+  micromamba create --quiet --yes --prefix "$tools/env" --channel conda-forge docker-compose=5.5
   compose=("$(find "$tools/env" -name docker-compose -executable -not -type d -print -quit)")
 fi
 "${compose[@]}" -f docker/docker-compose.yml --profile node config > "$tools/compose.yml"
