@@ -19,9 +19,13 @@ use super::port::FoundAt;
 const KEY_WORDS: usize = 3;
 const KEY_BYTES_MAX: usize = KEY_WORDS * 8;
 
-/// Capacities of the tables, as powers of two. The next table is used when many hints of the current one were evicted.
+/// Capacities of the tables, as powers of two. The next table is used when the current one is crowded.
 /// All tables together take 22 MiB.
 const SIZES: [u32; 5] = [10, 12, 14, 16, 18];
+
+/// Neighbouring slots that a value may use. With only one, a fifth of the values would evict each other in a table that
+/// is a quarter full.
+const SLOTS_PER_VALUE: usize = 4;
 
 /// The length of the key replaces the low byte of a hash; 0 means no key.
 const LEN_MASK: u64 = 0xff;
@@ -32,8 +36,8 @@ pub(super) struct Hints {
     tables: [OnceLock<Box<[Hint]>>; SIZES.len()],
     /// The table in use.
     current: AtomicUsize,
-    /// Hints of that table that were replaced.
-    replaced: AtomicUsize,
+    /// New hints of that table whose first slot was taken.
+    collisions: AtomicUsize,
 }
 
 /// One line of a processor's cache.
@@ -62,11 +66,8 @@ impl AsRef<[u8]> for HintedKey {
 impl Hints {
     /// Returns the key of the record that had a value when it was found last.
     pub(super) fn get(&self, value: &[u8]) -> Option<HintedKey> {
-        let (hint, hash) = self.hint(value)?;
-        let known = hint.hash_and_len.load(Relaxed);
-        if (known ^ hash) & !LEN_MASK != 0 || known & LEN_MASK == 0 {
-            return None;
-        }
+        let (slots, hash) = self.slots(value)?;
+        let (hint, known) = own_or_empty(slots, hash).filter(|(_, known)| *known != 0)?;
         let mut bytes = [0; KEY_BYTES_MAX];
         for (to, word) in bytes.as_chunks_mut().0.iter_mut().zip(&hint.key) {
             *to = word.load(Relaxed).to_le_bytes();
@@ -82,9 +83,12 @@ impl Hints {
         }
         let current = self.current.load(Relaxed);
         if let (Some(table), Some(size)) = (self.tables.get(current), SIZES.get(current)) {
-            table.get_or_init(|| (0..1_u64 << size).map(|_| Hint::default()).collect());
+            let len = (1 << size) + SLOTS_PER_VALUE - 1;
+            table.get_or_init(|| (0..len).map(|_| Hint::default()).collect());
         }
-        let Some((hint, hash)) = self.hint(value) else { return };
+        let Some((slots @ [first, ..], hash)) = self.slots(value) else { return };
+        let hint = own_or_empty(slots, hash).map_or(first, |(hint, _)| hint);
+        let is_first_taken = first.hash_and_len.load(Relaxed) != 0;
         let mut bytes = [0; KEY_BYTES_MAX];
         for (to, byte) in bytes.iter_mut().zip(key) {
             *to = *byte;
@@ -96,28 +100,39 @@ impl Hints {
             word.store(found, Relaxed);
         }
         let before = hint.hash_and_len.swap(hash & !LEN_MASK | key.len() as u64, Relaxed);
-        if before != 0 && (before ^ hash) & !LEN_MASK != 0 {
-            self.note_replaced(current);
+        if is_first_taken && !has_hash(before, hash) {
+            self.note_collision(current);
         }
     }
 
-    /// Continues with a larger table when a quarter of the current one was replaced.
-    fn note_replaced(&self, current: usize) {
+    /// Continues with a larger table after as many collisions as a quarter of the current one has slots.
+    fn note_collision(&self, current: usize) {
         let Some(size) = SIZES.get(current).filter(|_| current + 1 < SIZES.len()) else { return };
-        if self.replaced.fetch_add(1, Relaxed) >= 1 << (size - 2)
+        if self.collisions.fetch_add(1, Relaxed) >= 1 << (size - 2)
             && self.current.compare_exchange(current, current + 1, Relaxed, Relaxed).is_ok()
         {
-            self.replaced.store(0, Relaxed);
+            self.collisions.store(0, Relaxed);
         }
     }
 
-    /// Returns the place that a value has in the current table, if there is one, and its hash.
-    fn hint(&self, value: &[u8]) -> Option<(&Hint, u64)> {
+    /// Returns the slots of a value in the current table, if that exists, and the value's hash.
+    fn slots(&self, value: &[u8]) -> Option<(&[Hint; SLOTS_PER_VALUE], u64)> {
         let current = self.current.load(Relaxed);
         let (table, hash) = (self.tables.get(current)?.get()?, hash(value));
         let at = usize::try_from(hash >> (64 - SIZES.get(current)?)).ok()?;
-        table.get(at).map(|hint| (hint, hash))
+        Some((table.get(at..)?.first_chunk()?, hash))
     }
+}
+
+/// Returns the first slot that has a hash or is empty, with its first word. No slot is ever emptied, so the hash cannot
+/// follow an empty one.
+fn own_or_empty(slots: &[Hint], hash: u64) -> Option<(&Hint, u64)> {
+    let mut slots = slots.iter().map(|hint| (hint, hint.hash_and_len.load(Relaxed)));
+    slots.find(|(_, known)| *known == 0 || has_hash(*known, hash))
+}
+
+fn has_hash(hash_and_len: u64, hash: u64) -> bool {
+    (hash_and_len ^ hash) & !LEN_MASK == 0
 }
 
 /// Mixes the first word with the others. A second call undoes the first.
@@ -176,7 +191,26 @@ mod tests {
         }
         assert!(hints.current.load(Relaxed) >= 3);
         let known = known(&hints, 0..20_000);
-        assert!(known > 15_000, "{known} of 20,000");
+        assert!(known > 19_500, "{known} of 20,000");
+    }
+
+    #[test]
+    fn values_with_the_same_first_slot_evict_each_other_only_when_all_slots_are_taken() {
+        let last_slot = (1 << SIZES[0]) - 1;
+        let is_last = |value: &[u8; 4]| hash(value) >> (64 - SIZES[0]) == last_slot;
+        let values = (0_u32..).map(u32::to_be_bytes).filter(is_last);
+        let values: Vec<_> = values.take(SLOTS_PER_VALUE + 1).collect();
+        let hints = Hints::default();
+        let is_known = |value: &[u8; 4]| hints.get(value).is_some_and(|key| key.as_ref() == value);
+        for value in &values[..SLOTS_PER_VALUE] {
+            hints.set(value, b"earlier", [0; 4]);
+            hints.set(value, value, [0; 4]);
+        }
+        assert!(values[..SLOTS_PER_VALUE].iter().all(is_known));
+        let next = &values[SLOTS_PER_VALUE];
+        assert!(hints.get(next).is_none());
+        hints.set(next, next, [0; 4]);
+        assert!(hints.get(&values[0]).is_none() && values[1..].iter().all(is_known));
     }
 
     #[test]

@@ -99,8 +99,8 @@ impl Store {
                 }
                 return Ok(Some(Some(record)));
             }
-            let mut found = None;
-            let is_there = self.0.read_by_entry(T::DESCRIPTOR.name, entry, &mut |stored| {
+            let (name, mut found, mut found_at) = (T::DESCRIPTOR.name, None, [0; 4]);
+            let is_there = self.0.read_by_entry(name, entry, &mut found_at, &mut |stored| {
                 found = Some(schema.record(&[], stored)?);
                 Ok(())
             })?;
@@ -112,7 +112,7 @@ impl Store {
                 return Ok(None);
             }
             if let Some(hints) = hints {
-                hints.set(entry, &record.id().record_key(), [0; 4]);
+                hints.set(entry, &record.id().record_key(), found_at);
             }
             Ok(Some(Some(record)))
         })

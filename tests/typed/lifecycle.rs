@@ -32,6 +32,9 @@ fn records_expire_with_their_unique_values(store: &Store, clock: &ManualClock, s
     store.update::<Session, _>(&2, |session| session.user = 2).wait().unwrap();
     store.put(&session(3, "c")).wait().unwrap();
     assert_eq!(store.ttl::<Session>(&3).wait().unwrap(), None);
+    // The hint that this lookup leaves must not outlive the record.
+    let found: Option<Session> = store.query_unique_by("token", "a").wait().unwrap();
+    assert_eq!(found, Some(session(1, "a")));
     clock.advance(2 * MINUTE);
     settle();
     assert_eq!(store.get::<Session>(&1).wait().unwrap(), None);
@@ -147,7 +150,7 @@ fn a_record_that_is_found_again_and_again_is_the_newest() {
     let found =
         |token: &str| -> Option<Session> { db.query_unique_by("token", token).wait().unwrap() };
     for user in 2..20 {
-        // From the third time on it is known where the record is.
+        // After the first lookup, a hint has the record's position.
         for _ in 0..4 {
             assert_eq!(found("a").map(|session| session.user), Some(user - 1));
         }
