@@ -9,6 +9,7 @@
 //! before it has been checked against the bytes that are there.
 
 mod error;
+mod simple;
 mod varint;
 
 mod header;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::{
     BatchError, BatchHeader,
     error::RecordProblem,
+    simple,
     varint::{Cursor, put_varint, put_varlong, varint_len},
 };
 
@@ -106,8 +107,12 @@ impl Records {
     /// Returns the error that [`Records::iter`] would end with, in less time.
     pub(super) fn check(&self) -> Result<(), BatchError> {
         let mut walk = Walk::default();
-        while walk.step(self)?.is_some() {}
-        Ok(())
+        loop {
+            walk.skip_simple(self);
+            if walk.step(self)?.is_none() {
+                return Ok(());
+            }
+        }
     }
 
     /// Returns the record at this place, from 0; `None` at or after the end.
@@ -244,6 +249,19 @@ impl Walk {
         let step = self.step(records).transpose();
         self.is_done = !matches!(step, Some(Ok(_)));
         step
+    }
+
+    /// Moves past the valid records that [`simple::skip`] accepts.
+    fn skip_simple(&mut self, records: &Records) {
+        let mut rest = records.payload.get(self.position..).unwrap_or_default();
+        while self.index < records.count
+            && let Some((offset_delta, after)) = simple::skip(rest)
+            && (self.offset_delta_min..=records.base.last_offset_delta).contains(&offset_delta)
+        {
+            (rest, self.offset_delta_min) = (after, offset_delta + 1);
+            self.index += 1;
+        }
+        self.position = records.payload.len() - rest.len();
     }
 
     #[expect(clippy::inline_always, reason = "`Records::check` then builds no views")]
