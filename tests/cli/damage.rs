@@ -128,7 +128,7 @@ fn a_newest_segment_that_was_cut_is_refused() {
         .max()
         .unwrap();
     let whole = fs::read(&newest).unwrap();
-    // tests/crash cuts such files at many more lengths.
+    // src/storage/tests/crash cuts such files at many more lengths.
     for cut in 1..=200 {
         let len = end * cut / 200;
         fs::write(&newest, &whole[..len]).unwrap();

@@ -3,14 +3,14 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "as in the crash tests")]
 #![allow(missing_docs, unreachable_pub, reason = "as in the crash tests")]
 
-#[path = "../../crash/load.rs"]
+#[path = "../../../src/storage/tests/crash/load.rs"]
 pub mod load;
-#[path = "../../crash/model.rs"]
+#[path = "../../../src/storage/tests/crash/model.rs"]
 pub mod model;
-#[path = "../../crash/rig.rs"]
+#[path = "../../../src/storage/tests/crash/rig.rs"]
 pub mod rig;
 #[expect(unused_imports, reason = "the crash tests begin loads in more ways")]
-#[path = "../../crash/shard.rs"]
+#[path = "../../../src/storage/tests/crash/shard.rs"]
 pub mod shard;
-#[path = "../../crash/state.rs"]
+#[path = "../../../src/storage/tests/crash/state.rs"]
 pub mod state;
