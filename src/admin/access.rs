@@ -1,10 +1,10 @@
 //! The gRPC service for users and tokens.
 
+use prkdb_node::{context::Admission, metrics::Method};
 use prkdb_proto::v1::{self, access_server::Access};
 use tonic::{Request, Response, Status};
 
 use super::users;
-use crate::node::{metrics::Method, service::Admission};
 
 /// The service `Access`.
 #[derive(Clone, Debug)]

@@ -2,17 +2,14 @@
 
 use std::sync::Arc;
 
-use prkdb_types::{Cleanup, CollectionChanges, CollectionName, ErrorCode};
-
-use crate::{
-    node::{
-        Node,
-        collections::{put_row, resized_row, update_shards},
-        definitions::{Definition, define},
-        outcome::Failure,
-    },
-    storage::kv::catalog::CollectionEntry,
+use prkdb_node::{
+    Node,
+    collections::{put_row, resized_row, update_shards},
+    definitions::{Definition, define},
+    outcome::Failure,
 };
+use prkdb_storage::kv::catalog::CollectionEntry;
+use prkdb_types::{Cleanup, CollectionChanges, CollectionName, ErrorCode};
 
 /// Changes a collection, with another cleanup if one is named; returns its row and whether that changed it.
 pub(super) async fn alter(

@@ -3,16 +3,14 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use futures_util::stream;
+use prkdb_node::{Node, outcome::Failure, service::to_status};
 use prkdb_proto::v1::{self, backup_reply::Message};
+use prkdb_storage::{CopyPart, ShardCopy, SnapshotVersion};
 use prkdb_types::ErrorCode;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{VERSION, snapshots};
-use crate::{
-    node::{Node, outcome::Failure, service::to_status},
-    storage::{CopyPart, ShardCopy, SnapshotVersion},
-};
 
 /// Bytes of a file in one message.
 const CHUNK_BYTES: usize = 1 << 20;

@@ -1,15 +1,14 @@
 //! The service `Members`: the nodes of the cluster, and its leaders.
 
-use prkdb_proto::v1::{self, members_server::Members};
-use tonic::{Request, Response, Status};
-
-use crate::node::{
+use prkdb_node::{
     LeaderMove, Node, Removal, Voters,
+    context::{Admission, Context},
     metrics::Method,
     outcome::Failure,
     security::{Action, Resource},
-    service::{Admission, Context},
 };
+use prkdb_proto::v1::{self, members_server::Members};
+use tonic::{Request, Response, Status};
 
 /// The service `Members`.
 #[derive(Clone, Debug)]

@@ -1,9 +1,8 @@
 //! Adds and removes standbys: nodes that follow every shard without a vote.
 
+use prkdb_node::{Node, Removal, outcome::Failure};
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
-
-use crate::node::{Node, Removal, outcome::Failure};
 
 /// Adds a standby.
 pub(super) async fn start(

@@ -1,12 +1,12 @@
 //! Parses the settings of a collection.
 
+use prkdb_node::outcome::Failure;
 use prkdb_proto::v1;
 use prkdb_types::{
     Cleanup, CollectionSettings, Durability, KeyIndex, Partitioner, Placement, Retention,
 };
 
 use super::collections::invalid;
-use crate::node::outcome::Failure;
 
 fn unknown(field: &str, number: i32) -> Failure {
     invalid(format!("{field} {number} is not known"))

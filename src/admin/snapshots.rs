@@ -1,13 +1,10 @@
 //! Snapshots: the files of each shard, as of the entry of its last checkpoint.
 
-use prkdb_proto::v1;
+use prkdb_node::{Node, outcome::Failure};
+use prkdb_proto::{membership::Members, v1};
+use prkdb_storage::{ShardCopy, SnapshotVersion};
 use prkdb_types::ErrorCode;
 use sha2::{Digest as _, Sha256};
-
-use crate::{
-    node::{Members, Node, outcome::Failure},
-    storage::{ShardCopy, SnapshotVersion},
-};
 
 /// Takes a checkpoint of every shard and returns them as files.
 ///

@@ -1,18 +1,18 @@
 //! `Collections.Truncate`: removes the oldest records of partitions.
 
-use prkdb_proto::v1::{
-    self, truncate_collection_reply as reply, truncate_collection_request::Before,
-};
-use prkdb_types::command::PartitionPlace;
-
-use super::collections::invalid;
-use crate::node::{
+use prkdb_node::{
     Node,
     outcome::{Failure, Outcome},
     read::{Position, resolve},
     router::Route,
     trim,
 };
+use prkdb_proto::v1::{
+    self, truncate_collection_reply as reply, truncate_collection_request::Before,
+};
+use prkdb_types::command::PartitionPlace;
+
+use super::collections::invalid;
 
 /// Serves one request.
 pub(super) async fn serve(

@@ -1,18 +1,20 @@
 //! Creates, changes and lists users and their tokens.
 
-use prkdb_proto::v1;
-use prkdb_tls::{Fingerprint, Token};
-use prkdb_types::ErrorCode;
-
-use super::collections::invalid;
-use crate::node::{
+use prkdb_node::{
+    context::Context,
     outcome::Failure,
     security::{
-        Action, Principal, Proof, Resource, Role, TokenRow, UserRow, Users, no_credentials, random,
-        user_name,
+        Action, Principal, Proof, Resource, TokenRow, UserRow, Users, no_credentials, random,
     },
-    service::Context,
 };
+use prkdb_proto::v1;
+use prkdb_tls::{Fingerprint, Token};
+use prkdb_types::{
+    ErrorCode,
+    role::{Role, user_name},
+};
+
+use super::collections::invalid;
 
 const ROLES_MAX: usize = 256;
 const TOKENS_MAX: usize = 256;

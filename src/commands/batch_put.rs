@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use prkdb_client::{Client, Ttl};
+use prkdb_documents::{failure::Result, values};
 use prkdb_types::Compression;
 
-use crate::commands::{
+use crate::support::{
     collection_arg::CollectionArg,
-    failure::Result,
     load::{
         self, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
-        args::BATCH_RECORDS_MAX, column, read::ColumnName, read::Shape,
+        args::BATCH_RECORDS_MAX,
+        column,
+        read::{ColumnName, Shape},
     },
     session::Session,
-    values,
 };
 
 const EXAMPLES: &str = "\

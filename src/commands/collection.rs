@@ -5,21 +5,23 @@ mod truncate;
 
 use clap::ArgGroup;
 use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl, latest::wire};
+use prkdb_documents::{
+    collections::{
+        self, COLUMNS_SHOWN, LISTING, PARTITIONS, RetentionArg, add_collection, name,
+        partition_row, retention, row, ttl,
+    },
+    failure::{Failure, Result},
+};
 use prkdb_types::{ErrorCode, SettingsError};
 
 pub use self::settings::PartitionerArg;
 use self::settings::{
     CleanupArg, DurabilityArg, check_retention, retention_or_none, settings, ttl_or_none,
 };
-use crate::commands::{
+use crate::support::{
     complete,
-    failure::{Failure, Result},
     output::{Cell, Format, Object, TimeStyle, UnitStyle},
     session::{self, Session},
-};
-use crate::documents::collections::{
-    self, COLUMNS_SHOWN, LISTING, PARTITIONS, RetentionArg, add_collection, name, partition_row,
-    retention, row, ttl,
 };
 
 const EXAMPLES: &str = "\

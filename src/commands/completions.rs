@@ -1,13 +1,10 @@
 //! `prkdb completions`: a script for a shell.
 
 use clap_complete::env::Shells;
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
-use crate::commands::{
-    failure::{Failure, Result},
-    session::Session,
-    tree::cli,
-};
+use crate::{support::session::Session, tree::cli};
 
 const EXAMPLES: &str = "\
 Examples:

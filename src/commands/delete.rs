@@ -3,18 +3,20 @@
 use std::ffi::OsString;
 
 use prkdb_client::{Client, ClientError, Delete, Scan};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    keys,
+};
 use prkdb_types::ErrorCode;
 
-use crate::commands::{
+use crate::support::{
     collection_arg::CollectionArg,
-    failure::{Failure, Result},
     input::{self, Encoding},
     load,
     output::{Cell, Column, Kind, Listing, Object, escape_bytes},
     runtime::block_on_beside,
     session::{self, Session},
 };
-use crate::documents::keys;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -7,16 +7,18 @@ mod events;
 use std::time::Duration;
 
 use prkdb_client::{Client, Get, Put, Scan, wire};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
-use crate::commands::{
+use crate::{
     batch_put,
-    child_node::Node,
-    failure::{Failure, Result},
-    output::{Object, escape_bytes, readable_size},
-    runtime::block_on,
-    session::{self, Session},
+    support::{
+        child_node::Node,
+        output::{Object, escape_bytes, readable_size},
+        runtime::block_on,
+        session::{self, Session},
+    },
 };
 
 const EXAMPLES: &str = "\

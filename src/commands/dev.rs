@@ -9,14 +9,10 @@ use std::{
     time::Duration,
 };
 
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
-use crate::commands::{
-    failure::{Failure, Result},
-    output::Object,
-    runtime::block_on,
-    session::Session,
-};
+use crate::support::{output::Object, runtime::block_on, session::Session};
 
 const EXAMPLES: &str = "\
 Examples:

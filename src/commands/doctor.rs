@@ -12,23 +12,25 @@ use std::{
 };
 
 use prkdb_client::wire;
+use prkdb_documents::{
+    exit,
+    failure::{Failure, Result, Stop, reason},
+};
+use prkdb_storage::{
+    clock::{Clock as _, SystemClock},
+    dir::{self, BALLAST_BYTES, DataDir, OfflineDir, Use},
+    disk::{Disk as _, ReadOnlyDisk, RealDisk},
+};
 use prkdb_types::ErrorCode;
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use crate::{
-    commands::{
-        exit,
-        failure::{Failure, Result, Stop, reason},
+    serve::{self, Server},
+    status,
+    support::{
         output::{Cell, Column, Kind, Listing, readable_size},
         runtime::runtime,
-        serve,
         session::{self, Session},
-        status,
-    },
-    storage::{
-        clock::{Clock as _, SystemClock},
-        dir::{self, BALLAST_BYTES, DataDir, OfflineDir, Use},
-        disk::{Disk as _, ReadOnlyDisk, RealDisk},
     },
 };
 
@@ -134,12 +136,12 @@ impl Check {
 ///
 /// # Errors
 /// 11 if a check warns, 10 if one fails, 12 if stored data is damaged.
-pub fn run(session: &mut Session, args: &Args) -> Result {
+pub fn run(session: &mut Session, args: &Args, server: &Server) -> Result {
     session.output.begin(CHECKS)?;
-    let mut checks = vec![config(), files(), maps(), huge_pages()];
+    let mut checks = vec![config(server), files(), maps(), huge_pages()];
     checks.extend(cluster(session)?);
     match args.data_dir.as_deref() {
-        Some(dir) => checks.extend(directory(dir)),
+        Some(dir) => checks.extend(directory(dir, server)),
         None => {
             checks.push(Check::unknown("data-dir", "none is named").hint("pass --data-dir DIR"));
         }
@@ -184,13 +186,13 @@ fn cluster(session: &Session) -> Result<Vec<Check>> {
 }
 
 /// Checks the configuration file of a node, if there is one. The client's own file was read before.
-fn config() -> Check {
+fn config(server: &Server) -> Check {
     let named = serve::named_config_file();
     let file = named.clone().unwrap_or_else(|| SERVER_FILE.into());
     if named.is_none() && !file.exists() {
         return Check::unknown("server-config", format!("there is no {SERVER_FILE}"));
     }
-    match serve::check_file(&file) {
+    match (server.check_file)(&file) {
         Ok(()) => Check::new("server-config", Status::Ok, format!("{} is read", file.display())),
         Err(Stop::Failed(failure)) => Check::failed("server-config", &failure),
         Err(Stop::Quiet(_)) => Check::unknown("server-config", "not read"),
@@ -239,7 +241,7 @@ fn huge_pages() -> Check {
 }
 
 /// Checks a data directory: content, permissions, lock, free space, and the speed of the disk.
-fn directory(dir: &Path) -> Vec<Check> {
+fn directory(dir: &Path, server: &Server) -> Vec<Check> {
     const NAME: &str = "data-dir";
     let metadata = match fs::metadata(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -265,7 +267,14 @@ fn directory(dir: &Path) -> Vec<Check> {
         }
         Ok(metadata) => metadata,
     };
-    vec![identity(dir), permissions(dir, &metadata), lock(dir), logs(dir), space(dir), sync(dir)]
+    vec![
+        identity(dir),
+        permissions(dir, &metadata),
+        lock(dir),
+        logs(dir, server),
+        space(dir),
+        sync(dir),
+    ]
 }
 
 fn unreadable(name: &'static str, path: &Path, error: &io::Error) -> Check {
@@ -335,7 +344,7 @@ fn lock(dir: &Path) -> Check {
     Check::new(NAME, Status::Ok, format!("held by process {pid}, which runs"))
 }
 
-fn logs(dir: &Path) -> Check {
+fn logs(dir: &Path, server: &Server) -> Check {
     const NAME: &str = "logs";
     let Ok(open) = open(dir) else { return Check::unknown(NAME, "not read") };
     let identity = open.identity();
@@ -346,7 +355,7 @@ fn logs(dir: &Path) -> Check {
     if identity.kind != dir::Kind::Node {
         return Check::unknown(NAME, "not those of a node").hint("prkdb wal verify --data-dir DIR");
     }
-    match serve::read_logs(dir, identity.node_id) {
+    match (server.read_logs)(dir, identity.node_id) {
         Ok(Some(found)) => Check::new(NAME, Status::Ok, found),
         Ok(None) | Err(Stop::Quiet(_)) => Check::unknown(NAME, "there is none"),
         Err(Stop::Failed(failure)) => Check::failed(NAME, &failure),

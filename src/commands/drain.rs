@@ -1,9 +1,9 @@
 //! `prkdb drain`: moves all leaderships away from a node.
 
 use prkdb_client::{Client, ClientOptions, Endpoint, ErrorCode};
+use prkdb_documents::failure::{Failure, Result};
 
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::Object,
     session::{self, Session},
 };

@@ -1,12 +1,12 @@
 //! Entry points for fuzzing parsers of the command line that are not public.
 
-use crate::commands::{config::Config, metrics};
+use crate::{metrics, support::config::Config};
 
-pub use crate::commands::{
+pub use crate::{
     backup::fuzz::{archive, write_archive},
     consume::fuzz::{place, template},
-    load::fuzz::checkpoint,
     serve::fuzz::config as serve_config,
+    support::load::fuzz::checkpoint,
 };
 
 /// Parses a configuration file of the client.

@@ -3,16 +3,18 @@
 use std::time::Duration;
 
 use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, Health, wire};
+use prkdb_documents::{
+    failure::{Failure, Result, Stop},
+    values,
+};
 use prkdb_types::{ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
-use crate::commands::{
+use crate::support::{
     collection_arg::CollectionArg,
     diagnosis,
-    failure::{Failure, Result, Stop},
     output::Object,
     session::{self, Session},
-    values,
 };
 
 const EXAMPLES: &str = "\

@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 
-use crate::commands::{
-    config::nearest,
+use prkdb_documents::{
     exit,
     failure::{Failure, Result},
-    session::Session,
+};
+
+use crate::{
+    support::{config::nearest, session::Session},
     tree::cli,
 };
 

@@ -1,9 +1,9 @@
 //! `prkdb leader`: shows or transfers the leadership.
 
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::Object,
     session::{self, Session},
 };

@@ -3,15 +3,12 @@
 use std::{fs, path::PathBuf};
 
 use clap_mangen::Man;
-
-use crate::commands::{
+use prkdb_documents::{
     exit,
     failure::{Failure, Result},
-    help,
-    session::Session,
-    tree::cli,
-    version,
 };
+
+use crate::{help, support::session::Session, tree::cli, version};
 
 const EXAMPLES: &str = "\
 Examples:

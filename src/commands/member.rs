@@ -6,13 +6,15 @@ use prkdb_client::{
     Client, Endpoint, ErrorCode,
     wire::{AddMemberRequest, ClusterShard, Voters},
 };
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
-    values,
 };
 
 /// Interval at which `--wait` checks the node.

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use prkdb_client::{Client, Endpoint};
+use prkdb_documents::failure::Result;
 use regex_lite::Regex;
 use tokio::time::Instant;
 
-use crate::commands::{
-    failure::Result,
+use crate::support::{
     output::{Cell, Column, Format, Kind, Listing},
     repeat::{WatchArgs, repeat},
     session::{self, Session},

@@ -3,17 +3,19 @@
 use std::{ffi::OsString, os::unix::ffi::OsStrExt as _, time::Duration};
 
 use prkdb_client::Client;
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use prkdb_types::Compression;
 
-use crate::commands::{
+use crate::support::{
     complete,
-    failure::{Failure, Result},
     load::{
         self, Format, InputArgs, Job, JsonLines, Kind, Parsing, RunArgs, Sending, Tally, column,
         read::{ColumnName, Header, ObjectFields, Shape, TimestampFormat},
     },
     session::Session,
-    values,
 };
 
 const EXAMPLES: &str = "\

@@ -3,13 +3,18 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::{Client, ErrorCode, wire::LeaderMove};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::commands::{
-    failure::{Failure, Result},
-    output::{Cell, Column, Kind, Listing},
-    session::{self, Session},
-    status, values,
+use crate::{
+    status,
+    support::{
+        output::{Cell, Column, Kind, Listing},
+        session::{self, Session},
+    },
 };
 
 /// Interval at which `--wait` checks the leaders.

@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use prkdb_client::{Client, Endpoint, ErrorCode, wire::ClusterMember};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use tokio::time::{sleep, timeout};
 
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::{
     member::lags,
-    output::{Cell, Column, Kind, Listing, Object},
-    session::{self, Session},
-    values,
+    support::{
+        output::{Cell, Column, Kind, Listing, Object},
+        session::{self, Session},
+    },
 };
 
 /// Interval at which the lag of a standby is checked.

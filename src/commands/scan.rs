@@ -3,16 +3,20 @@
 use std::ffi::OsString;
 
 use prkdb_client::{Scan, ScanStream};
-
-use crate::commands::{
-    collection_arg::CollectionArg,
+use prkdb_documents::{
     failure::{Failure, Result},
-    get::Level,
-    input::{self, Encoding},
-    output::Rows,
-    session::{self, Session},
+    keys::{self, KEYS, ROWS},
 };
-use crate::documents::keys::{self, KEYS, ROWS};
+
+use crate::{
+    get::Level,
+    support::{
+        collection_arg::CollectionArg,
+        input::{self, Encoding},
+        output::Rows,
+        session::{self, Session},
+    },
+};
 
 const EXAMPLES: &str = "\
 Examples:

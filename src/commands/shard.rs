@@ -4,9 +4,9 @@ use prkdb_client::{
     ErrorCode,
     wire::{ClusterShard, ShardReplica},
 };
+use prkdb_documents::failure::{Failure, Result};
 
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Cell, Column, Kind, Listing},
     session::{self, Session},
 };

@@ -1,16 +1,18 @@
 //! `prkdb status`: shows all nodes and the problems of the cluster.
 
 use prkdb_client::{Client, ClientError, ClientOptions, latest::wire};
-
-use crate::commands::{
+use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
+    status::{NODES, ask_others, cluster, document, row},
+};
+
+use crate::support::{
     output::{Cell, Format},
     repeat::{WatchArgs, repeat},
     session::{self, Session},
 };
-pub(super) use crate::documents::status::{Asked, State, reasons, says_no_leader};
-use crate::documents::status::{NODES, ask_others, cluster, document, row};
+pub(super) use prkdb_documents::status::{Asked, State, reasons, says_no_leader};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -121,7 +123,7 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                     reason.code,
                     message(reason, asked.len())
                 );
-                session.output.line(&crate::commands::output::one_line(&line))?;
+                session.output.line(&crate::support::output::one_line(&line))?;
             }
             Ok(())
         }

@@ -8,6 +8,10 @@ mod terminal;
 
 use std::{io::IsTerminal as _, pin::pin, time::Duration};
 
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{Notify, mpsc},
@@ -19,11 +23,9 @@ use self::{
     screen::View,
     terminal::{Key, Terminal},
 };
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::Format,
     session::{self, Session},
-    values,
 };
 
 const EXAMPLES: &str = "\

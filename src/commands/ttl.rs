@@ -3,16 +3,18 @@
 use std::{ffi::OsString, time::Duration};
 
 use prkdb_client::{Expire, Get, Renewed};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use prkdb_types::ErrorCode;
 
 use super::get::TTL;
-use crate::commands::{
+use crate::support::{
     collection_arg::CollectionArg,
-    failure::{Failure, Result},
     input::{self, Encoding},
     output::{Cell, Column, Kind, Object, escape_bytes},
     session::{self, Session},
-    values,
 };
 
 const EXPIRES_AT: Column = Column::new("EXPIRES-AT", "expires_at", Kind::Time);

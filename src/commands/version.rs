@@ -2,8 +2,9 @@
 
 use std::sync::LazyLock;
 
-use crate::commands::{
-    failure::Result,
+use prkdb_documents::failure::Result;
+
+use crate::support::{
     output::Object,
     session::{self, Session},
 };
@@ -68,7 +69,7 @@ pub async fn run(session: &mut Session, _: Args) -> Result {
     match server {
         Some((address, reply)) => {
             let line = format!("server {} ({}) at {address}", reply.version, reply.target);
-            session.output.line(&crate::commands::output::one_line(&line))
+            session.output.line(&crate::support::output::one_line(&line))
         }
         None => Ok(()),
     }

@@ -5,19 +5,21 @@ use std::{ffi::OsString, time::Duration};
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt as _;
 use prkdb_client::{EventType, Watch, WatchEvent, WatchStream};
-use tokio::time::sleep;
-
-use crate::commands::{
-    collection_arg::CollectionArg,
+use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
+    keys::{CHANGES, change_row},
+    values,
+};
+use tokio::time::sleep;
+
+use crate::support::{
+    collection_arg::CollectionArg,
     input::{self, Encoding},
     output::Rows,
     runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
     session::{self, Session},
-    values,
 };
-use crate::documents::keys::{CHANGES, change_row};
 
 const EXAMPLES: &str = "\
 Examples:

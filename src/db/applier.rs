@@ -12,19 +12,17 @@ use std::{
     time::Duration,
 };
 
+use prkdb_driver::{
+    Observer,
+    signal::{Signal, Wake, lock},
+};
 use tracing::error;
 
 use super::{
     DbError,
     engine::{Engine, OnDone, done},
 };
-use crate::{
-    driver::{
-        Observer,
-        signal::{Signal, Wake, lock},
-    },
-    storage::{Shard, StorageError, log::entry::LogId},
-};
+use crate::storage::{Shard, StorageError, log::entry::LogId};
 
 /// Maximum number of entries applied as one group.
 const GROUP_ENTRIES_MAX: usize = 1024;

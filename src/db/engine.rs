@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use prkdb_driver::{Flusher, Purge};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -20,18 +21,15 @@ use super::{
     feed::WaitingFeeds,
     reply::{Replier, Reply},
 };
-use crate::{
-    driver::{Flusher, Purge},
-    storage::{
-        Shard,
-        clock::Clock,
-        kv::state::{Applied, AppliedFrame},
-        log::{
-            entry::{Entry, LogId, Payload},
-            header::Lsn,
-        },
-        sequencer::{Answer, LogClock, Refusal, Sequencer, SequencerLimits, Verdict, WriteRequest},
+use crate::storage::{
+    Shard,
+    clock::Clock,
+    kv::state::{Applied, AppliedFrame},
+    log::{
+        entry::{Entry, LogId, Payload},
+        header::Lsn,
     },
+    sequencer::{Answer, LogClock, Refusal, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 
 /// Largest entry, and so the largest batch or transaction.

@@ -9,15 +9,13 @@ use std::{
     },
 };
 
+use prkdb_driver::{Ballast, Reserve};
 use tracing::warn;
 
-use crate::{
-    driver::{Ballast, Reserve},
-    storage::{
-        Shard,
-        dir::{BALLAST_BYTES, DataDir},
-        disk::Disk,
-    },
+use crate::storage::{
+    Shard,
+    dir::{BALLAST_BYTES, DataDir},
+    disk::Disk,
 };
 
 /// A log gets a reserve when it reaches this size, which is also the size of the reserve.

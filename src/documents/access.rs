@@ -8,9 +8,9 @@ use super::{
     object::Object,
 };
 
-pub(crate) const TOKEN_CREATED: &str = "prkdb.token-create/1";
+pub const TOKEN_CREATED: &str = "prkdb.token-create/1";
 
-pub(crate) const CALLER: Listing = Listing {
+pub const CALLER: Listing = Listing {
     schema: "prkdb.auth-whoami/1",
     columns: &[
         Column::new("USER", "user", Kind::Text),
@@ -21,7 +21,7 @@ pub(crate) const CALLER: Listing = Listing {
     empty: "",
 };
 
-pub(crate) const TOKENS: Listing = Listing {
+pub const TOKENS: Listing = Listing {
     schema: "prkdb.token-list/1",
     columns: &[
         Column::new("ID", "id", Kind::Text),
@@ -33,7 +33,7 @@ pub(crate) const TOKENS: Listing = Listing {
     empty: "(no tokens)",
 };
 
-pub(crate) fn token_row(token: wire::TokenInfo) -> Vec<Cell> {
+pub fn token_row(token: wire::TokenInfo) -> Vec<Cell> {
     vec![
         Cell::Text(token.id),
         Cell::Text(token.user),
@@ -43,7 +43,7 @@ pub(crate) fn token_row(token: wire::TokenInfo) -> Vec<Cell> {
     ]
 }
 
-pub(crate) fn caller_row(caller: wire::WhoAmIReply) -> Vec<Cell> {
+pub fn caller_row(caller: wire::WhoAmIReply) -> Vec<Cell> {
     vec![
         Cell::Text(caller.name),
         Cell::List(caller.roles),
@@ -52,18 +52,14 @@ pub(crate) fn caller_row(caller: wire::WhoAmIReply) -> Vec<Cell> {
     ]
 }
 
-pub(crate) fn new_token(
-    schema: &'static str,
-    created: wire::CreateTokenReply,
-    time: TimeStyle,
-) -> Object {
+pub fn new_token(schema: &'static str, created: wire::CreateTokenReply, time: TimeStyle) -> Object {
     let mut document =
         Listing { schema, ..TOKENS }.line(&token_row(created.info.unwrap_or_default()), time);
     document.add("token", created.token);
     document
 }
 
-pub(crate) fn revoked(token: wire::TokenInfo) -> Object {
+pub fn revoked(token: wire::TokenInfo) -> Object {
     let mut document = Object::document("prkdb.token-revoke/1");
     document.add("id", token.id).add("user", token.user);
     document

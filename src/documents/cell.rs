@@ -124,7 +124,7 @@ pub enum TimeStyle {
 
 impl TimeStyle {
     /// Returns a time as text; `buffer` holds it if possible, to avoid an allocation.
-    pub(crate) fn text_in(self, ms: i64, buffer: &mut [u8; 24]) -> Cow<'_, str> {
+    pub fn text_in(self, ms: i64, buffer: &mut [u8; 24]) -> Cow<'_, str> {
         match self {
             Self::Utc => utc_text(ms, buffer).map_or_else(|| self.text(ms).into(), Cow::Borrowed),
             Self::Local | Self::EpochMs => self.text(ms).into(),

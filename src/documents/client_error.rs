@@ -7,7 +7,7 @@ use prkdb_client::{ClientError, ErrorCode};
 use super::failure::{Failure, Outcome};
 
 /// Turns an error of the client into one of a command.
-pub(crate) fn failure(error: &ClientError) -> Failure {
+pub fn failure(error: &ClientError) -> Failure {
     if let ClientError::Address { .. } = error {
         return Failure::usage(error.to_string());
     }
@@ -41,7 +41,7 @@ pub(crate) fn failure(error: &ClientError) -> Failure {
 }
 
 /// Returns the error code for a status without details.
-pub(crate) fn code_of(code: tonic::Code) -> ErrorCode {
+pub fn code_of(code: tonic::Code) -> ErrorCode {
     match code {
         tonic::Code::Cancelled => ErrorCode::Deadline,
         tonic::Code::Unavailable => ErrorCode::Unreachable,
@@ -49,7 +49,7 @@ pub(crate) fn code_of(code: tonic::Code) -> ErrorCode {
     }
 }
 
-pub(crate) fn hint(error: &ClientError) -> Option<String> {
+pub fn hint(error: &ClientError) -> Option<String> {
     match error {
         ClientError::Unreachable { .. } => {
             Some("start a node with: prkdb serve, or name one with: --server HOST:PORT".to_owned())

@@ -9,7 +9,7 @@ use super::{
     values,
 };
 
-pub(crate) const LISTING: Listing = Listing {
+pub const LISTING: Listing = Listing {
     schema: "prkdb.collection-list/1",
     columns: &[
         Column::new("NAME", "name", Kind::Text),
@@ -31,9 +31,9 @@ pub(crate) const LISTING: Listing = Listing {
 };
 
 /// Number of columns that are shown by default.
-pub(crate) const COLUMNS_SHOWN: usize = 10;
+pub const COLUMNS_SHOWN: usize = 10;
 
-pub(crate) const PARTITIONS: Listing = Listing {
+pub const PARTITIONS: Listing = Listing {
     schema: "prkdb.collection/1",
     columns: &[
         Column::new("PARTITION", "partition", Kind::Number),
@@ -46,11 +46,11 @@ pub(crate) const PARTITIONS: Listing = Listing {
     empty: "(no partitions)",
 };
 
-pub(crate) fn name(state: &wire::CollectionState) -> &str {
+pub fn name(state: &wire::CollectionState) -> &str {
     state.collection.as_ref().map_or("", |collection| &collection.name)
 }
 
-pub(crate) fn row(state: &wire::CollectionState) -> Vec<Cell> {
+pub fn row(state: &wire::CollectionState) -> Vec<Cell> {
     let collection = state.collection.clone().unwrap_or_default();
     let settings = collection.settings.unwrap_or_default();
     let places = state.partitions.iter().filter_map(|partition| partition.place.as_ref());
@@ -79,7 +79,7 @@ pub(crate) fn row(state: &wire::CollectionState) -> Vec<Cell> {
     ]
 }
 
-pub(crate) fn partition_row(partition: &wire::PartitionState) -> Vec<Cell> {
+pub fn partition_row(partition: &wire::PartitionState) -> Vec<Cell> {
     let place = partition.place.clone().unwrap_or_default();
     vec![
         Cell::Number(u64::from(place.number)),
@@ -96,7 +96,7 @@ pub(crate) fn partition_row(partition: &wire::PartitionState) -> Vec<Cell> {
 
 /// Value of `--retention`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RetentionArg {
+pub enum RetentionArg {
     /// Keep everything.
     None,
     /// Keep records that are younger than this, in milliseconds.
@@ -106,7 +106,7 @@ pub(crate) enum RetentionArg {
 }
 
 /// Parses an age or a size.
-pub(crate) fn retention(text: &str) -> Result<RetentionArg, String> {
+pub fn retention(text: &str) -> Result<RetentionArg, String> {
     let above_0 = |number: u64| match number {
         0 => Err("a retention is above 0".to_owned()),
         number => Ok(number),
@@ -122,7 +122,7 @@ pub(crate) fn retention(text: &str) -> Result<RetentionArg, String> {
 }
 
 /// Parses a time to live; 0 is refused.
-pub(crate) fn ttl(text: &str) -> Result<Ttl, String> {
+pub fn ttl(text: &str) -> Result<Ttl, String> {
     match Ttl::of(values::duration(text)?) {
         Ttl::Ms(0) => Err("a collection's time to live is above 0".to_owned()),
         ttl => Ok(ttl),
@@ -130,7 +130,7 @@ pub(crate) fn ttl(text: &str) -> Result<Ttl, String> {
 }
 
 /// Returns the short form of a name in requests, such as `sync` for `DURABILITY_SYNC`.
-pub(crate) fn wire_name(name: &str) -> &'static str {
+pub fn wire_name(name: &str) -> &'static str {
     match name {
         "DURABILITY_SYNC" => "sync",
         "CLEANUP_KEEP" => "keep",
@@ -147,7 +147,7 @@ pub(crate) fn wire_name(name: &str) -> &'static str {
 }
 
 /// Adds name, id and settings of a collection to a JSON document.
-pub(crate) fn add_collection(document: &mut Object, collection: &wire::Collection) {
+pub fn add_collection(document: &mut Object, collection: &wire::Collection) {
     let settings = collection.settings.unwrap_or_default();
     let partitioner = wire_name(settings.partitioner().as_str_name());
     document
@@ -165,21 +165,21 @@ pub(crate) fn add_collection(document: &mut Object, collection: &wire::Collectio
 }
 
 /// Returns the retention of a collection for a table.
-pub(crate) fn retention_cell(settings: &wire::CollectionSettings) -> Cell {
+pub fn retention_cell(settings: &wire::CollectionSettings) -> Cell {
     let age = (settings.retention_ms > 0).then(|| readable_duration(settings.retention_ms));
     let size = (settings.retention_bytes > 0).then(|| readable_size(settings.retention_bytes));
     let both: Vec<String> = [age, size].into_iter().flatten().collect();
     if both.is_empty() { Cell::Absent } else { Cell::Text(both.join(", ")) }
 }
 
-pub(crate) fn created(collection: &wire::Collection, is_changed: bool) -> Object {
+pub fn created(collection: &wire::Collection, is_changed: bool) -> Object {
     let mut document = Object::document("prkdb.collection-create/1");
     add_collection(&mut document, collection);
     document.add("changed", is_changed);
     document
 }
 
-pub(crate) fn described(state: &wire::CollectionState, time: TimeStyle) -> Object {
+pub fn described(state: &wire::CollectionState, time: TimeStyle) -> Object {
     let collection = state.collection.clone().unwrap_or_default();
     let created = Column::new("CREATED", "created", Kind::Time);
     let mut document = Object::document("prkdb.collection/1");
@@ -192,7 +192,7 @@ pub(crate) fn described(state: &wire::CollectionState, time: TimeStyle) -> Objec
     document
 }
 
-pub(crate) fn dropped(name: &str, is_changed: bool) -> Object {
+pub fn dropped(name: &str, is_changed: bool) -> Object {
     let mut document = Object::document("prkdb.collection-drop/1");
     document.add("name", name).add("changed", is_changed);
     document

@@ -49,7 +49,7 @@ impl Record {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Envelope<'a> {
+pub struct Envelope<'a> {
     #[serde(default)]
     key: Option<String>,
     #[serde(default)]
@@ -75,7 +75,7 @@ pub(crate) struct Envelope<'a> {
     _offset: IgnoredAny,
 }
 
-pub(crate) fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
+pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
     let read = serde_json::from_slice(line);
     let line: Envelope<'_> = read.map_err(|error| wrong(line, &error))?;
     let key = json_value::key(line.key, line.key_b64)?;
@@ -98,7 +98,7 @@ pub(crate) fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, Str
     })
 }
 
-pub(crate) fn decoded(headers: Vec<(String, String)>) -> Result<Vec<Header>, String> {
+pub fn decoded(headers: Vec<(String, String)>) -> Result<Vec<Header>, String> {
     let one = |(name, value): (String, String)| {
         let value = base64(&format!("headers_b64 '{name}'"), &value)?;
         Ok((name, value))
@@ -107,6 +107,6 @@ pub(crate) fn decoded(headers: Vec<(String, String)>) -> Result<Vec<Header>, Str
 }
 
 /// Parses a timestamp: a string or a number.
-pub(crate) fn timestamp(value: &RawValue, format: &TimestampFormat) -> Result<i64, String> {
+pub fn timestamp(value: &RawValue, format: &TimestampFormat) -> Result<i64, String> {
     format.read(&value_bytes(value)?)
 }

@@ -7,7 +7,7 @@ use super::{
     cell::{Cell, Column, Kind},
 };
 
-pub(crate) const GROUPS: Listing = Listing {
+pub const GROUPS: Listing = Listing {
     schema: "prkdb.consumer-list/1",
     columns: &[
         Column::new("GROUP", "group", Kind::Text),
@@ -21,7 +21,7 @@ pub(crate) const GROUPS: Listing = Listing {
     empty: "(no consumer groups)",
 };
 
-pub(crate) const PARTITIONS: Listing = Listing {
+pub const PARTITIONS: Listing = Listing {
     schema: "prkdb.consumer-describe/1",
     columns: &[
         Column::new("GROUP", "group", Kind::Text),
@@ -37,7 +37,7 @@ pub(crate) const PARTITIONS: Listing = Listing {
     empty: "(no commits)",
 };
 
-pub(crate) const MEMBERS: Listing = Listing {
+pub const MEMBERS: Listing = Listing {
     schema: "prkdb.consumer-members/1",
     columns: &[
         Column::new("GROUP", "group", Kind::Text),
@@ -51,16 +51,16 @@ pub(crate) const MEMBERS: Listing = Listing {
 };
 
 /// Shows an empty text as a hyphen.
-pub(crate) fn text(text: String) -> Cell {
+pub fn text(text: String) -> Cell {
     if text.is_empty() { Cell::Absent } else { Cell::Text(text) }
 }
 
 /// Returns the partitions as `flights/3`.
-pub(crate) fn places(set: &wire::PartitionSet) -> impl Iterator<Item = String> {
+pub fn places(set: &wire::PartitionSet) -> impl Iterator<Item = String> {
     set.partitions.iter().map(|partition| format!("{}/{partition}", set.collection))
 }
 
-pub(crate) fn row(group: wire::Group) -> Vec<Cell> {
+pub fn row(group: wire::Group) -> Vec<Cell> {
     let wire::Group { name, state, members, collections, lag, coordinator, last_commit_ms } = group;
     vec![
         Cell::Text(name),
@@ -76,7 +76,7 @@ pub(crate) fn row(group: wire::Group) -> Vec<Cell> {
     ]
 }
 
-pub(crate) fn member_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
+pub fn member_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
     let wire::GroupDescription { group, members, .. } = described.clone();
     let name = group.unwrap_or_default().name;
     members
@@ -94,7 +94,7 @@ pub(crate) fn member_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> 
         .collect()
 }
 
-pub(crate) fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
+pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
     let wire::GroupDescription { group, partitions, members } = described.clone();
     let name = group.unwrap_or_default().name;
     let owner = |of: &wire::GroupPartition| {

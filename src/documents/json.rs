@@ -15,7 +15,7 @@ struct IntStrings<F>(F);
 ///
 /// # Errors
 /// Errors of the writer.
-pub(crate) fn write<W: io::Write>(
+pub fn write<W: io::Write>(
     writer: W,
     value: &impl Serialize,
     is_pretty: bool,

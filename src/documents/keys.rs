@@ -14,16 +14,15 @@ const VERSION: Column = Column::new("VERSION", "version", Kind::Number);
 const PARTITION: Column = Column::new("PARTITION", "partition", Kind::Number);
 const TTL: Column = Column::new("TTL", "ttl", Kind::Duration);
 
-pub(crate) const ROWS: Listing = Listing {
+pub const ROWS: Listing = Listing {
     schema: "prkdb.scan/1",
     columns: &[KEY, VALUE, VERSION, PARTITION, TTL],
     empty: "(no keys)",
 };
 
-pub(crate) const KEYS: Listing =
-    Listing { schema: "prkdb.scan/1", columns: &[KEY], empty: "(no keys)" };
+pub const KEYS: Listing = Listing { schema: "prkdb.scan/1", columns: &[KEY], empty: "(no keys)" };
 
-pub(crate) const CHANGES: Listing = Listing {
+pub const CHANGES: Listing = Listing {
     schema: "prkdb.watch/1",
     columns: &[
         Column::new("TYPE", "type", Kind::Text),
@@ -39,9 +38,9 @@ pub(crate) const CHANGES: Listing = Listing {
     empty: "(no changes)",
 };
 
-pub(crate) const GET: &str = "prkdb.get/1";
+pub const GET: &str = "prkdb.get/1";
 
-pub(crate) fn row(row: &Row) -> Vec<Cell> {
+pub fn row(row: &Row) -> Vec<Cell> {
     vec![
         Cell::Bytes(row.key.to_vec()),
         Cell::Bytes(row.value.to_vec()),
@@ -51,7 +50,7 @@ pub(crate) fn row(row: &Row) -> Vec<Cell> {
     ]
 }
 
-pub(crate) fn left(found: &Value) -> Cell {
+pub fn left(found: &Value) -> Cell {
     found.expires.map_or(Cell::Absent, |expires| {
         Cell::Duration(u64::try_from(expires.remaining.as_millis()).unwrap_or(u64::MAX))
     })
@@ -67,20 +66,20 @@ fn bytes_value(bytes: &[u8]) -> serde_json::Value {
     }
 }
 
-pub(crate) fn count(count: u64) -> Object {
+pub fn count(count: u64) -> Object {
     let mut document = Object::document("prkdb.scan-count/1");
     document.add("count", count);
     document
 }
 
-pub(crate) fn deleted(deleted: u64, missing: &[Vec<u8>]) -> Object {
+pub fn deleted(deleted: u64, missing: &[Vec<u8>]) -> Object {
     let missing: Vec<_> = missing.iter().map(|key| bytes_value(key)).collect();
     let mut document = Object::document("prkdb.delete/1");
     document.add("deleted", deleted).add("missing", missing);
     document
 }
 
-pub(crate) fn put(collection: &str, written: &Written) -> Object {
+pub fn put(collection: &str, written: &Written) -> Object {
     let mut document = Object::document("prkdb.put/1");
     document
         .add("collection", collection)
@@ -91,12 +90,7 @@ pub(crate) fn put(collection: &str, written: &Written) -> Object {
 }
 
 /// Adds the result of a get. With a style of times, it adds the timestamp and the time to live.
-pub(crate) fn add_value(
-    object: &mut Object,
-    key: &[u8],
-    value: Option<&Value>,
-    meta: Option<TimeStyle>,
-) {
+pub fn add_value(object: &mut Object, key: &[u8], value: Option<&Value>, meta: Option<TimeStyle>) {
     object.add_bytes("key", key).add("found", value.is_some());
     if let Some(found) = value {
         object.add_bytes("value", &found.value);
@@ -110,7 +104,7 @@ pub(crate) fn add_value(
 }
 
 /// Returns the row of a change of a key; without an event, that of progress.
-pub(crate) fn change_row(event: Option<&WatchEvent>, token: &str) -> [Cell; 9] {
+pub fn change_row(event: Option<&WatchEvent>, token: &str) -> [Cell; 9] {
     let name = match event.map(WatchEvent::event_type) {
         Some(EventType::Put) => "put",
         Some(EventType::Delete) => "delete",

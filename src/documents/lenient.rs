@@ -9,7 +9,7 @@ use serde::{
 
 /// An integer from a number or a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Integer<T>(pub(crate) T);
+pub struct Integer<T>(pub T);
 
 impl<'de, T: FromStr + TryFrom<u64>> Deserialize<'de> for Integer<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -13,12 +13,12 @@ use super::{
 };
 
 /// Description of the forms, for messages.
-pub(crate) const FORMS: &str =
+pub const FORMS: &str =
     "write 2013-06-01T10:00:00Z, 2013-06-01, -2h, 'yesterday 14:00', or 10 or 13 digits";
 
 /// A point in time as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub enum Moment {
     /// Milliseconds since 1970.
     At(i64),
     /// A date and a time without a zone.
@@ -31,7 +31,7 @@ pub(crate) enum Moment {
 
 /// Zone of a time that has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Zone {
+pub enum Zone {
     /// UTC.
     Utc,
     /// Zone of this machine.
@@ -63,7 +63,7 @@ impl Zone {
 
 impl Moment {
     /// Parses a time; `None` if it has no known form.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             return digits(text).filter(|_| matches!(text.len(), 10 | 13)).map(Self::At);
         }
@@ -88,7 +88,7 @@ impl Moment {
     }
 
     /// Returns the time in milliseconds since 1970; `None` if the zone has no such time.
-    pub(crate) fn ms(self, now_ms: i64, zone: Zone) -> Option<i64> {
+    pub fn ms(self, now_ms: i64, zone: Zone) -> Option<i64> {
         match self {
             Self::At(ms) => Some(ms),
             Self::Civil(time) => zone.ms(time),
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn moments_are_read_as_people_say_them() {
-        let east = Zone::parse("+05:45").unwrap();
+        let east = Zone::Fixed("+05:45".parse().unwrap());
         let of_east = 5 * HOUR + HOUR / 4 * 3;
         for (text, zone, expected) in [
             ("2020-02-29T12:00:00Z", east, NOON),

@@ -12,7 +12,7 @@ use super::{
     cell::{Cell, Column, Kind, TimeStyle},
 };
 
-pub(crate) const RECORDS: Listing = Listing {
+pub const RECORDS: Listing = Listing {
     schema: "prkdb.consume/1",
     columns: &[
         Column::new("PARTITION", "partition", Kind::Number),
@@ -27,7 +27,7 @@ pub(crate) const RECORDS: Listing = Listing {
 };
 
 /// Content of each column.
-pub(crate) const FIELDS: [Field; RECORDS.columns.len()] = [
+pub const FIELDS: [Field; RECORDS.columns.len()] = [
     Field::Partition,
     Field::Offset,
     Field::Timestamp,
@@ -38,7 +38,7 @@ pub(crate) const FIELDS: [Field; RECORDS.columns.len()] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Field {
+pub enum Field {
     Partition,
     Offset,
     Timestamp,
@@ -50,25 +50,25 @@ pub(crate) enum Field {
 
 /// A record with its collection and partition.
 #[derive(Clone, Copy)]
-pub(crate) struct Shown<'a> {
-    pub(crate) collection: &'a str,
-    pub(crate) partition: u32,
-    pub(crate) record: &'a RecordView<'a>,
-    pub(crate) time: TimeStyle,
+pub struct Shown<'a> {
+    pub collection: &'a str,
+    pub partition: u32,
+    pub record: &'a RecordView<'a>,
+    pub time: TimeStyle,
 }
 
 /// A record as a JSON object.
-pub(crate) struct AsObject<'a> {
-    pub(crate) schema: Option<&'static str>,
-    pub(crate) fields: &'a [Field],
-    pub(crate) shown: Shown<'a>,
+pub struct AsObject<'a> {
+    pub schema: Option<&'static str>,
+    pub fields: &'a [Field],
+    pub shown: Shown<'a>,
     /// A longer value is cut, and `value_bytes` has its size.
-    pub(crate) preview: usize,
+    pub preview: usize,
 }
 
 impl<'a> AsObject<'a> {
     /// Returns all fields of a record, with its time in UTC.
-    pub(crate) fn new(
+    pub fn new(
         schema: Option<&'static str>,
         batch: &'a FetchedBatch,
         record: &'a RecordView<'a>,
@@ -182,7 +182,7 @@ impl Serialize for Header<'_> {
     }
 }
 
-pub(crate) const OFFSETS: Listing = Listing {
+pub const OFFSETS: Listing = Listing {
     schema: "prkdb.produce-offsets/1",
     columns: &[
         Column::new("PARTITION", "partition", Kind::Number),
@@ -193,7 +193,7 @@ pub(crate) const OFFSETS: Listing = Listing {
     empty: "(no records)",
 };
 
-pub(crate) fn offset_row(
+pub fn offset_row(
     partition: u32,
     offset: u64,
     timestamp_ms: i64,
@@ -208,7 +208,7 @@ pub(crate) fn offset_row(
 }
 
 /// Returns the beginning of a value. Text is cut between two characters, so that it stays text.
-pub(crate) fn preview(value: &[u8], bytes_max: usize) -> &[u8] {
+pub fn preview(value: &[u8], bytes_max: usize) -> &[u8] {
     let Some(head) = value.get(..bytes_max).filter(|head| head.len() < value.len()) else {
         return value;
     };

@@ -8,9 +8,9 @@ use super::{
     cell::{Cell, Column, Kind},
 };
 
-pub(crate) const SCHEMA: &str = "prkdb.reset-offset/1";
+pub const SCHEMA: &str = "prkdb.reset-offset/1";
 
-pub(crate) const PLAN: Listing = Listing {
+pub const PLAN: Listing = Listing {
     schema: SCHEMA,
     columns: &[
         Column::new("COLLECTION", "collection", Kind::Text),
@@ -29,24 +29,24 @@ pub(crate) const PLAN: Listing = Listing {
 
 /// A plan, and whether it was carried out.
 #[derive(Debug, Serialize)]
-pub(crate) struct Document {
-    pub(crate) schema: String,
-    pub(crate) group: String,
-    pub(crate) state: String,
+pub struct Document {
+    pub schema: String,
+    pub group: String,
+    pub state: String,
     /// The time that `--to-datetime` or `--by-duration` means.
-    pub(crate) timestamp_ms: Option<i64>,
-    pub(crate) dry_run: bool,
-    pub(crate) changed: bool,
-    pub(crate) items: Vec<Item>,
+    pub timestamp_ms: Option<i64>,
+    pub dry_run: bool,
+    pub changed: bool,
+    pub items: Vec<Item>,
 }
 
 /// One partition of a plan.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Item {
-    pub(crate) collection: String,
-    pub(crate) partition: u32,
-    pub(crate) current: Option<u64>,
-    pub(crate) new: Option<u64>,
+pub struct Item {
+    pub collection: String,
+    pub partition: u32,
+    pub current: Option<u64>,
+    pub new: Option<u64>,
     delta: Option<i64>,
     lag_before: Option<u64>,
     lag_after: Option<u64>,
@@ -80,7 +80,7 @@ impl From<&PlannedOffset> for Item {
 }
 
 impl Item {
-    pub(crate) fn row(self) -> Vec<Cell> {
+    pub fn row(self) -> Vec<Cell> {
         let number = |number: Option<u64>| number.map_or(Cell::Absent, Cell::Number);
         vec![
             Cell::Text(self.collection),
@@ -99,12 +99,12 @@ impl Item {
 
 impl Document {
     /// Returns the total lag before and after.
-    pub(crate) fn lags(&self) -> (u64, u64) {
+    pub fn lags(&self) -> (u64, u64) {
         let sum = |of: fn(&Item) -> Option<u64>| self.items.iter().filter_map(of).sum();
         (sum(|item| item.lag_before), sum(|item| item.lag_after))
     }
 
-    pub(crate) fn new(group: &str, planned: &PlanOffsetResetReply, dry_run: bool) -> Self {
+    pub fn new(group: &str, planned: &PlanOffsetResetReply, dry_run: bool) -> Self {
         Self {
             schema: SCHEMA.to_owned(),
             group: group.to_owned(),

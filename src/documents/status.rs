@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use prkdb_client::{Client, ClientOptions, Endpoint, latest::wire};
 
-pub(crate) use self::reasons::{reasons, says_no_leader};
+pub use self::reasons::{reasons, says_no_leader};
 use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle},
@@ -15,7 +15,7 @@ use super::{
     object::Object,
 };
 
-pub(crate) const NODES: Listing = Listing {
+pub const NODES: Listing = Listing {
     schema: "prkdb.status/1",
     columns: &[
         Column::new("NODE", "node", Kind::Number),
@@ -36,18 +36,18 @@ pub(crate) const NODES: Listing = Listing {
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum State {
+pub enum State {
     Healthy,
     Degraded,
     Critical,
 }
 
 impl State {
-    pub(crate) fn worst(reasons: &[wire::Reason]) -> Self {
+    pub fn worst(reasons: &[wire::Reason]) -> Self {
         reasons.iter().map(|reason| Self::of(reason.severity())).max().unwrap_or(Self::Healthy)
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Degraded => "degraded",
@@ -55,7 +55,7 @@ impl State {
         }
     }
 
-    pub(crate) fn of(severity: wire::Severity) -> Self {
+    pub fn of(severity: wire::Severity) -> Self {
         match severity {
             wire::Severity::Unspecified => Self::Healthy,
             wire::Severity::Degraded => Self::Degraded,
@@ -65,20 +65,16 @@ impl State {
 }
 
 /// A node and its answer.
-pub(crate) struct Asked {
-    pub(crate) id: u64,
-    pub(crate) address: String,
-    pub(crate) answer: Result<wire::StatusReply, Failure>,
+pub struct Asked {
+    pub id: u64,
+    pub address: String,
+    pub answer: Result<wire::StatusReply, Failure>,
     /// When its certificates expire, by name.
-    pub(crate) certificates: BTreeMap<String, i64>,
+    pub certificates: BTreeMap<String, i64>,
 }
 
 impl Asked {
-    pub(crate) fn new(
-        id: u64,
-        address: String,
-        answer: Result<wire::StatusReply, Failure>,
-    ) -> Self {
+    pub fn new(id: u64, address: String, answer: Result<wire::StatusReply, Failure>) -> Self {
         Self { id, address, answer, certificates: BTreeMap::new() }
     }
 
@@ -90,7 +86,7 @@ impl Asked {
 }
 
 /// Asks all nodes that the first one named, at the same time.
-pub(crate) async fn ask_others(
+pub async fn ask_others(
     options: &ClientOptions,
     client: &Client,
     first: wire::StatusReply,
@@ -110,7 +106,7 @@ pub(crate) async fn ask_others(
     asked
 }
 
-pub(crate) async fn ask(
+pub async fn ask(
     options: &ClientOptions,
     address: &str,
 ) -> Result<(Client, wire::StatusReply), Failure> {
@@ -122,7 +118,7 @@ pub(crate) async fn ask(
     Ok((client, reply))
 }
 
-pub(crate) fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
+pub fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
     let mut cells = vec![Cell::Number(node.id), Cell::Text(node.address.clone())];
     let Some(status) =
         node.answer.as_ref().ok().map(|reply| reply.node.clone().unwrap_or_default())
@@ -164,14 +160,14 @@ pub(crate) fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
 }
 
 /// Returns id, number of shards and version of the cluster, from the first node that answered.
-pub(crate) fn cluster(asked: &[Asked]) -> (String, u64, String) {
+pub fn cluster(asked: &[Asked]) -> (String, u64, String) {
     let reply =
         asked.iter().find_map(|node| node.answer.as_ref().ok()).cloned().unwrap_or_default();
     let node = reply.node.unwrap_or_default();
     (hex::encode(&reply.cluster_id), u64::from(node.shards), node.version)
 }
 
-pub(crate) fn reason_object(reason: &wire::Reason) -> Object {
+pub fn reason_object(reason: &wire::Reason) -> Object {
     let mut object = Object::default();
     object
         .add("severity", State::of(reason.severity()).name())
@@ -183,7 +179,7 @@ pub(crate) fn reason_object(reason: &wire::Reason) -> Object {
     object
 }
 
-pub(crate) fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> Object {
+pub fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> Object {
     let (id, shards, version) = cluster(asked);
     let mut about = Object::default();
     about

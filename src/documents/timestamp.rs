@@ -63,7 +63,7 @@ fn is_number(text: &str) -> bool {
 }
 
 /// Parses seconds, milliseconds or microseconds since 1970, depending on the number of digits.
-pub(crate) fn digits(text: &str) -> Option<i64> {
+pub fn digits(text: &str) -> Option<i64> {
     let number: i64 = text.parse().ok()?;
     match text.len() {
         10 => Some(number * 1000),
@@ -79,7 +79,7 @@ fn moment(text: &str) -> Option<i64> {
 }
 
 /// Parses RFC 3339, also with a space instead of the T, and with zones such as `+0530` and `+00`.
-pub(crate) fn zoned(text: &str) -> Option<i64> {
+pub fn zoned(text: &str) -> Option<i64> {
     let formats = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%d %H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
     let read = |format| DateTime::parse_from_str(text, format).ok();
     let time =
@@ -88,7 +88,7 @@ pub(crate) fn zoned(text: &str) -> Option<i64> {
 }
 
 /// Parses a date, or a date and a time, without a zone.
-pub(crate) fn civil(text: &str) -> Option<NaiveDateTime> {
+pub fn civil(text: &str) -> Option<NaiveDateTime> {
     let formats =
         ["%Y-%m-%dT%H:%M:%S%.f", "%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%dT%H:%M", "%Y-%m-%d %H:%M"];
     let time = formats.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok());

@@ -6,12 +6,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use prkdb_storage::{dir::DataDir, disk::Disk};
+
 use super::Reserve;
-use crate::storage::{dir::DataDir, disk::Disk};
 
 /// A file and some file descriptors that can be released when the disk is full.
 #[derive(Debug)]
-pub(crate) struct Ballast {
+pub struct Ballast {
     directory: Arc<DataDir>,
     disk: Arc<dyn Disk>,
     spare: Mutex<Vec<File>>,
@@ -22,7 +23,7 @@ const SPARE_FILES: usize = 32;
 
 impl Ballast {
     /// Returns the reserve of a directory, which has its ballast.
-    pub(crate) fn new(directory: &Arc<DataDir>, disk: Arc<dyn Disk>) -> Self {
+    pub fn new(directory: &Arc<DataDir>, disk: Arc<dyn Disk>) -> Self {
         let ballast = Self { directory: Arc::clone(directory), disk, spare: Mutex::default() };
         // Without them the node serves as well, until files run out.
         let _later = ballast.open_spare();

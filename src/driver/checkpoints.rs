@@ -3,6 +3,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use prkdb_storage::{CheckpointDone, CheckpointJob, Shard, StorageError};
 use tokio::sync::oneshot;
 use tracing::{debug, warn};
 
@@ -11,14 +12,13 @@ use super::{
     signal::{Wake, lock},
     threads::Shared,
 };
-use crate::storage::{CheckpointDone, CheckpointJob, Shard, StorageError};
 
 /// Interval of attempts at a checkpoint that frees space. On a full disk no write comes that would cause one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a checkpoint was not taken.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum NoCheckpoint {
+pub enum NoCheckpoint {
     /// The disk is too full.
     #[error("the disk has no room for it")]
     NoRoom,
@@ -57,7 +57,7 @@ impl Orders {
 
 /// A handle to a shard's checkpoints.
 #[derive(Clone, Debug)]
-pub(crate) struct Checkpointer(Arc<Shared>);
+pub struct Checkpointer(Arc<Shared>);
 
 impl Checkpointer {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
@@ -65,7 +65,7 @@ impl Checkpointer {
     }
 
     /// Wakes the thread to check whether a checkpoint is due.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.0.checkpoint.wake();
     }
 
@@ -76,7 +76,7 @@ impl Checkpointer {
 
     /// Requests a checkpoint of everything applied so far. The receiver gets no result if the
     /// thread ends first.
-    pub(crate) fn ask(&self) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
+    pub fn ask(&self) -> oneshot::Receiver<Result<(), NoCheckpoint>> {
         let (done, answer) = oneshot::channel();
         let applied = self.0.shard.applied().0.map(|id| id.index);
         self.order(|orders| orders.asked.push(Asked { applied, done }));
@@ -84,8 +84,7 @@ impl Checkpointer {
     }
 
     /// Runs work between two checkpoints. The receiver gets no result if the thread ends first.
-    #[cfg(feature = "server")]
-    pub(crate) fn run<T: Send + 'static>(
+    pub fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Shard) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {

@@ -2,10 +2,10 @@
 
 use std::{fmt, sync::Arc, thread, time::Duration};
 
+use prkdb_storage::{CleanJob, CleanStep, Shard, clock::Clock, log::entry::LogId};
 use tracing::{debug, warn};
 
 use super::{Checkpointer, Observer, sidecars};
-use crate::storage::{CleanJob, CleanStep, Shard, clock::Clock, log::entry::LogId};
 
 /// Interval of checks for garbage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const GARBAGE_BYTES_MAX: u64 = 512 << 20;
 
 /// Moves the purge mark. Implemented by the component that orders the entries.
-pub(crate) trait Purge: Send + Sync + fmt::Debug {
+pub trait Purge: Send + Sync + fmt::Debug {
     /// Returns once the mark is on the disk.
     ///
     /// # Errors
@@ -32,20 +32,20 @@ pub(crate) trait Purge: Send + Sync + fmt::Debug {
 
 /// The cleaner of one shard.
 #[derive(Debug)]
-pub(crate) struct Cleaner {
+pub struct Cleaner {
     stop: std::sync::mpsc::Sender<()>,
     thread: thread::JoinHandle<()>,
 }
 
 /// Dependencies of a cleaner.
 #[derive(Debug)]
-pub(crate) struct CleanerParts {
-    pub(crate) number: u32,
-    pub(crate) shard: Arc<Shard>,
-    pub(crate) checkpointer: Checkpointer,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) purge: Box<dyn Purge>,
-    pub(crate) observer: Arc<dyn Observer>,
+pub struct CleanerParts {
+    pub number: u32,
+    pub shard: Arc<Shard>,
+    pub checkpointer: Checkpointer,
+    pub clock: Arc<dyn Clock>,
+    pub purge: Box<dyn Purge>,
+    pub observer: Arc<dyn Observer>,
 }
 
 /// The cleaner was asked to stop.
@@ -56,7 +56,7 @@ impl Cleaner {
     ///
     /// # Errors
     /// The system cannot create a thread.
-    pub(crate) fn start(parts: CleanerParts) -> std::io::Result<Self> {
+    pub fn start(parts: CleanerParts) -> std::io::Result<Self> {
         let (stop, stopped) = std::sync::mpsc::channel();
         let name = format!("clean-{}", parts.number);
         let thread = thread::Builder::new().name(name).spawn(move || {
@@ -83,7 +83,7 @@ impl Cleaner {
     }
 
     /// Ends the thread; a cleaning in progress is finished first, without pauses.
-    pub(crate) fn stop(self) {
+    pub fn stop(self) {
         let Self { stop, thread } = self;
         drop(stop);
         // A panic of the thread has ended the process already.

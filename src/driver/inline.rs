@@ -2,42 +2,43 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use prkdb_storage::log::PrepareMode;
+
 use super::{
     checkpoints::Checkpointer,
     threads::{self, DriverParts, FlushMode, Flusher, Reserve, Shared},
 };
-use crate::storage::log::PrepareMode;
 
 /// Runs the jobs of a shard on the caller's thread.
 #[derive(Debug)]
-pub(crate) struct Inline {
+pub struct Inline {
     shared: Arc<Shared>,
     synced_at: Duration,
 }
 
 impl Inline {
     /// Returns a driver without threads.
-    pub(crate) fn new(parts: DriverParts) -> Self {
+    pub fn new(parts: DriverParts) -> Self {
         Self { shared: Arc::new(Shared::new(parts)), synced_at: Duration::ZERO }
     }
 
     /// Returns a handle for waiting on syncs.
-    pub(crate) fn flusher(&self) -> Flusher {
+    pub fn flusher(&self) -> Flusher {
         Flusher(Arc::clone(&self.shared))
     }
 
     /// Returns a handle for requesting checkpoints.
-    pub(crate) fn checkpointer(&self) -> Checkpointer {
+    pub fn checkpointer(&self) -> Checkpointer {
         Checkpointer::new(&self.shared)
     }
 
     /// A planted defect: reports to all waiters that everything is synced.
-    pub(crate) fn acknowledge_too_early(&self) {
+    pub fn acknowledge_too_early(&self) {
         self.shared.synced.reach(u64::MAX >> 1);
     }
 
     /// Prepares segments, and writes and syncs pending entries. Returns false if the log has failed.
-    pub(crate) fn run(&mut self) -> bool {
+    pub fn run(&mut self) -> bool {
         let shard = &self.shared.shard;
         loop {
             while let Some(job) = shard.next_prepare() {
@@ -57,7 +58,7 @@ impl Inline {
 
 /// There is always room.
 #[derive(Debug)]
-pub(crate) struct NoReserve;
+pub struct NoReserve;
 
 impl Reserve for NoReserve {
     fn release(&self) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 use std::{ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 
+use prkdb_storage::log::{PrepareMode, Prepared};
 use tracing::debug;
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     signal::Wake,
     threads::{Shared, end},
 };
-use crate::storage::log::{PrepareMode, Prepared};
 
 /// How long after a full disk the next preparation is tried.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
 //! Handles a full disk, and logs when that state changes.
 
+use prkdb_storage::Shard;
 use tracing::{error, info, warn};
 
 use super::{sidecars, threads::Shared};
-use crate::storage::Shard;
 
 /// The state that was logged last.
 #[derive(Debug, Default)]

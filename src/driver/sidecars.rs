@@ -1,8 +1,7 @@
 //! Sidecars of segments that are finished. Without one the index stays in memory, and the segment is not cleaned.
 
+use prkdb_storage::Shard;
 use tracing::warn;
-
-use crate::storage::Shard;
 
 /// Writes the pending sidecars.
 pub(super) fn write(number: u32, shard: &Shard) {

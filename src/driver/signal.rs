@@ -6,14 +6,14 @@ use std::{
 };
 
 /// Takes a lock.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // A panic ends the process, and the guarded data stays consistent until then.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Why a thread woke up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wake {
+pub enum Wake {
     /// There may be work.
     Work,
     /// The wait timed out.
@@ -24,7 +24,7 @@ pub(crate) enum Wake {
 
 /// A thread's reason to wake up.
 #[derive(Default)]
-pub(crate) struct Signal {
+pub struct Signal {
     state: Mutex<SignalState>,
     changed: Condvar,
 }
@@ -37,7 +37,7 @@ struct SignalState {
 
 impl Signal {
     /// Signals new work.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         let had_work = std::mem::replace(&mut lock(&self.state).has_work, true);
         // Notify after releasing the lock, or the thread wakes up only to wait for it.
         if !had_work {
@@ -46,7 +46,7 @@ impl Signal {
     }
 
     /// Waits for work, even if a stop was requested.
-    pub(crate) fn work(&self) {
+    pub fn work(&self) {
         let state = lock(&self.state);
         let mut state = self
             .changed
@@ -56,13 +56,13 @@ impl Signal {
     }
 
     /// Requests a stop after the pending work.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         lock(&self.state).is_stopping = true;
         self.changed.notify_one();
     }
 
     /// Waits for a stop or the end of `limit`, even if there is work.
-    pub(crate) fn pause(&self, limit: Duration) -> Wake {
+    pub fn pause(&self, limit: Duration) -> Wake {
         let state = lock(&self.state);
         let (mut state, _) = self
             .changed
@@ -79,7 +79,7 @@ impl Signal {
     }
 
     /// Waits for work, a stop, or the end of `limit`.
-    pub(crate) fn wait(&self, limit: Option<Duration>) -> Wake {
+    pub fn wait(&self, limit: Option<Duration>) -> Wake {
         let state = lock(&self.state);
         let has_none = |state: &mut SignalState| !state.has_work && !state.is_stopping;
         let mut state = match limit {

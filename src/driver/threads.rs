@@ -14,7 +14,11 @@ use std::{
     time::Duration,
 };
 
-#[cfg(feature = "server")]
+use prkdb_storage::{
+    Shard, StorageError,
+    clock::Clock,
+    log::{FlushJob, header::Lsn},
+};
 use tokio::sync::oneshot;
 use tracing::{debug, error, trace};
 
@@ -23,11 +27,6 @@ use super::{
     preparer,
     signal::{Signal, Wake, lock},
     waiters::{Waiters, WhenReached},
-};
-use crate::storage::{
-    Shard, StorageError,
-    clock::Clock,
-    log::{FlushJob, header::Lsn},
 };
 
 /// A log that has nothing to write for this long gets a SYNC entry.
@@ -38,7 +37,7 @@ const SLOW_GROUP: Duration = Duration::from_millis(10);
 const WAKE_BYTES: u64 = 64 << 10;
 
 /// Observes the threads of a shard. Its methods run on those threads, and must be short.
-pub(crate) trait Observer: Send + Sync + fmt::Debug {
+pub trait Observer: Send + Sync + fmt::Debug {
     /// A group was written and synced, or failed.
     fn flushed(&self, bytes: u64, entries: usize, took: Duration);
     /// Returns how many bytes were written so far, to all logs that share the disk.
@@ -53,7 +52,7 @@ pub(crate) trait Observer: Send + Sync + fmt::Debug {
 
 /// Disk space in reserve: released when an admitted write needs a segment, and restored when space
 /// is free again.
-pub(crate) trait Reserve: Send + Sync + fmt::Debug {
+pub trait Reserve: Send + Sync + fmt::Debug {
     /// Releases the reserve.
     ///
     /// # Errors
@@ -145,7 +144,7 @@ impl Shared {
 
 /// When groups are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FlushMode {
+pub enum FlushMode {
     /// Each at once.
     Synced,
     /// After an interval, when the segment is full, and when the log is idle. Callers that need the
@@ -155,12 +154,11 @@ pub(crate) enum FlushMode {
 
 /// A handle to a shard's flusher.
 #[derive(Clone, Debug)]
-pub(crate) struct Flusher(pub(super) Arc<Shared>);
+pub struct Flusher(pub(super) Arc<Shared>);
 
 impl Flusher {
     /// Returns once everything up to `lsn` is synced. Nothing is sent if the log fails first.
-    #[cfg(feature = "server")]
-    pub(crate) fn synced(&self, lsn: Lsn) -> oneshot::Receiver<()> {
+    pub fn synced(&self, lsn: Lsn) -> oneshot::Receiver<()> {
         let (done, synced) = oneshot::channel();
         let on_synced = move || {
             // The caller has stopped waiting.
@@ -171,14 +169,14 @@ impl Flusher {
     }
 
     /// Calls `done` when everything up to `lsn` is synced. If the log fails, it is dropped.
-    pub(crate) fn when_synced(&self, lsn: Lsn, done: WhenReached) {
+    pub fn when_synced(&self, lsn: Lsn, done: WhenReached) {
         self.0.synced.push(lsn, done);
         self.0.flush.wake();
     }
 
     /// Calls `done` when everything up to `lsn` is written, synced or not. If the log fails, it is
     /// dropped.
-    pub(crate) fn when_written(&self, lsn: Lsn, done: WhenReached) {
+    pub fn when_written(&self, lsn: Lsn, done: WhenReached) {
         self.0.written.push(lsn, done);
         self.0.flush.wake();
     }
@@ -186,7 +184,7 @@ impl Flusher {
 
 /// The threads of one shard.
 #[derive(Debug)]
-pub(crate) struct Driver {
+pub struct Driver {
     shared: Arc<Shared>,
     /// In the order in which they are stopped.
     threads: Vec<JoinHandle<()>>,
@@ -194,19 +192,19 @@ pub(crate) struct Driver {
 
 /// Dependencies of a driver.
 #[derive(Debug)]
-pub(crate) struct DriverParts {
+pub struct DriverParts {
     /// The shard's number, for names and messages.
-    pub(crate) number: u32,
+    pub number: u32,
     /// The shard.
-    pub(crate) shard: Arc<Shard>,
+    pub shard: Arc<Shard>,
     /// The clock.
-    pub(crate) clock: Arc<dyn Clock>,
+    pub clock: Arc<dyn Clock>,
     /// The observer of the threads.
-    pub(crate) observer: Arc<dyn Observer>,
+    pub observer: Arc<dyn Observer>,
     /// The reserve of room.
-    pub(crate) reserve: Arc<dyn Reserve>,
+    pub reserve: Arc<dyn Reserve>,
     /// When groups are synced.
-    pub(crate) mode: FlushMode,
+    pub mode: FlushMode,
 }
 
 impl Driver {
@@ -214,7 +212,7 @@ impl Driver {
     ///
     /// # Errors
     /// The system cannot create a thread.
-    pub(crate) fn start(parts: DriverParts) -> io::Result<Self> {
+    pub fn start(parts: DriverParts) -> io::Result<Self> {
         let number = parts.number;
         let shared = Arc::new(Shared::new(parts));
         let runs: [(&str, fn(&Shared)); 3] =
@@ -238,17 +236,17 @@ impl Driver {
     }
 
     /// Returns a handle for waiting on syncs.
-    pub(crate) fn flusher(&self) -> Flusher {
+    pub fn flusher(&self) -> Flusher {
         Flusher(Arc::clone(&self.shared))
     }
 
     /// Returns a handle for requesting checkpoints.
-    pub(crate) fn checkpointer(&self) -> Checkpointer {
+    pub fn checkpointer(&self) -> Checkpointer {
         Checkpointer::new(&self.shared)
     }
 
     /// Writes pending entries, marks them synced, and ends the threads.
-    pub(crate) fn stop(self) {
+    pub fn stop(self) {
         let Self { shared, threads } = self;
         // Stop the flusher first: its last entries may need a new segment.
         let signals = [&shared.flush, &shared.prepare, &shared.checkpoint];

@@ -8,8 +8,9 @@ use std::{
     },
 };
 
+use prkdb_storage::log::header::Lsn;
+
 use super::signal::lock;
-use crate::storage::log::header::Lsn;
 
 /// Called when the log reaches a position. Must be short: it runs on the flusher's thread.
 pub(crate) type WhenReached = Box<dyn FnOnce() + Send>;

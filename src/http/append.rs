@@ -15,6 +15,13 @@ use hyper::header::CONTENT_TYPE;
 use prkdb_client::{
     BatchAnswer, BatchAnswers, BatchWriter, ClientError, Partitions, Purpose, WriterOptions, wire,
 };
+use prkdb_documents::{
+    client_error,
+    envelope::{self, Record},
+    failure::{Failure, Outcome},
+    records::{OFFSETS, offset_row},
+    timestamp::TimestampFormat,
+};
 use prkdb_types::{
     Compression, ErrorCode,
     batch::{self, BatchBuilder, CheckedBatch, InputError, KeyRules, Keyless},
@@ -25,13 +32,6 @@ use super::{
     Call, Result,
     limits::CALLS_MAX,
     reply::{NDJSON, invalid},
-};
-use crate::documents::{
-    client_error,
-    envelope::{self, Record},
-    failure::{Failure, Outcome},
-    records::{OFFSETS, offset_row},
-    timestamp::TimestampFormat,
 };
 
 /// Records of one request: they may all belong into one batch.

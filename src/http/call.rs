@@ -8,6 +8,8 @@ use hyper::{
     header::{ACCEPT, HeaderName},
 };
 use prkdb_client::Client;
+use prkdb_documents::{Listing, nearest::suggestion, object::Object};
+use prkdb_node::{HttpResponse, security::Caller};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
@@ -16,10 +18,6 @@ use super::{
     limits::ANSWER_BYTES_MAX,
     query,
     reply::{self, JSON, NDJSON, invalid},
-};
-use crate::{
-    documents::{Listing, nearest::suggestion, object::Object},
-    node::{HttpResponse, security::Caller},
 };
 
 pub(super) struct Call {

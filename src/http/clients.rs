@@ -9,13 +9,13 @@ use std::{
 
 use hyper::header::HeaderValue;
 use prkdb_client::{Client, ClientOptions, Credentials};
-use tokio::time::Instant;
-
-use super::{Result, append::Writers};
-use crate::node::{
+use prkdb_node::{
     Node,
     security::{Caller, Keys, Principal},
 };
+use tokio::time::Instant;
+
+use super::{Result, append::Writers};
 
 const CLIENTS_MAX: usize = 256;
 pub(super) const IDLE_MAX: Duration = Duration::from_mins(2);

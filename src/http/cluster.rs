@@ -1,12 +1,10 @@
 //! The status of the cluster, and the caller's session.
 
 use prkdb_client::wire;
+use prkdb_documents::{access, cell::TimeStyle, status};
+use prkdb_node::security::Proof;
 
 use super::{Call, Result, reply::invalid};
-use crate::{
-    documents::{access, cell::TimeStyle, status},
-    node::security::Proof,
-};
 
 /// The lifetime of the token for which a password is exchanged: 12 hours.
 const SESSION_MS: u64 = 12 * 60 * 60 * 1000;

@@ -4,13 +4,13 @@ use std::num::NonZeroU32;
 
 use hyper::StatusCode;
 use prkdb_client::{Listing, Ttl, wire};
-use serde::Deserialize;
-
-use super::{Call, Result, reply::invalid};
-use crate::documents::{
+use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
 };
+use serde::Deserialize;
+
+use super::{Call, Result, reply::invalid};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -1,9 +1,9 @@
 //! The files in the binary: the console, and the description of the API. They have no data, so anybody may read them.
 
 use hyper::header::CONTENT_SECURITY_POLICY;
+use prkdb_node::HttpResponse;
 
 use super::reply;
-use crate::node::HttpResponse;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";

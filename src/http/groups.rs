@@ -5,19 +5,19 @@ use prkdb_client::wire::{
     plan_offset_reset_request::{Destination, Scope},
     position::Place,
 };
+use prkdb_documents::{
+    cell::TimeStyle,
+    groups::{self, GROUPS, MEMBERS, PARTITIONS},
+    lenient::Integer,
+    object::Object,
+    reset::Document,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
     Call, Result,
     records::{Position, place},
     reply::invalid,
-};
-use crate::documents::{
-    cell::TimeStyle,
-    groups::{self, GROUPS, MEMBERS, PARTITIONS},
-    lenient::Integer,
-    object::Object,
-    reset::Document,
 };
 
 #[derive(Deserialize)]

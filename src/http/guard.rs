@@ -7,13 +7,11 @@ use hyper::{
     header::{HOST, ORIGIN},
     http::uri::Authority,
 };
+use prkdb_documents::failure::Failure;
+use prkdb_node::{Node, config::HttpListen};
 use prkdb_types::ErrorCode;
 
 use super::Result;
-use crate::{
-    documents::failure::Failure,
-    node::{Node, config::HttpListen},
-};
 
 /// The options of `serve` for the API.
 #[derive(Clone, Debug, Default)]

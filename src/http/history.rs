@@ -5,16 +5,16 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use prkdb_node::{
+    Node,
+    context::Admission,
+    metrics::Totals,
+    security::{Action, Resource},
+};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{Call, Result, STEP};
-use crate::node::{
-    Node,
-    metrics::Totals,
-    security::{Action, Resource},
-    service::Admission,
-};
 
 /// An hour of steps.
 const POINTS_MAX: usize = 720;

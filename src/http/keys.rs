@@ -6,19 +6,17 @@ use hyper::{
     header::{ETAG, IF_MATCH, IF_NONE_MATCH},
 };
 use prkdb_client::{Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
+use prkdb_documents::{
+    cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
+    records::preview, values,
+};
+use prkdb_node::HttpResponse;
 
 use super::{
     Call, Result,
     events::{self, Events},
     query,
     reply::{self, EVENTS, JSON, invalid},
-};
-use crate::{
-    documents::{
-        cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
-        records::preview, values,
-    },
-    node::HttpResponse,
 };
 
 fn key(call: &Call) -> Result<Vec<u8>> {

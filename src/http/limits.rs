@@ -9,17 +9,15 @@ use hyper::{
     body::{Body as _, Incoming},
     header::EXPECT,
 };
+use prkdb_documents::failure::Failure;
+use prkdb_node::{
+    Node,
+    limits::{HTTP_CONNECTIONS_MAX, names},
+};
 use prkdb_types::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Result, reply::invalid};
-use crate::{
-    documents::failure::Failure,
-    node::{
-        Node,
-        limits::{HTTP_CONNECTIONS_MAX, names},
-    },
-};
 
 pub(super) const CALL_TIME_MAX: Duration = Duration::from_mins(1);
 /// An answer ends with the row that reaches one of these two.

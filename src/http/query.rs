@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, fmt::Display, str::FromStr};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use prkdb_documents::{escape::escape_bytes, nearest::nearest};
 
 use super::{Result, limits::ROWS_MAX, reply::invalid};
-use crate::documents::{escape::escape_bytes, nearest::nearest};
 
 pub(super) struct Query(BTreeMap<String, Vec<u8>>);
 

@@ -6,6 +6,12 @@ use prkdb_client::{
     Consumer, ConsumerOptions, ErrorCode, StartAt,
     wire::{self, position::Place},
 };
+use prkdb_documents::{
+    failure::Failure,
+    moment::{FORMS, Moment, Zone},
+    records::{AsObject, RECORDS},
+    values,
+};
 use tokio::time::timeout;
 
 use super::{
@@ -13,12 +19,6 @@ use super::{
     call::Page,
     events::{self, Events},
     reply::{EVENTS, invalid},
-};
-use crate::documents::{
-    failure::Failure,
-    moment::{FORMS, Moment, Zone},
-    records::{AsObject, RECORDS},
-    values,
 };
 
 /// A position of more partitions would not fit into the head of a request.

@@ -7,13 +7,12 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
 };
 use prkdb_client::ClientError;
+use prkdb_documents as documents;
+use prkdb_documents::failure::Failure;
+use prkdb_node as node;
+use prkdb_node::{HttpBody, HttpResponse};
 use prkdb_types::ErrorCode;
 use serde::Serialize;
-
-use crate::{
-    documents::{self, failure::Failure},
-    node::{self, HttpBody, HttpResponse},
-};
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const NDJSON: &str = "application/x-ndjson";

@@ -7,6 +7,13 @@ use std::{
 };
 
 use kafka_protocol::{messages::TopicName, protocol::StrBytes};
+use prkdb_node::{
+    Node,
+    context::Context,
+    outcome::Failure,
+    router::Route,
+    security::{Action, Resource},
+};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::{sync::OnceCell, time::timeout};
 use uuid::Uuid;
@@ -14,13 +21,6 @@ use uuid::Uuid;
 use super::{
     connection::Session,
     errors::{Code, Error, Result, Role},
-};
-use crate::node::{
-    Node,
-    outcome::Failure,
-    router::Route,
-    security::{Action, Resource},
-    service::Context,
 };
 
 /// How long a request waits for the current catalogue.

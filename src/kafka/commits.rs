@@ -15,20 +15,20 @@ use kafka_protocol::messages::{
         OffsetFetchResponseTopic, OffsetFetchResponseTopics,
     },
 };
-use tokio::sync::OnceCell;
-
-use super::{
-    call::{Call, distinct, int32, text},
-    errors::{Code, Error, Result},
-    members::caller,
-};
-use crate::node::{
+use prkdb_node::{
     groups::{
         CommitKey, CommitNote, Group,
         classic::{self, Caller, Offset},
     },
     router::Route,
     security::{Action, Resource},
+};
+use tokio::sync::OnceCell;
+
+use super::{
+    call::{Call, distinct, int32, text},
+    errors::{Code, Error, Result},
+    members::caller,
 };
 
 /// Length of the text of a commit.

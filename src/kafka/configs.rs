@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request::AlterableConfig,
     incremental_alter_configs_response,
 };
+use prkdb_node::security::{Action, Resource};
 
 use super::{
     call::{Call, distinct, message, text},
@@ -16,7 +17,6 @@ use super::{
     settings::{self, CLEANUP_POLICY, Configs, Values, source},
     topics,
 };
-use crate::node::security::{Action, Resource};
 
 /// Types of resources.
 const TOPIC: i8 = 2;

@@ -11,6 +11,11 @@ use std::{
 };
 
 use bytes::{BufMut as _, Bytes};
+use prkdb_node::{
+    context::{Admission, Context},
+    limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
+    security::{Action, Caller, Origin, Resource},
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
     sync::{Semaphore, mpsc},
@@ -24,11 +29,6 @@ use super::{
     frame::Frame,
     login::{Login, State},
     requests::{Pending, Request},
-};
-use crate::node::{
-    limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
-    security::{Action, Caller, Origin, Resource},
-    service::{Admission, Context},
 };
 
 /// Requests of a connection that are read and not answered (`kafka-requests`).

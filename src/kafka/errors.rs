@@ -3,9 +3,8 @@
 use std::io;
 
 pub(super) use kafka_protocol::ResponseError as Code;
+use prkdb_node::{groups::classic::Refusal, outcome::Failure};
 use prkdb_types::{ErrorCode, ErrorKind};
-
-use crate::node::{groups::classic::Refusal, outcome::Failure};
 
 /// Why a connection is closed. Kafka's protocol has no answer to a request that cannot be read.
 #[derive(Debug, thiserror::Error)]

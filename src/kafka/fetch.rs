@@ -3,6 +3,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use kafka_protocol::messages::{FetchRequest, fetch_request::FetchPartition};
+use prkdb_node::{
+    append_notifier::{Listener, Subscriber},
+    limits::REQUEST_TIME_MAX,
+    outcome::Failure,
+    router::Route,
+    scrub,
+    security::Action,
+};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout_at};
 
@@ -10,14 +18,6 @@ use super::{
     call::{Call, Confirmed, int32},
     errors::{Code, Result},
     fetch_response::{FetchResponse, PartitionData, TopicData, empty_batch},
-};
-use crate::node::{
-    append_notifier::{Listener, Subscriber},
-    limits::REQUEST_TIME_MAX,
-    outcome::Failure,
-    router::Route,
-    scrub,
-    security::Action,
 };
 
 /// Bytes of batches in one answer (`kafka-fetch-bytes`).

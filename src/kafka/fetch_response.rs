@@ -2,6 +2,7 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::messages::{TopicName, fetch_request::FetchTopic};
+use prkdb_storage::Bounds;
 use prkdb_types::crc::crc32c;
 use uuid::Uuid;
 
@@ -10,7 +11,6 @@ use super::{
     errors::Closed,
     frame::{Body, Frame},
 };
-use crate::storage::Bounds;
 
 /// The first version with variable lengths and tagged fields.
 const FLEXIBLE: i16 = 12;

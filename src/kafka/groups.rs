@@ -11,18 +11,18 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-
-use super::{
-    call::{Call, distinct, int32, text},
-    errors::{Code, Error},
-};
-use crate::node::{
+use prkdb_node::{
     groups::{
         self, CommitKey, Group, Member, Roster,
         classic::{self, Phase},
     },
     outcome::Failure,
     security::{Action, Resource},
+};
+
+use super::{
+    call::{Call, distinct, int32, text},
+    errors::{Code, Error},
 };
 
 fn state(group: &Group) -> &'static str {

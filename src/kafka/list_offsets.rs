@@ -8,14 +8,12 @@ use kafka_protocol::messages::{
     list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
     offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
 };
+use prkdb_node::{outcome::Failure, router::Route, security::Action};
+use prkdb_storage::{Shard, StorageError};
 
 use super::{
     call::{Call, Confirmed},
     errors::Result,
-};
-use crate::{
-    node::{outcome::Failure, router::Route, security::Action},
-    storage::{Shard, StorageError},
 };
 
 /// Timestamps with a meaning of their own.

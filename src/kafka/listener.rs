@@ -5,22 +5,22 @@ use std::{
     time::Duration,
 };
 
-use tokio::{net::TcpListener, task::JoinSet, time::sleep};
-use tokio_util::sync::CancellationToken;
+use prkdb_node::{Port, context::Admission, core::Phase, limits::names};
+use tokio::{task::JoinSet, time::sleep};
 use tracing::{debug, warn};
 
 use super::{
     connection::{self, Session},
     errors::Closed,
 };
-use crate::node::{core::Phase, limits::names, service::Admission};
 
 /// Pause after a failed accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves Kafka clients until `stop`, and then until the requests that were read are answered.
-pub async fn serve(admission: Admission, listener: TcpListener, stop: CancellationToken) {
-    let node = &admission.node;
+/// Serves Kafka clients until the node stops, and then until the requests that were read are answered.
+pub async fn serve(port: Port) {
+    let Port { node, socket: listener, stop, .. } = port;
+    let (admission, node) = (Admission::of_node(&node), &node);
     let mut connections = JoinSet::new();
     let accepting = async {
         loop {

@@ -10,16 +10,16 @@ use std::{
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
+use prkdb_node::{
+    Node,
+    outcome::Failure,
+    security::{Caller, Credential, Origin, Users},
+};
 use prkdb_types::ErrorCode;
 
 use super::{
     call::{Call, message},
     errors::{Closed, Code, Error},
-};
-use crate::node::{
-    Node,
-    outcome::Failure,
-    security::{Caller, Credential, Origin, Users},
 };
 
 const MECHANISM: &str = "PLAIN";

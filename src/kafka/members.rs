@@ -11,16 +11,16 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
+use prkdb_node::{
+    groups::classic::{self, Answer, Caller, ClassicMember, Join, Protocol, Refusal, Request},
+    limits::names,
+    outcome::Failure,
+};
 use prkdb_types::ErrorCode;
 
 use super::{
     call::{Call, random},
     errors::{Code, Error, Result},
-};
-use crate::node::{
-    groups::classic::{self, Answer, Caller, ClassicMember, Join, Protocol, Refusal, Request},
-    limits::names,
-    outcome::Failure,
 };
 
 /// Session timeouts, in milliseconds.

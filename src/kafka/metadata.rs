@@ -14,17 +14,17 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
+use prkdb_node::{
+    Node,
+    router::Route,
+    security::{Action, Resource},
+};
 
 use super::{
     call::{Call, distinct, int32, message, text, topic_name},
     errors::{Code, Error, Result},
     produce::no_transactions,
     topics,
-};
-use crate::node::{
-    Node,
-    router::Route,
-    security::{Action, Resource},
 };
 
 /// Topics that one request creates automatically (`kafka-auto-creations`); the client asks again for the others.

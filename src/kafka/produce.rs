@@ -7,6 +7,14 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse,
     produce_response::{PartitionProduceResponse, TopicProduceResponse},
 };
+use prkdb_node::{
+    batches::kafka_write_of,
+    core::Submission,
+    limits::{REQUEST_TIME_MAX, names, size_and_limit},
+    outcome::{Failure, Written},
+    router::Route,
+    security::Action,
+};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::{
     sync::oneshot,
@@ -17,14 +25,6 @@ use super::{
     call::{Call, message, random},
     errors::{Closed, Code, Error, Result},
     settings,
-};
-use crate::node::{
-    batches::kafka_write_of,
-    core::Submission,
-    limits::{REQUEST_TIME_MAX, names, size_and_limit},
-    outcome::{Failure, Written},
-    router::Route,
-    security::Action,
 };
 
 /// Minimum time limit of a write: with `acks=1`, clients count on Kafka ignoring the timeout.

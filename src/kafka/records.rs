@@ -10,16 +10,16 @@ use kafka_protocol::messages::{
         DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
     },
 };
+use prkdb_node::{
+    router::Route,
+    security::{Action, Resource},
+    trim,
+};
 use prkdb_types::Cleanup;
 
 use super::{
     call::{Call, int32, topic_name},
     errors::{Code, Error, Result},
-};
-use crate::node::{
-    router::Route,
-    security::{Action, Resource},
-    trim,
 };
 
 pub(super) async fn delete(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {

@@ -14,6 +14,7 @@ use kafka_protocol::{
     },
     protocol::{Decodable, StrBytes},
 };
+use prkdb_node::{metrics::Method, security::Principal};
 use tokio::sync::OnceCell;
 
 use super::{
@@ -27,7 +28,6 @@ use super::{
     shape::{Field, Walk},
     shapes, topics,
 };
-use crate::node::{metrics::Method, security::Principal};
 
 /// A row of the table.
 pub(super) struct Api {

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use prkdb_node::{Node, router::Route};
 use prkdb_types::{Cleanup, CollectionSettings, KeyIndex, Retention};
 
 use super::errors::{Code, Error, Result};
-use crate::node::{Node, router::Route};
 
 pub(super) type Configs = BTreeMap<String, String>;
 
@@ -151,9 +151,9 @@ pub(super) fn explicit(route: &Route) -> Configs {
 
 /// Kafka's numbers for where a value comes from.
 pub(super) mod source {
-    pub(in crate::kafka) const TOPIC: i8 = 1;
-    pub(in crate::kafka) const BROKER: i8 = 4;
-    pub(in crate::kafka) const DEFAULT: i8 = 5;
+    pub(crate) const TOPIC: i8 = 1;
+    pub(crate) const BROKER: i8 = 4;
+    pub(crate) const DEFAULT: i8 = 5;
 }
 
 /// Returns name, value and source of every setting of a topic.

@@ -8,6 +8,16 @@ use kafka_protocol::{
     protocol::Decodable,
     records::RecordBatchDecoder,
 };
+use prkdb_node::{
+    Node,
+    batches::kafka_write_of,
+    collections,
+    context::Admission,
+    definitions::{Definition, define},
+    security::{AllowAll, Origin},
+    testing::Running,
+};
+use prkdb_storage::sequencer::{Condition, WriteRequest};
 use prkdb_types::{Batch, CollectionName, CollectionSettings, ErrorCode, ProducerStamp};
 use proptest::{
     prelude::Rng as _,
@@ -20,18 +30,6 @@ use super::{
     fetch_response::empty_batch,
     requests::{APIS, Api, Request},
     shape::Field,
-};
-use crate::{
-    node::{
-        Node,
-        batches::kafka_write_of,
-        collections,
-        definitions::{Definition, define},
-        security::{AllowAll, Origin},
-        service::Admission,
-        tests::Running,
-    },
-    storage::sequencer::{Condition, WriteRequest},
 };
 
 /// Makes requests from their shapes, with values that often name the topic `t`.

@@ -10,6 +10,11 @@ use kafka_protocol::messages::{
     create_topics_response::{CreatableTopicConfigs, CreatableTopicResult},
     delete_topics_response::DeletableTopicResult,
 };
+use prkdb_node::{
+    collections::{drop_collection, outlive},
+    definitions::{Definition, define},
+    security::Action,
+};
 use prkdb_types::{
     CollectionChanges, CollectionName, CollectionSettings, ErrorCode, KeyIndex, Partitioner,
     Placement,
@@ -20,11 +25,6 @@ use super::{
     call::{Call, distinct, int32, message, text, topic_name},
     errors::{Code, Error, Result},
     settings::{self, Configs},
-};
-use crate::node::{
-    collections::{drop_collection, outlive},
-    definitions::{Definition, define},
-    security::Action,
 };
 
 /// Partitions of a topic for which the client names no number.

@@ -1,6 +1,7 @@
 //! Turns the bytes of a producer into a write of one shard, for every protocol.
 
 use bytes::Bytes;
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{
     Cleanup, ErrorCode,
     batch::{CheckedBatch, InputError, KeyRules, Keyless},
@@ -9,7 +10,6 @@ use prkdb_types::{
 };
 
 use super::{core::Node, outcome::Failure, router::Route};
-use crate::storage::sequencer::WriteRequest;
 
 /// Maximum expansion factor of a compressed batch, within the limit of a message.
 const EXPANSION_MAX: usize = 100;

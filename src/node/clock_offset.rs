@@ -5,11 +5,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use prkdb_storage::{dir::DataDir, disk::RealDisk};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{Node, server::boot::off_runtime};
-use crate::storage::{dir::DataDir, disk::RealDisk};
 
 /// Interval at which the difference is checked.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use prkdb_storage::kv::catalog::{CollectionEntry, NumbersGone};
 use prkdb_types::{
     CollectionName, CollectionSettings, ErrorCode, Placement, ShardCommand, command::PartitionPlace,
 };
@@ -14,7 +15,6 @@ use super::{
     Node,
     outcome::{Failure, Outcome},
 };
-use crate::storage::kv::catalog::{CollectionEntry, NumbersGone};
 
 /// The metadata shard.
 const METADATA: u32 = 0;

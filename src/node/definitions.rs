@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prkdb_proto::v1;
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{
     CollectionName, CollectionSettings, ErrorCode,
     command::{CollectionProperties, CollectionPut},
@@ -20,7 +21,6 @@ use super::{
     raft::Purpose,
     router::{CLIENT_PARTITIONER, Route},
 };
-use crate::storage::sequencer::WriteRequest;
 
 /// How long the leader may take for a forwarded change.
 const FORWARD_TIME_MAX: Duration = Duration::from_secs(15);

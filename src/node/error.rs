@@ -8,12 +8,11 @@ use std::{
     time::Duration,
 };
 
-use prkdb_types::ErrorCode;
-
-use crate::storage::{
+use prkdb_storage::{
     StorageError,
     dir::{DirError, Kind},
 };
+use prkdb_types::ErrorCode;
 
 /// An error that ends a node or keeps it from starting.
 #[derive(Debug, thiserror::Error)]

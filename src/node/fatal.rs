@@ -5,17 +5,18 @@ use std::{
     time::Duration,
 };
 
+use prkdb_driver::Observer;
+use prkdb_storage::StorageError;
 use tokio::sync::Notify;
 
 use super::{NodeError, metrics::Metrics};
-use crate::{driver::Observer, storage::StorageError};
 
 /// Counts the work of a shard's threads, and ends the node when its log fails.
 #[derive(Debug)]
 pub(crate) struct ShardObserver {
-    pub(crate) shard: u32,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) fatal: Fatal,
+    pub shard: u32,
+    pub metrics: Arc<Metrics>,
+    pub fatal: Fatal,
 }
 
 impl Observer for ShardObserver {

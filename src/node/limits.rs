@@ -329,7 +329,7 @@ mod tests {
     use std::{net::Ipv4Addr, path::PathBuf};
 
     use super::*;
-    use crate::node::config::IN_FLIGHT_BYTES_MIN;
+    use crate::config::IN_FLIGHT_BYTES_MIN;
 
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));

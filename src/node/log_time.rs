@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use crate::storage::{
+use prkdb_storage::{
     clock::Clock,
     sequencer::{LogClock, LogTime},
 };
@@ -73,7 +73,7 @@ impl SharedLogTime {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::clock::ManualClock;
+    use prkdb_storage::clock::ManualClock;
 
     const DAY_MS: i64 = 86_400_000;
 

@@ -8,6 +8,7 @@ use std::{
     sync::Arc,
 };
 
+use prkdb_storage::{Bounds, Fetched, Shard, kv::catalog::CONTROL_PARTITION};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 
 use super::{
@@ -18,7 +19,6 @@ use super::{
     scrub,
     shard_handle::ShardHandle,
 };
-use crate::storage::{Bounds, Fetched, Shard, kv::catalog::CONTROL_PARTITION};
 
 /// A place in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,13 +5,13 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace};
-
-use super::outcome::Failure;
-use crate::storage::kv::{
+use prkdb_storage::kv::{
     catalog::{Catalog, CollectionEntry},
     paged::PagedMap,
 };
+use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace};
+
+use super::outcome::Failure;
 
 /// The property of a collection in which producers choose the partition of a key.
 pub(super) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
@@ -191,7 +191,7 @@ mod tests {
     use prkdb_types::CollectionSettings;
 
     use super::*;
-    use crate::storage::fuzz;
+    use prkdb_storage::fuzz;
 
     /// Returns the catalogue after rows were written: each has an id, a name, and whether it is dropped.
     fn catalog(rows: &[(u32, &str, bool)]) -> Catalog {

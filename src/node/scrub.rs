@@ -15,17 +15,15 @@ use std::{
     time::Duration,
 };
 
+use prkdb_driver::signal::{Signal, Wake, lock};
+use prkdb_storage::{
+    StorageError,
+    log::{Damaged, Lost},
+};
 use prkdb_types::ErrorCode;
 use tracing::{debug, error};
 
 use super::{core::Node, outcome::Failure, shard_handle::ShardHandle};
-use crate::{
-    driver::signal::{Signal, Wake, lock},
-    storage::{
-        StorageError,
-        log::{Damaged, Lost},
-    },
-};
 
 /// Minimum pause between two scrubs.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -80,7 +78,7 @@ impl Node {
 
 /// Returns the failure of a reader that reached damage in a partition, given as: collection, number and offset. `next`
 /// is where the next batch begins.
-pub(crate) fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageError) -> Failure {
+pub fn unreadable(place: (&str, u32, u64), next: u64, error: &StorageError) -> Failure {
     let failure = Failure::from(error);
     if failure.code != ErrorCode::Corrupt {
         return failure;

@@ -8,6 +8,8 @@ use std::{
     },
 };
 
+use prkdb_driver::{Checkpointer, NoCheckpoint};
+use prkdb_storage::Shard;
 use prkdb_types::ErrorCode;
 use tokio::sync::watch;
 
@@ -18,8 +20,6 @@ use super::{
     proposer::queue::QueueSender,
     raft::{Group, Leadership, Member, Replica},
 };
-use crate::driver::{Checkpointer, NoCheckpoint};
-use crate::storage::Shard;
 
 /// Largest lag at which a replica counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1000;
@@ -64,7 +64,7 @@ impl ShardHandle {
     }
 
     /// Returns the node that leads, if it is another one. Without a majority no node leads.
-    pub(crate) fn leader_elsewhere(&self) -> Option<Member> {
+    pub fn leader_elsewhere(&self) -> Option<Member> {
         self.group.leader_elsewhere().filter(|_| !self.group.is_cut_off())
     }
 
@@ -79,7 +79,7 @@ impl ShardHandle {
     }
 
     /// Returns the replicas.
-    pub(crate) fn replicas(&self) -> Vec<Replica> {
+    pub fn replicas(&self) -> Vec<Replica> {
         self.group.replicas()
     }
 

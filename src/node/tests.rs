@@ -1,75 +1,25 @@
 //! Shards behind real consensus on one machine, without services.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use prkdb_types::{
-    CollectionName, CollectionSettings, ErrorCode, ProducerStamp, ShardCommand,
-    command::{PartitionPlace, PartitionPut, ShardChange},
-};
-use tokio::runtime::{Builder, Runtime};
-
-use super::{
-    core::{Phase, Submission},
-    outcome::Reply,
-    proposer::queue::Flow,
-    raft::ProposalEnd,
-    server::{
-        boot::{self, Booted},
-        directory::try_open_directory,
-        shards::open_shards,
-    },
-    *,
-};
-use crate::storage::{
-    clock::{Clock, SystemClock},
+use prkdb_storage::{
     kv::catalog::CollectionEntry,
     log::entry::Write,
     sequencer::{Condition, WriteRequest},
 };
+use prkdb_types::{
+    CollectionName, CollectionSettings, ErrorCode, ProducerStamp, ShardCommand,
+    command::{PartitionPlace, PartitionPut, ShardChange},
+};
 
-pub(crate) struct Running {
-    pub(crate) node: Arc<Node>,
-    booted: Booted,
-    pub(crate) runtime: Runtime,
-}
-
-/// Returns a node whose shards are not opened yet, and the lock of its directory.
-pub(super) fn unbooted(dir: &Path) -> (Arc<Node>, Arc<crate::storage::dir::DataDir>) {
-    let config = Config { segment_bytes: 1 << 20, ..Config::new(dir.join("data"), 1 << 30) };
-    let clock = Arc::new(SystemClock::new());
-    let directory = try_open_directory(&config, None, clock.as_ref()).unwrap();
-    let (advertised, started) = ("127.0.0.1:0".to_owned(), clock.monotonic());
-    let node = Arc::new(Node::new(config, advertised, clock, started));
-    node.adopt(directory.identity().clone());
-    (node, Arc::new(directory))
-}
+use super::{
+    core::Submission, outcome::Reply, proposer::queue::Flow, raft::ProposalEnd, testing::Running, *,
+};
 
 impl Running {
-    pub(crate) fn start(dir: &Path) -> Self {
-        let (node, directory) = unbooted(dir);
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let opened = open_shards(&node, &directory, 1).unwrap();
-        let fatal = fatal::Fatal::default();
-        let handle = runtime.handle().clone();
-        let booted = runtime
-            .block_on(boot::start(&node, &directory, opened, true, &handle, &fatal))
-            .unwrap();
-        runtime.block_on(async {
-            for shard in node.shards() {
-                shard.leading().wait_for(|term| *term != 0).await.unwrap();
-            }
-        });
-        node.enter(Phase::Serving);
-        Self { node, booted, runtime }
-    }
-
     fn write(&self, request: WriteRequest) -> Result<outcome::Written, outcome::Failure> {
         self.runtime.block_on(self.node.write(1, request, None))
-    }
-
-    pub(crate) fn stop(self) {
-        self.runtime.block_on(self.booted.stop());
     }
 }
 

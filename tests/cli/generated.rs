@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use prkdb::commands::{man, reference};
+use prkdb::commands::man;
 
-use crate::serve::Node;
+use crate::{reference, serve::Node};
 
 /// Compares a file with what it should be; `UPDATE=1` writes it.
 pub(crate) fn check(path: &Path, expected: &[u8]) {

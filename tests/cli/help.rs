@@ -106,7 +106,7 @@ fn version_names_program_version_and_target() {
 #[test]
 fn exit_codes_are_those_of_the_table() {
     let text = Home::new().run("help exit-codes").text();
-    for row in prkdb::commands::exit::TABLE {
+    for row in prkdb::documents::exit::TABLE {
         let has = |line: &str| {
             let mut words = line.split_whitespace();
             words.next() == Some(&row.code.to_string()) && words.next() == Some(row.name)

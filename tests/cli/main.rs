@@ -30,6 +30,7 @@ mod monitoring;
 mod offsets;
 mod output;
 mod produce;
+mod reference;
 mod rejected;
 mod renamed;
 mod restarts;

@@ -29,7 +29,7 @@ mod moved;
 #[path = "../kill/moves.rs"]
 mod moves;
 mod nodes;
-#[path = "../../src/node/test_calls.rs"]
+#[path = "../../src/admin/test_calls.rs"]
 mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;

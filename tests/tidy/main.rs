@@ -2,7 +2,6 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 
-mod imports;
 mod layers;
 mod licences;
 

@@ -3,6 +3,9 @@
 //! The code under `gen/` is generated from `proto/` and committed, so that nobody needs `protoc`;
 //! `tests/generated` keeps it fresh (`UPDATE=1 cargo test -p prkdb-proto` writes it).
 
+#[doc(hidden)]
+pub mod membership;
+
 /// The package `prkdb.v1`.
 #[allow(
     missing_docs,

@@ -3,15 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use prkdb_client::{Clock as _, ErrorCode, SystemClock, wire};
+use prkdb_documents::{
+    access::{CALLER, caller_row},
+    failure::{Failure, Result},
+};
 use prkdb_tls::ClusterKey;
 
 use super::{credentials::Source, files};
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::Object,
     session::{self, Session},
 };
-use crate::documents::access::{CALLER, caller_row};
 
 /// Arguments of `auth`.
 #[derive(Debug, clap::Args)]

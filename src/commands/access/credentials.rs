@@ -8,15 +8,11 @@ use std::{
 };
 
 use prkdb_client::{Clock as _, Credentials, ErrorCode, SystemClock};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_tls::{Holder, Token};
 
 use super::files;
-use crate::commands::{
-    config::Config,
-    failure::{Failure, Result},
-    global::Global,
-    session,
-};
+use crate::support::{config::Config, global::Global, session};
 
 const TOKEN: &str = "PRKDB_TOKEN";
 const TOKEN_FILE: &str = "PRKDB_TOKEN_FILE";

@@ -8,13 +8,11 @@ use std::{
 };
 
 use dialoguer::{Password, console::Term};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_tls::{ClusterKey, FileError};
 use tempfile::NamedTempFile;
 
-use crate::commands::{
-    failure::{Failure, Result},
-    session::Session,
-};
+use crate::support::session::Session;
 
 /// Longest line with a secret on standard input.
 const LINE_BYTES_MAX: u64 = 4096;

@@ -7,13 +7,13 @@ use std::{
 };
 
 use dialoguer::Password;
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, value};
 
 use super::{credentials, files};
-use crate::commands::{
+use crate::support::{
     config::{self, File, Layer},
-    failure::{Failure, Result},
     global::Global,
     output::{Cell, Column, Kind, Listing, Object},
     session::Session,

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use prkdb_client::wire;
-
-use crate::commands::{
+use prkdb_documents::{
+    access::{self, TOKENS},
     failure::Result,
-    session::{self, Session},
     values,
 };
-use crate::documents::access::{self, TOKENS};
+
+use crate::support::session::{self, Session};
 
 /// Arguments of `token`.
 #[derive(Debug, clap::Args)]

@@ -4,20 +4,20 @@ use std::{path::PathBuf, time::Duration};
 
 use dialoguer::Password;
 use prkdb_client::wire::{self, AlterUserRequest};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
+};
 use prkdb_tls::Holder;
+use prkdb_types::role::{Role, user_name};
 
 use super::{
     credentials::{CLUSTER_KEY, issue},
     files, token,
 };
-use crate::{
-    commands::{
-        failure::{Failure, Result},
-        output::{Cell, Column, Kind, Listing, Object},
-        session::{self, Session},
-        values,
-    },
-    node::security::{Role, user_name},
+use crate::support::{
+    output::{Cell, Column, Kind, Listing, Object},
+    session::{self, Session},
 };
 
 const USERS: Listing = Listing {

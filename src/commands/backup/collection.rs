@@ -9,11 +9,11 @@ use prkdb_client::{
     Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Producer, ProducerOptions,
     Put, Record, Scan, wire::KeyIndex,
 };
+use prkdb_documents::failure::{Failure, Result};
 
 use super::restore::{RestoreArgs, restored};
-use crate::commands::{
+use crate::support::{
     child_node::Node,
-    failure::{Failure, Result},
     output::Object,
     session::{self, Session},
 };

@@ -11,6 +11,7 @@ use prkdb_client::{
     wire::backup_reply::{Begin, Message},
 };
 
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
@@ -19,8 +20,7 @@ use super::{
     records::Records,
     restore::is_data_directory,
 };
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Object, readable_size},
     session::{self, Session},
 };

@@ -10,11 +10,11 @@ use super::{
     archive::{self, Archive, Fault},
     records::Records,
 };
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Cell, Column, Kind, Listing, Object, readable_size},
     session::Session,
 };
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
 /// Size of the pieces in which files are read.

@@ -11,8 +11,9 @@ mod inspect;
 mod records;
 mod restore;
 
-use crate::commands::{
-    failure::Result,
+use prkdb_documents::failure::Result;
+
+use crate::support::{
     runtime::{block_on, threaded_runtime},
     session::Session,
 };

@@ -1,6 +1,6 @@
 //! Checks the records in a backup while its files are read or written.
 
-use crate::storage::log::DamageScan;
+use prkdb_storage::log::DamageScan;
 
 /// Checks the logs among the files of a backup.
 #[derive(Debug, Default)]

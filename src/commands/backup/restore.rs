@@ -20,13 +20,13 @@ use super::{
     inspect::{checked_in, failure, open},
     records::Records,
 };
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Object, readable_size},
     session::Session,
 };
-use crate::storage::{
-    self,
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_storage as storage;
+use prkdb_storage::{
     clock::{OsRng, SystemClock},
     dir::{ClusterId, DataDir, IDENTITY, Kind, LOCK, Wanted},
     disk::{Disk as _, RealDisk},

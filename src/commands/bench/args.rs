@@ -2,9 +2,8 @@
 
 use std::{num::NonZeroU64, path::PathBuf, time::Duration};
 
+use prkdb_documents::values;
 use prkdb_types::Compression;
-
-use crate::commands::values;
 
 const EXAMPLES: &str = "\
 Examples:

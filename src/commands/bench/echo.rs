@@ -9,10 +9,12 @@ use std::{
     convert::Infallible,
     io::{BufRead as _, BufReader},
     process::{Child, Command, Stdio},
+    sync::LazyLock,
     task::{Context, Poll},
 };
 
 use bytes::Bytes;
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use tonic::{
     Request, Response, Status,
@@ -24,10 +26,7 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use crate::commands::{
-    failure::{Failure, Result},
-    session::Session,
-};
+use crate::support::session::Session;
 
 const PATH: &str = "/prkdb.bench.Echo/Call";
 const WINDOW_BYTES: u32 = 16 << 20;
@@ -45,7 +44,7 @@ pub(super) struct Message {
 }
 
 /// Bytes for replies to requests without any.
-static ANSWER: [u8; MESSAGE_BYTES / 2] = [7; MESSAGE_BYTES / 2];
+static ANSWER: LazyLock<Bytes> = LazyLock::new(|| vec![7; MESSAGE_BYTES / 2].into());
 
 #[derive(Clone)]
 struct EchoService;
@@ -63,7 +62,7 @@ impl UnaryService<Message> for EchoService {
             let mut message = request.into_inner();
             if let Some(wanted) = message.wanted.take() {
                 let len = usize::try_from(wanted).unwrap_or(usize::MAX).min(ANSWER.len());
-                message.payload = Bytes::from_static(&ANSWER).slice(..len);
+                message.payload = ANSWER.slice(..len);
             }
             Ok(Response::new(message))
         })

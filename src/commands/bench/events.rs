@@ -9,6 +9,7 @@ use std::{cell::Cell, collections::BTreeMap, num::NonZeroU64, time::Duration};
 
 use futures_util::future::{join, try_join_all};
 use prkdb_client::{Client, Consumer, ConsumerOptions, StartAt, wire};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use tokio::{sync::Notify, time::Instant};
 
@@ -16,10 +17,7 @@ use super::{
     args::EventArgs, latencies::Latencies, machine::random, read,
     temporary_collection::TemporaryCollection,
 };
-use crate::commands::{
-    failure::{Failure, Result},
-    session::{self, Session},
-};
+use crate::support::session::{self, Session};
 
 /// Size of the random bytes that values are taken from.
 const POOL_BYTES: usize = 1 << 20;
@@ -223,7 +221,7 @@ impl<'a> Events<'a> {
                     seen.bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
                 }
             }
-            Ok::<_, crate::commands::failure::Stop>(seen)
+            Ok::<_, prkdb_documents::failure::Stop>(seen)
         };
         let (produced, read) = join(producing, reading).await;
         let produced = produced?;

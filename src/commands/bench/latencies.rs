@@ -4,9 +4,8 @@ use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
 use hdrhistogram::Histogram;
 use prkdb_client::{Clock as _, SystemClock};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
-
-use crate::commands::failure::{Failure, Result};
 
 /// Longest latency that is recorded, in nanoseconds.
 const LONGEST_NS: u64 = 600_000_000_000;

@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::{crc32c, murmur2};
 use tokio::time::Instant;
 
@@ -22,7 +23,6 @@ use super::{
     machine::random,
     report::{Figure, per_second},
 };
-use crate::commands::failure::{Failure, Result};
 
 const MIB: usize = 1 << 20;
 /// Size of the prepared file, which is overwritten in a loop.

@@ -3,10 +3,10 @@
 use std::{cell::Cell, num::NonZeroU64, rc::Rc, time::Duration};
 
 use futures_util::future::join_all;
+use prkdb_documents::failure::{Failure, Result};
 use tokio::time::Instant;
 
 use super::latencies::Latencies;
-use crate::commands::failure::{Failure, Result};
 
 /// Amount and rate of operations.
 #[derive(Clone, Copy, Debug)]

@@ -2,9 +2,8 @@
 
 use std::{fs, time::Duration};
 
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
-
-use crate::commands::failure::{Failure, Result};
 
 /// Duration of a sample, and number of samples before the machine counts as busy.
 const SAMPLE: Duration = Duration::from_millis(500);

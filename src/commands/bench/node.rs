@@ -3,6 +3,7 @@
 use std::{rc::Rc, time::Duration};
 
 use prkdb_client::{Client, ClientOptions, Get, Put, Transport, wire};
+use prkdb_documents::failure::{Failure, Result};
 
 use super::{
     args::LoadArgs,
@@ -10,10 +11,7 @@ use super::{
     machine::random,
     temporary_collection::TemporaryCollection,
 };
-use crate::commands::{
-    failure::{Failure, Result},
-    session::{self, Session},
-};
+use crate::support::session::{self, Session};
 
 /// Number of concurrent puts while keys are prepared.
 const PREPARING_CLIENTS: u32 = 64;

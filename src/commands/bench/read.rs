@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use prkdb_client::{
     Client, ClientError, CollectionPartition, Consumer, ConsumerOptions, FetchedBatch,
 };
+use prkdb_documents::failure::Result;
 
-use crate::commands::{failure::Result, session};
+use crate::support::session;
 
 /// Reads to the end; returns the number of records and bytes.
 ///

@@ -2,12 +2,13 @@
 
 use std::{path::Path, time::Duration};
 
+use prkdb_documents::failure::{Failure, Result};
+
 use super::{
     latencies::{Latencies, Slow},
     load::Seen,
 };
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Cell, Column, Format, Kind, Listing, Object},
     session::Session,
 };

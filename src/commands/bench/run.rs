@@ -1,5 +1,7 @@
 //! Runs `bench`.
 
+use prkdb_documents::failure::Result;
+
 use super::{
     args::{Args, Command, EventArgs, LimitsArgs, LoadArgs},
     echo::{self, Echo},
@@ -11,8 +13,7 @@ use super::{
     report::{Figure, Report},
     temporary_collection::TemporaryCollection,
 };
-use crate::commands::{
-    failure::Result,
+use crate::support::{
     output::Object,
     runtime::{Signals, block_on, runtime},
     session::Session,

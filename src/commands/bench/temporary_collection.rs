@@ -3,12 +3,10 @@
 use std::{cell::RefCell, time::Duration};
 
 use prkdb_client::{Client, ClientError, ErrorKind, wire};
+use prkdb_documents::failure::{Failure, Result, Stop};
 
 use super::machine::random;
-use crate::commands::{
-    failure::{Failure, Result, Stop},
-    session,
-};
+use crate::support::session;
 
 /// Time limit for dropping it after a signal.
 const CLEARING_UP: Duration = Duration::from_secs(5);
@@ -87,7 +85,7 @@ mod tests {
     use tonic::{Request, Response, Status, transport::server::TcpIncoming};
 
     use super::*;
-    use crate::commands::exit;
+    use prkdb_documents::exit;
 
     /// A server that only knows the names of collections.
     #[derive(Clone, Default)]

@@ -1,10 +1,12 @@
 //! Settings of a collection as options, as text and in JSON.
 
 use prkdb_client::{Ttl, wire};
+use prkdb_documents::{
+    collections::{RetentionArg, retention, ttl},
+    failure::{self, Failure},
+};
 
 use super::CreateArgs;
-use crate::commands::failure::{self, Failure};
-use crate::documents::collections::{RetentionArg, retention, ttl};
 
 /// Refuses two ages, two sizes, or `none` with another value, instead of silently using the last one.
 ///

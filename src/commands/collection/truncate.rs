@@ -1,13 +1,15 @@
 //! `prkdb collection truncate`: deletes the oldest records of a collection.
 
 use prkdb_client::wire::{TruncateCollectionRequest, truncate_collection_request::Before};
+use prkdb_documents::failure::Result;
 
-use crate::commands::{
-    complete,
+use crate::{
     consume::{At, PositionArg},
-    failure::Result,
-    output::{Cell, Column, Kind, Listing},
-    session::{self, Session},
+    support::{
+        complete,
+        output::{Cell, Column, Kind, Listing},
+        session::{self, Session},
+    },
 };
 
 const LISTING: Listing = Listing {

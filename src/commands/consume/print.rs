@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 
+use prkdb_documents::{
+    failure::{Failure, Result},
+    records::{AsObject, FIELDS, Field, RECORDS, Shown},
+};
 use prkdb_types::RecordView;
 
 use super::template::Template;
-use crate::commands::{
-    failure::{Failure, Result},
+use crate::support::{
     output::{Cell, Format, Output, Rows, escape_into},
     stderr::Stderr,
 };
-use crate::documents::records::{AsObject, FIELDS, Field, RECORDS, Shown};
 
 /// Number of columns that are shown by default; JSON contains all.
 const SHOWN: usize = 5;
@@ -86,11 +88,11 @@ impl Printer {
             }
             Format::Plain => {
                 self.line.clear();
-                shown.add_line(&mut self.line, fields);
+                add_line(&shown, &mut self.line, fields);
                 rows.line(output, &self.line)
             }
             _ => {
-                let cells: Vec<Cell> = FIELDS.iter().map(|field| shown.cell(*field)).collect();
+                let cells: Vec<Cell> = FIELDS.iter().map(|field| cell(&shown, *field)).collect();
                 rows.row(output, &cells)
             }
         }
@@ -119,69 +121,67 @@ impl Printer {
     }
 }
 
-impl Shown<'_> {
-    fn add_line(&self, line: &mut String, fields: &[Field]) {
-        for (index, field) in fields.iter().enumerate() {
-            if index > 0 {
-                line.push('\t');
+fn add_line(shown: &Shown<'_>, line: &mut String, fields: &[Field]) {
+    for (index, field) in fields.iter().enumerate() {
+        if index > 0 {
+            line.push('\t');
+        }
+        // Writing to a String cannot fail.
+        let _ = match field {
+            Field::Partition => write!(line, "{}", shown.partition),
+            Field::Offset => write!(line, "{}", shown.record.offset),
+            Field::Timestamp => {
+                line.push_str(&shown.time.text_in(shown.record.timestamp_ms, &mut [0; 24]));
+                Ok(())
             }
-            // Writing to a String cannot fail.
-            let _ = match field {
-                Field::Partition => write!(line, "{}", self.partition),
-                Field::Offset => write!(line, "{}", self.record.offset),
-                Field::Timestamp => {
-                    line.push_str(&self.time.text_in(self.record.timestamp_ms, &mut [0; 24]));
-                    Ok(())
-                }
-                Field::Key => {
-                    add_bytes(line, self.record.key);
-                    Ok(())
-                }
-                Field::Value => {
-                    add_bytes(line, self.record.value);
-                    Ok(())
-                }
-                Field::Collection => write!(line, "{}", self.collection),
-                Field::Headers => {
-                    self.add_headers(line);
-                    Ok(())
-                }
-            };
-        }
-        line.push('\n');
-    }
-
-    /// Appends headers as `name=value`, separated by commas; a hyphen if there are none.
-    fn add_headers(&self, line: &mut String) {
-        let before = line.len();
-        for (name, value) in self.record.headers() {
-            if line.len() > before {
-                line.push(',');
+            Field::Key => {
+                add_bytes(line, shown.record.key);
+                Ok(())
             }
-            escape_into(line, name.as_bytes());
-            line.push('=');
-            escape_into(line, value.unwrap_or_default());
-        }
-        if line.len() == before {
-            line.push('-');
-        }
-    }
-
-    fn cell(&self, field: Field) -> Cell {
-        let bytes =
-            |bytes: Option<&[u8]>| bytes.map_or(Cell::Absent, |bytes| Cell::Bytes(bytes.to_vec()));
-        match field {
-            Field::Partition => Cell::Number(u64::from(self.partition)),
-            Field::Offset => Cell::Number(self.record.offset),
-            Field::Timestamp => Cell::Time(self.record.timestamp_ms),
-            Field::Key => bytes(self.record.key),
-            Field::Value => bytes(self.record.value),
-            Field::Collection => Cell::Text(self.collection.to_owned()),
+            Field::Value => {
+                add_bytes(line, shown.record.value);
+                Ok(())
+            }
+            Field::Collection => write!(line, "{}", shown.collection),
             Field::Headers => {
-                let mut text = String::new();
-                self.add_headers(&mut text);
-                if text == "-" { Cell::Absent } else { Cell::Text(text) }
+                add_headers(shown, line);
+                Ok(())
             }
+        };
+    }
+    line.push('\n');
+}
+
+/// Appends headers as `name=value`, separated by commas; a hyphen if there are none.
+fn add_headers(shown: &Shown<'_>, line: &mut String) {
+    let before = line.len();
+    for (name, value) in shown.record.headers() {
+        if line.len() > before {
+            line.push(',');
+        }
+        escape_into(line, name.as_bytes());
+        line.push('=');
+        escape_into(line, value.unwrap_or_default());
+    }
+    if line.len() == before {
+        line.push('-');
+    }
+}
+
+fn cell(shown: &Shown<'_>, field: Field) -> Cell {
+    let bytes =
+        |bytes: Option<&[u8]>| bytes.map_or(Cell::Absent, |bytes| Cell::Bytes(bytes.to_vec()));
+    match field {
+        Field::Partition => Cell::Number(u64::from(shown.partition)),
+        Field::Offset => Cell::Number(shown.record.offset),
+        Field::Timestamp => Cell::Time(shown.record.timestamp_ms),
+        Field::Key => bytes(shown.record.key),
+        Field::Value => bytes(shown.record.value),
+        Field::Collection => Cell::Text(shown.collection.to_owned()),
+        Field::Headers => {
+            let mut text = String::new();
+            add_headers(shown, &mut text);
+            if text == "-" { Cell::Absent } else { Cell::Text(text) }
         }
     }
 }

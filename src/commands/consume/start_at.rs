@@ -3,10 +3,10 @@
 use std::str::FromStr;
 
 use prkdb_client::{StartAt, wire};
+use prkdb_documents::failure::Result;
 
-use crate::commands::{
-    failure::Result,
-    moment::{FORMS, Moment, Zone},
+use crate::support::{
+    moment::{FORMS, Moment, understood, zone_of},
     session::Session,
 };
 
@@ -69,7 +69,7 @@ impl PositionArg {
         match self {
             Self::At(at) => Ok(at),
             Self::Since(moment) => {
-                moment.understood(session, flag, Zone::of(session)).map(At::Time)
+                understood(moment, session, flag, zone_of(session)).map(At::Time)
             }
         }
     }

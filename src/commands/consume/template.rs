@@ -2,7 +2,7 @@
 
 use prkdb_types::RecordView;
 
-use crate::commands::{input::unescape, output::escape_into};
+use crate::support::{input::unescape, output::escape_into};
 
 /// A format of records.
 #[derive(Clone, Debug, PartialEq, Eq)]

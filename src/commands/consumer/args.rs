@@ -2,9 +2,9 @@
 
 use prkdb_client::wire::plan_offset_reset_request::Scope;
 
-use crate::commands::{
-    complete,
+use crate::{
     reset_offset::{self, scope},
+    support::complete,
 };
 
 const EXAMPLES: &str = "\

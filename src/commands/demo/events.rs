@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use prkdb_client::{Client, Consumer, ConsumerOptions, StartAt, wire};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
 use super::{flights, milliseconds, per_second, shown, step};
-use crate::commands::{
-    failure::{Failure, Result},
-    output::{Object, readable_size},
+use crate::{
     produce,
-    session::{self, Session},
+    support::{
+        output::{Object, readable_size},
+        session::{self, Session},
+    },
 };
 
 const COLLECTION: &str = "departures";

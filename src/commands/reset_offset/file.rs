@@ -8,13 +8,13 @@ use std::{
 };
 
 use prkdb_client::wire::{PlannedOffset, plan_offset_reset_request::Target};
-use serde::Deserialize;
-
-use super::show::SCHEMA;
-use crate::commands::{
+use prkdb_documents::{
     failure::{Failure, Result},
     lenient::Integer,
 };
+use serde::Deserialize;
+
+use super::show::SCHEMA;
 
 /// Largest file that is read.
 const BYTES_MAX: u64 = 16 << 20;

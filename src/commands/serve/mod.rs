@@ -1,20 +1,43 @@
-//! `prkdb serve`: runs a node.
-//!
-//! This module turns options into a configuration and announces the node. Everything else is done by the node itself.
+//! `prkdb serve`: its options, and the functions through which the command line reaches the node's code.
 
-mod announce;
 mod args;
-mod check;
-mod config;
-mod files;
-#[doc(hidden)]
 pub mod fuzz;
-mod memory;
 mod security;
-mod start;
-mod supervisor;
+
+use std::path::{Path, PathBuf};
 
 pub use args::{Args, LogFormat};
-pub(super) use check::read_logs;
-pub(super) use start::{check_file, named_config_file};
-pub use start::{config_file, run};
+use clap::{ArgMatches, parser::ValueSource};
+use prkdb_documents::failure::Result;
+pub use security::SecurityArgs;
+
+use crate::support::global::Global;
+
+/// The functions that need the node's code, which this crate does not link.
+#[derive(Clone, Copy, Debug)]
+pub struct Server {
+    /// Runs a node, with these options and this configuration file, until a signal ends it.
+    pub serve: fn(&Global, &Args, Option<&Path>) -> Result,
+    /// Checks a node's configuration file.
+    pub check_file: fn(&Path) -> Result,
+    /// Checks the logs in the directory of the stopped node with this id; returns a summary if there are any.
+    pub read_logs: fn(&Path, u64) -> Result<Option<String>>,
+}
+
+/// Environment variable with the path of a node's configuration file.
+const CONFIG_VARIABLE: &str = "PRKDB_SERVER_CONFIG";
+
+/// Returns the path of the node's configuration file: `--config` on the command line, or the variable.
+///
+/// `--config` is a global option. Its variable and default paths are for the client's file, and are ignored here.
+pub fn config_file(matches: &ArgMatches) -> Option<PathBuf> {
+    if matches.value_source("config") == Some(ValueSource::CommandLine) {
+        return matches.get_one::<PathBuf>("config").cloned();
+    }
+    named_config_file()
+}
+
+/// Returns the path from the environment.
+pub(crate) fn named_config_file() -> Option<PathBuf> {
+    std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}

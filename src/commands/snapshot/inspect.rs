@@ -6,23 +6,21 @@ use std::{
     path::PathBuf,
 };
 
+use prkdb_documents::failure::{Failure, Result, without_numbers};
+use prkdb_proto::membership::Members;
+use prkdb_storage::{
+    SnapshotFile, SnapshotReport,
+    disk::{ReadOnlyDisk, RealDisk},
+    inspect_snapshot,
+};
 use prkdb_types::ErrorCode;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::id;
-use crate::{
-    commands::{
-        failure::{Failure, Result, without_numbers},
-        output::{Cell, Column, Kind, Listing, Object},
-        session::Session,
-    },
-    node::Members,
-    storage::{
-        SnapshotFile, SnapshotReport,
-        disk::{ReadOnlyDisk, RealDisk},
-        inspect_snapshot,
-    },
+use crate::support::{
+    output::{Cell, Column, Kind, Listing, Object},
+    session::Session,
 };
 
 const FILES: Listing = Listing {

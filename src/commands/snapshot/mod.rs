@@ -3,9 +3,9 @@
 mod inspect;
 
 use prkdb_client::wire::Snapshot;
+use prkdb_documents::failure::Result;
 
-use crate::commands::{
-    failure::Result,
+use crate::support::{
     output::{Cell, Column, Kind, Listing},
     runtime::runtime,
     session::{self, Session},

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use prkdb_client::{Clock as _, SystemClock, latest::wire};
 
 use super::reading::{Reading, Series, label, p99, sum};
-use crate::commands::{
-    output::{Column, Kind, readable_duration, readable_size},
+use crate::{
     status::{Asked, State, reasons},
+    support::output::{Column, Kind, readable_duration, readable_size},
 };
 
 /// A column of numbers, and how it prints one.

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, latest::wire};
+use prkdb_documents::failure::Failure;
 use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, timeout},
@@ -12,7 +13,7 @@ use super::{
     figures::Figures,
     reading::{Reading, Sample},
 };
-use crate::commands::{failure::Failure, session, status::Asked};
+use crate::{status::Asked, support::session};
 
 /// A silent node delays the screen by at most this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use crate::commands::metrics::series;
+use crate::metrics::series;
 
 /// The metrics of a node at one moment.
 pub(super) struct Sample {

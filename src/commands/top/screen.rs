@@ -1,7 +1,7 @@
 //! Sorts the tables of `top`, and fits them on the screen.
 
 use super::figures::{Figures, Row, Table};
-use crate::commands::output::{
+use crate::support::output::{
     Cell, Column, OutputOptions, one_line,
     table::{self, TableStyle, cut},
 };

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use prkdb_documents::failure::Result;
+use prkdb_storage::disk::raise_files;
+
 use super::{dump, info, open_directory::ReadArgs, repair, truncate, verify};
-use crate::{
-    commands::{failure::Result, session::Session},
-    node::raise_files,
-};
+use crate::support::session::Session;
 
 const EXAMPLES: &str = "\
 Examples:

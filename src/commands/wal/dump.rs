@@ -2,6 +2,14 @@
 
 use std::ops::ControlFlow;
 
+use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_storage::{
+    kv::state::DECOMPRESSED_BYTES_MAX,
+    log::{
+        entry::{Control, Entry, Frame, Item, Payload},
+        inspect::{LogReport, Visited},
+    },
+};
 use prkdb_types::{DecompressLimit, ErrorCode, RecordView};
 use serde_json::Value;
 
@@ -12,19 +20,9 @@ use super::{
     open_directory::{OpenDirectory, of_log},
     raw,
 };
-use crate::{
-    commands::{
-        failure::{Failure, Result, Stop},
-        output::{Cell, Column, Kind, Listing, Object, Rows, escape_into},
-        session::Session,
-    },
-    storage::{
-        kv::state::DECOMPRESSED_BYTES_MAX,
-        log::{
-            entry::{Control, Entry, Frame, Item, Payload},
-            inspect::{LogReport, Visited},
-        },
-    },
+use crate::support::{
+    output::{Cell, Column, Kind, Listing, Object, Rows, escape_into},
+    session::Session,
 };
 
 const RECORDS: Listing = Listing {
@@ -247,7 +245,7 @@ impl Dump<'_> {
         if !output.options.format.is_json() {
             return self.rows.row(output, &row.cells());
         }
-        let mut object = if output.options.format == crate::commands::output::Format::Ndjson {
+        let mut object = if output.options.format == crate::support::output::Format::Ndjson {
             Object::document(RECORDS.schema)
         } else {
             Object::default()

@@ -1,17 +1,16 @@
 //! `prkdb wal info`: lists the segments of the logs.
 
+use prkdb_documents::failure::Result;
+use prkdb_storage::log::inspect::{Depth, LogReport, SegmentReport, SegmentState};
+
 use super::{
     args::InfoArgs,
     messages,
     open_directory::{OpenDirectory, of_log},
 };
-use crate::{
-    commands::{
-        failure::Result,
-        output::{Cell, Column, Kind, Listing},
-        session::Session,
-    },
-    storage::log::inspect::{Depth, LogReport, SegmentReport, SegmentState},
+use crate::support::{
+    output::{Cell, Column, Kind, Listing},
+    session::Session,
 };
 
 const SEGMENTS: Listing = Listing {

@@ -2,13 +2,12 @@
 
 use std::{fmt::Write as _, path::Path};
 
-use crate::{
-    commands::stderr::Stderr,
-    storage::{
-        StorageError,
-        log::inspect::{Damage, LogReport, Torn},
-    },
+use prkdb_storage::{
+    StorageError,
+    log::inspect::{Damage, LogReport, Torn},
 };
+
+use crate::support::stderr::Stderr;
 
 /// Returns the name of a segment's file.
 pub(super) fn file(path: &Path) -> String {

@@ -5,19 +5,19 @@ use std::{
     ops::ControlFlow,
 };
 
-use prkdb_types::{
-    DecompressLimit, ShardCommand,
-    command::{CollectionPut, ShardChange},
-};
-
-use super::open_directory::OpenDirectory;
-use crate::storage::{
+use prkdb_storage::{
     kv::{catalog::CONTROL_PARTITION, state::DECOMPRESSED_BYTES_MAX},
     log::{
         entry::{Entry, Frame, Item, Payload},
         inspect::Visited,
     },
 };
+use prkdb_types::{
+    DecompressLimit, ShardCommand,
+    command::{CollectionPut, ShardChange},
+};
+
+use super::open_directory::OpenDirectory;
 
 /// The shard that stores the catalogue of collections.
 pub(super) const METADATA_SHARD: u32 = 0;

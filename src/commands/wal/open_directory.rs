@@ -8,21 +8,17 @@ use std::{
     sync::Arc,
 };
 
+use prkdb_documents::failure::{Failure, Result, without_numbers};
+use prkdb_storage::{
+    StorageError,
+    dir::{DirError, OfflineDir, Use},
+    disk::{Disk, ReadOnlyDisk, RealDisk},
+    log::inspect::{self, Depth, LogOwner, LogReport, Visited},
+};
 use prkdb_types::ErrorCode;
 use rustix::process::geteuid;
 
-use crate::{
-    commands::{
-        failure::{Failure, Result, without_numbers},
-        session::Session,
-    },
-    storage::{
-        StorageError,
-        dir::{DirError, OfflineDir, Use},
-        disk::{Disk, ReadOnlyDisk, RealDisk},
-        log::inspect::{self, Depth, LogOwner, LogReport, Visited},
-    },
-};
+use crate::support::session::Session;
 
 /// Options of subcommands that read.
 #[derive(Debug, clap::Args)]

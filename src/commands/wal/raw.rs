@@ -7,21 +7,20 @@ use std::{
     path::Path,
 };
 
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_storage::log::{
+    entry::{Entry, Item, Payload},
+    inspect::Visited,
+};
+
 use super::{
     args::DumpArgs,
     dump::{end, is_wanted},
     open_directory::{OpenDirectory, lies_in, of_log},
 };
-use crate::{
-    commands::{
-        failure::{Failure, Result},
-        output::{Object, Output},
-        session::Session,
-    },
-    storage::log::{
-        entry::{Entry, Item, Payload},
-        inspect::Visited,
-    },
+use crate::support::{
+    output::{Object, Output},
+    session::Session,
 };
 
 /// Where the batches are written to.

@@ -6,6 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_storage::{
+    clock::{Clock as _, SystemClock},
+    disk::{Disk as _, RealDisk},
+    log::inspect::{self, CutPlan, Damage, Depth, LogReport},
+};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -15,18 +21,10 @@ use super::{
     open_directory::{OpenDirectory, lies_in, of_dir, of_log},
     verify::missing,
 };
-use crate::{
-    commands::{
-        failure::{Failure, Result},
-        output::{Object, Output},
-        session::Session,
-        stderr::Stderr,
-    },
-    storage::{
-        clock::{Clock as _, SystemClock},
-        disk::{Disk as _, RealDisk},
-        log::inspect::{self, CutPlan, Damage, Depth, LogReport},
-    },
+use crate::support::{
+    output::{Object, Output},
+    session::Session,
+    stderr::Stderr,
 };
 
 /// Warning for replicas that have lost a part of their log.

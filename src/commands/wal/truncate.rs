@@ -2,6 +2,15 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::PathBuf};
 
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_storage::{
+    clock::{Clock as _, SystemClock},
+    log::{
+        entry::{Control, Item},
+        inspect::{self, CutPlan, LogReport, Visited},
+    },
+};
+
 use super::{
     args::TruncateArgs,
     dump, messages,
@@ -9,20 +18,7 @@ use super::{
     open_directory::{OpenDirectory, of_log},
     repair::{FORGETS, check_catalogue, check_history},
 };
-use crate::{
-    commands::{
-        failure::{Failure, Result},
-        output::Object,
-        session::Session,
-    },
-    storage::{
-        clock::{Clock as _, SystemClock},
-        log::{
-            entry::{Control, Item},
-            inspect::{self, CutPlan, LogReport, Visited},
-        },
-    },
-};
+use crate::support::{output::Object, session::Session};
 
 /// Finds the last entry to keep, and the entries after it.
 struct Search {

@@ -1,5 +1,7 @@
 //! `prkdb wal verify`: checks the logs for damage.
 
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_storage::log::inspect::{Depth, LogReport, SegmentState};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -8,13 +10,9 @@ use super::{
     names::Names,
     open_directory::{OpenDirectory, of_log},
 };
-use crate::{
-    commands::{
-        failure::{Failure, Result},
-        output::{Cell, Column, Kind, Listing},
-        session::Session,
-    },
-    storage::log::inspect::{Depth, LogReport, SegmentState},
+use crate::support::{
+    output::{Cell, Column, Kind, Listing},
+    session::Session,
 };
 
 const LOGS: Listing = Listing {

@@ -10,7 +10,7 @@ use super::{Asked, State};
 const NO_QUORUM: &str = "no_quorum";
 
 /// Returns the problems that nodes report, and the nodes that do not answer, without duplicates.
-pub(crate) fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
+pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     let mut all: Vec<wire::Reason> = Vec::new();
     for node in asked {
         let found = match &node.answer {
@@ -87,7 +87,7 @@ fn without_kafka(asked: &[Asked]) -> Vec<wire::Reason> {
 }
 
 /// Returns whether a reason reports a shard without a working leader.
-pub(crate) fn says_no_leader(reason: &wire::Reason) -> bool {
+pub fn says_no_leader(reason: &wire::Reason) -> bool {
     [NO_QUORUM, "leaderless_shard"].contains(&reason.code.as_str())
 }
 
@@ -135,7 +135,7 @@ mod tests {
         super::{NODES, row},
         *,
     };
-    use crate::documents::{cell::Cell, failure::Failure};
+    use crate::{cell::Cell, failure::Failure};
 
     fn node(id: u64, reasons: Vec<wire::Reason>) -> Asked {
         let answer = wire::StatusReply { reasons, ..Default::default() };

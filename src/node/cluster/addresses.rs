@@ -6,15 +6,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use prkdb_storage::dir::Identity;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::introduction::NO_ANSWER;
-use crate::{
-    node::{Node, raft::Replica},
-    storage::dir::Identity,
-};
+use crate::{Node, raft::Replica};
 
 /// How often the members are asked.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -57,7 +55,7 @@ pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -
 }
 
 /// Searches for members that have moved, until the node stops.
-pub(in crate::node) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
     let mut silent_since = BTreeMap::new();
     loop {
         let own = node.identity().map_or(0, Identity::replica);

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{addresses::find_replica, introduction::PROTOCOL, levels::LEVEL};
-use crate::node::{
+use crate::{
     Node,
     outcome::Failure,
     raft::{Member, Replica},
@@ -23,7 +23,7 @@ use crate::node::{
 /// Interval of checks for candidates that are not replicas yet.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of replicas that vote; others only follow.
-pub(in crate::node) const VOTERS_MAX: usize = 5;
+pub(crate) const VOTERS_MAX: usize = 5;
 /// A candidate is forgotten if it does not ask again within this time.
 const CANDIDATE_TIME: Duration = Duration::from_secs(10);
 /// How long finishing a change of the voters of one shard may take: a majority must answer.
@@ -45,7 +45,7 @@ struct Candidate {
 
 /// The nodes that recently asked the leader for membership.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Candidates(Mutex<Known>);
+pub(crate) struct Candidates(Mutex<Known>);
 
 #[derive(Debug, Default)]
 pub(super) struct Known {
@@ -140,7 +140,7 @@ impl Node {
     /// # Errors
     /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`]; [`ErrorCode::IdentityMismatch`] for a
     /// node that cannot be a member.
-    pub(in crate::node) async fn admit(&self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
+    pub(crate) async fn admit(&self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
         self.check_leads(0)?;
         let metadata = self.shard(0)?;
         let term = metadata.current_term();
@@ -207,7 +207,7 @@ impl Node {
     }
 
     /// Returns which entry this leader cannot send, and why; empty if it can send all.
-    pub(in crate::node) fn unreadable(&self) -> String {
+    pub(crate) fn unreadable(&self) -> String {
         let met = self.shards().iter().find_map(|handle| {
             let reason = handle.group.unreadable()?;
             Some((handle, format!("shard {}: {reason}", handle.number)))
@@ -232,7 +232,7 @@ fn id_of(own: u64, replica: &Replica) -> u64 {
 }
 
 /// Adds the nodes that ask for membership to every shard that this node leads, until it stops.
-pub(in crate::node) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
     let mut goals = Goals::new();
     while !stop.is_cancelled() {
         // Skip this while an operator changes the members.

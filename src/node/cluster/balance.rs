@@ -8,7 +8,7 @@ use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
 use super::{changes::refused, introduction::NO_ANSWER, leaders::hand_over, levels::LEVEL};
-use crate::node::{Node, core::Phase, outcome::Failure, raft::Purpose, shard_handle::ShardHandle};
+use crate::{Node, core::Phase, outcome::Failure, raft::Purpose, shard_handle::ShardHandle};
 
 /// How long other leaders may take to hand their shards over, and the polling interval.
 const GATHER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
@@ -213,7 +213,7 @@ impl Node {
 
 /// Takes the next step to transfer a shard that this node leads to another node. If the first start of the cluster was
 /// interrupted, the other node has no vote in the shard yet.
-pub(in crate::node) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
+pub(crate) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
     let members = node.shard(0).map(|metadata| metadata.replicas()).unwrap_or_default();
     let member =
         members.into_iter().find(|replica| replica.is_voter && replica.member.node_id == to);

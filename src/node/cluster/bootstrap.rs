@@ -6,16 +6,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use prkdb_proto::v1;
+use prkdb_storage::dir::{ClusterId, Identity};
 use prkdb_types::ErrorCode;
 
 use super::{
     introduction::PROTOCOL,
     joining::{find_cluster, wait_for_adoption},
 };
-use crate::{
-    node::{Node, NodeError},
-    storage::dir::{ClusterId, Identity},
-};
+use crate::{Node, NodeError};
 
 /// How often peers are asked.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -26,7 +24,7 @@ const ONE_DIRECTORY: &str =
 
 /// The role of a node at its first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum Role {
+pub(crate) enum Role {
     /// The node creates the cluster.
     Begin,
     /// The node joins the cluster of its peers.
@@ -102,7 +100,7 @@ pub(super) async fn ask_peers_for_time(node: &Node) {
 /// [`NodeError::Cluster`] if peers contradict each other or this node.
 ///
 /// Cancel safety: nothing is lost; the others continue waiting.
-pub(in crate::node) async fn meet(node: &Node) -> Result<Role, NodeError> {
+pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
     let config = node.config();
     if let Some(address) = &config.join {
         return find_cluster(node, address, node.node_id()).await;
@@ -132,7 +130,7 @@ pub(in crate::node) async fn meet(node: &Node) -> Result<Role, NodeError> {
 ///
 /// # Errors
 /// [`NodeError::Cluster`].
-pub(in crate::node) async fn check_peers(node: &Node) -> Result<(), NodeError> {
+pub(crate) async fn check_peers(node: &Node) -> Result<(), NodeError> {
     loop {
         let (own, peers) = (Own::of(node), ask_all(node).await);
         for (id, address, reply) in &peers {

@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::node::Node;
+use crate::Node;
 
 /// How often the other nodes are asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,7 +19,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The advertised Kafka addresses.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Brokers {
+pub(crate) struct Brokers {
     own: OnceLock<String>,
     connections: AtomicU64,
     /// By node id, with the time of the last answer.
@@ -34,7 +34,7 @@ impl Brokers {
 
 impl Node {
     /// Notes where the Kafka listener is bound.
-    pub(crate) fn advertise_kafka(&self, bound: SocketAddr) {
+    pub fn advertise_kafka(&self, bound: SocketAddr) {
         self.brokers.own.get_or_init(|| self.config().kafka_advertised(bound));
     }
 

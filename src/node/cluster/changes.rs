@@ -18,7 +18,7 @@ use super::{
     admission::{VOTERS_MAX, node_of},
     leaders::leave,
 };
-use crate::node::{
+use crate::{
     Node,
     outcome::Failure,
     raft::{Member, Purpose, Replica},
@@ -296,7 +296,7 @@ impl Node {
         let _turn = self.begin_change().await?;
         let known = self.replicas_of(node_id)?;
         let before = self.voters()?;
-        let votes = |handle: &std::sync::Arc<crate::node::shard_handle::ShardHandle>| {
+        let votes = |handle: &std::sync::Arc<crate::shard_handle::ShardHandle>| {
             let mut replicas = handle.replicas().into_iter();
             replicas.any(|replica| node_of(self, &replica) == node_id && replica.is_voter)
         };

@@ -5,7 +5,7 @@ use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 
 use super::admission::mismatch;
-use crate::node::{Node, outcome::Failure, raft::Replica};
+use crate::{Node, outcome::Failure, raft::Replica};
 
 impl Node {
     /// Refuses a replica whose log ends before an entry that it has acknowledged: it may have forgotten votes, too.
@@ -32,7 +32,7 @@ impl Node {
     ///
     /// # Errors
     /// [`ErrorCode::IdentityMismatch`].
-    pub(in crate::node) fn check_remembered(&self, asks: &v1::AdmitRequest) -> Result<(), Failure> {
+    pub(crate) fn check_remembered(&self, asks: &v1::AdmitRequest) -> Result<(), Failure> {
         let node_id = asks.from.as_ref().map_or(0, |from| from.node_id);
         let known = self.candidates.known();
         for (handle, last) in self.shards().iter().zip(&asks.last) {
@@ -51,7 +51,7 @@ impl Node {
     }
 
     /// Returns the last committed entry of each replica, for the shards that this node leads.
-    pub(in crate::node) fn replica_ends(&self) -> Vec<v1::ReplicaEnd> {
+    pub(crate) fn replica_ends(&self) -> Vec<v1::ReplicaEnd> {
         let led = self.shards().iter().filter(|handle| handle.leads_group());
         let ends = led.flat_map(|handle| {
             let committed = handle.shard.revision();

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prkdb_proto::v1;
+use prkdb_storage::dir::Identity;
 
 use super::levels::LEVEL;
-use crate::{
-    node::{Node, raft::Purpose},
-    storage::dir::Identity,
-};
+use crate::{Node, raft::Purpose};
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;
@@ -20,7 +18,7 @@ const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Returns this node's introduction.
-    pub(in crate::node) fn introduction(&self) -> v1::Introduction {
+    pub(crate) fn introduction(&self) -> v1::Introduction {
         let identity = self.identity();
         let replica = identity.map_or(0, Identity::replica);
         let members = self.members();

@@ -2,7 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use prkdb_proto::v1;
+use prkdb_proto::{membership::Members, v1};
+use prkdb_storage::{
+    Shard,
+    dir::{ClusterId, Identity},
+};
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::watch,
@@ -17,16 +21,10 @@ use super::{
     ends::is_old_copy,
 };
 use crate::{
-    node::{
-        Node, NodeError,
-        fatal::Fatal,
-        outcome::Failure,
-        raft::{Member, Members, Purpose, Replica},
-    },
-    storage::{
-        Shard,
-        dir::{ClusterId, Identity},
-    },
+    Node, NodeError,
+    fatal::Fatal,
+    outcome::Failure,
+    raft::{Member, Purpose, Replica},
 };
 
 /// Pause between requests for membership; below, between a member's checks.
@@ -48,7 +46,7 @@ struct Adopted {
 
 /// Passes a cluster's invitation to the waiting node.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Adoption {
+pub(crate) struct Adoption {
     is_awaited: watch::Sender<bool>,
     adopted: watch::Sender<Option<Adopted>>,
 }
@@ -57,14 +55,14 @@ impl Adoption {
     /// Returns once the node waits for an invitation.
     ///
     /// Cancel safety: nothing is lost.
-    pub(in crate::node) async fn begins(&self) {
+    pub(crate) async fn begins(&self) {
         let mut is_awaited = self.is_awaited.subscribe();
         // The sender lives as long as this.
         let _awaited = is_awaited.wait_for(|is_awaited| *is_awaited).await;
     }
 
     /// Returns whether the node waits for an invitation.
-    pub(in crate::node) fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         *self.is_awaited.borrow()
     }
 
@@ -99,7 +97,7 @@ impl Node {
     ///
     /// # Errors
     /// [`ErrorCode::MemberRefused`].
-    pub(in crate::node) fn adopt_into(&self, asks: v1::AdoptRequest) -> Result<(), Failure> {
+    pub(crate) fn adopt_into(&self, asks: v1::AdoptRequest) -> Result<(), Failure> {
         if !self.adoption.is_awaited() {
             let message = "the node does not wait for a cluster";
             return Err(Failure::new(ErrorCode::MemberRefused, message));
@@ -222,7 +220,7 @@ impl Node {
 
 /// Requests membership until it is granted, and then checks it regularly. Ends the node if the
 /// cluster refuses.
-pub(in crate::node) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
+pub(crate) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
     loop {
         let others = node.others();
         // Only a shard's leader knows the log ends of its replicas, and every node needs them.
@@ -247,7 +245,7 @@ pub(in crate::node) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: Ca
 ///
 /// # Errors
 /// [`NodeError::Cluster`].
-pub(in crate::node) async fn check_directory(
+pub(crate) async fn check_directory(
     node: &Node,
     opened: &[(u32, Arc<Shard>)],
 ) -> Result<(), NodeError> {

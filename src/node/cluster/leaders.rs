@@ -6,16 +6,14 @@ use std::{
     time::Duration,
 };
 
+use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{admission::has_missing, bootstrap::ask_peers_for_time, changes::refused};
-use crate::{
-    node::{Node, outcome::Failure, shard_handle::ShardHandle},
-    storage::kv::catalog::Catalog,
-};
+use crate::{Node, outcome::Failure, shard_handle::ShardHandle};
 
 /// Interval at which the leaders are checked.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -49,7 +47,7 @@ struct Returns {
 
 /// Transfers shards that this node leads to their intended leaders, until the node stops: the preferred leader, or else
 /// the node that leads the metadata shard. A node whose disk is full leads no shard if others can.
-pub(in crate::node) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
     let mut left_at: Option<Instant> = None;
     let mut returns = Returns::default();
     while !stop.is_cancelled() {
@@ -126,7 +124,7 @@ impl Returns {
 
 /// Transfers every shard that this node leads to its most up-to-date replica, before the node stops or while it cannot
 /// write. Clients then need not wait for an election.
-pub(in crate::node) async fn leave(node: &Node) {
+pub(crate) async fn leave(node: &Node) {
     let leaving = async {
         // Transfer the metadata shard first: the other shards follow its leader.
         for handle in node.shards() {
@@ -148,7 +146,7 @@ pub(in crate::node) async fn leave(node: &Node) {
 
 /// While this node is drained: leads a shard that no other node can lead, and hands it over as soon as another replica
 /// has caught up. The drained node may be the only one that runs and has the last writes.
-pub(in crate::node) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken) {
+pub(crate) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken) {
     let mut without_leader = vec![0; node.shards().len()];
     while !stop.is_cancelled() {
         for (handle, checks) in node.shards().iter().zip(&mut without_leader) {
@@ -182,7 +180,7 @@ async fn leave_shard(node: &Node, handle: &ShardHandle) {
 }
 
 /// Asks a node's replica to lead a shard, if it can.
-pub(in crate::node) async fn hand_over(handle: &ShardHandle, node_id: u64) {
+pub(crate) async fn hand_over(handle: &ShardHandle, node_id: u64) {
     let replicas = handle.replicas();
     let target = replicas.iter().find(|replica| replica.member.node_id == node_id);
     let Some(target) = target.filter(|replica| replica.is_voter) else { return };

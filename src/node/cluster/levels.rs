@@ -8,14 +8,14 @@ use std::{
 use prkdb_proto::v1;
 
 use super::changes::refused;
-use crate::node::{Node, outcome::Failure};
+use crate::{Node, outcome::Failure};
 
 /// The level of this release. Level 1 adds preferred leaders and the properties of collections.
 pub(super) const LEVEL: u32 = 1;
 
 /// The level that each other node reported last, by node id.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Levels(Mutex<BTreeMap<u64, u32>>);
+pub(crate) struct Levels(Mutex<BTreeMap<u64, u32>>);
 
 impl Levels {
     pub(super) fn note(&self, peer: &v1::Introduction) {
@@ -29,7 +29,7 @@ impl Levels {
 
 impl Node {
     /// Refuses `change` unless every member is known to have this release's level.
-    pub(in crate::node) async fn check_upgraded(&self, change: &str) -> Result<(), Failure> {
+    pub(crate) async fn check_upgraded(&self, change: &str) -> Result<(), Failure> {
         for replica in self.shard(0)?.replicas() {
             let node = replica.member.node_id;
             if [0, self.node_id()].contains(&node) || self.levels.is_upgraded(node) {

@@ -2,20 +2,18 @@
 
 use std::{fmt, sync::atomic::Ordering, time::Duration};
 
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, ShardCommand, command::PreferredLeader};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{Node, Phase};
 use crate::{
-    node::{
-        limits::names,
-        outcome::{Failure, Reply, Written},
-        proposer::{
-            no_leader,
-            queue::{Flow, PushError, QUEUE_WRITES_MAX},
-        },
+    limits::names,
+    outcome::{Failure, Reply, Written},
+    proposer::{
+        no_leader,
+        queue::{Flow, PushError, QUEUE_WRITES_MAX},
     },
-    storage::sequencer::WriteRequest,
 };
 
 /// How long a change of the catalogue may take.
@@ -67,7 +65,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::write`].
-    pub(in crate::node) async fn prefer_leaders(
+    pub(crate) async fn prefer_leaders(
         &self,
         leaders: Vec<PreferredLeader>,
     ) -> Result<(), Failure> {
@@ -79,10 +77,7 @@ impl Node {
     }
 
     /// Writes to the metadata shard. The caller has [`Node::lead_catalog`].
-    pub(in crate::node) async fn write_catalog(
-        &self,
-        request: WriteRequest,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn write_catalog(&self, request: WriteRequest) -> Result<(), Failure> {
         let term = Some(self.catalog_term.load(Ordering::Acquire));
         let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
         self.write_in(0, term, request, deadline).await.map(drop)

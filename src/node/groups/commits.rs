@@ -13,14 +13,14 @@ use super::{
     COLLECTION, Change, Commit, CommitKey, Edit, Group, RowEdit, check_coordinates, check_name,
     settings, store,
 };
-use crate::node::{
+use crate::{
     Node, collections,
+    context::Context,
     limits::REQUEST_TIME_MAX,
     outcome::Failure,
     read::{Position, resolve},
     router::Route,
     security::{Action, Resource},
-    service::Context,
 };
 
 /// Attempts to write a change after concurrent changes.

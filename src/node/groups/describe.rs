@@ -12,12 +12,12 @@ use super::{
     join::sets,
     lag, store,
 };
-use crate::node::{
+use crate::{
     Node,
+    context::Context,
     outcome::Failure,
     read::{Position, resolve},
     security::{Action, Resource},
-    service::Context,
 };
 
 /// Returns the state of a group.

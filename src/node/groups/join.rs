@@ -19,11 +19,12 @@ use super::{
     commits::{admit, not_found},
     replaced, settings, store,
 };
-use crate::node::{
+use crate::{
     Node, collections,
+    context::Context,
     outcome::Failure,
     security::{Action, Resource},
-    service::{Context, to_status},
+    service::to_status,
 };
 
 /// Session timeout: default, minimum and maximum.

@@ -5,14 +5,15 @@ use std::{
     time::Duration,
 };
 
+use prkdb_storage::{
+    bug::{Bug, plant},
+    clock::{Rng as _, SeededRng},
+};
+
 use super::{
     CommitKey,
     assign::Assignment,
     roster::{Member, Roster},
-};
-use crate::storage::{
-    bug::{Bug, plant},
-    clock::{Rng as _, SeededRng},
 };
 
 const PARTITIONS: u32 = 12;

@@ -18,13 +18,13 @@ use super::{
     plan::{OutOfRange, Wanted, plan},
     store,
 };
-use crate::node::{
+use crate::{
     Node,
+    context::Context,
     outcome::Failure,
     read::{Position, Resolved, resolve},
     router::Route,
     security::{Action, Resource},
-    service::Context,
 };
 
 /// Largest number of partitions of a plan.

@@ -6,16 +6,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::headers::Operation;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::{BYTES_AT_ONCE, KEYS_AT_ONCE};
-use crate::{
-    node::{core::Node, outcome::WrittenKind, shard_handle::ShardHandle},
-    storage::sequencer::WriteRequest,
-};
+use crate::{core::Node, outcome::WrittenKind, shard_handle::ShardHandle};
 
 /// Interval of checks for expired keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -8,13 +8,14 @@ mod retention;
 
 use std::{sync::Arc, time::Duration};
 
+use prkdb_driver::Purge;
+use prkdb_storage::log::entry::LogId;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::{core::Node, raft::Group, shard_handle::ShardHandle};
-use crate::{driver::Purge, storage::log::entry::LogId};
 
-pub(crate) use retention::trim;
+pub use retention::trim;
 
 /// Keys, and bytes of keys, that get their tombstones in one batch.
 const KEYS_AT_ONCE: usize = 1000;

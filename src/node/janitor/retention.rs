@@ -5,18 +5,16 @@
 
 use std::{sync::Arc, time::Duration};
 
+use prkdb_storage::{TrimPoint, sequencer::WriteRequest};
 use prkdb_types::headers::Operation;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::{BYTES_AT_ONCE, KEYS_AT_ONCE, next_check};
 use crate::{
-    node::{
-        core::Node,
-        outcome::{Failure, Outcome, WrittenKind},
-        shard_handle::ShardHandle,
-    },
-    storage::{TrimPoint, sequencer::WriteRequest},
+    core::Node,
+    outcome::{Failure, Outcome, WrittenKind},
+    shard_handle::ShardHandle,
 };
 
 /// Interval of checks for partitions beyond their retention.
@@ -53,7 +51,7 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
 /// Errors of the writes; some may be done then.
 ///
 /// Cancel safety: each write is valid by itself.
-pub(crate) async fn trim(
+pub async fn trim(
     node: &Node,
     handle: &ShardHandle,
     (partition, collection): (u32, u32),

@@ -12,7 +12,7 @@ use super::{
     Description, process,
     scrape::{Samples, Scrape, labelled, problem_samples, single},
 };
-use crate::node::{COMMIT, Node, VERSION, condition::not_ready, shard_handle::ShardHandle};
+use crate::{COMMIT, Node, VERSION, condition::not_ready, shard_handle::ShardHandle};
 
 type Read = fn(&Scrape<'_>) -> Samples;
 type Labels = &'static [&'static str];

@@ -3,18 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_proto::v1::Severity;
+use prkdb_storage::{
+    ShardStats,
+    disk::{Disk as _, RealDisk},
+};
 
 use crate::{
-    node::{
-        Node,
-        groups::{self, Lags},
-        problems,
-        shard_handle::ShardHandle,
-    },
-    storage::{
-        ShardStats,
-        disk::{Disk as _, RealDisk},
-    },
+    Node,
+    groups::{self, Lags},
+    problems,
+    shard_handle::ShardHandle,
 };
 
 /// This many collections have a series. The newer ones share that of the empty name.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prometheus_client::{encoding::text, metrics::histogram::Histogram, registry::Registry};
 
 use super::{Method, Metrics};
-use crate::node::Node;
+use crate::Node;
 
 /// Upper bounds in seconds, each with the number of observations up to it. The last bound is infinite.
 pub type Buckets = Vec<(f64, u64)>;

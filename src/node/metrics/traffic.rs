@@ -10,7 +10,7 @@ type Sum = (u64, u64);
 
 /// Sums of batches.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Traffic(Mutex<Sums>);
+pub(crate) struct Traffic(Mutex<Sums>);
 
 #[derive(Debug, Default)]
 struct Sums {
@@ -24,7 +24,7 @@ impl Traffic {
     }
 
     /// Adds batches, each given as the id of its collection, its records and its bytes.
-    pub(in crate::node) fn add(&self, batches: impl IntoIterator<Item = (u32, u64, u64)>) {
+    pub(crate) fn add(&self, batches: impl IntoIterator<Item = (u32, u64, u64)>) {
         let Sums { total, by_collection } = &mut *self.lock();
         for (collection, records, bytes) in batches {
             for sum in [&mut *total, by_collection.entry(collection).or_default()] {

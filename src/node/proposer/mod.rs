@@ -21,6 +21,10 @@ use std::{
     time::Duration,
 };
 
+use prkdb_storage::{
+    Shard,
+    sequencer::{Answer, Sequencer, SequencerLimits, Verdict, WriteRequest},
+};
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -37,10 +41,6 @@ use super::{
     outcome::{Failure, Reply},
     raft::{Group, Leadership, LeadershipWatch},
     router::being_created,
-};
-use crate::storage::{
-    Shard,
-    sequencer::{Answer, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 
 /// Time after the end of a term until unresolved writes are answered with an unknown outcome.

@@ -8,15 +8,13 @@ use std::{
     },
 };
 
+use prkdb_storage::kv::state::Applied;
 use tokio::sync::Notify;
 
 use super::no_leader;
 use crate::{
-    node::{
-        outcome::{Failure, Reply, Written, WrittenKind},
-        raft::ProposalEnd,
-    },
-    storage::kv::state::Applied,
+    outcome::{Failure, Reply, Written, WrittenKind},
+    raft::ProposalEnd,
 };
 
 /// The state of one term's proposals.

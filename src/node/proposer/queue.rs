@@ -19,10 +19,10 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::node::core::Submission;
+use crate::core::Submission;
 
 /// Writes that may wait for a shard's proposer.
-pub(in crate::node) const QUEUE_WRITES_MAX: usize = 4096;
+pub(crate) const QUEUE_WRITES_MAX: usize = 4096;
 /// Minimum weight of a write: deciding it costs as much as copying this many bytes.
 const BYTES_MIN: u64 = 256;
 
@@ -47,7 +47,7 @@ impl Flow {
 
 /// Why a write was not taken.
 #[derive(Debug)]
-pub(in crate::node) enum PushError {
+pub(crate) enum PushError {
     /// [`QUEUE_WRITES_MAX`] wait.
     Full(Submission),
     /// The queue is closed.
@@ -55,18 +55,18 @@ pub(in crate::node) enum PushError {
 }
 
 /// Returns the two ends of a new queue.
-pub(in crate::node) fn new() -> (QueueSender, QueueReceiver) {
+pub(crate) fn new() -> (QueueSender, QueueReceiver) {
     let shared = Arc::new(Shared { state: Mutex::default(), filled: Notify::new() });
     (QueueSender(Arc::clone(&shared)), QueueReceiver(shared))
 }
 
 /// The sending end.
 #[derive(Clone, Debug)]
-pub(in crate::node) struct QueueSender(Arc<Shared>);
+pub(crate) struct QueueSender(Arc<Shared>);
 
 /// The proposer's end. Dropping it closes the queue and drops the waiting writes.
 #[derive(Debug)]
-pub(in crate::node) struct QueueReceiver(Arc<Shared>);
+pub(crate) struct QueueReceiver(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -104,7 +104,7 @@ impl Shared {
 
 impl QueueSender {
     /// Returns how many writes wait.
-    pub(in crate::node) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.0.state().waiting.len()
     }
 
@@ -113,7 +113,7 @@ impl QueueSender {
     /// # Errors
     /// The write, if the queue cannot accept it.
     #[expect(clippy::result_large_err, reason = "the write is handed back and answered at once")]
-    pub(in crate::node) fn push(&self, write: Submission) -> Result<(), PushError> {
+    pub(crate) fn push(&self, write: Submission) -> Result<(), PushError> {
         let mut state = self.0.state();
         if state.is_closed {
             return Err(PushError::Closed(write));
@@ -181,15 +181,12 @@ fn producer_of(write: &Submission) -> Option<Flow> {
 
 impl QueueReceiver {
     /// Returns the next write, if one waits.
-    pub(in crate::node) fn try_recv(&self) -> Option<Submission> {
+    pub(crate) fn try_recv(&self) -> Option<Submission> {
         self.0.state().take()
     }
 
     /// Removes and returns the writes for which `stays` is false, in queue order.
-    pub(in crate::node) fn remove_all_but(
-        &self,
-        stays: impl Fn(&Submission) -> bool,
-    ) -> Vec<Submission> {
+    pub(crate) fn remove_all_but(&self, stays: impl Fn(&Submission) -> bool) -> Vec<Submission> {
         let mut state = self.0.state();
         let leaving = state.waiting.extract_if(.., |_, write| !stays(write));
         let leaving: Vec<Submission> = leaving.map(|(_, write)| write).collect();
@@ -202,7 +199,7 @@ impl QueueReceiver {
     /// Waits for the next write. Yields to other tasks now and then, even if the queue is never empty.
     ///
     /// Cancel safety: dropped, it has taken nothing.
-    pub(in crate::node) async fn recv(&self) -> Submission {
+    pub(crate) async fn recv(&self) -> Submission {
         loop {
             tokio::task::coop::consume_budget().await;
             if let Some(write) = self.try_recv() {
@@ -213,7 +210,7 @@ impl QueueReceiver {
     }
 
     /// Refuses new writes; waiting ones can still be received.
-    pub(in crate::node) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.0.state().is_closed = true;
     }
 }

@@ -2,16 +2,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use prkdb_storage::sequencer::{Answer, Sequencer};
+
 use super::{
     no_leader,
     progress::{Progress, Waiters},
 };
 use crate::{
-    node::{
-        core::Submission,
-        outcome::{Reply, Written, WrittenKind},
-    },
-    storage::sequencer::{Answer, Sequencer},
+    core::Submission,
+    outcome::{Reply, Written, WrittenKind},
 };
 
 /// With fewer pending entries than this, waiting writes are proposed at once.

@@ -2,8 +2,10 @@
 
 use std::sync::mpsc;
 
+use prkdb_storage::kv::state::Applied;
+
 use super::{progress::Waiters, *};
-use crate::{node::raft::ProposalEnd, storage::kv::state::Applied};
+use crate::raft::ProposalEnd;
 
 const LIMITS: SequencerLimits = SequencerLimits {
     entry_bytes_max: 1 << 20,

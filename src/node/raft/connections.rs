@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
 use super::membership::Member;
-use crate::node::{config::WINDOW_BYTES, security::Security};
+use crate::{config::WINDOW_BYTES, security::Security};
 
 /// Time limit for connecting.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);

@@ -9,9 +9,26 @@ pub fn log_filter(level: Option<&str>) -> String {
     match level.map(str::trim) {
         None => format!("info,{LIBRARY}=error"),
         Some(detailed @ ("debug" | "trace")) => format!("info,prkdb={detailed},{LIBRARY}=error"),
-        Some(other) if other.contains(LIBRARY) => other.to_owned(),
-        Some(other) => format!("{other},{LIBRARY}=error"),
+        Some(other) if other.contains(LIBRARY) => with_crate_names(other),
+        Some(other) => format!("{},{LIBRARY}=error", with_crate_names(other)),
     }
+}
+
+/// Makes `prkdb::driver` match the lines of the crate `prkdb_driver`, and likewise for the other parts.
+fn with_crate_names(filter: &str) -> String {
+    let directives = filter.split(',').flat_map(|directive| {
+        let Some(path) = directive.trim_start().strip_prefix("prkdb::") else {
+            return vec![directive.to_owned()];
+        };
+        let mut all = vec![directive.to_owned(), format!("prkdb_{path}")];
+        // `serve` is a command whose code is in the crate `prkdb`.
+        if let Some(rest) = path.strip_prefix("commands") {
+            let rest = rest.strip_prefix("::serve").unwrap_or(rest);
+            all.push(format!("prkdb::serve{rest}"));
+        }
+        all
+    });
+    directives.collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -25,6 +42,11 @@ mod tests {
             (Some("debug"), "info,prkdb=debug,openraft=error"),
             (Some("warn"), "warn,openraft=error"),
             (Some("info,prkdb=trace"), "info,prkdb=trace,openraft=error"),
+            (Some("prkdb::driver=debug"), "prkdb::driver=debug,prkdb_driver=debug,openraft=error"),
+            (
+                Some("prkdb::commands=off"),
+                "prkdb::commands=off,prkdb_commands=off,prkdb::serve=off,openraft=error",
+            ),
             (Some("debug,openraft=debug"), "debug,openraft=debug"),
         ] {
             assert_eq!(log_filter(level), filter);

@@ -22,19 +22,17 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
-
-use super::types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote};
-use crate::{
-    driver::Flusher,
-    storage::{
-        Shard, StorageError,
-        bug::bug,
-        log::{
-            entry::{Entry, LogId, Payload},
-            header::Lsn,
-        },
+use prkdb_driver::Flusher;
+use prkdb_storage::{
+    Shard, StorageError,
+    bug::bug,
+    log::{
+        entry::{Entry, LogId, Payload},
+        header::Lsn,
     },
 };
+
+use super::types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote};
 
 /// A reader hands out about this much at once.
 const READ_BYTES_MAX: u64 = 1 << 20;

@@ -7,17 +7,18 @@ use std::{collections::BTreeMap, fmt, io};
 
 use bytes::Bytes;
 use openraft::Membership;
+use prkdb_proto::membership::{MembershipRecord, Replica, Voters};
 use prost::Message as _;
 
 /// Where a replica is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Member {
+pub struct Member {
     /// The advertised address of its node.
-    pub(crate) address: String,
+    pub address: String,
     /// The node; 0 for a replica that was the only one when it was named.
-    pub(crate) node_id: u64,
+    pub node_id: u64,
     /// It never votes unless it is promoted.
-    pub(crate) is_standby: bool,
+    pub is_standby: bool,
 }
 
 impl fmt::Display for Member {
@@ -27,74 +28,10 @@ impl fmt::Display for Member {
 }
 
 /// The replicas of a shard, as openraft has them.
-pub(in crate::node) type ReplicaSet = Membership<u64, Member>;
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct MembershipRecord {
-    /// While a membership changes, the old and the new configuration.
-    #[prost(message, repeated, tag = "1")]
-    configs: Vec<Voters>,
-    #[prost(message, repeated, tag = "2")]
-    replicas: Vec<Replica>,
-    /// Empty in a log that was begun before nodes had peers.
-    #[prost(bytes = "bytes", tag = "3")]
-    cluster_id: Bytes,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Voters {
-    #[prost(uint64, repeated, tag = "1")]
-    replicas: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Replica {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(string, tag = "2")]
-    address: String,
-    #[prost(uint64, tag = "3")]
-    node_id: u64,
-    #[prost(bool, tag = "4")]
-    is_standby: bool,
-}
-
-/// The nodes that have a shard.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
-    /// Those that vote; while a membership changes, in the old or in the new configuration.
-    pub voters: Vec<u64>,
-    /// Those that only follow.
-    pub learners: Vec<u64>,
-}
-
-impl Members {
-    /// Decodes a membership as it is in the log.
-    ///
-    /// # Errors
-    /// The bytes are invalid.
-    pub fn decode(bytes: &Bytes) -> io::Result<Self> {
-        let membership = membership_from_bytes(bytes)?;
-        let node = |replica: u64| match membership.get_node(&replica) {
-            Some(member) if member.node_id != 0 => member.node_id,
-            _ => replica,
-        };
-        let voters = membership.voter_ids().map(node).collect();
-        Ok(Self { learners: membership.learner_ids().map(node).collect(), voters })
-    }
-}
-
-impl Members {
-    /// Returns the addresses of the other replicas in a stored membership.
-    pub(in crate::node) fn others(bytes: &Bytes, own: u64) -> Vec<String> {
-        let Ok(set) = membership_from_bytes(bytes) else { return Vec::new() };
-        let others = set.nodes().filter(|(id, _)| **id != own);
-        others.map(|(_, member)| member.address.clone()).collect()
-    }
-}
+pub(crate) type ReplicaSet = Membership<u64, Member>;
 
 /// Encodes a membership for the log of a cluster.
-pub(in crate::node) fn membership_to_bytes(set: &ReplicaSet, cluster_id: [u8; 16]) -> Bytes {
+pub(crate) fn membership_to_bytes(set: &ReplicaSet, cluster_id: [u8; 16]) -> Bytes {
     let configs = set
         .get_joint_config()
         .iter()
@@ -118,7 +55,7 @@ pub(in crate::node) fn membership_to_bytes(set: &ReplicaSet, cluster_id: [u8; 16
 ///
 /// # Errors
 /// The bytes are invalid.
-pub(in crate::node) fn membership_from_bytes(bytes: &Bytes) -> io::Result<ReplicaSet> {
+pub(crate) fn membership_from_bytes(bytes: &Bytes) -> io::Result<ReplicaSet> {
     to_set(MembershipRecord::decode(bytes.clone()).map_err(io::Error::other)?)
 }
 
@@ -138,11 +75,11 @@ fn to_set(record: MembershipRecord) -> io::Result<ReplicaSet> {
 #[derive(Clone, Debug)]
 pub(crate) struct OwnReplica {
     /// Its id.
-    pub(crate) id: u64,
+    pub id: u64,
     /// Where it is.
-    pub(crate) member: Member,
+    pub member: Member,
     /// Its cluster.
-    pub(crate) cluster_id: [u8; 16],
+    pub cluster_id: [u8; 16],
 }
 
 impl OwnReplica {
@@ -151,7 +88,7 @@ impl OwnReplica {
     ///
     /// # Errors
     /// The bytes are invalid.
-    pub(in crate::node) fn membership(&self, bytes: &Bytes) -> io::Result<ReplicaSet> {
+    pub(crate) fn membership(&self, bytes: &Bytes) -> io::Result<ReplicaSet> {
         let record = MembershipRecord::decode(bytes.clone()).map_err(io::Error::other)?;
         // Logs without a cluster's name have one replica, which is called 1.
         let is_own = if record.cluster_id.is_empty() {
@@ -189,7 +126,7 @@ mod tests {
         let bytes = membership_to_bytes(&joint, [7; 16]);
         assert_eq!(membership_from_bytes(&bytes).unwrap(), joint);
         assert_eq!(own(2).membership(&bytes).unwrap(), joint);
-        let members = Members::decode(&bytes).unwrap();
+        let members = prkdb_proto::membership::Members::decode(&bytes).unwrap();
         assert_eq!((members.voters, members.learners), (vec![1, 2, 3], vec![4]));
     }
 

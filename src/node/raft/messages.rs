@@ -11,13 +11,13 @@ use openraft::{
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
 use prkdb_proto::v1::{self, append_reply, log_entry};
+use prkdb_storage::log::entry::{Frame, LogId, Vote, Write};
 use prkdb_types::Batch;
 
 use super::{
     membership::{membership_from_bytes, membership_to_bytes},
     types::{Proposal, TypeConfig, from_log_id, from_vote, to_log_id, to_vote},
 };
-use crate::storage::log::entry::{Frame, LogId, Vote, Write};
 
 fn missing(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("a peer's message has no {what}"))

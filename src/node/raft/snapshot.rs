@@ -10,17 +10,15 @@ use openraft::{
     RaftSnapshotBuilder, Snapshot, StoredMembership,
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
+use prkdb_driver::{Checkpointer, Flusher};
+use prkdb_storage::{
+    Install, PreparedSnapshot, Shard, ShardCopy, SnapshotVersion, StorageError,
+    disk::is_out_of_files, log::header::Lsn,
+};
 
 use super::{
     membership::membership_from_bytes,
     types::{TypeConfig, to_log_id},
-};
-use crate::{
-    driver::{Checkpointer, Flusher},
-    storage::{
-        Install, PreparedSnapshot, Shard, ShardCopy, SnapshotVersion, StorageError,
-        disk::is_out_of_files, log::header::Lsn,
-    },
 };
 
 /// Attempts to open a snapshot while file descriptors are exhausted, and the pause between them.

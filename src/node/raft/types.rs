@@ -6,15 +6,15 @@ use super::{
     membership::{Member, membership_from_bytes, membership_to_bytes},
     runtime::Runtime,
 };
-use crate::storage::{
-    kv::state::Applied,
-    log::entry::{Entry, LogId, Payload, Vote, Write},
-};
 use openraft::{
     EntryPayload, OptionalSend, RaftTypeConfig,
     impls::{BoxedErrorSource, InlineBatch, leader_id_std},
     raft::responder::Responder,
     type_config::alias::{CommittedLeaderIdOf, EntryOf, LogIdOf, VoteOf},
+};
+use prkdb_storage::{
+    kv::state::Applied,
+    log::entry::{Entry, LogId, Payload, Vote, Write},
 };
 
 /// The types of every group.

@@ -19,7 +19,7 @@ use chrono::{DateTime, SecondsFormat};
 use serde::Serialize;
 
 use super::{Caller, Security, lock};
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 const FILES: u32 = 5;
 const FILE_BYTES_MAX: u64 = 64 << 20;

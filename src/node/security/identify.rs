@@ -10,7 +10,7 @@ use super::{
     Action, Caller, Credential, Login, Origin, Policy as _, Principal, Proof, Resource, Users,
     keys::Keys, rights::unknown_token, unauthenticated,
 };
-use crate::node::{Node, core::Phase, limits::names, outcome::Failure};
+use crate::{Node, core::Phase, limits::names, outcome::Failure};
 
 /// How long a new connection waits for the newest users. Without a leader, those of this replica count.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(250);
@@ -143,10 +143,8 @@ mod tests {
     use prkdb_tls::ClusterKey;
 
     use super::*;
-    use crate::{
-        node::{Config, security::SecurityConfig},
-        storage::clock::SystemClock,
-    };
+    use crate::{Config, security::SecurityConfig};
+    use prkdb_storage::clock::SystemClock;
 
     #[tokio::test]
     async fn another_machine_may_not_send_secrets_in_the_clear() {

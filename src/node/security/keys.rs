@@ -13,7 +13,7 @@ use prkdb_tls::{
 use tracing::{error, info};
 
 use super::{Security, lock};
-use crate::node::{Config, config::HttpListen};
+use crate::{Config, config::HttpListen};
 
 const NODE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 /// The node replaces its certificate at this age.
@@ -122,7 +122,7 @@ impl Keys {
 
 impl Security {
     /// Reads the files of new settings, or those of the present ones again. Blocks.
-    pub(in crate::node) fn load(&self, new: Option<SecurityConfig>) -> Result<(), FileError> {
+    pub(crate) fn load(&self, new: Option<SecurityConfig>) -> Result<(), FileError> {
         let _one_at_a_time = lock(&self.loading);
         let old = self.keys();
         let Some(config) = new.or_else(|| Some(old.as_ref()?.config.clone())) else {

@@ -31,15 +31,14 @@ pub use keys::{Keys, SecurityConfig};
 pub use password::{Passwords, Verifier};
 pub use policy::{Action, AllowAll, DenyAll, Policy, Resource};
 pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
+use prkdb_storage::clock::Clock;
 use prkdb_types::ErrorCode;
 pub use rights::no_credentials;
-pub use role::{Level, Role, user_name};
 pub use store::{COLLECTION, TokenRow, User, UserRow, Users};
 use tokio::sync::watch;
 pub use warnings::Warning;
 
 use super::{Config, outcome::Failure};
-use crate::storage::clock::Clock;
 
 /// The keys, the users and the audit log of a node.
 pub struct Security {

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{lock, random};
-use crate::node::{limits::names, outcome::Failure};
+use crate::{limits::names, outcome::Failure};
 
 /// The most that Kafka's clients accept.
 const ROUNDS: u32 = 16_384;

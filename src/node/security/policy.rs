@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Principal, rights::denied};
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 /// An action that needs a right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tonic::codegen::http::HeaderValue;
 
 use super::unauthenticated;
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 /// The caller's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    pub(crate) fn new(
+    pub fn new(
         address: IpAddr,
         is_encrypted: bool,
         certificate: Option<(Holder, Option<i64>)>,

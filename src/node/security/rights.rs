@@ -1,12 +1,12 @@
 //! Authorisation: whether a principal may do something, and the refusal if not.
 
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, role::Role};
 
 use super::{
-    Action, COLLECTION, Login, Policy, Principal, Proof, Resource, Role, Security, Users, date,
+    Action, COLLECTION, Login, Policy, Principal, Proof, Resource, Security, Users, date, role,
     store::User, unauthenticated,
 };
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 impl Policy for Security {
     fn authorise(
@@ -21,11 +21,15 @@ impl Policy for Security {
             Principal::Anonymous => true,
             Principal::Node => matches!(action, Action::Replicate | Action::Monitor),
             Principal::Producer => action == Action::Write,
-            Principal::KeyHolder => Role::Admin.allows(action, resource),
+            Principal::KeyHolder => role::allows(&Role::Admin, action, resource),
             Principal::User(login) => {
                 let now_ms = login.expires_ms.map_or(0, |_| self.now_ms());
                 let users = self.users.load();
-                users.find(login, now_ms)?.roles.iter().any(|role| role.allows(action, resource))
+                users
+                    .find(login, now_ms)?
+                    .roles
+                    .iter()
+                    .any(|role| role::allows(role, action, resource))
             }
         };
         if is_allowed || is_for_all { Ok(()) } else { Err(denied(principal, action, resource)) }
@@ -93,7 +97,7 @@ pub(super) fn denied(principal: &Principal, action: Action, resource: Resource<'
     {
         return failure.with_hint("no role allows it; an admin manages the users with: prkdb user");
     }
-    let Some(role) = principal.login().and(Role::needed_for(action, resource)) else {
+    let Some(role) = principal.login().and(role::needed_for(action, resource)) else {
         return failure;
     };
     // The caller chose the name in the role, and an admin will paste it into a shell.

@@ -1,76 +1,36 @@
 //! Roles: which actions each one allows, and on which names.
 
-use std::{fmt, str::FromStr};
+use prkdb_types::role::{Level, Role};
 
 use super::{Action, Resource};
 
-/// Longest pattern: that of the longest name, and `*`.
-const PATTERN_BYTES_MAX: usize = 256;
-/// Longest name of a user.
-const NAME_BYTES_MAX: usize = 64;
-
-/// A set of rights.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// Sees state, metrics, names and sizes, and no record.
-    Monitor,
-    /// Has rights on the collections and groups whose names match a pattern.
-    Scoped(Level, String),
-    /// May do everything, except act as a node.
-    Admin,
-}
-
-/// Rights on collections and groups. Each level includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// Reads records, joins groups, commits offsets.
-    Reader,
-    /// Appends, puts and deletes.
-    Writer,
-    /// Creates, alters and drops collections; resets and deletes groups.
-    Owner,
-}
-
-impl Level {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Reader => "reader",
-            Self::Writer => "writer",
-            Self::Owner => "owner",
-        }
+fn level_for(action: Action) -> Option<Level> {
+    match action {
+        Action::Observe | Action::Read | Action::Commit => Some(Level::Reader),
+        Action::Write => Some(Level::Writer),
+        Action::Manage | Action::Reset | Action::Delete => Some(Level::Owner),
+        Action::Monitor | Action::Administer | Action::Replicate => None,
     }
+}
 
-    fn needed_for(action: Action) -> Option<Self> {
-        match action {
-            Action::Observe | Action::Read | Action::Commit => Some(Self::Reader),
-            Action::Write => Some(Self::Writer),
-            Action::Manage | Action::Reset | Action::Delete => Some(Self::Owner),
-            Action::Monitor | Action::Administer | Action::Replicate => None,
+pub(super) fn allows(role: &Role, action: Action, resource: Resource<'_>) -> bool {
+    match role {
+        Role::Admin => action != Action::Replicate,
+        Role::Monitor => matches!(action, Action::Observe | Action::Monitor),
+        Role::Scoped(level, pattern) => {
+            level_for(action).is_some_and(|needed| needed <= *level) && is_match(pattern, resource)
         }
     }
 }
 
-impl Role {
-    pub(super) fn allows(&self, action: Action, resource: Resource<'_>) -> bool {
-        match self {
-            Self::Admin => action != Action::Replicate,
-            Self::Monitor => matches!(action, Action::Observe | Action::Monitor),
-            Self::Scoped(level, pattern) => {
-                Level::needed_for(action).is_some_and(|needed| needed <= *level)
-                    && is_match(pattern, resource)
-            }
-        }
-    }
-
-    /// Returns the smallest role that allows an action.
-    pub(super) fn needed_for(action: Action, resource: Resource<'_>) -> Option<Self> {
-        match (action, resource) {
-            (Action::Replicate, _) => None,
-            (Action::Monitor, _) => Some(Self::Monitor),
-            (_, Resource::Cluster) => Some(Self::Admin),
-            (_, Resource::Collection(name) | Resource::Group(name)) => {
-                Some(Self::Scoped(Level::needed_for(action)?, name.to_owned()))
-            }
+/// Returns the smallest role that allows an action.
+pub(super) fn needed_for(action: Action, resource: Resource<'_>) -> Option<Role> {
+    match (action, resource) {
+        (Action::Replicate, _) => None,
+        (Action::Monitor, _) => Some(Role::Monitor),
+        (_, Resource::Cluster) => Some(Role::Admin),
+        (_, Resource::Collection(name) | Resource::Group(name)) => {
+            Some(Role::Scoped(level_for(action)?, name.to_owned()))
         }
     }
 }
@@ -84,55 +44,6 @@ fn is_match(pattern: &str, resource: Resource<'_>) -> bool {
     };
     name == wanted
         || (matches!(resource, Resource::Collection(_)) && name.eq_ignore_ascii_case(wanted))
-}
-
-impl FromStr for Role {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (kind, pattern) = text.split_once(':').unwrap_or((text, ""));
-        let levels = [Level::Reader, Level::Writer, Level::Owner];
-        let name = pattern.strip_suffix('*').unwrap_or(pattern);
-        match levels.into_iter().find(|level| level.name() == kind) {
-            None if text == "admin" => Ok(Self::Admin),
-            None if text == "monitor" => Ok(Self::Monitor),
-            None => Err(format!(
-                "'{text}' is none of the roles monitor, reader:PATTERN, writer:PATTERN, owner:PATTERN, admin"
-            )),
-            Some(_) if pattern.is_empty() => {
-                Err(format!("the role {kind} needs a pattern, such as '{kind}:orders.*'"))
-            }
-            Some(_) if pattern.len() > PATTERN_BYTES_MAX => {
-                Err(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes"))
-            }
-            Some(_) if name.contains(|c: char| matches!(c, '*' | ',') || c.is_control()) => {
-                Err(format!("the pattern '{pattern}' is neither a name, nor its beginning and '*'"))
-            }
-            Some(level) => Ok(Self::Scoped(level, pattern.to_owned())),
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Monitor => f.write_str("monitor"),
-            Self::Admin => f.write_str("admin"),
-            Self::Scoped(level, pattern) => write!(f, "{}:{pattern}", level.name()),
-        }
-    }
-}
-
-/// Checks the name of a user, and returns it.
-///
-/// # Errors
-/// The rule for names.
-pub fn user_name(name: &str) -> Result<String, String> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '@' | '-');
-    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
-        return Ok(name.to_owned());
-    }
-    Err(format!("a user's name has 1 to {NAME_BYTES_MAX} of the characters A-Z a-z 0-9 . _ @ -"))
 }
 
 #[cfg(test)]
@@ -153,13 +64,6 @@ mod tests {
             let found = [Resource::Collection(name), Resource::Group(name)]
                 .map(|resource| is_match(pattern, resource));
             assert_eq!(found, [as_collection, as_group], "{pattern} {name}");
-        }
-    }
-
-    #[test]
-    fn a_role_that_could_be_misread_is_refused() {
-        for text in ["", "admin:orders", "reader", "reader:", "writer:*.eu", "reader:a,writer:b"] {
-            text.parse::<Role>().unwrap_err();
         }
     }
 }

@@ -9,15 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Isolation};
+use prkdb_storage::sequencer::{Basis, KeyChange, KeyVersion, Transaction, WriteRequest};
+use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Isolation, role::Role};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Role, Verifier, lock};
-use crate::{
-    node::{Node, collections, outcome::Failure},
-    storage::sequencer::{Basis, KeyChange, KeyVersion, Transaction, WriteRequest},
-};
+use super::{Verifier, lock};
+use crate::{Node, collections, outcome::Failure};
 
 /// The name of the collection.
 pub const COLLECTION: &str = "__access";

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{Origin, Security, lock};
-use crate::node::limits::HANDSHAKE_TIME_MAX;
+use crate::limits::HANDSHAKE_TIME_MAX;
 
 /// The first byte of a TLS handshake. No request of HTTP, gRPC or Kafka begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -88,10 +88,7 @@ impl Security {
 
     /// Connects to another node. The connection is plain only while insecure callers are allowed, and one of the two
     /// nodes has no key.
-    pub(in crate::node) async fn dial(
-        self: Arc<Self>,
-        address: String,
-    ) -> Result<Stream, ConnectError> {
+    pub(crate) async fn dial(self: Arc<Self>, address: String) -> Result<Stream, ConnectError> {
         if let Some(keys) = self.keys() {
             let connected = keys.connector.connect(&address).await;
             if !(keys.config.allow_insecure && matches!(connected, Err(ConnectError::NotEncrypted)))
@@ -133,7 +130,7 @@ impl Security {
     }
 
     /// Returns why the node at an address is not trusted, if that was so at the last attempt to connect.
-    pub(in crate::node) fn mismatch(&self, address: &str) -> Option<String> {
+    pub(crate) fn mismatch(&self, address: &str) -> Option<String> {
         lock(&self.mismatches).get(address).cloned()
     }
 }

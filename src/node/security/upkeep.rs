@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{SecurityConfig, Users};
-use crate::node::Node;
+use crate::Node;
 
 const USERS_EVERY: Duration = Duration::from_millis(100);
 const AUDIT_EVERY: Duration = Duration::from_secs(1);
 const FILES_EVERY: Duration = Duration::from_mins(1);
 
 /// Runs until it is dropped. Does nothing while the node has no cluster key.
-pub(in crate::node) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>) {
     node.security().gets_key().await;
     let users = async {
         loop {
@@ -36,7 +36,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
 }
 
 /// Writes the lines that wait.
-pub(in crate::node) async fn write_audit_log(node: &Node) {
+pub(crate) async fn write_audit_log(node: &Node) {
     // A new data directory must stay empty until the node has claimed it.
     if node.identity().is_some() {
         let (security, id) = (Arc::clone(node.security()), node.node_id());
@@ -45,7 +45,7 @@ pub(in crate::node) async fn write_audit_log(node: &Node) {
 }
 
 /// Applies new settings, or reads the files of the present ones again.
-pub(in crate::node) async fn reload(node: &Node, config: Option<SecurityConfig>) {
+pub(crate) async fn reload(node: &Node, config: Option<SecurityConfig>) {
     let security = Arc::clone(node.security());
     if let Ok(Err(error)) = spawn_blocking(move || security.load(config)).await {
         tracing::error!(%error, "security settings not reloaded: the previous ones stay");

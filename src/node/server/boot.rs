@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use prkdb_driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer};
+use prkdb_storage::{Shard, dir::DataDir, disk::RealDisk, sequencer::SequencerLimits};
 use tokio::{
     runtime::Handle,
     sync::{oneshot, watch},
@@ -17,19 +19,15 @@ use tracing::warn;
 
 use super::{shards::shard_dir, sync_time};
 use crate::{
-    driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer},
-    node::{
-        NodeError, clock_offset, cluster,
-        core::Node,
-        fatal::{Fatal, ShardObserver},
-        janitor::{self, ThroughRaft},
-        log_time::SharedLogTime,
-        proposer::{Proposer, queue},
-        raft::{Group, GroupOptions, Member, OwnReplica},
-        scrub::Scrubber,
-        shard_handle::ShardHandle,
-    },
-    storage::{Shard, dir::DataDir, disk::RealDisk, sequencer::SequencerLimits},
+    NodeError, clock_offset, cluster,
+    core::Node,
+    fatal::{Fatal, ShardObserver},
+    janitor::{self, ThroughRaft},
+    log_time::SharedLogTime,
+    proposer::{Proposer, queue},
+    raft::{Group, GroupOptions, Member, OwnReplica},
+    scrub::Scrubber,
+    shard_handle::ShardHandle,
 };
 
 /// Maximum bytes of pending entries in a shard; every new write waits for them. Enough for one
@@ -38,7 +36,7 @@ const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of entries in flight in a shard.
 const IN_FLIGHT_ENTRIES_MAX: usize = 1024;
 /// The threads and tasks of a node's shards.
-pub(in crate::node) struct Booted {
+pub(crate) struct Booted {
     shards: Vec<Running>,
     /// Janitors, and tasks that maintain the cluster.
     tasks: Vec<JoinHandle<()>>,
@@ -57,7 +55,7 @@ struct Running {
 }
 
 /// Starts drivers, consensus and proposers. With `begins` the node's replicas are the first ones of the cluster.
-pub(in crate::node) async fn start(
+pub(crate) async fn start(
     node: &Arc<Node>,
     directory: &Arc<DataDir>,
     opened: Vec<(u32, Arc<Shard>)>,
@@ -285,7 +283,7 @@ async fn start_shard(
 
 impl Booted {
     /// Lets the proposers finish, stops consensus, writes pending entries, ends the threads.
-    pub(in crate::node) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.stop.cancel();
         for task in self.tasks {
             // The proposer ends later, and answers the janitor's pending batch.
@@ -312,7 +310,7 @@ impl Booted {
 }
 
 /// Runs blocking work on a thread of its own.
-pub(in crate::node) async fn off_runtime<T: Send + 'static>(
+pub(crate) async fn off_runtime<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {

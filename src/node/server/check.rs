@@ -8,9 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{directory, shards};
-use crate::node::{Config, NodeError};
-use crate::storage::{
+use prkdb_storage::{
     LogRead, Shard, StorageError,
     clock::{Clock as _, SystemClock},
     dir::{DataDir, DirError, Holder},
@@ -20,6 +18,9 @@ use crate::storage::{
         inspect::{LogOwner, damaged},
     },
 };
+
+use super::{directory, shards};
+use crate::{Config, NodeError};
 
 /// The result of a check.
 #[derive(Debug)]

@@ -2,16 +2,14 @@
 
 use std::{io, path::Path, time::Duration};
 
+use prkdb_storage::{
+    clock::{Clock, OsRng},
+    dir::{self, ClusterId, DataDir, DirError, Kind, Wanted},
+    disk::{Disk, Privacy, RealDisk},
+};
 use tracing::warn;
 
-use crate::{
-    node::{Config, NodeError},
-    storage::{
-        clock::{Clock, OsRng},
-        dir::{self, ClusterId, DataDir, DirError, Kind, Wanted},
-        disk::{Disk, Privacy, RealDisk},
-    },
-};
+use crate::{Config, NodeError};
 
 /// How often the lock of a process that is ending is tried again, and the pause between.
 const LOCK_TRIES: u32 = 100;
@@ -26,15 +24,14 @@ pub(super) fn wanted(config: &Config, joined: Option<(ClusterId, u64)>) -> Wante
 
 /// Returns the id of the node that a directory belongs to, whether it runs or not. `None` if there is none, or it
 /// cannot be read: opening the directory reports the reason.
-#[cfg(feature = "cli")]
-pub(crate) fn owner(path: &Path) -> Option<u64> {
+pub fn owner(path: &Path) -> Option<u64> {
     let opened = dir::OfflineDir::open(&RealDisk, path, dir::Use::ReadLive).ok()?;
     let identity = opened.identity();
     (identity.kind == Kind::Node).then_some(identity.node_id)
 }
 
 /// Opens and locks the data directory. Waits for a process that was killed to release it.
-pub(in crate::node) async fn open_directory(
+pub(crate) async fn open_directory(
     config: &Config,
     joined: Option<(ClusterId, u64)>,
     clock: &dyn Clock,
@@ -51,7 +48,7 @@ pub(in crate::node) async fn open_directory(
 }
 
 /// Opens and locks the data directory, or names the process that holds it.
-pub(in crate::node) fn try_open_directory(
+pub(crate) fn try_open_directory(
     config: &Config,
     joined: Option<(ClusterId, u64)>,
     clock: &dyn Clock,
@@ -90,7 +87,7 @@ fn create_parent(path: &Path) -> Result<(), NodeError> {
     }
 }
 
-pub(in crate::node) fn random(path: &Path) -> Result<OsRng, NodeError> {
+pub(crate) fn random(path: &Path) -> Result<OsRng, NodeError> {
     OsRng::new().map_err(|source| NodeError::Io {
         action: "draw random numbers for",
         path: path.to_path_buf(),

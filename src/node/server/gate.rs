@@ -20,7 +20,7 @@ use tonic::{
 };
 use tower_layer::Layer;
 
-use crate::node::{
+use crate::{
     Node,
     limits::{Connection as Admitted, HeldBytes, names},
     outcome::{Failure, Outcome},

@@ -28,20 +28,25 @@ use tokio_util::sync::CancellationToken;
 use tonic::{
     Request,
     service::interceptor::InterceptedService,
-    transport::{Server, server::Connected},
+    transport::{
+        Server,
+        server::{Connected, Router},
+    },
 };
 use tonic_health::ServingStatus;
+use tower_layer::{Identity, Stack};
 use tracing::{debug, warn};
 
-use super::{ControlPlane, gate::GateLayer};
-use crate::node::{
+use super::{Port, gate::GateLayer};
+use crate::{
     Node, NodeError,
     condition::not_ready,
     config::WINDOW_BYTES,
+    context::Admission,
     core::Phase,
     limits::{self, CONNECTION_STREAMS_MAX, Connection as Admitted, HANDSHAKE_TIME_MAX},
     security::{Origin, Policy},
-    service::{Admission, KvService, PeerService, StreamService, TxnService, WatchService},
+    service::{KvService, PeerService, StreamService, TxnService, WatchService},
 };
 
 /// Largest message of another node: an entry, and a mebibyte of others.
@@ -75,6 +80,12 @@ const SERVICES: [&str; 10] = [
     "prkdb.v1.Access",
 ];
 
+/// The services of a node, each call to which passes the gate.
+pub type Services = Router<Stack<GateLayer, Identity>>;
+
+/// Adds the services of the layer above. The token ends their streams.
+pub(super) type AddServices = fn(&Admission, &CancellationToken, Services) -> Services;
+
 /// Returns a server with the windows, frames and limits of a node.
 fn builder() -> Server {
     Server::builder()
@@ -92,13 +103,12 @@ fn builder() -> Server {
 ///
 /// # Errors
 /// [`NodeError::Io`] if the server fails as a whole.
-pub(in crate::node) async fn serve(
-    node: Arc<Node>,
+pub async fn serve(
+    port: Port,
     policy: Arc<dyn Policy>,
-    plane: &dyn ControlPlane,
-    listener: TcpListener,
-    stop: CancellationToken,
+    add_services: AddServices,
 ) -> Result<(), NodeError> {
+    let Port { node, socket: listener, stop, .. } = port;
     let failed = |source| NodeError::Io { action: "serve", path: node.advertised().into(), source };
     let (health, health_service) = tonic_health::server::health_reporter();
     let watch = tokio::spawn(report_health(Arc::clone(&node), health, stop.clone()));
@@ -144,8 +154,7 @@ pub(in crate::node) async fn serve(
         .add_service(peers)
         .add_service(health_service)
         .add_service(reflection);
-    let served = plane
-        .add_services(&admission, &stop, services)
+    let served = add_services(&admission, &stop, services)
         .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
         .await;
     // Ended by the stop, or together with the server.

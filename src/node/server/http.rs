@@ -11,12 +11,12 @@ use hyper::{
     },
 };
 
-use crate::node::{
+use crate::{
     Node, VERSION,
     condition::not_ready,
+    context::Admission,
     outcome::Failure,
     security::{Action, Credential, Origin, Resource, Users},
-    service::Admission,
 };
 
 const PROBES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/version"];

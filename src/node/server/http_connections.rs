@@ -6,15 +6,18 @@ use http_body_util::BodyExt as _;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::http::{HttpApi, respond};
-use crate::node::{
+use super::{
+    Port,
+    http::{HttpApi, respond},
+};
+use crate::{
     Node,
     limits::{HTTP_CONNECTIONS_MAX, names},
 };
@@ -31,13 +34,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// When a connection last made progress. Each request in progress holds a clone of the sender.
 type Progress = tokio::sync::watch::Sender<Instant>;
 
-/// Serves until `stop` is cancelled.
-pub(super) async fn serve(
-    node: Arc<Node>,
-    api: Option<Arc<dyn HttpApi>>,
-    listener: TcpListener,
-    stop: CancellationToken,
-) {
+/// Serves the probes, and the API if there is one, until the node stops.
+pub async fn serve(port: Port, api: Option<Arc<dyn HttpApi>>) {
+    let Port { node, socket: listener, stop, .. } = port;
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<(AbortHandle, Arc<Progress>)> = VecDeque::new();
     while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {

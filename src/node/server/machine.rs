@@ -4,14 +4,11 @@
 
 use std::path::Path;
 
-use rustix::{
-    fs::statfs,
-    process::{Resource, geteuid, getrlimit, setrlimit},
-};
+use prkdb_storage::{clock::Clock, disk::raise_files};
+use rustix::{fs::statfs, process::geteuid};
 use tracing::{info, warn};
 
-use crate::node::{Config, NodeError, config::WINDOW_BYTES};
-use crate::storage::clock::Clock;
+use crate::{Config, NodeError, config::WINDOW_BYTES};
 
 /// The lowest limit of open files with which a node starts: it needs them for segments, sockets and runtimes.
 const FILES_MIN: u64 = 256;
@@ -53,17 +50,6 @@ pub(super) fn check(config: &Config, clock: &dyn Clock) -> Result<(), NodeError>
         "configuration"
     );
     Ok(())
-}
-
-/// Raises the soft limit of open files as far as allowed, and returns it: every segment of the log is a
-/// file, beside every connection.
-pub(crate) fn raise_files() -> u64 {
-    let mut limits = getrlimit(Resource::Nofile);
-    let (current, allowed) = (limits.current, limits.maximum);
-    limits.current = allowed;
-    let reached = if setrlimit(Resource::Nofile, limits).is_ok() { allowed } else { current };
-    // No limit at all is `None`.
-    reached.unwrap_or(u64::MAX)
 }
 
 fn is_clock_wrong(now_ms: i64) -> bool {

@@ -1,15 +1,15 @@
 //! Starts and stops a node: the process around it, its ports, its directory, its shards.
 //!
-//! Does not know: the requests of operators. Their services come from above, as a [`ControlPlane`].
+//! Does not know: the requests of operators. Their services come from above, as [`Listeners`].
 
 pub(super) mod boot;
 mod check;
-mod control;
 pub(super) mod directory;
 mod gate;
-pub(super) mod grpc;
+mod grpc;
 mod http;
 mod http_connections;
+mod listeners;
 mod machine;
 mod readiness;
 mod run;
@@ -18,11 +18,10 @@ mod signals;
 mod sync_time;
 
 pub use check::{Checked, CheckedLog, check};
-pub use control::{ControlPlane, Listening, Services, Upkeep};
-#[cfg(feature = "cli")]
-pub(crate) use directory::owner;
+pub use directory::owner;
+pub use grpc::{Services, serve as serve_grpc};
 pub use http::{HttpApi, HttpBody, HttpResponse};
-#[cfg(feature = "cli")]
-pub(crate) use machine::raise_files;
+pub use http_connections::serve as serve_http;
+pub use listeners::{Listener, Listeners, Port};
 pub(super) use run::boot;
 pub use run::{Process, Ready, Stopped, run};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb_types::command::PartitionPlace;
 
-use crate::node::{Node, cluster, raft::Replica, shard_handle::ShardHandle};
+use crate::{Node, cluster, raft::Replica, shard_handle::ShardHandle};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);

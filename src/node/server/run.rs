@@ -2,37 +2,32 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
+use prkdb_storage::{
+    clock::{Clock, SystemClock},
+    dir::{DataDir, DirError},
+    disk::RealDisk,
+};
 use tokio::{
-    net::TcpListener,
     runtime::{Builder, Handle, Runtime},
-    task::JoinHandle,
+    task::JoinSet,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tracing::{info, warn};
 
 use super::{
-    ControlPlane,
     boot::{self, Booted},
-    directory, grpc,
-    http::HttpApi,
-    http_connections, machine, readiness, shards,
+    directory,
+    listeners::{Listeners, Sockets},
+    machine, readiness, shards,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, reload_on_signal},
 };
 use crate::{
-    node::{
-        Config, NodeError,
-        cluster::{self, Role},
-        config::HttpListen,
-        core::{Node, Phase},
-        fatal::Fatal,
-        security::{SecurityConfig, upkeep},
-        service::Admission,
-    },
-    storage::{
-        clock::{Clock, SystemClock},
-        dir::{DataDir, DirError},
-        disk::RealDisk,
-    },
+    Config, NodeError,
+    cluster::{self, Role},
+    collections,
+    core::{Node, Phase},
+    fatal::Fatal,
+    security::{SecurityConfig, upkeep},
 };
 
 /// Interval of checks of the catalogue.
@@ -67,12 +62,7 @@ pub struct Process<'a> {
     on_ready: Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>,
     on_stopping: fn(),
     on_reload: Reload,
-    start_api: Option<StartApi>,
 }
-
-/// Starts the HTTP API of a node, given the address of its gRPC services and the signal to stop.
-type StartApi =
-    Box<dyn FnOnce(Arc<Node>, SocketAddr, CancellationToken) -> Arc<dyn HttpApi> + Send>;
 
 impl std::fmt::Debug for Process<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -83,18 +73,7 @@ impl std::fmt::Debug for Process<'_> {
 impl<'a> Process<'a> {
     /// Creates callbacks with only a handler for readiness.
     pub fn new(on_ready: impl FnOnce(&Ready) -> io::Result<()> + Send + 'a) -> Self {
-        Self {
-            on_ready: Box::new(on_ready),
-            on_stopping: || {},
-            on_reload: Box::new(|| None),
-            start_api: None,
-        }
-    }
-
-    /// Serves an API at the HTTP address.
-    #[must_use]
-    pub fn with_http_api(self, start: StartApi) -> Self {
-        Self { start_api: Some(start), ..self }
+        Self { on_ready: Box::new(on_ready), on_stopping: || {}, on_reload: Box::new(|| None) }
     }
 
     /// Sets the callback for the start of the shutdown.
@@ -120,14 +99,14 @@ impl<'a> Process<'a> {
 pub fn run(
     config: Config,
     process: Process<'_>,
-    plane: Arc<dyn ControlPlane>,
+    listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
     config.check()?;
     let consensus = runtime("consensus", 1)?;
     let workers = thread::available_parallelism().map_or(2, usize::from).max(2);
     let data = runtime("data", workers)?;
     let handle = consensus.handle().clone();
-    let result = data.block_on(live(config, handle, process, plane));
+    let result = data.block_on(live(config, handle, process, listeners));
     // Tasks still running hold connections that outlived the stop; they end with the process.
     data.shutdown_background();
     consensus.shutdown_background();
@@ -141,33 +120,6 @@ fn runtime(name: &'static str, threads: usize) -> Result<Runtime, NodeError> {
         .enable_all()
         .build()
         .map_err(|source| NodeError::Io { action: "start runtime", path: name.into(), source })
-}
-
-/// The sockets of a node.
-struct Sockets {
-    grpc: TcpListener,
-    grpc_at: SocketAddr,
-    http: Option<(TcpListener, SocketAddr)>,
-    kafka: Option<(TcpListener, SocketAddr)>,
-}
-
-async fn bind(config: &Config) -> Result<Sockets, NodeError> {
-    let listen = |address: SocketAddr| async move {
-        let failed = |source| NodeError::Bind { address, source };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
-        let at = listener.local_addr().map_err(failed)?;
-        Ok::<_, NodeError>((listener, at))
-    };
-    let (grpc, grpc_at) = listen(config.listen).await?;
-    let http = match config.http {
-        HttpListen::Off => None,
-        HttpListen::At(address) => Some(listen(address).await?),
-    };
-    let kafka = match config.kafka.listen {
-        None => None,
-        Some(address) => Some(listen(address).await?),
-    };
-    Ok(Sockets { grpc, grpc_at, http, kafka })
 }
 
 /// Announces that the node is ready, at most once.
@@ -190,16 +142,16 @@ async fn live(
     config: Config,
     consensus: Handle,
     process: Process<'_>,
-    plane: Arc<dyn ControlPlane>,
+    listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_stopping, on_reload, start_api } = process;
+    let Process { on_ready, on_stopping, on_reload } = process;
     let mut signals = Signals::listen()?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
     let started = clock.monotonic();
-    let sockets = bind(&config).await?;
+    let sockets = Sockets::bind(&config).await?;
     machine::check(&config, clock.as_ref())?;
-    let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc_at.to_string());
-    let (grpc, http) = (sockets.grpc_at, sockets.http.as_ref().map(|(_, at)| *at));
+    let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc.1.to_string());
+    let (grpc, http) = (sockets.grpc.1, sockets.http.as_ref().map(|(_, at)| *at));
     let kafka = sockets.kafka.as_ref().map(|(_, at)| *at);
     let node = Arc::new(Node::new(config, advertised, clock, started));
     node.security().load(Some(node.config().security.clone()))?;
@@ -209,48 +161,39 @@ async fn live(
         .hangup
         .take()
         .map(|hangup| tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup)));
-    let servers = Servers::start(&node, &plane, sockets, start_api);
+    if let Some(bound) = kafka {
+        node.advertise_kafka(bound);
+    }
+    let stop_listening = CancellationToken::new();
+    // A node that ends early must acknowledge nothing more, so it skips the drain.
+    let _stop_on_return = stop_listening.clone().drop_guard();
+    let listening = sockets.serve(&node, listeners, &stop_listening);
     let dumps = asked.map(|asked| tokio::spawn(dump_on_signal(Arc::clone(&node), asked)));
     let fatal = Fatal::default();
     let mut on_ready = Some(on_ready);
-    let mut booting = pin!(boot(&node, &plane, &consensus, &fatal));
-    let work = loop {
+    let mut booting = pin!(boot(&node, &consensus, &fatal));
+    let booted = loop {
         tokio::select! {
-            booted = &mut booting => break booted,
-            error = fatal.raised() => break Err(error),
-            signal = signals.next() => return Ok(servers.abandon(signal)),
+            booted = &mut booting => break booted?,
+            error = fatal.raised() => return Err(error),
+            signal = signals.next() => return Ok(Stopped { signal }),
             // Until then the node can only wait.
             () = node.adoption.begins(), if on_ready.is_some() => {
                 announce(&node, (grpc, http, kafka), on_ready.take())?;
             }
         }
     };
-    let booted = match work {
-        Ok(booted) => booted,
-        Err(error) => {
-            servers.stop.cancel();
-            return Err(error);
-        }
-    };
     node.enter(Phase::Serving);
     announce(&node, (grpc, http, kafka), on_ready)?;
-    let ended = tokio::select! {
-        signal = signals.next() => Ok(signal),
-        error = fatal.raised() => Err(error),
-    };
-    let signal = match ended {
-        Ok(signal) => signal,
-        Err(error) => {
-            // The node must acknowledge nothing more, so skip the drain.
-            servers.stop.cancel();
-            return Err(error);
-        }
+    let signal = tokio::select! {
+        signal = signals.next() => signal,
+        error = fatal.raised() => return Err(error),
     };
     on_stopping();
     for task in [dumps, reloads].into_iter().flatten() {
         task.abort();
     }
-    let stopping = stop(&node, servers, booted);
+    let stopping = stop(&node, &stop_listening, listening, booted);
     tokio::select! {
         stopped = stopping => match fatal.take() {
             Some(error) => Err(error),
@@ -266,9 +209,8 @@ async fn live(
 }
 
 /// Opens the data directory and its shards, and waits until the node can serve.
-pub(in crate::node) async fn boot(
+pub(crate) async fn boot(
     node: &Arc<Node>,
-    plane: &Arc<dyn ControlPlane>,
     consensus: &Handle,
     fatal: &Fatal,
 ) -> Result<Booted, NodeError> {
@@ -311,14 +253,14 @@ pub(in crate::node) async fn boot(
     cluster::check_directory(node, &opened).await?;
     let begins = matches!(role, Some(Role::Begin));
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
-    tokio::spawn(keep_catalog(Arc::clone(node), Arc::clone(plane)));
+    tokio::spawn(keep_catalog(Arc::clone(node)));
     readiness::serves(node).await;
     Ok(booted)
 }
 
 /// Runs the catalogue's upkeep repeatedly while this node leads the metadata shard. That finishes
 /// interrupted changes, which a starting node would wait for.
-async fn keep_catalog(node: Arc<Node>, plane: Arc<dyn ControlPlane>) {
+async fn keep_catalog(node: Arc<Node>) {
     let Ok(metadata) = node.shard(0).cloned() else { return };
     let mut leading = metadata.leading();
     loop {
@@ -326,7 +268,11 @@ async fn keep_catalog(node: Arc<Node>, plane: Arc<dyn ControlPlane>) {
         while !node.shards().iter().all(|shard| shard.has_leader()) {
             tokio::time::sleep(LEADER_PAUSE).await;
         }
-        match plane.keep_catalog(Arc::clone(&node)).await {
+        let kept = async {
+            collections::ensure_default(&node).await?;
+            collections::reconcile(&node).await
+        };
+        match kept.await {
             Ok(()) => {
                 let other_term = leading.wait_for(|now| *now != term);
                 if matches!(tokio::time::timeout(CATALOG_EVERY, other_term).await, Ok(Err(_))) {
@@ -341,67 +287,29 @@ async fn keep_catalog(node: Arc<Node>, plane: Arc<dyn ControlPlane>) {
     }
 }
 
-/// The tasks that listen.
-struct Servers {
-    stop: CancellationToken,
-    grpc: JoinHandle<Result<(), NodeError>>,
-    http: Option<JoinHandle<()>>,
-    kafka: Option<JoinHandle<()>>,
-}
-
-impl Servers {
-    fn start(
-        node: &Arc<Node>,
-        plane: &Arc<dyn ControlPlane>,
-        sockets: Sockets,
-        start_api: Option<StartApi>,
-    ) -> Self {
-        let stop = CancellationToken::new();
-        let policy = Arc::clone(node.security());
-        let kafka = sockets.kafka.map(|(listener, bound)| {
-            node.advertise_kafka(bound);
-            let admission = Admission::of_node(node);
-            tokio::spawn(plane.serve_kafka(admission, listener, stop.clone()))
-        });
-        let (served, plane, ended) = (Arc::clone(node), Arc::clone(plane), stop.clone());
-        let grpc = async move { grpc::serve(served, policy, &*plane, sockets.grpc, ended).await };
-        let http = sockets.http.map(|(listener, _)| {
-            let api = start_api.map(|start| start(Arc::clone(node), sockets.grpc_at, stop.clone()));
-            tokio::spawn(http_connections::serve(Arc::clone(node), api, listener, stop.clone()))
-        });
-        Self { stop, grpc: tokio::spawn(grpc), http, kafka }
-    }
-
-    /// Stops before the node was ever ready: nothing was promised.
-    fn abandon(self, signal: i32) -> Stopped {
-        self.stop.cancel();
-        Stopped { signal }
-    }
-}
-
 /// Finishes open requests, writes pending entries, and closes.
-async fn stop(node: &Arc<Node>, servers: Servers, booted: Booted) -> Result<(), NodeError> {
+async fn stop(
+    node: &Arc<Node>,
+    stop_listening: &CancellationToken,
+    mut listening: JoinSet<Result<(), NodeError>>,
+    booted: Booted,
+) -> Result<(), NodeError> {
     info!("stopping");
     cluster::leave(node).await;
     node.enter(Phase::Stopping);
     let limit = node.config().shutdown_timeout;
-    let grpc_abort = servers.grpc.abort_handle();
+    stop_listening.cancel();
     let drained = async {
-        servers.stop.cancel();
-        let served = servers.grpc.await;
-        for listener in [servers.http, servers.kafka].into_iter().flatten() {
-            let _ended = listener.await;
+        while let Some(ended) = listening.join_next().await {
+            if let Ok(Err(error)) = ended {
+                warn!(%error, "the server ended with an error");
+            }
         }
-        served
     };
-    match tokio::time::timeout(limit, drained).await {
-        Ok(Ok(Ok(())) | Err(_)) => {}
-        Ok(Ok(Err(error))) => warn!(%error, "the server ended with an error"),
-        // A call that does not end delays no other writes: those are finished next.
-        Err(_) => {
-            warn!(?limit, "closing connections with unfinished calls");
-            grpc_abort.abort();
-        }
+    // A call that does not end delays no other writes: those are finished next.
+    if tokio::time::timeout(limit, drained).await.is_err() {
+        warn!(?limit, "closing connections with unfinished calls");
+        listening.abort_all();
     }
     let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
     if tokio::time::timeout(limit.max(Duration::from_secs(1)), booted.stop()).await.is_err() {

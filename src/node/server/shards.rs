@@ -7,22 +7,20 @@ use std::{
     time::Duration,
 };
 
+use prkdb_storage::{
+    JudgedShard, Shard, ShardOptions, StorageError, TOMBSTONE_GRACE_MS,
+    dir::DataDir,
+    disk::{Disk, RealDisk},
+    kv::window::PRODUCER_BYTES_MAX,
+    log::options::{SEGMENT_BYTES_MAX_METADATA, TAIL_CACHE_BYTES},
+};
 use tracing::{info, warn};
 
 use super::directory::random;
-use crate::{
-    node::{Config, Node, NodeError},
-    storage::{
-        JudgedShard, Shard, ShardOptions, StorageError, TOMBSTONE_GRACE_MS,
-        dir::DataDir,
-        disk::{Disk, RealDisk},
-        kv::window::PRODUCER_BYTES_MAX,
-        log::options::{SEGMENT_BYTES_MAX_METADATA, TAIL_CACHE_BYTES},
-    },
-};
+use crate::{Config, Node, NodeError};
 
 /// Returns the directory of a shard.
-pub(in crate::node) fn shard_dir(data_dir: &Path, shard: u32) -> PathBuf {
+pub(crate) fn shard_dir(data_dir: &Path, shard: u32) -> PathBuf {
     data_dir.join(format!("shard-{shard:010}"))
 }
 
@@ -30,7 +28,7 @@ pub(in crate::node) fn shard_dir(data_dir: &Path, shard: u32) -> PathBuf {
 /// for, if there are none.
 ///
 /// All logs are read before the first is changed: damage in one leaves the whole directory as it is.
-pub(in crate::node) fn open_shards(
+pub(crate) fn open_shards(
     node: &Node,
     directory: &DataDir,
     data_shards: u32,
@@ -72,7 +70,7 @@ pub(in crate::node) fn open_shards(
 }
 
 /// Returns whether the first start has created all shards: the directory of the metadata shard is created last.
-pub(in crate::node) fn is_begun(data_dir: &Path) -> Result<bool, NodeError> {
+pub(crate) fn is_begun(data_dir: &Path) -> Result<bool, NodeError> {
     let failed = |path: &Path| {
         let path = path.to_path_buf();
         move |source| NodeError::Io { action: "list", path, source }
@@ -111,7 +109,7 @@ fn shard_numbers(data_dir: &Path) -> Result<Vec<u32>, NodeError> {
 }
 
 /// Returns the numbers of the shards in a directory, which rise by one from 0.
-pub(in crate::node) fn existing_shards(data_dir: &Path) -> Result<Vec<u32>, NodeError> {
+pub(crate) fn existing_shards(data_dir: &Path) -> Result<Vec<u32>, NodeError> {
     let numbers = shard_numbers(data_dir)?;
     match (0..).zip(&numbers).find(|(expected, found)| expected != *found) {
         Some((lost, _)) => Err(missing(data_dir, lost)),
@@ -131,11 +129,7 @@ fn missing(data_dir: &Path, shard: u32) -> NodeError {
 }
 
 /// Returns how a shard's log is kept.
-pub(in crate::node) fn shard_options(
-    config: &Config,
-    cluster_id: [u8; 16],
-    number: u32,
-) -> ShardOptions {
+pub(crate) fn shard_options(config: &Config, cluster_id: [u8; 16], number: u32) -> ShardOptions {
     let largest = if number == 0 {
         config.segment_bytes.min(SEGMENT_BYTES_MAX_METADATA)
     } else {

@@ -6,7 +6,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
 
 use super::boot;
-use crate::node::{
+use crate::{
     Node, NodeError,
     security::{SecurityConfig, upkeep},
 };

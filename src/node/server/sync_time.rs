@@ -5,9 +5,8 @@
 
 use std::{fs::File, io::Write as _, path::Path, time::Duration};
 
+use prkdb_storage::clock::Clock;
 use tracing::{info, warn};
-
-use crate::storage::clock::Clock;
 
 /// The file that is written for the measurement.
 const NAME: &str = "SYNC.tmp";

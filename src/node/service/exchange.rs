@@ -24,12 +24,12 @@ use tonic::{Status, Streaming};
 use reads::{Read, Reads};
 
 use super::{
-    context::{Context, check_deadline, deadline_after},
     convert::{ReplyShape, Routed, write_reply},
     kv::{self, Replies, stopping},
     status::{to_detail, to_status},
 };
-use crate::node::{
+use crate::context::{Context, check_deadline, deadline_after};
+use crate::{
     core::Submission,
     limits::HeldBytes,
     metrics::Method,

@@ -5,13 +5,12 @@
 //! one, and changes nothing.
 
 use prkdb_proto::v1;
+use prkdb_storage::{kv::tree::NEVER, sequencer::WriteRequest};
 use prkdb_types::{ErrorCode, batch::check_key, headers::Ttl, limits::MAX_TTL_MS};
 
-use super::{context::Context, kv};
-use crate::{
-    node::{outcome::Failure, security::Action},
-    storage::{kv::tree::NEVER, sequencer::WriteRequest},
-};
+use super::kv;
+use crate::context::Context;
+use crate::{outcome::Failure, security::Action};
 
 /// Maximum attempts on a key that changes concurrently.
 const TRIES: usize = 16;

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::produce::{BatchCall, PLACES, Responder};
-use crate::node::{Node, limits::HeldBytes, outcome::Failure, raft::of_peer};
+use crate::{Node, limits::HeldBytes, outcome::Failure, raft::of_peer};
 
 /// Where the batches of a partition go.
 #[derive(Clone, Debug, PartialEq, Eq)]

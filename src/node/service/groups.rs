@@ -6,8 +6,8 @@ use prkdb_proto::v1::{self, groups_server::Groups};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::context::Admission;
-use crate::node::{
+use crate::context::Admission;
+use crate::{
     groups::{commits, describe::describe_all, join, reset},
     metrics::Method,
 };

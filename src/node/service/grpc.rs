@@ -6,12 +6,9 @@ use futures_util::{StreamExt as _, stream};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::{
-    context::{Admission, Context, of_a_read},
-    kv::Replies,
-    to_status,
-};
-use crate::node::{
+use super::{kv::Replies, to_status};
+use crate::context::{Admission, Context, of_a_read};
+use crate::{
     limits::Connection,
     metrics::Method,
     outcome::Failure,

@@ -4,6 +4,7 @@ use std::{pin::Pin, sync::Arc};
 
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::batch::check_key;
 use prost::Message as _;
 use tokio::sync::oneshot;
@@ -11,22 +12,19 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    context::{Admission, Context},
     convert::{self, ReplyShape, Routed, write_reply},
     exchange, expire,
     produce::{self, BatchCall},
     scan,
 };
+use crate::context::{Admission, Context};
 use crate::{
-    node::{
-        core::Submission,
-        limits::HeldBytes,
-        metrics::Method,
-        outcome::{Failure, Reply, Written},
-        router::Route,
-        security::{Action, Resource},
-    },
-    storage::sequencer::WriteRequest,
+    core::Submission,
+    limits::HeldBytes,
+    metrics::Method,
+    outcome::{Failure, Reply, Written},
+    router::Route,
+    security::{Action, Resource},
 };
 
 /// A stream of replies.

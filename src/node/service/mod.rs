@@ -1,8 +1,7 @@
-//! The data plane: each handler takes the [`Context`] of its request, authorises, makes one call, encodes.
+//! The data plane: each handler takes the [`crate::context::Context`] of its request, authorises, makes one call, encodes.
 //!
 //! Does not know: how a write is decided, leaders, terminals.
 
-mod context;
 mod convert;
 mod exchange;
 mod expire;
@@ -15,12 +14,9 @@ mod produce;
 mod scan;
 mod status;
 mod stream;
-#[cfg(test)]
-mod tests;
 mod txn;
 mod watch;
 
-pub use context::{Admission, Context};
 pub use convert::limits as limits_message;
 pub use groups::GroupsService;
 pub use grpc::{AnswerBytes, Identified};

@@ -5,6 +5,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, peer_server::Peer};
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, ShardCommand};
 use prost::Message as _;
 use tokio::time::Instant;
@@ -12,20 +13,17 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Admission,
     kv::Replies,
     produce::{self, BatchCall},
     to_status,
 };
+use crate::context::Admission;
 use crate::{
-    node::{
-        cluster::let_lead,
-        definitions::{Definition, define_here},
-        outcome::Failure,
-        raft::Group,
-        security::{Action, Principal, Resource},
-    },
-    storage::sequencer::WriteRequest,
+    cluster::let_lead,
+    definitions::{Definition, define_here},
+    outcome::Failure,
+    raft::Group,
+    security::{Action, Principal, Resource},
 };
 
 /// How long a change of the catalogue may take that another node asks for.

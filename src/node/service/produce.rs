@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, produce_reply, produce_request};
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, batch::Keyless, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,25 +17,22 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Status, Streaming};
 
 use super::{
-    context::Context,
     convert,
     forward::{OnItsWay, Ways},
     kv::{Replies, stopping},
     status::{to_detail, to_status},
     stream::check_same,
 };
+use crate::context::Context;
 use crate::{
-    node::{
-        batches::write_of,
-        core::Submission,
-        limits::HeldBytes,
-        metrics::Method,
-        outcome::{Failure, Outcome, Reply, Written, WrittenKind},
-        proposer::queue::Flow,
-        router::Route,
-        security::Action,
-    },
-    storage::sequencer::WriteRequest,
+    batches::write_of,
+    core::Submission,
+    limits::HeldBytes,
+    metrics::Method,
+    outcome::{Failure, Outcome, Reply, Written, WrittenKind},
+    proposer::queue::Flow,
+    router::Route,
+    security::Action,
 };
 
 /// Batches of one stream in flight at once.

@@ -7,19 +7,17 @@ use std::{cmp::Ordering, collections::VecDeque, ops::Bound, sync::Arc};
 
 use futures_util::stream;
 use prkdb_proto::v1;
+use prkdb_storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf};
 use prkdb_types::ErrorCode;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    context::{Context, of_a_read},
     convert::expiry,
     kv::{Replies, consistency, read_route, stopping},
     status::to_status,
 };
-use crate::{
-    node::{outcome::Failure, router::Route},
-    storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf},
-};
+use crate::context::{Context, of_a_read};
+use crate::{outcome::Failure, router::Route};
 
 /// A page that has this many bytes is sent. Its last row may be as large as a value can be, and the page must still fit
 /// into a message.

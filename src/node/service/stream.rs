@@ -4,26 +4,24 @@ use std::time::Duration;
 
 use futures_util::stream;
 use prkdb_proto::v1::{self, position::Place, stream_server::Stream};
+use prkdb_storage::Fetched;
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    context::{Admission, Context, of_a_read},
     kv::{Replies, stopping},
     produce::{self, BatchCall},
     status::{to_detail, to_status},
 };
+use crate::context::{Admission, Context, of_a_read};
 use crate::{
-    node::{
-        metrics::Method,
-        outcome::Failure,
-        read::{Piece, Position, Reader, resolve},
-        router::Route,
-        security::{Action, Resource},
-    },
-    storage::Fetched,
+    metrics::Method,
+    outcome::Failure,
+    read::{Piece, Position, Reader, resolve},
+    router::Route,
+    security::{Action, Resource},
 };
 
 /// Bytes of batches in one reply, unless a single batch has more.

@@ -24,11 +24,9 @@ use self::{
     elsewhere::Elsewhere,
     snapshots::{Kept, Snapshots},
 };
-use super::{
-    context::{Admission, Context},
-    convert, kv, to_status,
-};
-use crate::node::{
+use super::{convert, kv, to_status};
+use crate::context::{Admission, Context};
+use crate::{
     metrics::Method,
     outcome::{Failure, WrittenKind},
     router::Route,
@@ -97,7 +95,7 @@ impl TxnService {
         let kept = Kept { shard: place.shard, snapshot, last_collection, owner };
         let kept = self.snapshots.keep(kept, Instant::now()).inspect_err(|failure| {
             if failure.code == ErrorCode::Overloaded {
-                context.node.metrics().limit(crate::node::limits::names::TXN_SNAPSHOTS);
+                context.node.metrics().limit(crate::limits::names::TXN_SNAPSHOTS);
             }
         })?;
         let idle_ms = u32::try_from(snapshots::IDLE.as_millis()).unwrap_or(u32::MAX);

@@ -6,11 +6,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::{
-    context::{Admission, of_a_read},
     kv::{Replies, stopping},
     status::to_status,
 };
-use crate::node::{
+use crate::context::{Admission, of_a_read};
+use crate::{
     metrics::Method,
     security::{Action, Resource},
     watch::{Event, EventKind, Page, Start, WatchOptions, Watcher},

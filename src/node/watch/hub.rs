@@ -22,7 +22,7 @@ use super::{
     pace::{PAUSE_MAX, Pace},
     source::{READ_BYTES, Source, event},
 };
-use crate::node::{append_notifier::Subscriber, outcome::Failure};
+use crate::{append_notifier::Subscriber, outcome::Failure};
 
 /// Events that wait for one watcher (`watch-inbox-bytes`).
 const INBOX_BYTES_MAX: usize = 1 << 20;
@@ -40,7 +40,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The hubs of a node, by the id of their collection.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Hubs(Mutex<BTreeMap<u32, Weak<Hub>>>);
+pub(crate) struct Hubs(Mutex<BTreeMap<u32, Weak<Hub>>>);
 
 /// Ends its task when the last watcher has left.
 #[derive(Debug)]

@@ -2,11 +2,10 @@
 
 use std::{iter::Peekable, ops::Bound};
 
+use prkdb_storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf};
+
 use super::{Event, EventKind, source::Source, token::Token};
-use crate::{
-    node::outcome::Failure,
-    storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf},
-};
+use crate::outcome::Failure;
 
 /// The keys that have not changed since a token. The log after the token has the changes of all other keys, so the
 /// snapshot may be any later one, also of another node.

@@ -14,7 +14,7 @@ use super::{
     source::{READ_BYTES, Source},
     token::Token,
 };
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 /// Memory for the versions of one watch (`watch-previous-bytes`).
 const BYTES_MAX: usize = 64 << 20;

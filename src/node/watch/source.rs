@@ -3,16 +3,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use prkdb_storage::{Bounds, Shard};
 use prkdb_types::{
     BatchError, DecompressLimit, ErrorCode, RecordView, batch::Batches, headers::Operation,
     limits::MAX_DECOMPRESSED_BATCH,
 };
 
 use super::{Event, EventKind};
-use crate::{
-    node::{Node, outcome::Failure, router::Route, scrub, shard_handle::ShardHandle},
-    storage::{Bounds, Shard},
-};
+use crate::{Node, outcome::Failure, router::Route, scrub, shard_handle::ShardHandle};
 
 /// One read decodes about this many bytes.
 pub(super) const READ_BYTES: usize = 256 << 10;

@@ -3,13 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use prkdb_storage::sequencer::{Condition, WriteRequest};
 use prkdb_types::{Cleanup, CollectionName, CollectionSettings, ErrorCode};
 
 use super::{Event, EventKind, Start, WatchOptions, Watcher, token::Token};
-use crate::{
-    node::{Node, collections, outcome::Failure, tests::Running},
-    storage::sequencer::{Condition, WriteRequest},
-};
+use crate::{Node, collections, outcome::Failure, testing::Running};
 
 /// Runs a test with a collection `c` of three partitions.
 fn with_node<T>(cleanup: Cleanup, test: impl AsyncFnOnce(&Arc<Node>) -> T) -> T {
@@ -104,7 +102,7 @@ fn no_change_is_lost_between_the_initial_keys_and_the_log() {
 #[test]
 #[cfg(debug_assertions)]
 fn a_planted_gap_after_the_initial_keys_is_caught() {
-    use crate::storage::bug::{Bug, plant};
+    use prkdb_storage::bug::{Bug, plant};
     let _planted = plant(Bug::WatchFollowsAfterInitial);
     assert!(!sees_a_write_during_the_initial_keys());
 }

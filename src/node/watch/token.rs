@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use prkdb_types::{ErrorCode, crc::crc32c};
 
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Token {

@@ -3,6 +3,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use prkdb_storage::{TOMBSTONE_GRACE_MS, bug::bug};
 use prkdb_types::{ErrorCode, crc::crc32c};
 use tokio::time::{Instant, timeout_at};
 
@@ -14,10 +15,7 @@ use super::{
     source::{READ_BYTES, Source, event},
     token::Token,
 };
-use crate::{
-    node::{Node, outcome::Failure, router::Route},
-    storage::{TOMBSTONE_GRACE_MS, bug::bug},
-};
+use crate::{Node, outcome::Failure, router::Route};
 
 /// A page is full with this many bytes.
 const PAGE_BYTES: usize = 512 << 10;

@@ -25,7 +25,7 @@ use std::{
 };
 
 pub use read_only::ReadOnlyDisk;
-pub use real::{RealDisk, is_disk_full, is_out_of_files};
+pub use real::{RealDisk, is_disk_full, is_out_of_files, raise_files};
 
 /// The access mode of a file handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

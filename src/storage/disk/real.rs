@@ -15,6 +15,7 @@ use std::{
 use rustix::{
     fs::{FallocateFlags, IFlags, Mode, OFlags},
     io::{Errno, retry_on_intr},
+    process::{Resource, getrlimit, setrlimit},
 };
 
 use super::{Access, Disk, DiskFile, Privacy, Space};
@@ -231,6 +232,17 @@ impl DiskFile for RealFile {
 /// Converts a count of bytes in memory to one in a file.
 fn byte_count(len: usize) -> u64 {
     u64::try_from(len).expect("a length in memory fits 64 bits")
+}
+
+/// Raises the soft limit of open files as far as allowed, and returns it: every segment of the log is a
+/// file, beside every connection.
+pub fn raise_files() -> u64 {
+    let mut limits = getrlimit(Resource::Nofile);
+    let (current, allowed) = (limits.current, limits.maximum);
+    limits.current = allowed;
+    let reached = if setrlimit(Resource::Nofile, limits).is_ok() { allowed } else { current };
+    // No limit at all is `None`.
+    reached.unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

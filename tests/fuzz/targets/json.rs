@@ -1,6 +1,6 @@
 //! JSON lines: keys and values, envelopes of events, whole objects as values.
 
-use prkdb::commands::load::read::{
+use prkdb::commands::support::load::read::{
     Envelopes, JsonLines, ObjectFields, Objects, Scanner, TimestampFormat,
 };
 

@@ -2,11 +2,15 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _};
 
-use prkdb::commands::{
-    fuzz,
-    input::{Encoding, decode, unescape, unescape_before},
-    load::read::TimestampFormat,
-    values,
+use prkdb::{
+    commands::{
+        fuzz,
+        support::{
+            input::{Encoding, decode, unescape, unescape_before},
+            load::read::TimestampFormat,
+        },
+    },
+    documents::values,
 };
 use prkdb_client::Endpoint;
 

@@ -9,14 +9,14 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use prkdb_client::{BatchAnswer, BatchAnswers, BatchWriter, Purpose, WriterOptions};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::BatchBuilder;
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{DUE_BYTES, Events, Plan, RECORD_OVERHEAD, Seen};
-use crate::commands::{
+use crate::{
     bench::{latencies::Latencies, load::offset},
-    failure::{Failure, Result},
-    session,
+    support::session,
 };
 
 /// Counters that all producers share.

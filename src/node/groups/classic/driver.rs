@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{Answer, Caller, Refusal, Request, machine::Machine};
-use crate::node::{
+use crate::{
     Node,
     groups::{Edit, Roster, RowEdit, commits, shard_of, store},
     outcome::Failure,
@@ -37,7 +37,7 @@ enum Command {
 
 /// The tasks of a node, by the name of their group.
 #[derive(Debug, Default)]
-pub(in crate::node::groups) struct Drivers(Mutex<BTreeMap<String, mpsc::Sender<Command>>>);
+pub(in crate::groups) struct Drivers(Mutex<BTreeMap<String, mpsc::Sender<Command>>>);
 
 impl Drivers {
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, mpsc::Sender<Command>>> {
@@ -45,16 +45,16 @@ impl Drivers {
     }
 
     /// Starts the task of a group, so that its members expire even if none returns.
-    pub(in crate::node::groups) fn start(&self, node: &Arc<Node>, group: &str) {
+    pub(in crate::groups) fn start(&self, node: &Arc<Node>, group: &str) {
         self.send(node, group, None);
     }
 
     /// Makes the task of a group continue from the row.
-    pub(in crate::node::groups) fn reload(&self, node: &Arc<Node>, group: &str) {
+    pub(in crate::groups) fn reload(&self, node: &Arc<Node>, group: &str) {
         self.send(node, group, Some(Command::Reload));
     }
 
-    pub(in crate::node::groups) async fn ask(
+    pub(in crate::groups) async fn ask(
         &self,
         node: &Arc<Node>,
         group: &str,

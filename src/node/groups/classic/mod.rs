@@ -20,7 +20,7 @@ pub use offsets::{Offset, commit, delete_offsets, read};
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
 use super::{COLLECTION, check_coordinates, commits::admit, settings};
-use crate::node::{collections, outcome::Failure, security::Action, service::Context};
+use crate::{collections, context::Context, outcome::Failure, security::Action};
 
 /// How a member names itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

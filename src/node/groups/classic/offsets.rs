@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use prkdb_types::ErrorCode;
 
 use super::{Caller, Refusal, admit_member};
-use crate::node::{
+use crate::{
+    context::Context,
     groups::{
         COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
         commits::{self, TRIES, admit},
@@ -13,7 +14,6 @@ use crate::node::{
     },
     outcome::Failure,
     security::Action,
-    service::Context,
 };
 
 /// An offset to commit, or `None` to remove the commit, with its note.

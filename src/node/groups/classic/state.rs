@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes};
 use prost::Message;
 
 use super::{Caller, Refusal};
-use crate::node::{
+use crate::{
     Node,
     groups::{CommitKey, Member, Roster},
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::{CommitKey, Coordinator, MemberAssignment, Membership, Present, Wait, balance, lock};
-use crate::node::outcome::Failure;
+use crate::outcome::Failure;
 
 impl Membership {
     fn coordinator(&self) -> &Coordinator {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Coordinator, Live, balance, lock, store, term};
-use crate::node::{Node, outcome::Failure};
+use crate::{Node, outcome::Failure};
 
 /// Interval of checks for added partitions and new leaders.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use prkdb_storage::sequencer::{Condition, WriteRequest};
 use prkdb_types::ProducerStamp;
 
 use super::*;
-use crate::storage::sequencer::{Condition, WriteRequest};
 
 const MIB: u64 = 1 << 20;
 

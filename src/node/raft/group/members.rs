@@ -10,26 +10,26 @@ use openraft::ChangeMembers;
 use openraft_rt::Instant as _;
 
 use super::Group;
-use crate::node::raft::{
+use crate::raft::{
     membership::{Member, membership_from_bytes},
     transfer::Transfer,
 };
 
 /// A replica of a shard, as the membership has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Replica {
+pub struct Replica {
     /// Its id.
-    pub(crate) id: u64,
+    pub id: u64,
     /// Where it is.
-    pub(crate) member: Member,
+    pub member: Member,
     /// Whether it votes.
-    pub(crate) is_voter: bool,
+    pub is_voter: bool,
     /// The last entry that it is known to have; only the leader knows.
-    pub(crate) matched: Option<u64>,
+    pub matched: Option<u64>,
     /// Since it last answered; only the leader knows.
-    pub(crate) silence: Option<Duration>,
+    pub silence: Option<Duration>,
     /// It is being sent a snapshot.
-    pub(crate) is_getting_snapshot: bool,
+    pub is_getting_snapshot: bool,
 }
 
 impl Group {

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::Group;
-use crate::node::{
+use crate::{
     outcome::Failure,
     proposer::no_leader,
     raft::{connections::Purpose, messages},

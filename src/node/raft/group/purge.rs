@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use prkdb_proto::v1;
+use prkdb_storage::log::entry::LogId;
 
 use super::{Group, Leadership};
 use crate::{
-    node::{
-        NodeError,
-        raft::{connections::Purpose, transfer::Transfer},
-    },
-    storage::log::entry::LogId,
+    NodeError,
+    raft::{connections::Purpose, transfer::Transfer},
 };
 
 /// The mark is moved within this time, or later.

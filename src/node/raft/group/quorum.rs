@@ -11,7 +11,7 @@ use openraft::ServerState;
 use openraft_rt::Instant as _;
 
 use super::Group;
-use crate::node::raft::connections::Purpose;
+use crate::raft::connections::Purpose;
 
 impl Group {
     /// Returns whether this replica leads, and a majority has not answered it so long that others

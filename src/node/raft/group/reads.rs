@@ -7,10 +7,11 @@ use std::{
 
 use openraft::ReadPolicy;
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 use tokio::sync::{Mutex, watch};
 
 use super::{Group, Leadership};
-use crate::{node::raft::connections::Purpose, storage::bug::bug};
+use crate::raft::connections::Purpose;
 
 /// How long a read may wait for the leader, and for this replica to catch up.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);

@@ -5,23 +5,21 @@ use std::{io, path::Path, sync::Arc};
 use futures_util::Stream;
 use openraft::{Snapshot, type_config::alias::VoteOf};
 use prkdb_proto::v1::{self, snapshot_reply, snapshot_request};
+use prkdb_storage::{ShardCopy, StorageError, disk::RealDisk};
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tracing::{info, warn};
 
 use super::Group;
-use crate::{
-    node::raft::{
-        messages,
-        snapshot::{SnapshotData, meta},
-        transfer::{
-            WORKING_EVERY,
-            inbox::{self, Inbox},
-        },
-        types::{TypeConfig, to_vote},
+use crate::raft::{
+    messages,
+    snapshot::{SnapshotData, meta},
+    transfer::{
+        WORKING_EVERY,
+        inbox::{self, Inbox},
     },
-    storage::{ShardCopy, StorageError, disk::RealDisk},
+    types::{TypeConfig, to_vote},
 };
 
 type Replies = mpsc::Sender<Result<v1::SnapshotReply, String>>;

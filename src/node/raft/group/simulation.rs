@@ -20,6 +20,12 @@ use openraft::{
     },
     type_config::alias::{SnapshotOf, VoteOf},
 };
+use prkdb_driver::{DriverParts, FlushMode, Inline, NoReserve};
+use prkdb_storage::{
+    Shard,
+    clock::Clock,
+    sequencer::{Sequencer, SequencerLimits, WriteRequest},
+};
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -29,30 +35,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Group, GroupOptions, Leadership, Links};
 use crate::{
-    driver::{DriverParts, FlushMode, Inline, NoReserve},
-    node::{
-        core::Submission,
-        fatal::{Fatal, ShardObserver},
-        log_time::SharedLogTime,
-        metrics::Metrics,
-        outcome::{Failure, Written},
-        proposer::{
-            Proposer,
-            queue::{self, Flow, QueueSender},
-        },
-        raft::{
-            membership::{Member, OwnReplica},
-            messages,
-            network::unreachable,
-            runtime,
-            snapshot::SnapshotData,
-            types::TypeConfig,
-        },
+    core::Submission,
+    fatal::{Fatal, ShardObserver},
+    log_time::SharedLogTime,
+    metrics::Metrics,
+    outcome::{Failure, Written},
+    proposer::{
+        Proposer,
+        queue::{self, Flow, QueueSender},
     },
-    storage::{
-        Shard,
-        clock::Clock,
-        sequencer::{Sequencer, SequencerLimits, WriteRequest},
+    raft::{
+        membership::{Member, OwnReplica},
+        messages,
+        network::unreachable,
+        runtime,
+        snapshot::SnapshotData,
+        types::TypeConfig,
     },
 };
 

@@ -3,12 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy};
+use prkdb_storage::log::entry::LogId;
 
 use super::{Opened, TestDirectory, TypeConfig, no_peers::NoPeers};
-use crate::{
-    node::raft::{membership::Member, state_machine::StateMachine},
-    storage::log::entry::LogId,
-};
+use crate::raft::{membership::Member, state_machine::StateMachine};
 
 type Replica = Raft<TypeConfig, StateMachine>;
 

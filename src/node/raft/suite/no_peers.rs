@@ -14,7 +14,7 @@ use openraft::{
     type_config::alias::{SnapshotOf, VoteOf},
 };
 
-use crate::node::raft::{membership::Member, snapshot::SnapshotData, types::TypeConfig};
+use crate::raft::{membership::Member, snapshot::SnapshotData, types::TypeConfig};
 
 /// Makes links that always fail.
 #[derive(Clone, Copy, Debug)]

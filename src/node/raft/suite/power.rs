@@ -6,18 +6,16 @@ use openraft::{
     storage::{IOFlushed, RaftLogStorage as _},
     type_config::TypeConfigExt as _,
 };
+use prkdb_storage::{
+    disk::{
+        Disk as _,
+        sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
+    },
+    log::entry::{LogId, Vote},
+};
 
 use super::{Opened, TestDirectory, TypeConfig};
-use crate::{
-    node::raft::types::{to_log_id, to_vote},
-    storage::{
-        disk::{
-            Disk as _,
-            sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
-        },
-        log::entry::{LogId, Vote},
-    },
-};
+use crate::raft::types::{to_log_id, to_vote};
 
 /// How a store saves a vote: as it does, or with a defect.
 type SaveVote = fn(&Opened, Vote);

@@ -13,15 +13,13 @@ use openraft::{
         alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf},
     },
 };
+use prkdb_storage::log::entry::{LogId, Vote};
 
 use super::{LogStore, Opened, TestDirectory, TypeConfig};
-use crate::{
-    node::raft::{
-        snapshot::{Checkpoints, SnapshotData},
-        state_machine::StateMachine,
-        types::{to_log_id, to_vote},
-    },
-    storage::log::entry::{LogId, Vote},
+use crate::raft::{
+    snapshot::{Checkpoints, SnapshotData},
+    state_machine::StateMachine,
+    types::{to_log_id, to_vote},
 };
 
 /// A state machine whose entries are appended to the log before it applies them, as in life.

@@ -8,15 +8,14 @@ use std::{
 };
 
 use prkdb_proto::v1::snapshot_request::{File, Piece};
-
-use crate::storage::disk::{Access, Disk, DiskFile, RealDisk};
+use prkdb_storage::disk::{Access, Disk, DiskFile, RealDisk};
 
 /// The one file whose content changes under its name: it is always sent.
 const MANIFEST: &str = "MANIFEST";
 
 /// The files of a snapshot, as far as they have arrived.
 #[derive(Debug)]
-pub(in crate::node::raft) struct Inbox {
+pub(in crate::raft) struct Inbox {
     dir: PathBuf,
     files: Vec<Arriving>,
     /// The one that is written to, by its place among them.
@@ -45,7 +44,7 @@ impl Inbox {
     ///
     /// # Errors
     /// `InvalidInput` for invalid names, `StorageFull`, and the errors of the disk.
-    pub(in crate::node::raft) fn open(dir: PathBuf, offer: &[File]) -> io::Result<Self> {
+    pub(in crate::raft) fn open(dir: PathBuf, offer: &[File]) -> io::Result<Self> {
         let names: BTreeSet<&str> = offer.iter().map(|file| file.name.as_str()).collect();
         if names.len() != offer.len() || !names.iter().all(|name| is_plain(name)) {
             return Err(refused("the snapshot has invalid file names"));
@@ -95,12 +94,12 @@ impl Inbox {
     }
 
     /// Returns how many bytes of each file are here.
-    pub(in crate::node::raft) fn held(&self) -> Vec<u64> {
+    pub(in crate::raft) fn held(&self) -> Vec<u64> {
         self.files.iter().map(|file| file.held).collect()
     }
 
     /// Returns the directory.
-    pub(in crate::node::raft) fn dir(&self) -> &Path {
+    pub(in crate::raft) fn dir(&self) -> &Path {
         &self.dir
     }
 
@@ -108,7 +107,7 @@ impl Inbox {
     ///
     /// # Errors
     /// `InvalidInput` for anything else, and the errors of the disk.
-    pub(in crate::node::raft) fn write(&mut self, piece: &Piece) -> io::Result<()> {
+    pub(in crate::raft) fn write(&mut self, piece: &Piece) -> io::Result<()> {
         let number = piece.file as usize;
         let file = self.files.get_mut(number).ok_or_else(|| refused("a piece of no file"))?;
         let end = piece.position.saturating_add(piece.data.len() as u64);
@@ -128,7 +127,7 @@ impl Inbox {
     }
 
     /// Returns whether everything is here.
-    pub(in crate::node::raft) fn is_whole(&self) -> bool {
+    pub(in crate::raft) fn is_whole(&self) -> bool {
         self.files.iter().all(|file| file.held == file.bytes)
     }
 }
@@ -137,7 +136,7 @@ impl Inbox {
 ///
 /// # Errors
 /// Errors of the disk.
-pub(in crate::node::raft) fn remove(dir: &Path) -> io::Result<()> {
+pub(in crate::raft) fn remove(dir: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -5,26 +5,24 @@ use openraft::{
     type_config::alias::{LogIdOf, VoteOf},
 };
 use prkdb_proto::v1::{self, snapshot_reply, snapshot_request};
+use prkdb_storage::{ShardCopy, StorageError};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tracing::{info, warn};
 
 use super::{PIECE_BYTES, PIECES_AHEAD, SILENCE_MAX, Transfers};
-use crate::{
-    node::raft::{
-        messages,
-        network::{Link, unreachable},
-        types::TypeConfig,
-    },
-    storage::{ShardCopy, StorageError},
+use crate::raft::{
+    messages,
+    network::{Link, unreachable},
+    types::TypeConfig,
 };
 
 /// Sends a snapshot to a replica; returns its vote once the replica has it.
 ///
 /// # Errors
 /// The replica does not answer, or refuses. It keeps the bytes that it has received.
-pub(in crate::node::raft) async fn send(
+pub(in crate::raft) async fn send(
     link: &Link,
     transfers: &Transfers,
     vote: &VoteOf<TypeConfig>,

@@ -11,13 +11,11 @@ use prkdb_types::ErrorCode;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::{Responder, share};
-use crate::node::{
+use crate::{
+    context::{Context, of_a_read},
     outcome::Failure,
     router::Route,
-    service::{
-        context::{Context, of_a_read},
-        kv,
-    },
+    service::kv,
 };
 
 /// A read request.

@@ -4,19 +4,14 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use prkdb_proto::v1::{self, commit_txn_request::Part};
+use prkdb_storage::sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest};
 use prkdb_types::{
     ErrorCode, Isolation, ProducerStamp, batch::check_key, limits, transaction::RangeRead,
 };
 
 use super::snapshots::Kept;
 use crate::{
-    node::{
-        outcome::Failure,
-        router::Route,
-        security::Action,
-        service::{context::Context, convert},
-    },
-    storage::sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest},
+    context::Context, outcome::Failure, router::Route, security::Action, service::convert,
 };
 
 /// The failure of a transaction whose keys are in two shards.

@@ -11,11 +11,8 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
 use super::snapshots::{AGE_MAX, SNAPSHOTS_MAX};
-use crate::node::{
-    Node,
-    outcome::Failure,
-    service::{Context, to_status},
-    shard_handle::ShardHandle,
+use crate::{
+    Node, context::Context, outcome::Failure, service::to_status, shard_handle::ShardHandle,
 };
 
 /// Marks a call that a node has forwarded: it is not forwarded again.

@@ -10,13 +10,11 @@ use std::{
     time::Duration,
 };
 
+use prkdb_storage::{ShardSnapshot, kv::catalog::CollectionEntry};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
-use crate::{
-    node::{limits::names, outcome::Failure},
-    storage::{ShardSnapshot, kv::catalog::CollectionEntry},
-};
+use crate::{limits::names, outcome::Failure};
 
 /// How long a snapshot is kept after its last use.
 pub(super) const IDLE: Duration = Duration::from_secs(30);

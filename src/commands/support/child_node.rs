@@ -1,0 +1,100 @@
+//! A node that a command runs as its own child process.
+
+use std::{
+    fs::File,
+    io::{BufRead as _, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+use prkdb_client::{Client, ClientOptions, Endpoint};
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_types::ErrorCode;
+
+use crate::support::session::{self, Session};
+
+/// A node in a child process. Dropping it kills the node, unless `is_kept` is set.
+pub(crate) struct Node {
+    /// Its process.
+    pub(crate) child: Child,
+    /// Address of the node.
+    pub(crate) address: String,
+    /// Leave the node running when this is dropped.
+    pub(crate) is_kept: bool,
+}
+
+impl Node {
+    /// Starts a node with its data and log in a directory.
+    ///
+    /// # Errors
+    /// The errors of starting a process; the last line of the log if the node does not become ready.
+    pub(crate) fn start(dir: &Path) -> Result<Self> {
+        let failed = |error: std::io::Error| Failure::io("start the node", &error);
+        let log: PathBuf = dir.join("node.log");
+        let log_file = File::options().create(true).append(true).open(&log).map_err(failed)?;
+        let program = std::env::current_exe().map_err(failed)?;
+        let mut command = Command::new(program);
+        // Settings for another node must not reach this one: with `PRKDB_PEERS` it would contact that node's cluster.
+        for (name, _) in std::env::vars_os() {
+            if name.to_string_lossy().starts_with("PRKDB_") {
+                command.env_remove(name);
+            }
+        }
+        let mut child = command
+            .args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir"])
+            .arg(dir.join("data"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log_file)
+            .spawn()
+            .map_err(failed)?;
+        let mut line = String::new();
+        if let Some(stdout) = child.stdout.take() {
+            BufReader::new(stdout).read_line(&mut line).map_err(failed)?;
+        }
+        let address = line.split_whitespace().find_map(|word| word.strip_prefix("grpc="));
+        let node = Self { child, address: address.unwrap_or_default().to_owned(), is_kept: false };
+        if node.address.is_empty() {
+            let said = std::fs::read_to_string(&log).unwrap_or_default();
+            let last = said.lines().last().unwrap_or("it said nothing").to_owned();
+            return Err(Failure::of(
+                ErrorCode::Internal,
+                format!("the node did not start: {last}"),
+            )
+            .into());
+        }
+        Ok(node)
+    }
+
+    /// Connects to the node, with the settings of a command.
+    ///
+    /// # Errors
+    /// Exit 4 if it does not answer.
+    pub(crate) async fn connect(&self, session: &Session) -> Result<Client> {
+        let failed = |error| session::failure(&error);
+        let server = Endpoint::parse(&self.address).map_err(failed)?;
+        let options = ClientOptions { servers: vec![server], ..session.options.clone() };
+        Ok(Client::connect(options).await.map_err(failed)?)
+    }
+
+    /// Kills the process, without a clean shutdown.
+    ///
+    /// # Errors
+    /// Exit 13.
+    pub(crate) fn kill(&mut self) -> Result {
+        let failed = |error: std::io::Error| Failure::io("kill the node", &error);
+        self.child.kill().map_err(failed)?;
+        self.child.wait().map_err(failed)?;
+        Ok(())
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // It may have ended by itself.
+            let _killed = self.child.kill();
+            let _reaped = self.child.wait();
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! The client's configuration files: defaults and connection profiles in TOML.
+//!
+//! Settings are looked up in the selected profile, then in `[defaults]` of the user's file, then in `[defaults]` of
+//! the system's file. Options and environment variables take precedence over all of them. An unknown key is an error,
+//! with its place and the nearest known name, so a typing error is not ignored.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use etcetera::{BaseStrategy as _, base_strategy::Xdg};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    nearest::suggestion,
+    values,
+};
+use serde::{Deserialize, Deserializer, de::Error as _};
+
+pub(crate) use prkdb_documents::nearest::nearest;
+
+/// The system's configuration file.
+const SYSTEM_FILE: &str = "/etc/prkdb/config.toml";
+
+/// Largest size of a configuration file.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// When commands whose effect can be undone ask for confirmation.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ConfirmPolicy {
+    /// Never.
+    Never,
+    /// On a terminal.
+    #[default]
+    Tty,
+    /// Always; without a terminal such a command is refused.
+    Always,
+}
+
+/// Settings of one layer.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Layer {
+    /// Addresses of cluster nodes.
+    #[serde(default)]
+    pub servers: Option<Vec<String>>,
+    /// File with the token. This and the next two paths are relative to the configuration file.
+    #[serde(default)]
+    pub token_file: Option<PathBuf>,
+    /// File with a client certificate and its private key.
+    #[serde(default)]
+    pub tls_cert: Option<PathBuf>,
+    /// File with the certificate of the cluster's authority.
+    #[serde(default)]
+    pub tls_ca: Option<PathBuf>,
+    /// Output format.
+    #[serde(default)]
+    pub output: Option<String>,
+    /// Time limit of a command; 0 = none.
+    #[serde(default, deserialize_with = "duration")]
+    pub timeout: Option<Duration>,
+    /// Time limit for connecting to one address.
+    #[serde(default, deserialize_with = "duration")]
+    pub connect_timeout: Option<Duration>,
+    /// Number of retries of an operation.
+    #[serde(default)]
+    pub retries: Option<u32>,
+    /// Collection of commands that work on keys.
+    #[serde(default)]
+    pub collection: Option<String>,
+    /// When commands whose effect can be undone ask for confirmation.
+    #[serde(default)]
+    pub confirm: Option<ConfirmPolicy>,
+    /// Implies `confirm = "always"`, and puts the name of the profile in each question.
+    #[serde(default)]
+    pub protected: Option<bool>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct File {
+    #[serde(default)]
+    pub(crate) current: Option<String>,
+    #[serde(default)]
+    defaults: Layer,
+    #[serde(default)]
+    pub(crate) profiles: BTreeMap<String, Layer>,
+}
+
+/// All layers of settings, highest first.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    /// Name of the selected profile.
+    pub profile: Option<String>,
+    layers: Vec<Layer>,
+}
+
+impl Config {
+    /// Reads the named file, or else the user's and the system's. `none` reads no file.
+    ///
+    /// # Errors
+    /// Exit 13 if a named file cannot be read, exit 2 if a file is invalid.
+    pub fn load(named: Option<&Path>, profile: Option<&str>) -> Result<Self> {
+        let files = match named {
+            Some(path) if path == Path::new("none") => Vec::new(),
+            Some(path) => vec![read(path)?],
+            None => {
+                let mut files = Vec::new();
+                for path in user_file().into_iter().chain([PathBuf::from(SYSTEM_FILE)]) {
+                    // Skip a default file that does not exist or is not accessible.
+                    if fs::metadata(&path).is_ok() {
+                        files.push(read(&path)?);
+                    }
+                }
+                files
+            }
+        };
+        Self::of(files, profile)
+    }
+
+    /// Reads the text of one file.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) fn parse(text: &str, shown: &str) -> Result<Self> {
+        Self::of(vec![parse_toml(text, shown)?], None)
+    }
+
+    fn of(files: Vec<File>, profile: Option<&str>) -> Result<Self> {
+        let current = files.iter().find_map(|file| file.current.clone());
+        let selected = profile.map(str::to_owned).or(current);
+        let mut layers = Vec::new();
+        if let Some(name) = &selected {
+            let found = files.iter().find_map(|file| file.profiles.get(name));
+            layers.push(found.cloned().ok_or_else(|| unknown_profile(name, &files))?);
+        }
+        layers.extend(files.into_iter().map(|file| file.defaults));
+        Ok(Self { profile: selected, layers })
+    }
+
+    /// Returns the setting from the highest layer that has it.
+    pub fn get<T>(&self, field: impl Fn(&Layer) -> Option<T>) -> Option<T> {
+        self.layers.iter().find_map(field)
+    }
+
+    /// Returns when commands whose effect can be undone ask; always with a protected profile.
+    pub fn confirm_policy(&self) -> ConfirmPolicy {
+        if self.is_protected() {
+            return ConfirmPolicy::Always;
+        }
+        self.get(|layer| layer.confirm).unwrap_or_default()
+    }
+
+    /// Returns whether the selected profile is protected.
+    pub fn is_protected(&self) -> bool {
+        self.get(|layer| layer.protected).unwrap_or(false)
+    }
+}
+
+pub(crate) fn unknown_profile(name: &str, files: &[File]) -> Failure {
+    let known: Vec<_> = files.iter().flat_map(|file| file.profiles.keys().cloned()).collect();
+    let failure = Failure::usage(format!("unknown profile '{name}'"));
+    if known.is_empty() {
+        failure.hint("no configuration file has a profile")
+    } else {
+        failure.hint(format!("one of: {}", known.join(", ")))
+    }
+}
+
+pub(crate) fn user_file() -> Option<PathBuf> {
+    Xdg::new().ok().map(|xdg| xdg.config_dir().join("prkdb/config.toml"))
+}
+
+fn read(path: &Path) -> Result<File> {
+    let mut file: File = parse_toml(&read_text(path)?, path.display())?;
+    for layer in file.profiles.values_mut().chain([&mut file.defaults]) {
+        for named in
+            [&mut layer.token_file, &mut layer.tls_cert, &mut layer.tls_ca].into_iter().flatten()
+        {
+            *named = path.with_file_name(&named);
+        }
+    }
+    Ok(file)
+}
+
+/// Reads a configuration file, without its byte order mark.
+///
+/// # Errors
+/// 13 if it cannot be read; 2 if it is too large or not UTF-8.
+pub fn read_text(path: &Path) -> Result<String> {
+    let shown = path.display();
+    let failed = |error: &io::Error| Failure::io(format_args!("read {shown}"), error);
+    let metadata = fs::metadata(path).map_err(|error| failed(&error))?;
+    if metadata.len() > FILE_BYTES_MAX {
+        let message = format!("{shown}: {} bytes, limit {FILE_BYTES_MAX}", metadata.len());
+        return Err(Failure::usage(message).into());
+    }
+    let bytes = fs::read(path).map_err(|error| failed(&error))?;
+    let text = std::str::from_utf8(&bytes).map_err(|error| {
+        Failure::usage(format!("{shown}: not UTF-8 at byte {}", error.valid_up_to()))
+    })?;
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(text).to_owned())
+}
+
+/// Parses TOML into a type that refuses unknown fields.
+///
+/// # Errors
+/// Exit 2, with line, column and, for an unknown name, the nearest known one.
+pub fn parse_toml<T: for<'de> Deserialize<'de>>(
+    text: &str,
+    file: impl Display,
+) -> std::result::Result<T, Failure> {
+    toml::from_str(text).map_err(|error| {
+        let (line, column) = place(text, error.span().map_or(0, |span| span.start));
+        let message = error.message().lines().next().unwrap_or_default();
+        let failure = Failure::usage(format!("{file}:{line}:{column}: {message}"));
+        match suggestion(error.message()) {
+            Some(name) => failure.hint(format!("did you mean '{name}'?")),
+            None => failure,
+        }
+    })
+}
+
+/// Returns line and column of a position, counted from 1.
+fn place(text: &str, position: usize) -> (usize, usize) {
+    let before = text.get(..position).unwrap_or(text);
+    let line = before.matches('\n').count() + 1;
+    let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
+    (line, column)
+}
+
+fn duration<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Duration>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    values::duration(&text).map(Some).map_err(D::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use prkdb_documents::failure::Stop;
+    use prkdb_documents::nearest::distance;
+
+    fn file(text: &str) -> File {
+        parse_toml(text, "config.toml").unwrap()
+    }
+
+    fn refused(text: &str) -> (String, Option<String>) {
+        let failure = parse_toml::<File>(text, "config.toml").unwrap_err();
+        assert_eq!(failure.exit(), 2);
+        (failure.message(), failure.hint_text())
+    }
+
+    #[test]
+    fn profile_wins_over_user_and_user_over_system() {
+        let user = file(
+            "current = \"prod\"\n[defaults]\ntimeout = \"3s\"\nretries = 1\n\
+             [profiles.prod]\ntimeout = \"1s\"\nprotected = true\n",
+        );
+        let system = file("[defaults]\nretries = 9\noutput = \"csv\"\n");
+        let config = Config::of(vec![user, system], None).unwrap();
+        assert_eq!(config.get(|layer| layer.timeout), Some(Duration::from_secs(1)));
+        assert_eq!(config.get(|layer| layer.retries), Some(1));
+        assert_eq!(config.get(|layer| layer.output.clone()).as_deref(), Some("csv"));
+        assert_eq!(config.confirm_policy(), ConfirmPolicy::Always);
+        assert_eq!(config.profile.as_deref(), Some("prod"));
+    }
+
+    #[test]
+    fn an_unknown_key_is_named_with_its_place_and_the_nearest_name() {
+        let (message, hint) = refused("[defaults]\n  timout = \"3s\"\n");
+        assert!(message.starts_with("config.toml:2:3: unknown field `timout`"), "{message}");
+        assert_eq!(hint.as_deref(), Some("did you mean 'timeout'?"));
+    }
+
+    #[test]
+    fn a_wrong_value_is_named_with_its_place() {
+        let (message, _) = refused("[defaults]\ntimeout = \"5\"\n");
+        assert!(
+            message.starts_with("config.toml:2:11:") && message.contains("add a unit"),
+            "{message}"
+        );
+        let (message, _) = refused("[defaults]\nretries = -1\n");
+        assert!(message.starts_with("config.toml:2:11:"), "{message}");
+    }
+
+    #[test]
+    fn an_unknown_profile_names_the_known_ones() {
+        let Err(Stop::Failed(failure)) =
+            Config::of(vec![file("[profiles.a]\n[profiles.b]\n")], Some("c"))
+        else {
+            panic!("accepted")
+        };
+        assert_eq!(failure.hint_text().as_deref(), Some("one of: a, b"));
+    }
+
+    #[test]
+    fn distances_count_letters() {
+        for (a, b, expected) in
+            [("", "", 0), ("abc", "", 3), ("", "ab", 2), ("timout", "timeout", 1)]
+        {
+            assert_eq!(distance(a, b), expected, "{a} {b}");
+        }
+    }
+}

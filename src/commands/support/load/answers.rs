@@ -1,0 +1,119 @@
+//! Processes the acknowledgements of batches.
+
+use prkdb_client::{BatchAnswer, BatchFailed, ErrorCode, Outcome};
+use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_types::sequence_after;
+
+use super::{
+    link::Link,
+    pipeline::{Pipeline, SAVE_BATCHES},
+};
+use crate::support::session;
+
+impl Pipeline<'_> {
+    /// Processes an acknowledgement; `None` means that the stream of batches has ended.
+    ///
+    /// # Errors
+    /// An error after which no further record can be sent.
+    pub(super) fn take(&mut self, answer: Option<BatchAnswer>) -> Result {
+        match answer {
+            None => Err(self.ended().into()),
+            Some(BatchAnswer::Acked(acked)) => {
+                let partition = usize::try_from(acked.partition).unwrap_or(usize::MAX);
+                let lane = self.lane(partition);
+                let Some(batch) = lane.in_flight.pop_front() else { return Ok(()) };
+                let after = sequence_after(acked.base_sequence.cast_signed(), acked.records);
+                lane.sequence = after.cast_unsigned();
+                lane.unsaved += 1;
+                lane.applied(acked.base_offset, acked.records);
+                let is_due = lane.unsaved >= SAVE_BATCHES;
+                self.tally.written += u64::try_from(batch.entries.len()).unwrap_or(0);
+                self.tally.bytes += batch.payload();
+                let printed = self.offsets.as_mut().map(|offsets| offsets.batch(&acked, &batch));
+                match printed.unwrap_or(Ok(())) {
+                    Ok(()) => {}
+                    // The reader of the offsets has ended: keep sending records.
+                    Err(Stop::Quiet(_)) => self.offsets = None,
+                    Err(stop) => return Err(stop),
+                }
+                self.start_put(partition);
+                if is_due && self.save.is_some() { self.checkpoint() } else { Ok(()) }
+            }
+            Some(BatchAnswer::Failed(failed)) => self.failed(&failed),
+            Some(BatchAnswer::NotApplied(batch)) => {
+                let partition = usize::try_from(batch.partition).unwrap_or(usize::MAX);
+                let lane = self.lane(partition);
+                if let Some(batch) = lane.in_flight.pop_front() {
+                    lane.returned.push_back(batch);
+                }
+                self.go_on(partition)
+            }
+        }
+    }
+
+    /// Returns why the stream of batches ended too early.
+    fn ended(&self) -> Failure {
+        match &self.link {
+            Link::Batches { writer, .. } => match writer.resume(0) {
+                Err(error) => session::failure(&error),
+                Ok(()) => Failure::of(ErrorCode::Unreachable, "the stream of batches ended"),
+            },
+            Link::Puts(_) | Link::Dry => Failure::of(ErrorCode::Internal, "no stream of batches"),
+        }
+    }
+
+    /// A batch that no server would accept is rejected; any other failure ends the run.
+    fn failed(&mut self, failed: &BatchFailed) -> Result {
+        let partition = usize::try_from(failed.partition).unwrap_or(usize::MAX);
+        let is_rejected = matches!(
+            failed.error.code(),
+            ErrorCode::KeyEmpty
+                | ErrorCode::KeyTooLarge
+                | ErrorCode::ValueTooLarge
+                | ErrorCode::MessageTooLarge
+                | ErrorCode::BatchInvalid
+                | ErrorCode::VersionMismatch
+        );
+        let batch = self.lane(partition).in_flight.pop_front();
+        if !is_rejected {
+            if failed.error.outcome() != Some(Outcome::NotApplied) {
+                self.in_doubt += batch.as_ref().map_or(0, |batch| batch.entries.len());
+            }
+            self.lane(partition).returned.extend(batch);
+            return Err(session::failure(&failed.error).into());
+        }
+        let Some(batch) = batch else { return Ok(()) };
+        let reason = failed.error.to_string();
+        for entry in &batch.entries {
+            self.count_rejected(entry.start, &entry.raw, &reason)?;
+        }
+        if self.options.stops_at_error {
+            // It stays the first batch of its lane that is not stored, and a later run starts with it.
+            if let Some((place, _)) = batch.start() {
+                self.stop(place.offset);
+            }
+            self.lane(partition).returned.push_back(batch);
+        }
+        self.go_on(partition)
+    }
+
+    /// Once all answers for a halted partition have arrived, sends the returned batches again, unless the run is
+    /// stopping before them.
+    fn go_on(&mut self, partition: usize) -> Result {
+        if self.stop_at.is_some() || !self.lane(partition).in_flight.is_empty() {
+            return Ok(());
+        }
+        self.lane(partition).requeue();
+        let number = u32::try_from(partition).unwrap_or(u32::MAX);
+        match &self.link {
+            Link::Batches { writer, .. } => {
+                writer.resume(number).map_err(|error| session::failure(&error).into())
+            }
+            Link::Puts(_) => {
+                self.start_put(partition);
+                Ok(())
+            }
+            Link::Dry => Ok(()),
+        }
+    }
+}

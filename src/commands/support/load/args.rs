@@ -1,0 +1,212 @@
+//! Options of all commands that read records and send them.
+
+use std::{
+    ffi::OsString,
+    fs::File,
+    io::Read as _,
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+};
+
+use prkdb_documents::values;
+
+use super::read::JsonLayout;
+
+/// Largest number of records in a batch for a collection with a key index.
+pub(crate) const BATCH_RECORDS_MAX: u32 = prkdb_types::limits::MAX_KEYED_BATCH_RECORDS;
+
+/// Number of bytes that are read to detect the format of a file.
+const SNIFFED: u64 = 256 << 10;
+
+/// Options of the input.
+#[derive(Clone, Debug, clap::Args)]
+pub struct InputArgs {
+    /// File; '-' is standard input
+    #[arg(default_value = "-")]
+    pub file: PathBuf,
+    /// Separator between key and value, or between fields; can contain \t \0 \n \\ \xNN [default: ',', of tsv a tab]
+    #[arg(long, value_name = "STR", allow_hyphen_values = true)]
+    pub separator: Option<OsString>,
+    /// Records end with NUL instead of a line break
+    #[arg(short = '0', long)]
+    pub null: bool,
+    /// Escapes in keys and values
+    #[arg(long, value_name = "KIND", value_enum, default_value = "none")]
+    pub escape: Escape,
+    /// Skip lines that begin with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    pub comment: Option<OsString>,
+    /// The first row contains the names of the columns; implied by a column that is given by name
+    #[arg(long)]
+    pub header_row: bool,
+    /// Columns of the key, by number from 1 or by name
+    #[arg(long, value_name = "C[,C...]", value_delimiter = ',')]
+    pub key_column: Vec<String>,
+    /// Separator between two key columns
+    #[arg(long, value_name = "STR", default_value = "|")]
+    pub key_separator: OsString,
+}
+
+/// Options of the run.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RunArgs {
+    /// Largest batch in bytes
+    #[arg(long, value_name = "SIZE", default_value = "1MiB", value_parser = values::size)]
+    pub batch_bytes: u64,
+    /// Limit of records per second
+    #[arg(long, value_name = "N/s", value_parser = values::rate)]
+    pub rate: Option<NonZeroU64>,
+    /// Action after a rejected record
+    #[arg(long, value_name = "WHAT", value_enum, default_value = "stop")]
+    pub on_error: OnError,
+    /// With --on-error continue: stop after N rejected records; 0 = never
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub max_errors: u64,
+    /// Write rejected records to this file, and the reasons to FILE.reasons
+    #[arg(long, value_name = "FILE")]
+    pub rejects: Option<PathBuf>,
+    /// File that stores the progress for --resume; removed when the command succeeds
+    #[arg(long, value_name = "FILE")]
+    pub checkpoint: Option<PathBuf>,
+    /// Continue an interrupted run where its --checkpoint ends
+    #[arg(long, requires = "checkpoint")]
+    pub resume: bool,
+    /// Skip the first N records
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub skip: u64,
+    /// Read and check the input, and send nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Succeed if the input has no records
+    #[arg(long)]
+    pub allow_empty: bool,
+}
+
+/// `--escape`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Escape {
+    /// No escapes: all bytes are taken unchanged.
+    None,
+    /// C escapes; a backslash before the separator makes it part of the key.
+    C,
+}
+
+/// `--on-error`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum OnError {
+    /// Send the records before it, and stop.
+    Stop,
+    /// Skip the record.
+    Continue,
+}
+
+impl InputArgs {
+    /// Returns whether the input is standard input.
+    pub(crate) fn is_stdin(&self) -> bool {
+        self.file.as_os_str() == "-"
+    }
+
+    /// Returns the name of the input for messages.
+    pub(crate) fn name(&self) -> String {
+        if self.is_stdin() { "stdin".to_owned() } else { self.file.display().to_string() }
+    }
+
+    /// Returns the format that the file's extension means.
+    pub(crate) fn format_by_extension(&self) -> Option<Format> {
+        Format::of_extension(&self.file)
+    }
+
+    /// Returns whether the extension means JSON, which may be one document or JSON lines.
+    pub(crate) fn is_json(&self) -> bool {
+        self.file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"))
+    }
+
+    /// Returns whether neither the file's extension nor an option says how its lines are read.
+    pub(crate) fn is_plain(&self) -> bool {
+        let has_flag = self.null || self.separator.is_some() || self.escape != Escape::None;
+        !has_flag && self.format_by_extension().is_none()
+    }
+
+    /// Returns whether the file contains JSON lines, whatever its name is. `None` for a pipe, which can only be read
+    /// once, and if an option describes the lines.
+    pub(crate) fn has_json_lines(&self) -> Option<JsonLines> {
+        if self.is_stdin() || self.null || self.separator.is_some() || self.escape != Escape::None {
+            return None;
+        }
+        // If the file cannot be read, the run reports it.
+        let file = File::open(&self.file).ok()?;
+        if !file.metadata().ok()?.is_file() {
+            return None;
+        }
+        let mut begin = Vec::new();
+        file.take(SNIFFED).read_to_end(&mut begin).ok()?;
+        match JsonLayout::of(&begin)? {
+            JsonLayout::Lines { is_consumed } => Some(JsonLines { is_consumed }),
+            _ => None,
+        }
+    }
+}
+
+/// JSON objects, one on each line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct JsonLines {
+    /// They are records in the format that `consume` prints.
+    pub(crate) is_consumed: bool,
+}
+
+/// The format of an input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Each line is a value.
+    Lines,
+    /// Key, separator, value.
+    Delimited,
+    /// RFC 4180.
+    Csv,
+    /// Tabs between the fields; quotes are ordinary characters.
+    Tsv,
+    /// JSON objects.
+    Jsonl,
+    /// Keys and values after their lengths.
+    Frames,
+}
+
+impl Format {
+    fn of_extension(path: &Path) -> Option<Self> {
+        let extension = path.extension().and_then(|extension| extension.to_str())?;
+        match extension.to_ascii_lowercase().as_str() {
+            "csv" => Some(Self::Csv),
+            "tsv" => Some(Self::Tsv),
+            "jsonl" | "ndjson" => Some(Self::Jsonl),
+            "frames" => Some(Self::Frames),
+            _ => None,
+        }
+    }
+
+    /// Returns the format that a file's extension means, without that of a compression.
+    pub(crate) fn of_file(path: &Path) -> Option<Self> {
+        Self::of_extension(path).or_else(|| Self::of_extension(Path::new(path.file_stem()?)))
+    }
+
+    /// Returns the name of the format in options.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Lines => "lines",
+            Self::Delimited => "delimited",
+            Self::Csv => "csv",
+            Self::Tsv => "tsv",
+            Self::Jsonl => "jsonl",
+            Self::Frames => "frames",
+        }
+    }
+
+    /// Returns whether the format has rows and columns.
+    pub(crate) fn is_table(self) -> bool {
+        matches!(self, Self::Csv | Self::Tsv)
+    }
+
+    /// Returns whether an option can change the end of a record.
+    pub(crate) fn is_plain(self) -> bool {
+        matches!(self, Self::Lines | Self::Delimited)
+    }
+}

@@ -1,0 +1,94 @@
+//! Description of a run, made from the options of a command.
+
+use std::time::Duration;
+
+use prkdb_types::Compression;
+
+use super::{
+    args::{InputArgs, OnError, RunArgs},
+    parsing::Parsing,
+    read::Shape,
+};
+use crate::support::output::Object;
+
+/// A run.
+pub(crate) struct Job<'a> {
+    /// Options of the input.
+    pub input: &'a InputArgs,
+    /// Options of the run.
+    pub run: &'a RunArgs,
+    /// How the input is read.
+    pub parsing: Parsing,
+    /// Neither an option nor the file's extension gives the format.
+    pub is_guessed: bool,
+    /// Properties that the options add to every record.
+    pub shape: Shape,
+    /// Target collection.
+    pub collection: String,
+    /// How records are sent.
+    pub sending: Sending,
+    /// The kind of the records.
+    pub kind: Kind,
+}
+
+/// How records are sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sending {
+    /// Largest number of records in a batch.
+    pub batch_records: u32,
+    /// Unacknowledged batches for each partition.
+    pub window: u16,
+    /// Compression of batches.
+    pub compression: Compression,
+    /// Time to wait for more records of a pipe before a batch is sent; `None` = until it is full.
+    pub linger: Option<Duration>,
+}
+
+/// Kind of records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// Puts of keys.
+    Puts {
+        /// Only of keys without a value.
+        if_absent: bool,
+    },
+    /// Events.
+    Events {
+        /// Number of partitions, if the collection may be created.
+        create: Option<u32>,
+        /// Print each record with its offset.
+        prints_offsets: bool,
+    },
+}
+
+impl Kind {
+    /// Returns the name of the command.
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Self::Puts { .. } => "batch-put",
+            Self::Events { .. } => "produce",
+        }
+    }
+}
+
+impl Job<'_> {
+    /// Returns whether the first rejected record ends the run.
+    pub(crate) fn stops_at_error(&self) -> bool {
+        self.run.on_error == OnError::Stop
+    }
+
+    /// Returns the options that determine how records are read, grouped and encoded, to compare them with those of a
+    /// checkpoint.
+    pub(crate) fn fingerprint(&self) -> Object {
+        let mut object = Object::default();
+        object
+            .add("command", self.kind.command())
+            .add("parsing", format!("{:?}", self.parsing))
+            .add("records", format!("{:?}", self.shape))
+            .add("skip", self.run.skip)
+            .add("batch_size", self.sending.batch_records)
+            .add("batch_bytes", self.run.batch_bytes)
+            .add("compression", self.sending.compression.name());
+        object
+    }
+}

@@ -1,0 +1,225 @@
+//! Turns the options of the input into a reader.
+
+use std::{io, os::unix::ffi::OsStrExt as _};
+
+use prkdb_documents::failure::{Failure, Result};
+
+use super::{
+    args::{Escape, Format, InputArgs, OnError, RunArgs},
+    read::{
+        ColumnName, Delimited, Envelopes, Frames, JsonLines, ObjectFields, Objects, Reader,
+        Scanner, Table, TableOptions, TimestampFormat,
+    },
+};
+use crate::support::input;
+
+/// Format of the input, with its options.
+#[derive(Clone, Debug)]
+pub(crate) enum Parsing {
+    /// Lines with a value, or with key, separator and value.
+    Delimited {
+        /// Between key and value; empty if the whole line is the value.
+        separator: Vec<u8>,
+        /// End of a record.
+        terminator: u8,
+        /// Replace C escapes.
+        is_escaped: bool,
+        /// Prefix of lines to skip.
+        comment: Vec<u8>,
+    },
+    /// CSV or TSV.
+    Table(TableOptions),
+    /// JSON lines of keys and values.
+    Jsonl {
+        /// Prefix of lines to skip.
+        comment: Vec<u8>,
+    },
+    /// JSON lines of events.
+    Envelopes {
+        /// Prefix of lines to skip.
+        comment: Vec<u8>,
+        /// Format of timestamps.
+        format: TimestampFormat,
+    },
+    /// JSON lines that are values as a whole.
+    Objects {
+        /// Prefix of lines to skip.
+        comment: Vec<u8>,
+        /// Fields that contain the key and the timestamp.
+        fields: ObjectFields,
+    },
+    /// Frames.
+    Frames,
+}
+
+impl Parsing {
+    /// Returns the terminator that a file of rejected records needs; `None` if records contain their own.
+    pub(crate) fn terminator(&self) -> Option<u8> {
+        match self {
+            Self::Delimited { terminator, .. } => Some(*terminator),
+            Self::Frames => None,
+            _ => Some(b'\n'),
+        }
+    }
+
+    /// Returns a reader of the records that the scanner finds; a table begins with its header row.
+    ///
+    /// # Errors
+    /// Errors of the input, and `InvalidInput` if a column is missing in the header row.
+    pub(crate) fn reader(&self, scanner: Scanner) -> io::Result<Box<dyn Reader>> {
+        Ok(match self {
+            Self::Delimited { separator, terminator, is_escaped, comment } => Box::new(
+                Delimited::new(scanner, separator.clone(), *terminator)
+                    .escaped(*is_escaped)
+                    .comment(comment.clone()),
+            ),
+            Self::Table(options) => Box::new(Table::new(scanner, options.clone())?),
+            Self::Jsonl { comment } => Box::new(JsonLines::new(scanner, comment.clone())),
+            Self::Envelopes { comment, format } => {
+                Box::new(Envelopes::new(scanner, comment.clone(), format.clone()))
+            }
+            Self::Objects { comment, fields } => {
+                Box::new(Objects::new(scanner, comment.clone(), fields.clone()))
+            }
+            Self::Frames => Box::new(Frames::new(scanner)),
+        })
+    }
+}
+
+impl InputArgs {
+    /// Checks combinations of options that the parser of the command line cannot check.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) fn check(&self, run: &RunArgs, command: &str) -> Result {
+        if self.is_stdin() && run.checkpoint.is_some() {
+            let failure = Failure::usage("--checkpoint: standard input cannot be read again");
+            return Err(failure.hint("name a FILE, or skip records with --skip").into());
+        }
+        if self.is_stdin() {
+            input::refuse_terminal(command, "name a FILE, or give records by a pipe")?;
+        }
+        if run.max_errors > 0 && run.on_error == OnError::Stop {
+            return Err(Failure::usage("--max-errors: needs --on-error continue").into());
+        }
+        Ok(())
+    }
+
+    /// Refuses options that do not apply to the format, instead of ignoring them. `foreign` contains such options of
+    /// the command.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) fn refuse_foreign_flags(
+        &self,
+        format: Format,
+        foreign: &[(&'static str, bool)],
+    ) -> Result {
+        let has_columns = self.header_row || !self.key_column.is_empty();
+        let has_separator = format.is_table() || format == Format::Delimited;
+        let wrong = [
+            ("--separator", self.separator.is_some() && !has_separator),
+            ("--null", self.null && !format.is_plain()),
+            ("--escape", self.escape != Escape::None && !format.is_plain()),
+            ("--header-row, --key-column", has_columns && !format.is_table()),
+            ("--comment", self.comment.is_some() && format == Format::Frames),
+        ];
+        match wrong.iter().chain(foreign).find(|(_, is_wrong)| *is_wrong) {
+            Some((flag, _)) => {
+                Err(Failure::usage(format!("{flag}: not for the format of {}", self.name()))
+                    .hint("choose the format with --format")
+                    .into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the prefix of lines to skip; empty for none.
+    pub(crate) fn comment(&self) -> Vec<u8> {
+        self.comment.as_ref().map(|prefix| prefix.as_bytes().to_vec()).unwrap_or_default()
+    }
+
+    fn separator(&self, default: u8) -> Result<Vec<u8>> {
+        let Some(text) = &self.separator else { return Ok(vec![default]) };
+        input::unescape(text.as_bytes())
+            .map_err(|why| Failure::usage(format!("--separator: {why}")).into())
+    }
+
+    fn terminator(&self) -> u8 {
+        if self.null { 0 } else { b'\n' }
+    }
+
+    /// Returns the format of lines that are values.
+    pub(crate) fn lines(&self) -> Parsing {
+        Parsing::Delimited {
+            separator: Vec::new(),
+            terminator: self.terminator(),
+            is_escaped: self.escape == Escape::C,
+            comment: self.comment(),
+        }
+    }
+
+    /// Returns the format of lines with keys and values.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) fn delimited(&self) -> Result<Parsing> {
+        let separator = self.separator(b',')?;
+        let terminator = self.terminator();
+        let is_escaped = self.escape == Escape::C;
+        let problem = if separator.is_empty() || separator.len() > 8 {
+            Some("must have 1 to 8 bytes")
+        } else if separator.contains(&terminator) {
+            Some("contains the record terminator")
+        } else if is_escaped && separator.contains(&b'\\') {
+            Some("holds a backslash, which --escape c reads")
+        } else {
+            None
+        };
+        if let Some(problem) = problem {
+            return Err(Failure::usage(format!("--separator: {problem}")).into());
+        }
+        let comment = self.comment();
+        Ok(Parsing::Delimited { separator, terminator, is_escaped, comment })
+    }
+
+    /// Returns the options of a table; the caller adds the columns besides the key.
+    ///
+    /// # Errors
+    /// Exit 2.
+    pub(crate) fn table(&self, format: Format) -> Result<TableOptions> {
+        let default = if format == Format::Tsv { b'\t' } else { b',' };
+        let separator = match *self.separator(default)? {
+            [byte] if byte != b'\n' && byte != b'"' && byte != b'\r' => byte,
+            _ => {
+                let message = "--separator: must be one byte, no quote and no line break";
+                return Err(Failure::usage(message).into());
+            }
+        };
+        let key_columns = self.key_column.iter().map(|name| column(name)).collect::<Result<_>>()?;
+        Ok(TableOptions {
+            separator,
+            has_header: self.header_row,
+            key_columns,
+            key_separator: self.key_separator.as_bytes().to_vec(),
+            value_column: None,
+            timestamp_column: None,
+            comment: self.comment(),
+        })
+    }
+}
+
+/// Parses the number or the name of a column.
+///
+/// # Errors
+/// Exit 2.
+pub(crate) fn column(text: &str) -> Result<ColumnName> {
+    if text.is_empty() {
+        return Err(Failure::usage("a column has no empty name").into());
+    }
+    match text.parse::<usize>() {
+        Ok(0) => Err(Failure::usage("columns count from 1").into()),
+        Ok(number) => Ok(ColumnName::Number(number)),
+        Err(_) => Ok(ColumnName::Name(text.to_owned())),
+    }
+}

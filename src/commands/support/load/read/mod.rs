@@ -1,0 +1,89 @@
+//! Reads records from a file or a stream, in several formats.
+//!
+//! A reader returns an [`Item`] for each record, or the reason why it is invalid. Each item contains its position, so
+//! that errors can name the line, and a resumed run can find its place. Memory is limited: a record above
+//! [`RECORD_BYTES_MAX`] is skipped and rejected. A [`Shape`] adds what the options say about every record, such as a
+//! common key.
+
+mod delimited;
+mod envelope;
+mod frames;
+mod jsonl;
+mod kind;
+mod names;
+mod objects;
+mod printed;
+mod scanner;
+mod shape;
+mod sniff;
+mod table;
+
+#[cfg(test)]
+mod event_tests;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, BufReader, Read};
+
+use prkdb_documents::{json_value as json, timestamp};
+
+pub use delimited::Delimited;
+pub use envelope::Envelopes;
+pub use frames::Frames;
+pub use jsonl::JsonLines;
+pub use objects::{ObjectFields, Objects};
+pub use scanner::Scanner;
+pub use shape::Shape;
+pub use table::{ColumnName, Table, TableOptions};
+pub use timestamp::TimestampFormat;
+
+pub(crate) use kind::{Foreign, foreign};
+pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
+pub(crate) use sniff::{JsonLayout, starts_with_value};
+
+pub use prkdb_documents::envelope::{Header, Record};
+
+/// Longest record in the input: twice the largest value, because of escapes and base64.
+pub const RECORD_BYTES_MAX: usize = 34 << 20;
+
+/// A position between two records of the input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct InputPosition {
+    /// Number of bytes before it.
+    pub offset: u64,
+    /// Number of records before it, including rejected ones.
+    pub record: u64,
+    /// Number of lines before it.
+    pub line: u64,
+}
+
+/// A record in the input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// Position of its start.
+    pub start: InputPosition,
+    /// Position of its end.
+    pub end: InputPosition,
+    /// The record, or the reason why it is invalid.
+    pub content: Result<Record, String>,
+    /// Its original bytes with the terminator; empty if it was too long.
+    pub raw: Vec<u8>,
+}
+
+/// Reads the records of an input.
+pub trait Reader: Send {
+    /// Returns the next item; `None` at the end.
+    ///
+    /// # Errors
+    /// Errors of the input.
+    fn next(&mut self) -> io::Result<Option<Item>>;
+
+    /// Returns the number of skipped lines: empty ones and comments.
+    fn skipped(&self) -> u64;
+
+    /// Returns whether the next item may not be available yet.
+    fn may_wait(&self) -> bool;
+}
+
+/// The input of a reader.
+pub type Input = BufReader<Box<dyn Read + Send>>;

@@ -1,0 +1,58 @@
+//! Reads the JSON lines that `get`, `scan`, `watch` and `consume` print, so that `batch-put` and `produce` take them all.
+
+use prkdb_documents::{envelope, lenient::Integer};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{
+    Record, TimestampFormat,
+    json::{self, present},
+    jsonl::ttl_header,
+};
+
+/// The fields that a record needs. The schema says what the others are, so they can be ignored.
+#[derive(Deserialize)]
+struct Printed<'a> {
+    schema: String,
+    #[serde(rename = "type")]
+    event_type: Option<String>,
+    found: Option<bool>,
+    key: Option<String>,
+    key_b64: Option<String>,
+    #[serde(default, borrow, deserialize_with = "present")]
+    value: Option<&'a RawValue>,
+    value_b64: Option<String>,
+    ttl_ms: Option<Integer<u64>>,
+}
+
+/// Handles a line that a format has refused for the reason `why`: returns its record if a command printed it. Any other
+/// line with an unknown field is probably an ordinary JSON object, and gets `hint`.
+pub(super) fn or_printed(line: &[u8], why: String, hint: &str) -> Result<Record, String> {
+    if !why.starts_with("unknown field") {
+        return Err(why);
+    }
+    let Ok(printed) = serde_json::from_slice::<Printed<'_>>(line) else { return Err(why + hint) };
+    match printed.schema.as_str() {
+        "prkdb.get/1" | "prkdb.scan/1" | "prkdb.watch/1" => printed.record(),
+        "prkdb.consume/1" => {
+            let Record { key, value, headers, .. } = envelope::parse(line, &TimestampFormat::Auto)?;
+            let key = key.ok_or("the record has no key")?;
+            Ok(Record { key: Some(key), value, headers, ..Record::default() })
+        }
+        _ => Err(why + hint),
+    }
+}
+
+impl Printed<'_> {
+    fn record(self) -> Result<Record, String> {
+        let value = match (self.event_type.as_deref(), self.found) {
+            (_, Some(false)) => return Err("the key was not found, and has no value".to_owned()),
+            (None | Some("put"), _) => json::value(self.value, self.value_b64)?,
+            (Some("delete" | "expired"), _) => None,
+            (Some(other), _) => return Err(format!("an event of type '{other}' changes no key")),
+        };
+        let key = json::key(self.key, self.key_b64)?.ok_or("no field 'key' or 'key_b64'")?;
+        let ttl = self.ttl_ms.map(|number| ttl_header(number.0)).transpose()?;
+        Ok(Record { key: Some(key), value, headers: Vec::from_iter(ttl), ..Record::default() })
+    }
+}

@@ -1,0 +1,22 @@
+//! What commands share: settings and connection, input and output, loading files, signals.
+
+pub(crate) mod child_node;
+pub mod collection_arg;
+pub mod complete;
+pub mod config;
+pub mod confirm;
+pub(crate) mod diagnosis;
+pub mod global;
+pub mod input;
+pub mod load;
+pub(crate) mod logging;
+pub(crate) mod moment;
+pub mod output;
+pub mod panic;
+pub(crate) mod repeat;
+pub mod runtime;
+pub mod session;
+pub mod shell;
+pub mod stderr;
+pub(crate) mod usage;
+pub(crate) mod zone;

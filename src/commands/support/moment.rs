@@ -1,0 +1,42 @@
+//! Points in time in the zone that a command uses.
+
+use prkdb_documents::failure::{Failure, Result};
+
+use crate::support::{
+    output::{Cell, TimeStyle, UnitStyle},
+    session::Session,
+    zone,
+};
+pub(crate) use prkdb_documents::moment::{FORMS, Moment, Zone};
+
+/// Parses `local`, or an offset from UTC.
+///
+/// # Errors
+/// The expected form.
+pub(crate) fn parse_zone(text: &str) -> std::result::Result<Zone, String> {
+    match text {
+        "local" => zone::check_local().map(|()| Zone::Local),
+        _ => text.parse().map(Zone::Fixed).map_err(|_| "not local or +HH:MM".to_owned()),
+    }
+}
+
+/// Returns the zone that a command uses for output.
+pub(crate) fn zone_of(session: &Session) -> Zone {
+    match session.output.options.time {
+        TimeStyle::Local => Zone::Local,
+        TimeStyle::Utc | TimeStyle::EpochMs => Zone::Utc,
+    }
+}
+
+/// Like [`Moment::ms`], and prints how the time was understood. `flag` names the option for messages.
+///
+/// # Errors
+/// 2 if the zone has no such time.
+pub(crate) fn understood(moment: Moment, session: &Session, flag: &str, zone: Zone) -> Result<i64> {
+    let ms = moment.ms(session.options.clock.now_ms(), zone);
+    let ms =
+        ms.ok_or_else(|| Failure::usage(format!("{flag}: there is no such time in that zone")))?;
+    let shown = Cell::Time(ms).text(UnitStyle::Raw, session.output.options.time);
+    session.stderr.notice(&format!("{flag} {shown}"));
+    Ok(ms)
+}

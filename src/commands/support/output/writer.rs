@@ -1,0 +1,215 @@
+//! Writes results in the selected output format.
+
+use std::io::{self, BufWriter, IsTerminal as _, Write};
+
+use prkdb_documents::{
+    exit,
+    failure::{Failure, Result, Stop},
+};
+use serde::Serialize;
+
+use super::{
+    Object,
+    cell::{TimeStyle, UnitStyle},
+    json,
+};
+
+/// Output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// Aligned columns with units, for people.
+    Table,
+    /// Tab-separated lines; the default if stdout is no terminal.
+    Plain,
+    /// One JSON document.
+    Json,
+    /// One JSON object on each line.
+    Ndjson,
+    /// RFC 4180, with LF at the end of each line.
+    Csv,
+    /// Exact bytes; only `get`.
+    Raw,
+    /// The text of /metrics; only `metrics`.
+    Prometheus,
+}
+
+impl Format {
+    /// Returns whether it is one of the two JSON forms.
+    pub fn is_json(self) -> bool {
+        matches!(self, Self::Json | Self::Ndjson)
+    }
+}
+
+/// Options of the output.
+#[derive(Clone, Debug)]
+pub struct OutputOptions {
+    /// Output format.
+    pub format: Format,
+    /// Print a header row for tables, plain lines and CSV.
+    pub has_headers: bool,
+    /// Columns to print, in order; empty = the default of the command.
+    pub columns: Vec<String>,
+    /// Column to sort by, and whether in descending order.
+    pub sort: Option<(String, bool)>,
+    /// Largest number of rows.
+    pub limit: Option<u64>,
+    /// Form of sizes and durations.
+    pub units: UnitStyle,
+    /// Form of times.
+    pub time: TimeStyle,
+    /// Use colours.
+    pub is_coloured: bool,
+    /// Print no confirmations such as `OK`.
+    pub is_quiet: bool,
+    /// Write integers in JSON as strings.
+    pub has_int_strings: bool,
+    /// Width of the terminal, if stdout is one.
+    pub width: Option<u16>,
+}
+
+impl OutputOptions {
+    /// Returns options for plain lines with a header, all columns, and times in UTC.
+    pub fn plain() -> Self {
+        Self {
+            format: Format::Plain,
+            has_headers: true,
+            columns: Vec::new(),
+            sort: None,
+            limit: None,
+            units: UnitStyle::Raw,
+            time: TimeStyle::Utc,
+            is_coloured: false,
+            is_quiet: false,
+            has_int_strings: false,
+            width: None,
+        }
+    }
+}
+
+/// Output of a command.
+pub struct Output {
+    /// Options.
+    pub options: OutputOptions,
+    /// Whether stdout is a terminal.
+    pub is_terminal: bool,
+    writer: Box<dyn Write>,
+    /// Buffer for a document, which is written as a whole.
+    scratch: Vec<u8>,
+}
+
+impl Output {
+    /// Writes to stdout.
+    pub fn stdout(options: OutputOptions) -> Self {
+        let stdout = io::stdout();
+        let is_terminal = stdout.is_terminal();
+        // The lock is held until the program ends: nothing else writes to stdout.
+        let writer = Box::new(BufWriter::with_capacity(64 << 10, stdout.lock()));
+        Self { options, is_terminal, writer, scratch: Vec::new() }
+    }
+
+    /// Writes elsewhere; stdout counts as no terminal.
+    pub fn to(writer: Box<dyn Write>, options: OutputOptions) -> Self {
+        Self { options, is_terminal: false, writer, scratch: Vec::new() }
+    }
+
+    /// Writes bytes as they are.
+    ///
+    /// # Errors
+    /// Stops quietly if the reader has closed the pipe; else exit 13.
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result {
+        self.writer.write_all(bytes).map_err(|error| stopped(&error))
+    }
+
+    /// Writes one line of text for people, such as `OK`; nothing with `--quiet`.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn confirmation(&mut self, text: &str) -> Result {
+        if self.options.is_quiet { Ok(()) } else { self.line(text) }
+    }
+
+    /// Prints the result of a change: a JSON document, or a line of text unless `--quiet` is set.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn done(&mut self, document: &Object, text: &str) -> Result {
+        if self.options.format.is_json() {
+            self.document(document)
+        } else {
+            self.confirmation(text)
+        }
+    }
+
+    /// Prints a line.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn line(&mut self, text: &str) -> Result {
+        self.bytes(text.as_bytes())?;
+        self.bytes(b"\n")
+    }
+
+    /// Prints a document: on several lines with `json`, on one with `ndjson`.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn document(&mut self, document: &impl Serialize) -> Result {
+        let is_pretty = self.options.format == Format::Json;
+        let has_int_strings = self.options.has_int_strings;
+        self.scratch.clear();
+        let written = json::write(&mut self.scratch, document, is_pretty, has_int_strings);
+        written.map_err(|error| stopped(&error.into()))?;
+        self.scratch.push(b'\n');
+        self.writer.write_all(&self.scratch).map_err(|error| stopped(&error))
+    }
+
+    /// Flushes all output so far.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn flush(&mut self) -> Result {
+        self.writer.flush().map_err(|error| stopped(&error))
+    }
+}
+
+/// If the reader of stdout has ended, that is no error.
+fn stopped(error: &io::Error) -> Stop {
+    if error.kind() == io::ErrorKind::BrokenPipe {
+        Stop::Quiet(exit::OK)
+    } else {
+        Failure::io("write to standard output", error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Broken(io::ErrorKind);
+
+    impl Write for Broken {
+        fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+            Err(self.0.into())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn end(kind: io::ErrorKind) -> Stop {
+        let mut output = Output::to(Box::new(Broken(kind)), OutputOptions::plain());
+        output.line("x").unwrap_err()
+    }
+
+    #[test]
+    fn a_reader_that_went_away_is_no_error() {
+        assert!(matches!(end(io::ErrorKind::BrokenPipe), Stop::Quiet(exit::OK)));
+    }
+
+    #[test]
+    fn a_full_disk_is_an_error() {
+        let Stop::Failed(failure) = end(io::ErrorKind::StorageFull) else { panic!("no failure") };
+        assert_eq!(failure.exit(), exit::IO);
+    }
+}

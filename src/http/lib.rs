@@ -1,0 +1,173 @@
+//! The HTTP API and the console.
+//!
+//! The API is a client of the cluster that runs inside the node, and calls in the name of its own caller. So any node
+//! answers any request, and the gRPC handlers decide all rights. Its documents are those of the command line.
+//!
+//! Does not know: shards, leaders, terminals.
+
+#![allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "only other crates of PrkDB use this one"
+)]
+
+mod append;
+mod call;
+mod clients;
+mod cluster;
+mod collections;
+mod events;
+mod files;
+mod groups;
+mod guard;
+mod history;
+mod keys;
+mod limits;
+mod query;
+mod records;
+mod reply;
+mod routes;
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+pub use guard::Settings;
+use hyper::{
+    Request, StatusCode,
+    body::Incoming,
+    header::{ALLOW, AUTHORIZATION},
+};
+use prkdb_documents::failure::Failure;
+use prkdb_node::{
+    HttpApi, HttpResponse, Node, Port,
+    security::{Credential, Origin, Users},
+};
+use prkdb_types::ErrorCode;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    call::Call,
+    clients::Clients,
+    history::History,
+    limits::{CALL_TIME_MAX, Limits},
+    query::Query,
+    reply::{Error, Result},
+    routes::{Found, Route},
+};
+
+/// How often figures are added to the history.
+const STEP: Duration = Duration::from_secs(5);
+
+/// The state that requests share.
+struct Api {
+    node: Arc<Node>,
+    settings: Settings,
+    clients: Clients,
+    limits: Limits,
+    history: History,
+    stop: CancellationToken,
+}
+
+/// Starts the API that a node serves at its HTTP port.
+pub fn start(settings: Settings, port: &Port) -> Arc<dyn HttpApi> {
+    let (node, grpc, stop) = (Arc::clone(&port.node), port.grpc, port.stop.clone());
+    if settings.is_on.is_none() && !settings.serves(&node) {
+        tracing::info!(
+            "--http is open to other machines and --listen is not: API and console stay off without --http-api on"
+        );
+    }
+    let (clients, limits) = (Clients::new(grpc), Limits::new(Arc::clone(&node)));
+    let api = Arc::new(Api { node, settings, clients, limits, history: History::default(), stop });
+    let kept = Arc::clone(&api);
+    tokio::spawn(async move {
+        loop {
+            kept.history.sample(&kept.node);
+            kept.clients.close_idle(clients::IDLE_MAX);
+            if timeout(STEP, kept.stop.cancelled()).await.is_ok() {
+                return kept.clients.close_idle(Duration::ZERO);
+            }
+        }
+    });
+    api
+}
+
+impl HttpApi for Api {
+    fn answer(
+        self: Arc<Self>,
+        origin: Arc<Origin>,
+        request: Request<Incoming>,
+    ) -> Pin<Box<dyn Future<Output = HttpResponse> + Send>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            let found = routes::find(request.method(), request.uri().path());
+            let name = if let Found::Route(route, _) = &found { route.path } else { "other" };
+            let late = if request.method().is_safe() {
+                ErrorCode::Deadline
+            } else {
+                ErrorCode::UnknownOutcome
+            };
+            let answered = timeout(CALL_TIME_MAX, self.dispatch(&origin, found, request)).await;
+            let answered = answered.unwrap_or_else(|_| {
+                Err(Failure::of(late, format!("no answer within {CALL_TIME_MAX:?}")).into())
+            });
+            let response = answered.unwrap_or_else(Error::into_response);
+            self.node.metrics().http(name, response.status().as_u16(), began.elapsed());
+            response
+        })
+    }
+}
+
+impl Api {
+    async fn dispatch(
+        self: &Arc<Self>,
+        origin: &Origin,
+        found: Found,
+        request: Request<Incoming>,
+    ) -> Result {
+        self.settings.check(&self.node, request.headers())?;
+        match found {
+            Found::Route(route, parts) => self.call(origin, route, &parts, request).await,
+            Found::File(file) => Ok(file.response()),
+            Found::OtherMethods(allowed) => {
+                let failure =
+                    reply::invalid(format!("this path takes {allowed}, not {}", request.method()));
+                let refused = Error::from(failure).with_status(StatusCode::METHOD_NOT_ALLOWED);
+                Ok(reply::with_header(refused.into_response(), ALLOW, &allowed))
+            }
+            Found::Nothing => {
+                let failure =
+                    reply::invalid("there is no such path").hint("/v1/openapi.json lists them");
+                Err(Error::from(failure).with_status(StatusCode::NOT_FOUND))
+            }
+        }
+    }
+
+    async fn call(
+        self: &Arc<Self>,
+        origin: &Origin,
+        route: &Route,
+        parts: &[String],
+        request: Request<Incoming>,
+    ) -> Result {
+        let _place = self.limits.call()?;
+        let (head, body) = request.into_parts();
+        let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
+        let name = format!("{} {}", route.method, route.path);
+        let caller = Users::identify(&self.node, origin, credential, &name).await?;
+        let (body, _room) = self.limits.read(&head.headers, body).await?;
+        let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
+        let call = Call {
+            api: Arc::clone(self),
+            has_int_strings: query.has_int_strings()?,
+            name: query::text(query::decode(parts.first().map_or("", String::as_str))?)?,
+            key: parts.get(1).map(|key| query::decode(key)).transpose()?,
+            connected: self.clients.get(&self.node, &caller).await?,
+            caller,
+            query,
+            headers: head.headers,
+            body,
+        };
+        (route.handler)(call).await
+    }
+}

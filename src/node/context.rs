@@ -1,0 +1,306 @@
+//! The context of every handler, for all protocols: the caller, the deadline, the node and its
+//! access policy.
+//!
+//! The order of admission: may the caller do it, is the node ready, is there room. Sizes are checked
+//! where a request is decoded, the rest by the sequencer.
+//!
+//! Does not know: gRPC, HTTP. Each protocol has its own way from a request to [`Admission::admit`].
+
+use std::{
+    fmt::Display,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use prkdb_types::ErrorCode;
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    Node,
+    core::Phase,
+    limits::{Connection, HeldBytes, REQUEST_TIME_MAX},
+    metrics::Method,
+    outcome::{Failure, Outcome},
+    proposer::queue::Flow,
+    router::Route,
+    security::{self, Action, Caller, Policy, Principal, Resource},
+};
+
+/// How long a request waits for the catalogue when it names an unknown collection.
+const COLLECTION_TIME_MAX: Duration = Duration::from_secs(1);
+/// An open stream checks its credential at least at this interval, in case the clock was set.
+const RECHECK_EVERY: Duration = Duration::from_mins(1);
+
+/// The node and its access policy. Services keep it, and each handler begins with the [`Context`] of its request.
+#[derive(Clone, Debug)]
+pub struct Admission {
+    /// The node.
+    pub node: Arc<Node>,
+    policy: Arc<dyn Policy>,
+}
+
+/// The caller, the deadline and the node of a request.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The node.
+    pub node: Arc<Node>,
+    policy: Arc<dyn Policy>,
+    caller: Caller,
+    /// `None` on a node without a cluster key.
+    audited: Option<Arc<Audited>>,
+    connection: Option<Connection>,
+    /// When the caller of a single request stops waiting.
+    pub deadline: Instant,
+}
+
+/// A call, as the audit log names it.
+#[derive(Debug)]
+struct Audited {
+    call: String,
+    /// The objects that it changes; `None` while it has not asked for the right to change any.
+    objects: Mutex<Option<Vec<String>>>,
+}
+
+impl Audited {
+    fn objects(&self) -> MutexGuard<'_, Option<Vec<String>>> {
+        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Admission {
+    /// Returns the admission to a node under its own users and roles.
+    pub fn of_node(node: &Arc<Node>) -> Self {
+        let policy = Arc::clone(node.security());
+        Self::new(Arc::clone(node), policy)
+    }
+
+    /// Returns the admission to a node.
+    pub fn new(node: Arc<Node>, policy: Arc<dyn Policy>) -> Self {
+        Self { node, policy }
+    }
+
+    /// Returns the context of a request of `caller`, with the time limit `timeout`.
+    pub fn admit(
+        &self,
+        caller: impl Into<Caller>,
+        connection: Option<Connection>,
+        timeout: Option<Duration>,
+    ) -> Context {
+        Context {
+            node: Arc::clone(&self.node),
+            policy: Arc::clone(&self.policy),
+            caller: caller.into(),
+            audited: None,
+            connection,
+            deadline: deadline_after(timeout),
+        }
+    }
+}
+
+impl Context {
+    /// Checks an action against the policy.
+    ///
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`].
+    pub fn permits(&self, action: Action, resource: Resource<'_>) -> Result<(), Failure> {
+        let decision = self.decide(action, resource);
+        let Some(audited) = &self.audited else { return decision };
+        match (&decision, action) {
+            (Err(failure), _) => {
+                let object = resource.to_string();
+                self.node.security().audit(&self.caller, &audited.call, &object, Some(failure));
+            }
+            (_, Action::Manage | Action::Reset | Action::Delete) => self.changes(resource),
+            (_, Action::Administer) => {
+                audited.objects().get_or_insert_default();
+            }
+            _ => {}
+        }
+        decision
+    }
+
+    fn decide(&self, action: Action, resource: Resource<'_>) -> Result<(), Failure> {
+        self.policy.authorise(self.principal(), action, resource)?;
+        if let (Action::Read, Resource::Collection(name)) = (action, resource)
+            && name.eq_ignore_ascii_case(security::COLLECTION)
+        {
+            let message = format!("no client may read {resource}");
+            return Err(
+                Failure::new(ErrorCode::PermissionDenied, message).with_hint("prkdb user list")
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns whether the caller has a right. The audit log does not record the question.
+    pub fn may(&self, action: Action, resource: Resource<'_>) -> bool {
+        self.decide(action, resource).is_ok()
+    }
+
+    /// Returns whether a list for this caller includes a collection or a group.
+    pub fn lists(&self, resource: Resource<'_>) -> bool {
+        self.may(Action::Observe, resource) || self.may(Action::Monitor, Resource::Cluster)
+    }
+
+    /// Waits until `check` fails, for a stream that stays open. It runs again when rights change, and when the
+    /// caller's credential expires.
+    pub async fn revoked(&self, check: impl Fn(&Self) -> Result<(), Failure>) -> Failure {
+        let mut changes = self.node.security().rights_changes();
+        let expires_ms = self.principal().login().and_then(|login| login.expires_ms);
+        loop {
+            if let Err(failure) = check(self) {
+                return failure;
+            }
+            let left_ms =
+                expires_ms.map_or(u64::MAX, |at| at.abs_diff(self.node.clock().wall_ms()));
+            let _either =
+                timeout(Duration::from_millis(left_ms).min(RECHECK_EVERY), changes.changed()).await;
+        }
+    }
+
+    /// Returns the caller and its address.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the caller's identity.
+    pub fn principal(&self) -> &Principal {
+        &self.caller.principal
+    }
+
+    /// Names the call for the audit log, which records only calls that have a name.
+    #[must_use]
+    pub fn named(self, call: &str) -> Self {
+        let audited = Audited { call: call.to_owned(), objects: Mutex::default() };
+        Self { audited: Some(Arc::new(audited)), ..self }
+    }
+
+    /// Notes an object that the call changes, for [`Context::audit`]. The rights to manage, reset and delete note
+    /// their resource themselves.
+    pub fn changes(&self, object: impl Display) {
+        if let Some(audited) = &self.audited {
+            audited.objects().get_or_insert_default().push(object.to_string());
+        }
+    }
+
+    /// Writes the result of the call to the audit log, if it has changed something or needed an admin.
+    pub fn audit(&self, failure: Option<&Failure>) {
+        let Some(audited) = &self.audited else { return };
+        let Some(objects) = audited.objects().take() else { return };
+        // The leader records the call when the client repeats it there.
+        if failure.is_none_or(|failure| failure.code != ErrorCode::NotLeader) {
+            let object =
+                if objects.is_empty() { Resource::Cluster.to_string() } else { objects.join(", ") };
+            self.node.security().audit(&self.caller, &audited.call, &object, failure);
+        }
+    }
+
+    /// Checks an action against the policy. Refuses all actions while the node replays its log.
+    ///
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`], [`ErrorCode::Replaying`].
+    pub fn authorise(&self, action: Action, resource: Resource<'_>) -> Result<(), Failure> {
+        self.permits(action, resource)?;
+        if self.node.phase() == Phase::Replaying {
+            return Err(self.node.not_open());
+        }
+        Ok(())
+    }
+
+    /// Waits until this node knows a collection that another one may have created a moment ago.
+    /// Without a leader, uses the local catalogue.
+    pub async fn wait_for_collection(&self, collection: &str) {
+        let is_unknown = |failure: &Failure| failure.code == ErrorCode::CollectionNotFound;
+        if self.node.route(collection).is_err_and(|failure| is_unknown(&failure))
+            && let Ok(metadata) = self.node.shard(0)
+        {
+            let _as_known = timeout(COLLECTION_TIME_MAX, metadata.read_barrier()).await;
+        }
+    }
+
+    /// As [`Context::authorise`] on a collection, and returns its route.
+    ///
+    /// # Errors
+    /// The same errors, and the errors of the route. [`ErrorCode::InvalidArgument`] for a write to
+    /// a collection that the node keeps for itself.
+    pub fn route(&self, action: Action, collection: &str) -> Result<Arc<Route>, Failure> {
+        self.authorise(action, Resource::Collection(collection))?;
+        let route = self.node.route(collection)?;
+        if action == Action::Write && route.collection.name.is_reserved() {
+            let message = format!("collection '{collection}' is written by the node alone");
+            return Err(Failure::new(ErrorCode::InvalidArgument, message));
+        }
+        Ok(route)
+    }
+
+    /// Takes room for a request of a size, until the answer is dropped.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Overloaded`], counted under the name of the limit.
+    pub fn hold(&self, bytes: usize) -> Result<HeldBytes, Failure> {
+        let held = self.node.limits().hold(self.connection.as_ref(), bytes as u64);
+        held.map_err(|refused| {
+            self.node.metrics().limit(refused.limit);
+            Failure::from(refused)
+        })
+    }
+
+    /// Returns the time from which [`Context::count`] counts.
+    pub fn now(&self) -> Duration {
+        self.node.clock().monotonic()
+    }
+
+    /// Counts an answer; `None` is success.
+    pub fn count(&self, method: Method, began: Duration, failure: Option<&Failure>) {
+        let took = self.now().saturating_sub(began);
+        self.node.metrics().rpc(method, failure.map(|failure| failure.code), took);
+        if let Some(failure) = failure {
+            self.node.damage().note_failure(failure);
+        }
+    }
+
+    /// Returns the flow of the caller's single calls.
+    pub fn flow(&self) -> Flow {
+        self.connection.as_ref().map_or(Flow::Node, Connection::flow)
+    }
+
+    /// Refuses a request whose deadline has passed.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Deadline`].
+    pub fn check_deadline(&self) -> Result<(), Failure> {
+        check_deadline(self.deadline)
+    }
+}
+
+/// Removes the write outcome from a failure.
+pub(crate) fn of_a_read(failure: Failure) -> Failure {
+    Failure { outcome: Outcome::None, ..failure }
+}
+
+/// Returns the deadline for a timeout, capped at the node's limit.
+pub(crate) fn deadline_after(timeout: Option<Duration>) -> Instant {
+    Instant::now() + timeout.unwrap_or(REQUEST_TIME_MAX).min(REQUEST_TIME_MAX)
+}
+
+/// Refuses a request whose deadline has passed.
+pub(crate) fn check_deadline(deadline: Instant) -> Result<(), Failure> {
+    if Instant::now() < deadline {
+        return Ok(());
+    }
+    Err(Failure::new(ErrorCode::Deadline, "the deadline passed before the request was begun"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_begun_after_its_deadline_and_no_deadline_is_beyond_the_limit() {
+        check_deadline(deadline_after(Some(Duration::from_secs(9)))).unwrap();
+        let passed = check_deadline(deadline_after(Some(Duration::ZERO))).unwrap_err();
+        assert_eq!((passed.code, passed.outcome), (ErrorCode::Deadline, Outcome::NotApplied));
+        let latest = Instant::now() + REQUEST_TIME_MAX + Duration::from_secs(1);
+        assert!(deadline_after(Some(Duration::from_hours(9))) < latest);
+    }
+}

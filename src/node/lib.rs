@@ -1,0 +1,74 @@
+//! One running server: shards behind Raft, and the services in front of them.
+//!
+//! There are two runtimes: *consensus* (one thread for Raft and the proposers, which touches no
+//! file or memory map) and *data* (RPCs and reads). The threads of `driver` run blocking work as
+//! jobs.
+//!
+//! Does not know: commands, terminals. Only `raft` names the Raft library.
+
+#![allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    reason = "only other crates of PrkDB use this one"
+)]
+// The streams of entries between nodes have deeply nested types.
+#![recursion_limit = "256"]
+
+pub mod append_notifier;
+pub mod batches;
+mod clock_offset;
+mod cluster;
+pub mod collections;
+pub mod condition;
+pub mod config;
+pub mod context;
+pub mod core;
+pub mod definitions;
+mod error;
+mod fatal;
+#[doc(hidden)]
+pub mod fuzz;
+pub mod groups;
+mod janitor;
+mod kafka_config;
+pub mod limits;
+mod log_time;
+pub mod metrics;
+pub mod outcome;
+mod placement;
+pub mod problems;
+mod proposer;
+mod raft;
+pub mod read;
+pub mod router;
+pub mod scrub;
+pub mod security;
+mod server;
+pub mod service;
+mod shard_handle;
+pub mod testing;
+#[cfg(test)]
+mod tests;
+pub mod watch;
+
+pub use cluster::{LeaderMove, Removal, Voters};
+pub use config::Config;
+pub use core::Node;
+pub use error::NodeError;
+pub use janitor::trim;
+pub use kafka_config::KafkaConfig;
+pub use raft::log_filter;
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub use raft::simulation;
+pub use server::{
+    Checked, CheckedLog, HttpApi, HttpBody, HttpResponse, Listener, Listeners, Port, Process,
+    Ready, Services, Stopped, check, owner, run, serve_grpc, serve_http,
+};
+
+/// The version of this program.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The Git commit that the binary was built from, if the build named it.
+pub const COMMIT: Option<&str> = option_env!("PRKDB_COMMIT");

@@ -1,0 +1,56 @@
+//! Sets up the log of a node on stderr.
+
+use std::{io::IsTerminal as _, sync::Arc};
+
+use prkdb_commands::serve::LogFormat;
+use prkdb_documents::failure::{Failure, Result};
+use tracing_subscriber::{EnvFilter, fmt};
+
+/// Changes the log filter of a running node.
+pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
+
+/// Installs the logger of a node; returns a function that changes its filter.
+///
+/// # Errors
+/// Exit 2 for an invalid filter.
+pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter> {
+    let builder = fmt()
+        .with_env_filter(server_filter(level)?)
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        // Errors of the logger itself also go to stderr: if that is closed, they would end the node by a panic.
+        .log_internal_errors(false);
+    let is_journal = std::env::var_os("JOURNAL_STREAM").is_some();
+    let is_text = match format {
+        LogFormat::Auto => is_journal || std::io::stderr().is_terminal(),
+        LogFormat::Text => true,
+        LogFormat::Json => false,
+    };
+    // The builders for text and JSON have different types.
+    macro_rules! install {
+        ($builder:expr) => {{
+            let builder = $builder.with_filter_reloading();
+            let handle = builder.reload_handle();
+            // Tests install it repeatedly in one process: the first one stays.
+            let _installed = tracing::subscriber::set_global_default(builder.finish());
+            Arc::new(move |level: Option<&str>| {
+                // Fails only if another logger is installed.
+                let _changed = handle.reload(server_filter(level)?);
+                Ok(())
+            })
+        }};
+    }
+    Ok(match (is_text, is_journal) {
+        (true, false) => install!(builder),
+        // The journal adds its own timestamps.
+        (true, true) => install!(builder.without_time()),
+        (false, _) => install!(builder.json()),
+    })
+}
+
+fn server_filter(level: Option<&str>) -> Result<EnvFilter> {
+    EnvFilter::try_new(prkdb_node::log_filter(level)).map_err(|error| {
+        let level = level.unwrap_or_default();
+        Failure::usage(format!("--log-level: '{level}': {error}")).into()
+    })
+}

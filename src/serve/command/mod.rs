@@ -1,0 +1,17 @@
+//! The work of `prkdb serve`: turns options into a configuration, runs the node, and announces it.
+
+mod announce;
+mod check;
+mod config;
+mod files;
+mod logging;
+mod memory;
+mod security;
+mod start;
+mod supervisor;
+
+use prkdb_commands::serve::Server;
+
+/// The functions that the command line needs of the node.
+pub(crate) const SERVER: Server =
+    Server { serve: start::run, check_file: start::check_file, read_logs: check::read_logs };

@@ -1,0 +1,39 @@
+//! Turns the options for encryption and authentication into the settings of a node.
+
+use std::path::Path;
+
+use prkdb_commands::serve::SecurityArgs;
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_node::security::SecurityConfig;
+
+/// The keys of the configuration file that SIGHUP applies, besides the log level.
+pub(super) const KEYS: [&str; 6] =
+    ["cluster_key", "tls_cert", "tls_key", "tls_client_ca", "audit_log", "allow_insecure"];
+
+/// Returns the node's settings. Refuses options that would have no effect.
+pub(super) fn config(
+    args: &SecurityArgs,
+    data_dir: &Path,
+    allow_insecure: bool,
+) -> Result<SecurityConfig> {
+    let SecurityArgs { cluster_key, tls_cert, tls_key, tls_client_ca, audit_log } = args.clone();
+    let is_audited = audit_log.as_deref() != Some(Path::new("none"));
+    let audit_log = audit_log.filter(|_| is_audited);
+    for (name, given, needs, needed) in [
+        ("tls-key", &tls_key, "tls-cert", &tls_cert),
+        ("tls-cert", &tls_cert, "cluster-key", &cluster_key),
+        ("tls-client-ca", &tls_client_ca, "cluster-key", &cluster_key),
+        ("audit-log", &audit_log, "cluster-key", &cluster_key),
+    ] {
+        if given.is_some() && needed.is_none() {
+            return Err(Failure::usage(format!("--{name} needs --{needs}")).into());
+        }
+    }
+    Ok(SecurityConfig {
+        cluster_key,
+        certificate: tls_cert.map(|file| (file.clone(), tls_key.unwrap_or(file))),
+        client_authorities: tls_client_ca,
+        audit_log: is_audited.then(|| audit_log.unwrap_or_else(|| data_dir.join("audit.log"))),
+        allow_insecure,
+    })
+}

@@ -1,0 +1,112 @@
+//! Starts a node, and reloads its configuration file.
+
+use std::{collections::BTreeSet, path::Path};
+
+use prkdb_commands::{
+    serve::Args,
+    support::{global::Global, panic},
+};
+use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_node::{Process, security::SecurityConfig};
+
+use super::{
+    announce::{Facts, announce},
+    check, config,
+    files::Announced,
+    logging::{self, Refilter},
+    security, supervisor,
+};
+
+/// Checks a node's configuration file.
+///
+/// # Errors
+/// 13 if it cannot be read, 2 if it is invalid.
+pub(crate) fn check_file(path: &Path) -> Result {
+    let args = Args::default().with_file(path)?;
+    config::config(&args).map(drop)
+}
+
+/// Runs a node until a signal ends it.
+///
+/// # Errors
+/// As the table of exit codes says.
+pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result {
+    panic::end_process();
+    let args = with_file(flags, file)?;
+    let config = config::config(&args)?;
+    let refilter = logging::server(args.log_format.unwrap_or_default(), args.log_level.as_deref())?;
+    if args.check {
+        return check::run(&config, global);
+    }
+    let _signs = supervisor::SignsOfLife::begin()
+        .map_err(|error| Failure::io("start a thread for the supervisor", &error))?;
+    let mut announced = Announced::default();
+    let (flags, file) = (flags.clone(), file.map(Path::to_path_buf));
+    let started_with = file.as_deref().map(Args::file_keys).transpose()?.unwrap_or_default();
+    let names = args.http_name.iter().flatten().chain(&args.http).chain(&args.advertise);
+    let api = prkdb_http::Settings { is_on: args.http_api, names: names.cloned().collect() };
+    let process = Process::new(|ready| {
+        let facts = Facts {
+            node_id: ready.node_id,
+            grpc: ready.grpc,
+            http: ready.http,
+            kafka: ready.kafka,
+        };
+        announce(&facts, &args, &mut announced)?;
+        supervisor::ready();
+        Ok(())
+    })
+    .on_stopping(supervisor::stopping)
+    .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter));
+    let stopped =
+        crate::serve::run_with_api(config, process, move |port| Some(prkdb_http::start(api, port)));
+    // These files say that the node is ready, so remove them before the process ends.
+    drop(announced);
+    stopped.map(|_| ()).map_err(|error| config::failure(&error).into())
+}
+
+fn with_file(flags: &Args, file: Option<&Path>) -> Result<Args> {
+    match file {
+        Some(path) => flags.clone().with_file(path),
+        None => Ok(flags.clone()),
+    }
+}
+
+/// Reloads the settings that a running node can change: the log level and security. An invalid file changes nothing.
+/// `started_with` is the content of the file when the node started.
+fn reload(
+    flags: &Args,
+    (file, started_with): (Option<&Path>, &toml::Table),
+    refilter: &Refilter,
+) -> Option<SecurityConfig> {
+    supervisor::reloading();
+    let read = with_file(flags, file).and_then(|args| {
+        let security = config::config(&args)?.security;
+        refilter(args.log_level.as_deref())?;
+        Ok((file.map(Args::file_keys).transpose()?.unwrap_or_default(), security))
+    });
+    match &read {
+        Ok((keys, _)) => {
+            tracing::info!("configuration reloaded: the log level is set");
+            let waiting = changed(started_with, keys);
+            if !waiting.is_empty() {
+                tracing::warn!(keys = waiting.join(", "), "changed keys wait for a restart");
+            }
+        }
+        Err(Stop::Failed(failure)) => {
+            let error = failure.message();
+            tracing::error!(error, "configuration not reloaded: the previous settings stay");
+        }
+        Err(Stop::Quiet(_)) => {}
+    }
+    supervisor::reloaded();
+    read.ok().map(|(_, security)| security)
+}
+
+/// Returns the changed keys that need a restart.
+fn changed(before: &toml::Table, now: &toml::Table) -> Vec<String> {
+    let keys: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
+    let is_reloaded = |key: &str| key == "log_level" || security::KEYS.contains(&key);
+    let is_changed = |key: &&String| !is_reloaded(key) && before.get(*key) != now.get(*key);
+    keys.into_iter().filter(is_changed).cloned().collect()
+}
