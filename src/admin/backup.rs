@@ -45,7 +45,7 @@ impl Backup {
                 failure.with_hint("--consistency stale backs up what the node itself has")
             })?;
             // Other nodes may lead other shards: their acknowledged writes belong in the backup.
-            for handle in node.shards() {
+            for handle in node.shards().all()? {
                 handle.read_barrier().await?;
             }
         }

@@ -57,9 +57,10 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
 /// Returns the shards as the leader knows them.
 fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
     node.check_leads(0)?;
-    let shards = node.shards().iter().map(|handle| {
+    let shards = node.shards().all()?.into_iter().map(|handle| {
         let last = handle.shard.log_state().last.map_or(0, |last| last.index);
-        let leader = handle.leader_elsewhere().map_or(node.node_id(), |leader| leader.node_id);
+        let leader =
+            node.leader_elsewhere(handle.number).map_or(node.node_id(), |leader| leader.node_id);
         let replicas = handle.replicas().into_iter().map(|replica| {
             // A replica that was alone when it was registered has no address: it is this node.
             let of =
@@ -69,7 +70,10 @@ fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
                 replica: replica.id,
                 is_voter: replica.is_voter,
                 is_leader: of == leader,
-                lag: match replica.matched.or_else(|| node.known_end(handle.number, replica.id)) {
+                lag: match replica
+                    .matched
+                    .or_else(|| node.cluster().known_end(handle.number, replica.id))
+                {
                     _ if of == leader => Some(0),
                     matched => matched.map(|matched| last.saturating_sub(matched)),
                 },
@@ -77,7 +81,7 @@ fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
         });
         v1::ClusterShard {
             shard: handle.number,
-            leader: if handle.has_leader() { leader } else { 0 },
+            leader: node.leader_of_shard(handle.number).unwrap_or(0),
             term: handle.current_term(),
             committed: handle.shard.committed().map_or(0, |id| id.index),
             applied: handle.shard.revision(),
@@ -116,7 +120,7 @@ impl Members for MembersService {
         let added = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             let dry_run = request.get_ref().dry_run;
-            let added = context.node.add_member(request.into_inner()).await?;
+            let added = context.node.cluster().add_member(request.into_inner()).await?;
             let (node, voters, is_changed) = added;
             note_member(&context, node, dry_run);
             Ok(v1::AddMemberReply { node, is_changed, voters: Some(to_message(voters)) })
@@ -133,7 +137,7 @@ impl Members for MembersService {
         let promoted = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             note_member(&context, node, dry_run);
-            let voters = context.node.promote_member(node, dry_run).await?;
+            let voters = context.node.cluster().promote_member(node, dry_run).await?;
             Ok(v1::PromoteMemberReply { voters: Some(to_message(voters)) })
         };
         context.answer(Method::PromoteMember, promoted).await
@@ -148,7 +152,8 @@ impl Members for MembersService {
         let removed = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             note_member(&context, node, dry_run);
-            let voters = context.node.remove_member(node, Removal::ForGood, dry_run).await?;
+            let voters =
+                context.node.cluster().remove_member(node, Removal::ForGood, dry_run).await?;
             Ok(v1::RemoveMemberReply { voters: Some(to_message(voters)) })
         };
         context.answer(Method::RemoveMember, removed).await
@@ -164,7 +169,7 @@ impl Members for MembersService {
             context.authorise(Action::Administer, Resource::Cluster)?;
             note_member(&context, node, dry_run);
             let removal = Removal::ToComeBack;
-            let voters = context.node.remove_member(node, removal, dry_run).await?;
+            let voters = context.node.cluster().remove_member(node, removal, dry_run).await?;
             Ok(v1::ReplaceMemberReply { voters: Some(to_message(voters)) })
         };
         context.answer(Method::ReplaceMember, replaced).await
@@ -190,7 +195,7 @@ impl Members for MembersService {
         let v1::RebalanceRequest { dry_run } = request.into_inner();
         let planned = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
-            let moves = context.node.rebalance(dry_run).await?;
+            let moves = context.node.cluster().rebalance(dry_run).await?;
             let moves = moves.into_iter().map(|LeaderMove { shard, from, to, reason }| {
                 v1::LeaderMove { shard, from, to, reason }
             });
@@ -208,9 +213,9 @@ impl Members for MembersService {
         let drained = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             if undo {
-                context.node.undrain();
+                context.node.cluster().undrain();
             } else {
-                context.node.drain().await?;
+                context.node.cluster().drain().await?;
             }
             Ok(v1::DrainReply {})
         };
@@ -225,7 +230,7 @@ impl Members for MembersService {
         let to = request.into_inner().to;
         let transferred = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
-            let leader = context.node.transfer_leader((to != 0).then_some(to)).await?;
+            let leader = context.node.cluster().transfer_leader((to != 0).then_some(to)).await?;
             Ok(v1::TransferLeaderReply { leader })
         };
         context.answer(Method::TransferLeader, transferred).await

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use prkdb_node::{
-    collections,
+    catalog,
     outcome::Failure,
     security::{Action, DenyAll, Policy, Principal, Resource},
     testing::Running,
@@ -217,7 +217,7 @@ fn each_method_needs_its_own_rights_and_no_other_does() {
     running.runtime.block_on(async {
         let settings = CollectionSettings::with_partitions(1);
         let name = CollectionName::parse(EVENTS).unwrap();
-        collections::create(&running.node, name, settings).await.unwrap();
+        catalog::create(&running.node, name, settings).await.unwrap();
         let policy = Arc::new(allowed.clone());
         let called = Called::serve(Arc::clone(&running.node), policy).await;
         for &(method, needs) in NEEDS {

@@ -12,7 +12,6 @@
 #![recursion_limit = "256"]
 
 mod access;
-mod alter;
 mod backup;
 mod cluster;
 mod collections;
@@ -208,7 +207,7 @@ impl Admin for AdminService {
         let context = self.admission.of(&request);
         let opened = async {
             let is_stale = request.into_inner().is_stale;
-            if is_stale && !context.node.shards().is_empty() {
+            if is_stale && context.node.shards().is_open() {
                 // A node that starts without a majority never serves, and may be the last one.
                 context.permits(Action::Administer, Resource::Cluster)?;
             } else {

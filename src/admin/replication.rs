@@ -11,14 +11,14 @@ pub(super) async fn start(
 ) -> Result<v1::StartReplicationReply, Failure> {
     let v1::StartReplicationRequest { target, dry_run } = asks;
     let asks = v1::AddMemberRequest { address: target, node: 0, is_standby: true, dry_run };
-    let (node, _, is_changed) = node.add_member(asks).await?;
+    let (node, _, is_changed) = node.cluster().add_member(asks).await?;
     Ok(v1::StartReplicationReply { node, is_changed })
 }
 
 /// Removes the standby with this address or id.
 pub(super) async fn stop(node: &Node, target: &str) -> Result<v1::StopReplicationReply, Failure> {
     node.check_leads(0)?;
-    let members = node.members();
+    let members = node.cluster().members();
     let is_target = |member: &&v1::Member| {
         member.is_standby && (member.address == target || member.node_id.to_string() == target)
     };
@@ -26,6 +26,6 @@ pub(super) async fn stop(node: &Node, target: &str) -> Result<v1::StopReplicatio
         let failure = Failure::new(ErrorCode::NodeNotFound, format!("{target} is no standby"));
         return Err(failure.with_hint("prkdb replication list"));
     };
-    node.remove_member(standby.node_id, Removal::OfStandby, false).await?;
+    node.cluster().remove_member(standby.node_id, Removal::OfStandby, false).await?;
     Ok(v1::StopReplicationReply { node: standby.node_id })
 }

@@ -14,12 +14,13 @@ use sha2::{Digest as _, Sha256};
 /// # Errors
 /// Errors of the disk.
 pub(super) async fn take(node: &Node) -> Result<Vec<(u32, ShardCopy)>, Failure> {
-    let _catalog_lock = node.admin_lock().lock().await;
-    for handle in node.shards() {
+    let _catalog_lock = node.catalog_lock().lock().await;
+    let shards = node.shards().all()?;
+    for handle in &shards {
         handle.checkpoint().await?;
     }
-    let mut taken = Vec::with_capacity(node.shards().len());
-    for handle in node.shards() {
+    let mut taken = Vec::with_capacity(shards.len());
+    for handle in shards {
         let copy = handle.shard.copy().map_err(|error| Failure::from(&error))?;
         let copy = copy.ok_or_else(|| {
             let message = format!("shard {} has no checkpoint", handle.number);
@@ -56,7 +57,7 @@ pub(super) async fn create(
 /// Errors of the disk.
 pub(super) fn list(node: &Node) -> Result<v1::ListSnapshotsReply, Failure> {
     let mut snapshots = Vec::new();
-    for handle in node.shards() {
+    for handle in node.shards().local() {
         let found = handle.shard.snapshots().map_err(|error| Failure::from(&error))?;
         for (version, readers) in found {
             snapshots.push(message(handle.number, &version, readers)?);

@@ -43,7 +43,7 @@ pub async fn serve(port: Port) {
             let (admission, closing) = (admission.clone(), stop.child_token());
             let node = Arc::clone(node);
             connections.spawn(async move {
-                node.kafka_connections().fetch_add(1, Relaxed);
+                node.cluster().kafka_connections().fetch_add(1, Relaxed);
                 let served = async {
                     let accepting = admission.node.security().accept(socket, &[]);
                     let Some(accepted) = closing.run_until_cancelled(accepting).await else {
@@ -60,11 +60,12 @@ pub async fn serve(port: Port) {
                         warn!(%from, reason, "closed a Kafka connection");
                     }
                 }
-                node.kafka_connections().fetch_sub(1, Relaxed);
+                node.cluster().kafka_connections().fetch_sub(1, Relaxed);
             });
         }
     };
-    stop.run_until_cancelled(async { tokio::join!(accepting, node.track_brokers()) }).await;
+    stop.run_until_cancelled(async { tokio::join!(accepting, node.cluster().track_brokers()) })
+        .await;
     drop(listener);
     while connections.join_next().await.is_some() {}
 }

@@ -39,7 +39,7 @@ impl Brokers {
             let (host, port) = address.rsplit_once(':')?;
             Some((BrokerId(int32(id)), (text(host.trim_matches(['[', ']'])), port.parse().ok()?)))
         };
-        Self(node.brokers().into_iter().filter_map(parse).collect())
+        Self(node.cluster().brokers().into_iter().filter_map(parse).collect())
     }
 
     /// Returns the id of a node if clients can reach it.

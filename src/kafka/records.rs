@@ -62,7 +62,7 @@ async fn truncate(
     }
     let begun = shard.log_start(partition);
     if let Some(point) = shard.trim_point(partition, before) {
-        trim(call.node(), handle, (partition, route.collection.id), (begun, point)).await?;
+        trim(call.node(), &handle, (partition, route.collection.id), (begun, point)).await?;
     }
     Ok(shard.stream_bounds(partition).log_start)
 }

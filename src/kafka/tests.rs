@@ -11,9 +11,9 @@ use kafka_protocol::{
 use prkdb_node::{
     Node,
     batches::kafka_write_of,
-    collections,
+    catalog,
+    catalog::{Definition, define},
     context::Admission,
-    definitions::{Definition, define},
     security::{AllowAll, Origin},
     testing::Running,
 };
@@ -153,12 +153,12 @@ fn every_answer_can_be_encoded_in_every_advertised_version() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path());
     let (node, mut generator, mut fetched) = (&running.node, Generator::new(), 0);
-    node.advertise_kafka(([127, 0, 0, 1], 1).into());
+    node.cluster().advertise_kafka(([127, 0, 0, 1], 1).into());
     running.runtime.block_on(async {
         for (api, version) in every_version() {
             // An earlier request may have deleted the topic, or made another of its name.
             let name = CollectionName::parse("t").unwrap();
-            let _exists = collections::create(node, name, CollectionSettings::default()).await;
+            let _exists = catalog::create(node, name, CollectionSettings::default()).await;
             let id = node.route("t").unwrap().collection.id;
             generator.topic_id = u128::from_be_bytes(node.cluster_id()) << 32 | u128::from(id);
             for _ in 0..60 {

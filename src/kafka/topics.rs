@@ -1,7 +1,5 @@
 //! `CreateTopics`, `CreatePartitions` and `DeleteTopics`.
 
-use std::sync::Arc;
-
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse,
@@ -11,8 +9,7 @@ use kafka_protocol::messages::{
     delete_topics_response::DeletableTopicResult,
 };
 use prkdb_node::{
-    collections::{drop_collection, outlive},
-    definitions::{Definition, define},
+    catalog::{self, Change, Definition, define},
     security::Action,
 };
 use prkdb_types::{
@@ -199,8 +196,8 @@ pub(super) async fn delete(call: &Call, request: DeleteTopicsRequest) -> DeleteT
             let route =
                 call.topic_of(Action::Manage, name.as_ref().map_or("", |name| name), id).await?;
             (name, id) = (Some(topic_name(&route)), call.topic_id(&route));
-            let node = Arc::clone(call.node());
-            Ok(outlive(async move { drop_collection(&node, &route.collection.name).await }).await?)
+            catalog::change(call.node(), route.collection.name.clone(), Change::Drop).await?;
+            Ok(())
         };
         let deleted = deleted.await;
         let result = DeletableTopicResult::default().with_name(name).with_topic_id(id);

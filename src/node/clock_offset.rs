@@ -9,7 +9,7 @@ use prkdb_storage::{dir::DataDir, disk::RealDisk};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{Node, server::boot::off_runtime};
+use super::{Node, threads::off_runtime};
 
 /// Interval at which the difference is checked.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -19,19 +19,19 @@ const CHANGE_MS: u64 = 500;
 impl Node {
     /// Returns this node's estimate of the logs' time; the clock's time before it has logs.
     pub(super) fn log_wall_ms(&self) -> i64 {
-        let offset_ms = self.shards().first().map_or(0, |handle| handle.log_time.clock_offset_ms());
+        let offset_ms = self.shards().get(0).map_or(0, |handle| handle.log_time.clock_offset_ms());
         self.clock().wall_ms().saturating_sub(offset_ms)
     }
 
     /// Returns whether the logs' time can jump to the clock: this node alone keeps them, and
     /// nothing in them can expire.
     fn can_set_log_time(&self) -> bool {
-        let is_free = |handle: &Arc<super::shard_handle::ShardHandle>| {
+        let is_free = |handle: &super::shards::ShardHandle| {
             let catalog = handle.shard.catalog();
             handle.shard.next_expiry_ms().is_none()
                 && catalog.partitions.values().all(|partition| partition.retention_ms == 0)
         };
-        self.is_alone() && self.shards().iter().all(is_free)
+        self.is_alone() && self.shards().are_all(is_free)
     }
 }
 
@@ -43,10 +43,10 @@ pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: Cancell
             () = tokio::time::sleep(PAUSE) => {}
             () = stop.cancelled() => return,
         }
-        let Some(metadata) = node.shards().first() else { continue };
+        let Some(metadata) = node.shards().get(0) else { continue };
         let mut offset_ms = metadata.log_time.clock_offset_ms();
         if offset_ms >= CHANGE_MS.cast_signed() && node.can_set_log_time() {
-            node.shards().iter().for_each(|handle| handle.log_time.set_to_clock());
+            node.shards().local().for_each(|handle| handle.log_time.set_to_clock());
             info!(offset_ms, "the clock was set forward, and the time of the logs with it");
             offset_ms = 0;
         }

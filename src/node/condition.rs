@@ -2,7 +2,7 @@
 
 use super::{
     core::{Node, Phase},
-    shard_handle::ShardHandle,
+    shards::ShardHandle,
 };
 
 /// Returns why the node is not ready; `None` if it takes reads and writes.
@@ -13,11 +13,10 @@ pub fn not_ready(node: &Node) -> Option<String> {
             Some(if reason.is_empty() { "replaying log".to_owned() } else { reason })
         }
         Phase::Stopping => Some("stopping".to_owned()),
-        Phase::Serving => node.shards().iter().find_map(|handle| {
-            if handle.has_leader() {
-                return lacks_room(handle);
-            }
-            Some(format!("shard {} has no leader", handle.number))
+        Phase::Serving => node.shards().numbers().find_map(|number| match node.shard(number) {
+            Err(failure) => Some(failure.message.into_owned()),
+            Ok(handle) if node.leader_of_shard(number).is_some() => lacks_room(&handle),
+            Ok(_) => Some(format!("shard {number} has no leader")),
         }),
     }
 }

@@ -17,16 +17,16 @@
 
 pub mod append_notifier;
 pub mod batches;
+pub mod catalog;
 mod clock_offset;
 mod cluster;
-pub mod collections;
 pub mod condition;
 pub mod config;
 pub mod context;
 pub mod core;
-pub mod definitions;
 mod error;
 mod fatal;
+mod forward;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod groups;
@@ -42,22 +42,25 @@ mod proposer;
 mod raft;
 pub mod read;
 pub mod router;
+mod rows;
 pub mod scrub;
 pub mod security;
 mod server;
 pub mod service;
-mod shard_handle;
+pub mod shards;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod threads;
 pub mod watch;
 
-pub use cluster::{LeaderMove, Removal, Voters};
+pub use cluster::{Cluster, LeaderMove, Removal, Voters};
 pub use config::Config;
 pub use core::Node;
 pub use error::NodeError;
 pub use janitor::trim;
 pub use kafka_config::KafkaConfig;
+pub use placement::Leader;
 pub use raft::log_filter;
 #[cfg(debug_assertions)]
 #[doc(hidden)]

@@ -3,16 +3,56 @@
 
 use std::collections::BTreeSet;
 
-use super::{Node, groups};
+use prkdb_types::ErrorCode;
+
+use super::{Node, groups, outcome::Failure, proposer::no_leader};
+
+/// Another node that leads a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leader {
+    pub node_id: u64,
+    /// The address that clients are sent to.
+    pub advertised: String,
+    /// The address at which this node reaches it.
+    pub(crate) address: String,
+    pub(crate) replica: u64,
+}
 
 impl Node {
+    /// Returns the node that leads a shard, if it is another one. Without a majority no node leads.
+    pub fn leader_elsewhere(&self, shard: u32) -> Option<Leader> {
+        let handle = self.shards().get(shard).filter(|handle| !handle.is_leading())?;
+        let (replica, member) = handle.group.leader()?;
+        (replica != handle.group.replica() && !handle.group.is_cut_off()).then(|| Leader {
+            node_id: member.node_id,
+            address: self.connections().address(&member),
+            advertised: member.address,
+            replica,
+        })
+    }
+
     /// Returns the node that leads a shard; `None` while none does.
     pub fn leader_of_shard(&self, shard: u32) -> Option<u64> {
-        let handle = self.shard(shard).ok()?;
-        match handle.leader_elsewhere() {
-            Some(leader) => Some(leader.node_id),
-            None => handle.is_leading().then(|| self.node_id()),
+        if self.shards().get(shard)?.is_leading() {
+            return Some(self.node_id());
         }
+        self.leader_elsewhere(shard).map(|leader| leader.node_id)
+    }
+
+    /// Returns the term in which this node leads a shard.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotLeader`] with the leader's address, [`ErrorCode::NoLeader`] if there is none.
+    pub fn check_leads(&self, shard: u32) -> Result<u64, Failure> {
+        if let term @ 1.. = self.shard(shard)?.term() {
+            return Ok(term);
+        }
+        let leader = self.leader_elsewhere(shard).ok_or_else(no_leader)?;
+        let message = format!("shard {shard} is led by node {}", leader.node_id);
+        Err(Failure {
+            leader_address: leader.advertised,
+            ..Failure::new(ErrorCode::NotLeader, message)
+        })
     }
 
     /// Returns the nodes that have a replica of a shard.

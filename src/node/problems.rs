@@ -73,11 +73,12 @@ pub(super) struct Follower {
 
 pub(super) fn followers(node: &Node) -> Vec<Follower> {
     let mut followers = Vec::new();
-    for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
         // A node that is being replaced has two replicas, and must have one series.
         let mut seen = std::collections::BTreeSet::from([0, node.node_id()]);
         for replica in handle.replicas().into_iter().filter(|it| seen.insert(it.member.node_id)) {
-            let matched = replica.matched.or_else(|| node.known_end(handle.number, replica.id));
+            let matched =
+                replica.matched.or_else(|| node.cluster().known_end(handle.number, replica.id));
             followers.push(Follower {
                 shard: handle.number,
                 node: replica.member.node_id,
@@ -104,10 +105,10 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             hint: hint.to_owned(),
         });
     };
-    for handle in node.shards() {
+    for handle in node.shards().local() {
         let shard = Some(handle.number);
         let number = handle.number;
-        if !handle.has_leader() {
+        if node.leader_of_shard(number).is_none() {
             let message = format!("shard {number} has no leader");
             report(v1::Severity::Critical, "leaderless_shard", shard, message, "");
         }
@@ -116,11 +117,12 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             let hint = "start the nodes that are down";
             report(v1::Severity::Critical, "no_quorum", shard, message, hint);
         }
-        if let Some(message) = lacks_room(handle) {
+        if let Some(message) = lacks_room(&handle) {
             let hint = "free space on the disk of the data directory";
             // The shard works without one follower: a majority still accepts writes.
             let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
-            let is_needed = handle.is_leading() || !handle.has_leader() || voters < 3;
+            let is_needed =
+                handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
             let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
             report(severity, "disk_full", shard, message, hint);
         }
@@ -149,7 +151,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             report(v1::Severity::Degraded, "index_memory", shard, message, hint);
         }
     }
-    if node.shards().iter().any(|handle| handle.is_drained()) {
+    if node.shards().local().any(|handle| handle.is_drained()) {
         let message = format!("node {} is drained: it leads nothing", node.node_id());
         let hint = format!("prkdb drain {} --undo", node.node_id());
         report(v1::Severity::Degraded, "drained", None, message, &hint);

@@ -17,7 +17,7 @@ use super::{
     outcome::Failure,
     router::{Route, being_created},
     scrub,
-    shard_handle::ShardHandle,
+    shards::ShardHandle,
 };
 
 /// A place in a partition.
@@ -170,7 +170,7 @@ impl Reader {
                 });
             match found {
                 Ok(next_offset) => {
-                    let handle = Arc::clone(handle);
+                    let handle = Arc::clone(&handle);
                     let cursor = Cursor { number, handle, next_offset, is_reported: false };
                     self.cursors.insert(place.partition, cursor);
                     partitions.push(place.partition);
@@ -187,8 +187,9 @@ impl Reader {
     /// # Errors
     /// [`ErrorCode::Replaying`] while the shards are opened.
     pub fn watch_catalog(&mut self, node: &Node) -> Result<(), Failure> {
-        let notifier = node.shard(0)?.append_notifier();
-        self.listeners.push(notifier.listen(vec![CONTROL_PARTITION], &self.subscriber));
+        let metadata = node.shard(0)?;
+        self.listeners
+            .push(metadata.append_notifier().listen(vec![CONTROL_PARTITION], &self.subscriber));
         Ok(())
     }
 
@@ -234,6 +235,7 @@ impl Reader {
         cursor: &mut Cursor,
         bytes_max: usize,
     ) -> Result<Option<Fetched>, Failure> {
+        cursor.handle.check_running()?;
         let (number, shard) = (cursor.number, &cursor.handle.shard);
         if !shard.hosts(partition) {
             let name = &self.collection;

@@ -14,7 +14,7 @@ use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::
 use super::outcome::Failure;
 
 /// The property of a collection in which producers choose the partition of a key.
-pub(super) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
+pub(crate) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
 
 /// A collection and how its keys are partitioned.
 #[derive(Debug)]

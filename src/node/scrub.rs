@@ -23,7 +23,7 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 use tracing::{debug, error};
 
-use super::{core::Node, outcome::Failure, shard_handle::ShardHandle};
+use super::{core::Node, outcome::Failure, shards::ShardHandle};
 
 /// Minimum pause between two scrubs.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -147,8 +147,8 @@ fn run(node: &Node) {
 }
 
 fn read_all(node: &Node, logged: &mut BTreeSet<String>) -> Result<(), Stopped> {
-    for handle in node.shards() {
-        read(node, handle, logged)?;
+    for handle in node.shards().local() {
+        read(node, &handle, logged)?;
     }
     Ok(())
 }

@@ -13,8 +13,8 @@ use crate::{
         self,
         boot::{self, Booted},
         directory::try_open_directory,
-        shards::open_shards,
     },
+    shards::files::open_shards,
 };
 
 /// Returns a node that has opened neither its directory nor its shards.
@@ -67,7 +67,7 @@ impl Running {
         node.adopt(directory.identity().clone());
         let opened = open_shards(node, &directory, node.config().shards)?;
         let booted = boot::start(node, &directory, opened, true, runtime.handle(), fatal).await?;
-        for shard in node.shards() {
+        for shard in node.shards().local() {
             let _leads = shard.leading().wait_for(|term| *term != 0).await.map(drop);
         }
         Ok(booted)

@@ -63,7 +63,7 @@ fn what_is_acknowledged_is_there_after_a_restart_and_a_repeat_gets_the_first_ans
     running.stop();
 
     let running = Running::start(dir.path());
-    let shard = &running.node.shards()[1].shard;
+    let shard = &running.node.shard(1).unwrap().shard;
     assert_eq!(shard.get(1, b"k").unwrap().unwrap().value, &b"w"[..]);
     let again = running.write(put(b"k", b"v", 0)).unwrap();
     assert_eq!((again.base_offset, again.kind), (0, outcome::WrittenKind::Duplicate));
@@ -140,7 +140,7 @@ fn concurrent_writers_are_gathered_and_all_answered() {
         offsets
     });
     assert_eq!(offsets, (0..200).collect::<Vec<u64>>());
-    assert_eq!(running.node.shards()[1].shard.keys(1), 200);
+    assert_eq!(running.node.shard(1).unwrap().shard.keys(1), 200);
     running.stop();
 }
 
@@ -150,7 +150,7 @@ fn after_a_void_entry_the_chain_goes_on_in_the_same_term() {
     let running = Running::start(dir.path());
     running.write(host_partition()).unwrap();
     running.write(put(b"k", b"1", 0)).unwrap();
-    let shard = &running.node.shards()[1];
+    let shard = &running.node.shard(1).unwrap();
     let term = shard.term();
     // Takes the number that the sequencer gives next: the sequencer's entry will be void.
     let write = Arc::new(Write {

@@ -30,7 +30,7 @@ enum Found {
 }
 
 async fn ask(node: &Node, replica: u64, place: &str) -> Found {
-    match node.introduce(place).await {
+    match node.cluster().introduce(place).await {
         Err(reason) if reason == NO_ANSWER => Found::Silent,
         Err(_) => Found::No,
         Ok(reply) => {
@@ -59,7 +59,7 @@ pub(crate) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
     let mut silent_since = BTreeMap::new();
     loop {
         let own = node.identity().map_or(0, Identity::replica);
-        let replicas = node.shards().first().map(|metadata| metadata.replicas());
+        let replicas = node.shards().get(0).map(|metadata| metadata.replicas());
         let others = replicas.unwrap_or_default().into_iter().filter(|replica| replica.id != own);
         let searches =
             others.map(|replica| search_for(&node, silent_since.get(&replica.id), replica));

@@ -12,12 +12,12 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::{addresses::find_replica, introduction::PROTOCOL, levels::LEVEL};
+use super::{Cluster, addresses::find_replica, introduction::PROTOCOL, levels::check_member};
 use crate::{
     Node,
     outcome::Failure,
     raft::{Member, Replica},
-    shard_handle::ShardHandle,
+    shards::ShardHandle,
 };
 
 /// Interval of checks for candidates that are not replicas yet.
@@ -134,38 +134,27 @@ pub(super) fn mismatch(message: String) -> Failure {
     Failure::new(ErrorCode::IdentityMismatch, message)
 }
 
-impl Node {
+impl Cluster<'_> {
     /// Decides whether a node is a member, or becomes one; returns its id. Only the leader knows.
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`]; [`ErrorCode::IdentityMismatch`] for a
     /// node that cannot be a member.
-    pub(crate) async fn admit(&self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
-        self.check_leads(0)?;
-        let metadata = self.shard(0)?;
+    pub(crate) async fn admit(self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
+        self.node.check_leads(0)?;
+        let metadata = self.node.shard(0)?;
         let term = metadata.current_term();
         // A deposed leader has an outdated list of members.
         metadata.read_barrier().await?;
-        self.check_leads(0)?;
+        self.node.check_leads(0)?;
         let from = asks.from.clone().unwrap_or_default();
         let id = from.node_id;
         if from.protocol != PROTOCOL {
             let message = format!("node {id} speaks another version of the messages between nodes");
             return Err(mismatch(message).with_hint("run one release everywhere"));
         }
-        if from.level < LEVEL && !self.catalog().properties.is_empty() {
-            let message = format!(
-                "node {id} runs an older release, which lacks the settings of Kafka topics"
-            );
-            return Err(mismatch(message).with_hint("run one release everywhere"));
-        }
-        if from.level < LEVEL && !self.catalog().leaders.is_empty() {
-            let message =
-                format!("node {id} runs an older release, and would lead every shard itself");
-            return Err(mismatch(message)
-                .with_hint("run one release everywhere, or first: prkdb leader transfer"));
-        }
-        if !from.cluster_id.is_empty() && from.cluster_id != self.cluster_id().as_slice() {
+        check_member(&self.node.catalog(), &from)?;
+        if !from.cluster_id.is_empty() && from.cluster_id != self.node.cluster_id().as_slice() {
             return Err(mismatch(format!(
                 "the data directory of node {id} belongs to another cluster"
             )));
@@ -176,9 +165,9 @@ impl Node {
         }
         let members = metadata.replicas();
         if id == 0 {
-            return Ok(self.candidates.free_id(&from.address, self.node_id(), &members));
+            return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
         }
-        let own_ids = members.iter().filter(|replica| node_of(self, replica) == id);
+        let own_ids = members.iter().filter(|replica| node_of(self.node, replica) == id);
         let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
         let is_member = own_ids.contains(&asks.replica);
         if !own_ids.is_empty() && !is_member {
@@ -207,15 +196,15 @@ impl Node {
     }
 
     /// Returns which entry this leader cannot send, and why; empty if it can send all.
-    pub(crate) fn unreadable(&self) -> String {
-        let met = self.shards().iter().find_map(|handle| {
+    pub(crate) fn unreadable(self) -> String {
+        let met = self.node.shards().local().find_map(|handle| {
             let reason = handle.group.unreadable()?;
-            Some((handle, format!("shard {}: {reason}", handle.number)))
+            Some((handle.number, format!("shard {}: {reason}", handle.number)))
         });
-        let Some((handle, reason)) = met else { return String::new() };
-        if self.damage().of(handle.number).places == 0 {
+        let Some((shard, reason)) = met else { return String::new() };
+        if self.node.damage().of(shard).places == 0 {
             // Scrub the whole logs, so that the operator sees all damage.
-            self.damage().note_failure(&Failure::new(ErrorCode::Corrupt, reason.clone()));
+            self.node.damage().note_failure(&Failure::new(ErrorCode::Corrupt, reason.clone()));
         }
         reason
     }
@@ -236,7 +225,7 @@ pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
     let mut goals = Goals::new();
     while !stop.is_cancelled() {
         // Skip this while an operator changes the members.
-        if let Ok(_turn) = node.member_changes.try_lock() {
+        if let Ok(_turn) = node.cluster().member_changes.try_lock() {
             finish_changes(&node).await;
             let candidates = missing(&node);
             if candidates.is_empty() && !has_moved(&node) {
@@ -244,20 +233,20 @@ pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
                 continue;
             }
             if !candidates.is_empty()
-                && let Err(failure) = node.lead_all().await
+                && let Err(failure) = node.cluster().lead_all().await
             {
                 debug!(%failure, "cannot add joining nodes; will retry");
                 pause(&stop).await;
                 continue;
             }
             let mut reached = reached(&node, candidates).await;
-            if let Some((own, member)) = node.own_member() {
+            if let Some((own, member)) = node.cluster().own_member() {
                 // A replica that was registered alone has no node id yet.
                 reached.insert(own, member);
             }
             let caught_up = caught_up(&node, &reached, &mut goals);
-            for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
-                if let Err(reason) = take_in(handle, &reached, &caught_up).await {
+            for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+                if let Err(reason) = take_in(&handle, &reached, &caught_up).await {
                     // Another change is in progress, or the leader changed: the next round retries.
                     debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
                 }
@@ -276,7 +265,7 @@ async fn pause(stop: &CancellationToken) {
 
 /// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
 async fn finish_changes(node: &Node) {
-    for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
         if handle.group.is_half_changed() {
             info!(shard = handle.number, "finished an interrupted change of voters");
             let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
@@ -292,8 +281,8 @@ async fn finish_changes(node: &Node) {
 
 /// Returns whether the membership has an outdated address of this leader.
 fn has_moved(node: &Node) -> bool {
-    let Some((own, member)) = node.own_member() else { return false };
-    let led = node.shards().iter().filter(|handle| handle.leads_group());
+    let Some((own, member)) = node.cluster().own_member() else { return false };
+    let led = node.shards().local().filter(|handle| handle.leads_group());
     led.filter(|handle| !handle.group.is_alone()).any(|handle| {
         let replicas = handle.replicas();
         let known = replicas.iter().find(|replica| replica.id == own);
@@ -309,12 +298,12 @@ pub(super) fn has_missing(node: &Node) -> bool {
 /// Returns the candidates that lack their final role in some shard.
 fn missing(node: &Node) -> Vec<Candidate> {
     let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
-    let mut candidates = node.candidates.current(term);
+    let mut candidates = node.cluster().candidates.current(term);
     if candidates.is_empty() {
         return candidates;
     }
     candidates.retain(|candidate| {
-        let is_done = |handle: &&Arc<ShardHandle>| {
+        let is_done = |handle: &ShardHandle| {
             let replicas = handle.replicas();
             let voters = replicas.iter().filter(|replica| replica.is_voter).count();
             let own = replicas.iter().find(|replica| replica.id == candidate.replica);
@@ -323,7 +312,7 @@ fn missing(node: &Node) -> Vec<Candidate> {
                     && (replica.is_voter || replica.member.is_standby || voters >= VOTERS_MAX)
             })
         };
-        !node.shards().iter().all(|handle| is_done(&handle))
+        !node.shards().are_all(is_done)
     });
     candidates
 }
@@ -356,9 +345,10 @@ fn caught_up(node: &Node, reached: &BTreeMap<u64, Member>, goals: &mut Goals) ->
         }
     };
     let mut ids: BTreeSet<u64> = reached.keys().copied().collect();
-    for handle in node.shards() {
+    let Ok(shards) = node.shards().all() else { return BTreeSet::new() };
+    for handle in shards {
         let mut replicas = handle.replicas();
-        replicas.retain(|replica| replica.is_voter || has_caught_up(handle, replica));
+        replicas.retain(|replica| replica.is_voter || has_caught_up(&handle, replica));
         ids.retain(|id| replicas.iter().any(|replica| replica.id == *id));
     }
     ids

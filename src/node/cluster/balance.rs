@@ -7,8 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
-use super::{changes::refused, introduction::NO_ANSWER, leaders::hand_over, levels::LEVEL};
-use crate::{Node, core::Phase, outcome::Failure, raft::Purpose, shard_handle::ShardHandle};
+use super::{
+    Cluster, changes::refused, introduction::NO_ANSWER, leaders::hand_over,
+    levels::LEVEL_OF_LEADERS,
+};
+use crate::{
+    Node, catalog::Turn, core::Phase, forward::replica_address, outcome::Failure, raft::Purpose,
+    shards::ShardHandle,
+};
 
 /// How long other leaders may take to hand their shards over, and the polling interval.
 const GATHER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
@@ -71,19 +77,19 @@ fn plan(homes: &BTreeMap<u32, u64>, nodes: &BTreeSet<u64>) -> BTreeMap<u32, u64>
     plan
 }
 
-impl Node {
+impl Cluster<'_> {
     /// Spreads the leaderships evenly over the nodes that can lead, and notes them as preferred.
     /// Returns the shards that get another leader. With `is_dry_run` changes nothing.
     ///
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`]; [`prkdb_types::ErrorCode::MemberRefused`] if a node
     /// does not answer, or runs an older release: it would undo this.
-    pub async fn rebalance(&self, is_dry_run: bool) -> Result<Vec<LeaderMove>, Failure> {
-        let _one_at_a_time = self.lead_catalog().await?;
+    pub async fn rebalance(self, is_dry_run: bool) -> Result<Vec<LeaderMove>, Failure> {
+        let turn = Turn::take(self.node).await?;
         let nodes = self.fit_to_lead().await?;
-        let catalog = self.catalog();
-        let leader = |shard| self.leader_of_shard(shard).unwrap_or_default();
-        let leaders = self.shards().iter().map(|handle| (handle.number, leader(handle.number)));
+        let catalog = self.node.catalog();
+        let leader = |shard| self.node.leader_of_shard(shard).unwrap_or_default();
+        let leaders = self.node.shards().numbers().map(|shard| (shard, leader(shard)));
         let leaders: BTreeMap<u32, u64> = leaders.collect();
         let home = |(shard, leader): (&u32, &u64)| {
             (*shard, catalog.leaders.get(shard).copied().unwrap_or(*leader))
@@ -94,9 +100,11 @@ impl Node {
                 plan.iter().filter(|(shard, node)| catalog.leaders.get(shard) != Some(node));
             let changed =
                 changed.map(|(shard, node)| PreferredLeader { shard: *shard, node: *node });
-            self.prefer_leaders(changed.collect()).await?;
+            self.require_level(&turn, LEVEL_OF_LEADERS, "rebalance").await?;
+            turn.prefer(changed.collect()).await?;
             // Without a request, a shard returns to its preferred leader only after a delay.
-            let returns = self.shards().iter().filter_map(|handle| {
+            let shards = self.node.shards().all()?;
+            let returns = shards.iter().filter_map(|handle| {
                 let to = plan.get(&handle.number)?;
                 (catalog.leaders.get(&handle.number) == Some(to) && leader(handle.number) != *to)
                     .then(|| self.ask_to_hand_over(handle, *to))
@@ -119,14 +127,14 @@ impl Node {
     }
 
     /// Returns the nodes that can lead: they vote, run, and are not drained.
-    async fn fit_to_lead(&self) -> Result<BTreeSet<u64>, Failure> {
-        let replicas = self.shard(0)?.replicas();
+    async fn fit_to_lead(self) -> Result<BTreeSet<u64>, Failure> {
+        let replicas = self.node.shard(0)?.replicas();
         let others = replicas.into_iter().filter(|replica| {
-            replica.is_voter && ![0, self.node_id()].contains(&replica.member.node_id)
+            replica.is_voter && ![0, self.node.node_id()].contains(&replica.member.node_id)
         });
         let asked = others.map(async |replica| {
             let node = replica.member.node_id;
-            let address = self.connections().address(&replica.member);
+            let address = self.node.connections().address(&replica.member);
             let from = match self.introduce(&address).await {
                 Ok(reply) => reply.from.unwrap_or_default(),
                 Err(reason) => {
@@ -137,7 +145,7 @@ impl Node {
                     );
                 }
             };
-            if from.level < LEVEL {
+            if from.level < LEVEL_OF_LEADERS {
                 let message =
                     format!("node {node} runs an older release, which would take the shards back");
                 return Err(refused(message).with_hint("run one release everywhere"));
@@ -149,18 +157,18 @@ impl Node {
             nodes.extend(fit?);
         }
         if self.ready_ms() > 0 {
-            nodes.insert(self.node_id());
+            nodes.insert(self.node.node_id());
         }
         Ok(nodes)
     }
 
     /// Returns for how long this node has been able to lead; 0 if it cannot or must not.
-    pub(super) fn ready_ms(&self) -> u64 {
+    pub(super) fn ready_ms(self) -> u64 {
         let is_fit = |handle: &ShardHandle| !handle.is_drained() && !handle.shard.disk_is_full();
-        if self.phase() != Phase::Serving || !self.shards().iter().all(|handle| is_fit(handle)) {
+        if self.node.phase() != Phase::Serving || !self.node.shards().are_all(is_fit) {
             return 0;
         }
-        u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.node.uptime().as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Makes this node, which leads the metadata shard, lead all shards for a while: members change in all of them.
@@ -168,10 +176,10 @@ impl Node {
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`] if another node leads the metadata shard;
     /// [`prkdb_types::ErrorCode::MemberRefused`] if one does not hand over.
-    pub(super) async fn lead_all(&self) -> Result<(), Failure> {
-        self.check_leads(0)?;
+    pub(super) async fn lead_all(self) -> Result<(), Failure> {
+        self.node.check_leads(0)?;
         let until = Instant::now() + GATHER_TIME_MAX;
-        for handle in self.shards() {
+        for handle in self.node.shards().all()? {
             while !handle.is_leading() {
                 if Instant::now() >= until {
                     let message = format!(
@@ -180,7 +188,7 @@ impl Node {
                     );
                     return Err(refused(message).with_hint("prkdb shard list"));
                 }
-                self.ask_to_hand_over(handle, self.node_id()).await;
+                self.ask_to_hand_over(&handle, self.node.node_id()).await;
                 sleep(GATHER_POLL_INTERVAL).await;
             }
         }
@@ -188,24 +196,16 @@ impl Node {
     }
 
     /// Asks the leader of a shard to hand it over to a node.
-    async fn ask_to_hand_over(&self, handle: &ShardHandle, to: u64) {
-        if handle.leads_group() && to != self.node_id() {
+    async fn ask_to_hand_over(self, handle: &ShardHandle, to: u64) {
+        if handle.leads_group() && to != self.node.node_id() {
             return hand_over(handle, to).await;
         }
-        let Some(leader) = handle.leader_elsewhere() else { return };
-        let replicas = handle.replicas();
-        let of_leader = replicas.iter().find(|replica| replica.member.node_id == leader.node_id);
-        let Some(of_leader) = of_leader else { return };
+        let Some(leader) = self.node.leader_elsewhere(handle.number) else { return };
         let asks = prkdb_proto::v1::HandOverRequest {
-            to: Some(prkdb_proto::v1::ReplicaAddress {
-                cluster_id: self.cluster_id().to_vec().into(),
-                shard: handle.number,
-                replica: of_leader.id,
-            }),
+            to: Some(replica_address(self.node, handle.number, &leader)),
             node: to,
         };
-        let address = self.connections().address(&leader);
-        if let Ok(mut client) = self.connections().at(&address, Purpose::Control) {
+        if let Ok(mut client) = self.node.connections().at(&leader.address, Purpose::Control) {
             let _asked = tokio::time::timeout(GATHER_TIME_MAX, client.hand_over(asks)).await;
         }
     }

@@ -57,7 +57,7 @@ pub(super) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError
 async fn ask_all(node: &Node) -> Vec<Met> {
     let mut peers = node.config().peers.clone();
     // Those that joined later.
-    let members = node.members().into_iter().filter(|member| member.node_id != 0);
+    let members = node.cluster().members().into_iter().filter(|member| member.node_id != 0);
     let members: Vec<(u64, String)> = members
         .filter(|member| member.node_id != node.node_id())
         .filter(|member| peers.iter().all(|(id, _)| *id != member.node_id))
@@ -66,7 +66,7 @@ async fn ask_all(node: &Node) -> Vec<Met> {
     peers.extend(members);
     let asked = peers.iter().map(async |(id, address)| {
         // Both are kept for messages.
-        (*id, address.clone(), node.introduce(address).await)
+        (*id, address.clone(), node.cluster().introduce(address).await)
     });
     let met: Vec<Met> = futures_util::future::join_all(asked).await;
     let said = met.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref());
@@ -88,7 +88,7 @@ pub(super) async fn ask_peers_for_time(node: &Node) {
     }
     ask_all(node).await;
     if let Some(ahead_ms) = node.clock_ahead_ms() {
-        for handle in node.shards() {
+        for handle in node.shards().local() {
             handle.log_time.set_clock_ahead(ahead_ms);
         }
     }
@@ -178,7 +178,7 @@ struct Own {
 impl Own {
     fn of(node: &Node) -> Self {
         let replica = node.identity().map_or(0, Identity::replica);
-        Self { said: node.introduction(), replica }
+        Self { said: node.cluster().introduction(), replica }
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::Node;
+use super::Cluster;
 
 /// How often the other nodes are asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,44 +32,44 @@ impl Brokers {
     }
 }
 
-impl Node {
+impl<'a> Cluster<'a> {
     /// Notes where the Kafka listener is bound.
-    pub fn advertise_kafka(&self, bound: SocketAddr) {
-        self.brokers.own.get_or_init(|| self.config().kafka_advertised(bound));
+    pub fn advertise_kafka(self, bound: SocketAddr) {
+        self.brokers.own.get_or_init(|| self.node.config().kafka_advertised(bound));
     }
 
     /// Returns this node's advertised Kafka address; empty without a listener.
-    pub fn kafka_address(&self) -> &str {
+    pub fn kafka_address(self) -> &'a str {
         self.brokers.own.get().map_or("", String::as_str)
     }
 
     /// Returns the count of open Kafka connections.
-    pub fn kafka_connections(&self) -> &AtomicU64 {
+    pub fn kafka_connections(self) -> &'a AtomicU64 {
         &self.brokers.connections
     }
 
     /// Returns the Kafka addresses of the nodes that are up, by node id.
-    pub fn brokers(&self) -> BTreeMap<u64, String> {
+    pub fn brokers(self) -> BTreeMap<u64, String> {
         let others = self.brokers.others();
         let others = others.iter().map(|(id, (address, _))| (*id, address.clone()));
-        let all = others.chain([(self.node_id(), self.kafka_address().to_owned())]);
+        let all = others.chain([(self.node.node_id(), self.kafka_address().to_owned())]);
         all.filter(|(_, address)| !address.is_empty()).collect()
     }
 
-    /// Keeps [`Node::brokers`] up to date. Never returns.
-    pub async fn track_brokers(&self) {
+    /// Keeps [`Cluster::brokers`] up to date. Never returns.
+    pub async fn track_brokers(self) {
         loop {
             let mut members = self.members();
-            members.retain(|member| ![0, self.node_id()].contains(&member.node_id));
+            members.retain(|member| ![0, self.node.node_id()].contains(&member.node_id));
             join_all(members.iter().map(|member| self.ask_broker(&member.address))).await;
             self.brokers.others().retain(|_, (_, answered)| answered.elapsed() < SILENCE_MAX);
             sleep(ASK_INTERVAL).await;
         }
     }
 
-    async fn ask_broker(&self, address: &str) {
+    async fn ask_broker(self, address: &str) {
         let answer = self.introduce(address).await.ok().and_then(|reply| reply.from);
-        if let Some(from) = answer.filter(|from| *from.cluster_id == self.cluster_id()) {
+        if let Some(from) = answer.filter(|from| *from.cluster_id == self.node.cluster_id()) {
             self.brokers.others().insert(from.node_id, (from.kafka_address, Instant::now()));
         }
     }

@@ -15,11 +15,11 @@ use tokio::{
 };
 
 use super::{
+    Cluster,
     admission::{VOTERS_MAX, node_of},
     leaders::leave,
 };
 use crate::{
-    Node,
     outcome::Failure,
     raft::{Member, Purpose, Replica},
 };
@@ -57,11 +57,11 @@ pub enum Removal {
     ToComeBack,
 }
 
-impl Node {
-    pub(super) fn replicas_of(&self, node_id: u64) -> Result<Vec<Replica>, Failure> {
-        let replicas = self.shard(0)?.replicas();
+impl<'a> Cluster<'a> {
+    pub(super) fn replicas_of(self, node_id: u64) -> Result<Vec<Replica>, Failure> {
+        let replicas = self.node.shard(0)?.replicas();
         let own: Vec<Replica> =
-            replicas.into_iter().filter(|replica| node_of(self, replica) == node_id).collect();
+            replicas.into_iter().filter(|replica| node_of(self.node, replica) == node_id).collect();
         if own.is_empty() {
             let message = format!("node {node_id} is no member of the cluster");
             return Err(
@@ -72,8 +72,8 @@ impl Node {
     }
 
     /// Waits for the lock that allows one membership change at a time.
-    async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, Failure> {
-        self.check_leads(0)?;
+    async fn begin_change(self) -> Result<MutexGuard<'a, ()>, Failure> {
+        self.node.check_leads(0)?;
         // The leader's own membership changes also take the lock, but only briefly.
         let turn = timeout(TURN_TIME_MAX, self.member_changes.lock()).await.map_err(|_| {
             refused("another change of the nodes is in progress".to_owned())
@@ -83,26 +83,26 @@ impl Node {
         Ok(turn)
     }
 
-    fn voters(&self) -> Result<Vec<u64>, Failure> {
-        let replicas = self.shard(0)?.replicas();
+    fn voters(self) -> Result<Vec<u64>, Failure> {
+        let replicas = self.node.shard(0)?.replicas();
         let voters = replicas.iter().filter(|replica| replica.is_voter);
-        let mut voters: Vec<u64> = voters.map(|replica| node_of(self, replica)).collect();
+        let mut voters: Vec<u64> = voters.map(|replica| node_of(self.node, replica)).collect();
         voters.sort_unstable();
         Ok(voters)
     }
 
     /// Returns whether a replica's node answers, with the directory that the cluster knows.
-    async fn answers(&self, replica: &Replica) -> bool {
-        if node_of(self, replica) == self.node_id() {
+    async fn answers(self, replica: &Replica) -> bool {
+        if node_of(self.node, replica) == self.node.node_id() {
             return true;
         }
-        let address = self.connections().address(&replica.member);
+        let address = self.node.connections().address(&replica.member);
         let from = self.introduce(&address).await.ok().and_then(|reply| reply.from);
         from.is_some_and(|from| from.replica == replica.id)
     }
 
     /// Refuses to remove a node if too few of the others answer.
-    async fn check_rest(&self, node_id: u64) -> Result<Voters, Failure> {
+    async fn check_rest(self, node_id: u64) -> Result<Voters, Failure> {
         let before = self.voters()?;
         let mut after = before.clone();
         after.retain(|voter| *voter != node_id);
@@ -110,10 +110,10 @@ impl Node {
             return Err(refused(format!("node {node_id} is the only one that votes")));
         }
         if after.len() < before.len() {
-            let replicas = self.shard(0)?.replicas();
+            let replicas = self.node.shard(0)?.replicas();
             let rest = replicas
                 .iter()
-                .filter(|replica| replica.is_voter && node_of(self, replica) != node_id);
+                .filter(|replica| replica.is_voter && node_of(self.node, replica) != node_id);
             let answered = futures_util::future::join_all(rest.map(|one| self.answers(one))).await;
             let reached = answered.into_iter().filter(|answers| *answers).count();
             if reached <= after.len() / 2 {
@@ -136,7 +136,7 @@ impl Node {
     /// [`ErrorCode::NodeNotFound`]; [`ErrorCode::MemberRefused`] if too few nodes would be left, and for a node that
     /// runs and is to be replaced.
     pub async fn remove_member(
-        &self,
+        self,
         node_id: u64,
         removal: Removal,
         is_dry_run: bool,
@@ -150,7 +150,7 @@ impl Node {
         if removal == Removal::ToComeBack {
             for replica in &known {
                 if self.answers(replica).await {
-                    let address = self.connections().address(&replica.member);
+                    let address = self.node.connections().address(&replica.member);
                     let message = format!("node {node_id} ({address}) runs, with its data");
                     let hint = "stop it first, if its directory is to be given up";
                     return Err(refused(message).with_hint(hint));
@@ -161,17 +161,17 @@ impl Node {
         if is_dry_run {
             return Ok(voters);
         }
-        if node_id == self.node_id() {
-            leave(self).await;
+        if node_id == self.node.node_id() {
+            leave(self.node).await;
             drop(turn);
-            self.check_leads(0)?;
+            self.node.check_leads(0)?;
             return Err(refused(format!("node {node_id} leads, and no other node takes over")));
         }
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
-        for handle in self.shards().iter().rev() {
+        for handle in self.node.shards().all()?.into_iter().rev() {
             for replica in handle.replicas() {
-                if node_of(self, &replica) != node_id {
+                if node_of(self.node, &replica) != node_id {
                     continue;
                 }
                 let removed = timeout(CHANGE_TIME_MAX, handle.group.remove(&replica)).await;
@@ -192,24 +192,25 @@ impl Node {
     /// # Errors
     /// [`ErrorCode::NotLeader`]; [`ErrorCode::MemberRefused`] for a node that does not answer, or belongs to a cluster.
     pub async fn add_member(
-        &self,
+        self,
         asks: v1::AddMemberRequest,
     ) -> Result<(u64, Voters, bool), Failure> {
         let turn = self.begin_change().await?;
         let v1::AddMemberRequest { address, node, is_standby, dry_run } = asks;
         let met = self.introduce(&address).await;
         let from = met.map_err(|reason| {
-            let message = format!("cannot reach {address} from node {}: {reason}", self.node_id());
+            let message =
+                format!("cannot reach {address} from node {}: {reason}", self.node.node_id());
             Failure::new(ErrorCode::NodeUnreachable, message)
                 .with_hint("start it with: prkdb serve --standby")
         })?;
         let from = from.from.unwrap_or_default();
         let voters = self.voters()?;
         let mut after = voters.clone();
-        if from.address == self.advertised() {
+        if from.address == self.node.advertised() {
             return Err(refused(format!("{address} is node {} itself, which leads", from.node_id)));
         }
-        if from.replica != 0 && from.cluster_id == self.cluster_id().as_slice() {
+        if from.replica != 0 && from.cluster_id == self.node.cluster_id().as_slice() {
             let known = self.replicas_of(from.node_id)?;
             let is_same = known.iter().all(|replica| replica.member.is_standby) == is_standby;
             if is_same {
@@ -223,7 +224,7 @@ impl Node {
             return Err(refused(format!("node {} is {is}", from.node_id)).with_hint(hint));
         }
         // This may be a retry after another leader invited the node.
-        let joins = from.cluster_id == self.cluster_id().as_slice();
+        let joins = from.cluster_id == self.node.cluster_id().as_slice();
         if !from.awaits_adoption && !joins {
             let message = format!("the node at {address} does not wait for a cluster");
             return Err(refused(message).with_hint("start it with: prkdb serve --standby"));
@@ -237,7 +238,11 @@ impl Node {
                 .with_hint(format!("prkdb member replace {wanted}")));
         }
         let node_id = if wanted == 0 {
-            self.candidates.free_id(&from.address, self.node_id(), &self.shard(0)?.replicas())
+            self.candidates.free_id(
+                &from.address,
+                self.node.node_id(),
+                &self.node.shard(0)?.replicas(),
+            )
         } else {
             wanted
         };
@@ -258,9 +263,10 @@ impl Node {
     }
 
     /// Invites a node to join.
-    async fn call_in(&self, address: &str, node_id: u64, is_standby: bool) -> Result<(), Failure> {
-        let asks = v1::AdoptRequest { address: self.advertised().to_owned(), node_id, is_standby };
-        let client = self.connections().at(address, Purpose::Control);
+    async fn call_in(self, address: &str, node_id: u64, is_standby: bool) -> Result<(), Failure> {
+        let asks =
+            v1::AdoptRequest { address: self.node.advertised().to_owned(), node_id, is_standby };
+        let client = self.node.connections().at(address, Purpose::Control);
         let mut client = client.map_err(|error| refused(error.to_string()))?;
         let replied = timeout(ADOPTION_TIME_MAX, client.adopt(asks)).await;
         let replied = replied.map_err(|_| refused(format!("{address}: no answer")))?;
@@ -271,12 +277,12 @@ impl Node {
     }
 
     /// Waits until an invited node follows every shard.
-    async fn await_replica(&self, address: &str, node_id: u64) -> Result<(), Failure> {
+    async fn await_replica(self, address: &str, node_id: u64) -> Result<(), Failure> {
         let began = Instant::now();
         let follows = |replicas: Vec<Replica>| {
             replicas.iter().any(|replica| replica.member.node_id == node_id)
         };
-        while !self.shards().iter().all(|handle| follows(handle.replicas())) {
+        while !self.node.shards().are_all(|handle| follows(handle.replicas())) {
             if began.elapsed() > ADOPTION_TIME_MAX {
                 let message =
                     format!("node {node_id} ({address}) was invited, and has not joined yet");
@@ -292,15 +298,15 @@ impl Node {
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], [`ErrorCode::NodeUnreachable`];
     /// [`ErrorCode::MemberRefused`] for a node that lags, and at the limit of voters.
-    pub async fn promote_member(&self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
+    pub async fn promote_member(self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
         let _turn = self.begin_change().await?;
         let known = self.replicas_of(node_id)?;
         let before = self.voters()?;
-        let votes = |handle: &std::sync::Arc<crate::shard_handle::ShardHandle>| {
+        let votes = |handle: &crate::shards::ShardHandle| {
             let mut replicas = handle.replicas().into_iter();
-            replicas.any(|replica| node_of(self, &replica) == node_id && replica.is_voter)
+            replicas.any(|replica| node_of(self.node, &replica) == node_id && replica.is_voter)
         };
-        if self.shards().iter().all(votes) {
+        if self.node.shards().are_all(votes) {
             return Ok(Voters { after: before.clone(), before });
         }
         if !before.contains(&node_id) && before.len() >= VOTERS_MAX {
@@ -309,13 +315,13 @@ impl Node {
         for replica in &known {
             // An unreachable voter could cost the others their majority.
             if !self.answers(replica).await {
-                let address = self.connections().address(&replica.member);
+                let address = self.node.connections().address(&replica.member);
                 let message = format!("node {node_id} ({address}) does not answer");
                 return Err(Failure::new(ErrorCode::NodeUnreachable, message)
                     .with_hint("start it, and promote it then"));
             }
         }
-        for handle in self.shards() {
+        for handle in self.node.shards().all()? {
             let own = handle.replicas().into_iter().find(|own| own.member.node_id == node_id);
             if !own.as_ref().is_some_and(|own| handle.is_near(own)) {
                 let matched = own.and_then(|own| own.matched).unwrap_or(0);
@@ -343,7 +349,7 @@ impl Node {
             .iter()
             .map(|replica| (replica.id, Member { is_standby: false, ..replica.member.clone() }));
         let members: BTreeMap<u64, Member> = members.collect();
-        for handle in self.shards() {
+        for handle in self.node.shards().all()? {
             let promoted = async {
                 handle.group.rename(members.clone()).await?;
                 handle.group.add_voters(ids.clone()).await

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use prkdb_proto::v1;
 use prkdb_storage::dir::Identity;
 
-use super::levels::LEVEL;
-use crate::{Node, raft::Purpose};
+use super::{Cluster, levels::LEVEL};
+use crate::raft::Purpose;
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;
@@ -16,31 +16,30 @@ pub(super) const NO_ANSWER: &str = "no answer";
 /// Time limit of a peer's introduction.
 const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
 
-impl Node {
+impl Cluster<'_> {
     /// Returns this node's introduction.
-    pub(crate) fn introduction(&self) -> v1::Introduction {
-        let identity = self.identity();
+    pub(crate) fn introduction(self) -> v1::Introduction {
+        let identity = self.node.identity();
         let replica = identity.map_or(0, Identity::replica);
         let members = self.members();
         let is_member = members.iter().any(|member| member.replica == replica);
-        let data_shards = self.shards().len().saturating_sub(1);
-        let mut peers: Vec<u64> = self.config().peers.iter().map(|(id, _)| *id).collect();
+        let mut peers: Vec<u64> = self.node.config().peers.iter().map(|(id, _)| *id).collect();
         if !peers.is_empty() {
-            peers.push(self.node_id());
+            peers.push(self.node.node_id());
             peers.sort_unstable();
         }
         v1::Introduction {
             protocol: PROTOCOL,
-            node_id: self.node_id(),
-            address: self.advertised().to_owned(),
+            node_id: self.node.node_id(),
+            address: self.node.advertised().to_owned(),
             cluster_id: identity
                 .map(|identity| Bytes::copy_from_slice(&identity.cluster_id.0))
                 .unwrap_or_default(),
             incarnation: identity.map_or(0, |identity| identity.incarnation),
             peers,
             replica: if is_member { replica } else { 0 },
-            data_shards: if is_member { u32::try_from(data_shards).unwrap_or(0) } else { 0 },
-            wall_ms: self.log_wall_ms(),
+            data_shards: if is_member { self.node.shards().data_shards() } else { 0 },
+            wall_ms: self.node.log_wall_ms(),
             awaits_adoption: self.adoption.is_awaited(),
             level: LEVEL,
             kafka_address: self.kafka_address().to_owned(),
@@ -49,8 +48,8 @@ impl Node {
     }
 
     /// Returns the members of the cluster as this node knows them.
-    pub fn members(&self) -> Vec<v1::Member> {
-        let replicas = self.shards().first().map(|metadata| metadata.replicas());
+    pub fn members(self) -> Vec<v1::Member> {
+        let replicas = self.node.shards().get(0).map(|metadata| metadata.replicas());
         let replicas = replicas.unwrap_or_default().into_iter().map(|replica| v1::Member {
             replica: replica.id,
             address: replica.member.address,
@@ -61,14 +60,18 @@ impl Node {
     }
 
     /// Exchanges introductions with the node at an address.
-    pub(super) async fn introduce(&self, address: &str) -> Result<v1::IntroduceReply, String> {
-        let mut client =
-            self.connections().at(address, Purpose::Control).map_err(|error| error.to_string())?;
+    pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, String> {
+        let mut client = self
+            .node
+            .connections()
+            .at(address, Purpose::Control)
+            .map_err(|error| error.to_string())?;
         let request = v1::IntroduceRequest { from: Some(self.introduction()) };
         let asked = tokio::time::timeout(INTRODUCTION_TIME_MAX, client.introduce(request)).await;
         let replied = asked.map_err(|_| NO_ANSWER.to_owned())?;
         let reply = replied.map_err(|status| status.message().to_owned())?.into_inner();
-        if let Some(peer) = reply.from.as_ref().filter(|peer| *peer.cluster_id == self.cluster_id())
+        if let Some(peer) =
+            reply.from.as_ref().filter(|peer| *peer.cluster_id == self.node.cluster_id())
         {
             self.levels.note(peer);
         }

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
+    Cluster,
     admission::VOTERS_MAX,
     bootstrap::{Role, refuse},
     ends::is_old_copy,
@@ -92,12 +93,12 @@ enum Answer {
     Nobody(String),
 }
 
-impl Node {
+impl Cluster<'_> {
     /// Accepts a cluster's invitation, if this node waits for one.
     ///
     /// # Errors
     /// [`ErrorCode::MemberRefused`].
-    pub(crate) fn adopt_into(&self, asks: v1::AdoptRequest) -> Result<(), Failure> {
+    pub(crate) fn adopt_into(self, asks: v1::AdoptRequest) -> Result<(), Failure> {
         if !self.adoption.is_awaited() {
             let message = "the node does not wait for a cluster";
             return Err(Failure::new(ErrorCode::MemberRefused, message));
@@ -108,63 +109,65 @@ impl Node {
     }
 
     /// Returns the replica that this node has of every shard; `None` while it has none.
-    pub(super) fn own_member(&self) -> Option<(u64, Member)> {
-        let replica = self.identity()?.replica();
-        let (address, node_id) = (self.advertised().to_owned(), self.node_id());
+    pub(super) fn own_member(self) -> Option<(u64, Member)> {
+        let replica = self.node.identity()?.replica();
+        let (address, node_id) = (self.node.advertised().to_owned(), self.node.node_id());
         Some((replica, Member { address, node_id, is_standby: false }))
     }
 
     /// Returns whether this replica has its final role in every shard.
-    fn is_settled(&self) -> bool {
-        let own = self.identity().map_or(0, Identity::replica);
+    fn is_settled(self) -> bool {
+        let own = self.node.identity().map_or(0, Identity::replica);
         let is_settled = |replicas: Vec<Replica>| {
             let voters = replicas.iter().filter(|replica| replica.is_voter).count();
             let own = replicas.iter().find(|replica| replica.id == own);
             own.is_some_and(|own| own.is_voter || own.member.is_standby || voters >= VOTERS_MAX)
         };
-        self.shards().iter().all(|handle| is_settled(handle.replicas()))
+        self.node.shards().are_all(|handle| is_settled(handle.replicas()))
     }
 
     /// Returns the other nodes' addresses: from the command line, the log and the invitation.
-    fn others(&self) -> Vec<String> {
+    fn others(self) -> Vec<String> {
         let adopted =
             self.adoption.adopted.borrow().as_ref().map(|adopted| adopted.address.clone());
-        let own = self.identity().map_or(0, Identity::replica);
-        let metadata = self.shards().first();
+        let own = self.node.identity().map_or(0, Identity::replica);
+        let metadata = self.node.shards().get(0);
         let members = metadata.map(|metadata| metadata.replicas()).unwrap_or_default();
         let members = members.iter().filter(|replica| replica.id != own);
         let members = members.flat_map(|replica| {
-            [self.connections().address(&replica.member), replica.member.address.clone()]
+            [self.node.connections().address(&replica.member), replica.member.address.clone()]
         });
-        let named = self.config().peers.iter().map(|(_, address)| address.clone());
+        let named = self.node.config().peers.iter().map(|(_, address)| address.clone());
         let mut all: Vec<String> =
-            named.chain(self.config().join.clone()).chain(adopted).chain(members).collect();
+            named.chain(self.node.config().join.clone()).chain(adopted).chain(members).collect();
         all.sort_unstable();
         all.dedup();
-        all.retain(|address| !address.is_empty() && address != self.advertised());
+        all.retain(|address| !address.is_empty() && address != self.node.advertised());
         all
     }
 
     /// Asks nodes, and the leaders that they name, whether this node is a member.
-    async fn ask_for_admission(&self, nodes: Vec<String>, request: v1::AdmitRequest) -> Answer {
+    async fn ask_for_admission(self, nodes: Vec<String>, request: v1::AdmitRequest) -> Answer {
         let (replica, last) = (request.replica, request.last.clone());
         // A node that has started has at least one log.
         let was_member = request.was_member || !request.last.is_empty();
         let asked = nodes.iter().map(|address| self.ask_one(address, request.clone()));
         let mut replies = futures_util::future::join_all(asked).await;
         let leader = replies.iter().flatten().map(|reply| &reply.leader);
-        let is_asked =
-            |leader: &str| leader == self.advertised() || nodes.iter().any(|node| node == leader);
+        let is_asked = |leader: &str| {
+            leader == self.node.advertised() || nodes.iter().any(|node| node == leader)
+        };
         let mut leader = leader.filter(|leader| !leader.is_empty() && !is_asked(leader));
         if let Some(leader) = leader.next_back().cloned() {
             replies.push(self.ask_one(&leader, request).await);
         }
-        let is_own = |reply: &&v1::AdmitReply| reply.cluster_id == self.cluster_id().as_slice();
+        let is_own =
+            |reply: &&v1::AdmitReply| reply.cluster_id == self.node.cluster_id().as_slice();
         let ends = replies.iter().flatten().filter(is_own).flat_map(|reply| &reply.ends);
         for end in ends.filter(|end| end.replica == replica) {
             let last = usize::try_from(end.shard).ok().and_then(|shard| last.get(shard));
             if let Some(last) = last.filter(|last| **last < end.entry) {
-                let failure = is_old_copy(self.node_id(), end.shard, *last, end.entry);
+                let failure = is_old_copy(self.node.node_id(), end.shard, *last, end.entry);
                 let Failure { code, message, hint, .. } = failure;
                 return Answer::Refused(refuse(code, message.into_owned(), hint.into_owned()));
             }
@@ -182,7 +185,8 @@ impl Node {
         for reply in replies {
             match reply {
                 // Another process now has the address of a former node.
-                Ok(reply) if was_member && reply.cluster_id != self.cluster_id().as_slice() => {}
+                Ok(reply)
+                    if was_member && reply.cluster_id != self.node.cluster_id().as_slice() => {}
                 Ok(reply) if !reply.refused.is_empty() => {
                     let code = ErrorCode::IdentityMismatch;
                     return Answer::Refused(refuse(code, reply.refused, reply.hint));
@@ -196,21 +200,22 @@ impl Node {
     }
 
     async fn ask_one(
-        &self,
+        self,
         address: &str,
         request: v1::AdmitRequest,
     ) -> Result<v1::AdmitReply, String> {
         let failed = |reason: &str| format!("{address}: {reason}");
-        let client = self.connections().at(address, Purpose::Control);
+        let client = self.node.connections().at(address, Purpose::Control);
         let mut client = client.map_err(|error| failed(&error.to_string()))?;
         let asked = tokio::time::timeout(ANSWER_TIME_MAX, client.admit(request)).await;
         let replied = asked.map_err(|_| failed("no answer"))?;
         replied.map(tonic::Response::into_inner).map_err(|status| failed(status.message()))
     }
 
-    fn asks(&self) -> v1::AdmitRequest {
-        let replica = self.identity().map_or(0, Identity::replica);
-        let was_member = self.shards().first().is_some_and(|metadata| metadata.group.was_member());
+    fn asks(self) -> v1::AdmitRequest {
+        let replica = self.node.identity().map_or(0, Identity::replica);
+        let was_member =
+            self.node.shards().get(0).is_some_and(|metadata| metadata.group.was_member());
         let is_standby =
             self.adoption.adopted.borrow().as_ref().is_some_and(|adopted| adopted.is_standby);
         let from = Some(self.introduction());
@@ -222,17 +227,18 @@ impl Node {
 /// cluster refuses.
 pub(crate) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
     loop {
-        let others = node.others();
+        let others = node.cluster().others();
         // Only a shard's leader knows the log ends of its replicas, and every node needs them.
-        let leads = node.shards().iter().all(|handle| handle.leads_group());
+        let leads = node.shards().are_all(crate::shards::ShardHandle::leads_group);
         if !others.is_empty()
             && !leads
-            && let Answer::Refused(error) = node.ask_for_admission(others, node.asks()).await
+            && let Answer::Refused(error) =
+                node.cluster().ask_for_admission(others, node.cluster().asks()).await
         {
             fatal.raise(error);
             return;
         }
-        let pause = if node.is_settled() { PAUSE_OF_MEMBERS } else { PAUSE };
+        let pause = if node.cluster().is_settled() { PAUSE_OF_MEMBERS } else { PAUSE };
         tokio::select! {
             () = sleep(pause) => {}
             () = stop.cancelled() => return,
@@ -250,19 +256,19 @@ pub(crate) async fn check_directory(
     opened: &[(u32, Arc<Shard>)],
 ) -> Result<(), NodeError> {
     let Some((_, metadata)) = opened.first() else { return Ok(()) };
-    let mut request = node.asks();
+    let mut request = node.cluster().asks();
     let ends = opened.iter().map(|(_, shard)| shard.log_state().last.map_or(0, |last| last.index));
     request.last = ends.collect();
     if request.last.iter().all(|last| *last == 0) {
         return Ok(());
     }
     let known = metadata.applied().1.map(|(_, bytes)| Members::others(&bytes, request.replica));
-    let mut others = node.others();
+    let mut others = node.cluster().others();
     others.extend(known.unwrap_or_default());
     others.sort_unstable();
     others.dedup();
     others.retain(|address| !address.is_empty() && address != node.advertised());
-    match node.ask_for_admission(others, request).await {
+    match node.cluster().ask_for_admission(others, request).await {
         Answer::Refused(error) => Err(error),
         Answer::Member(_) | Answer::Nobody(_) => Ok(()),
     }
@@ -277,12 +283,12 @@ pub(crate) async fn check_directory(
 pub(super) async fn wait_for_adoption(node: &Node) -> Result<Role, NodeError> {
     loop {
         node.waits(format!("waiting for a cluster: prkdb replication add {}", node.advertised()));
-        let Adopted { address, node_id, .. } = node.adoption.wait().await;
+        let Adopted { address, node_id, .. } = node.cluster().adoption.wait().await;
         match find_cluster(node, &address, node_id).await {
             Err(error) if error.code() == ErrorCode::Unreachable => {
                 // The address in the invitation is not one of this machine.
                 warn!(%error, "cannot join; waiting for a cluster again");
-                node.adoption.adopted.send_replace(None);
+                node.cluster().adoption.adopted.send_replace(None);
             }
             found => return found,
         }
@@ -300,14 +306,15 @@ pub(super) async fn find_cluster(
 ) -> Result<Role, NodeError> {
     let began = Instant::now();
     loop {
-        let reason = match node.introduce(address).await {
+        let reason = match node.cluster().introduce(address).await {
             Ok(reply) => match found(node, address, reply)? {
                 Some((cluster_id, data_shards)) => {
-                    let mut request = node.asks();
+                    let mut request = node.cluster().asks();
                     if let Some(from) = &mut request.from {
                         from.node_id = node_id;
                     }
-                    match node.ask_for_admission(vec![address.to_owned()], request).await {
+                    match node.cluster().ask_for_admission(vec![address.to_owned()], request).await
+                    {
                         Answer::Member(node_id) => {
                             return Ok(Role::Join { cluster_id, data_shards, node_id });
                         }

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::{admission::has_missing, bootstrap::ask_peers_for_time, changes::refused};
-use crate::{Node, outcome::Failure, shard_handle::ShardHandle};
+use super::{Cluster, admission::has_missing, bootstrap::ask_peers_for_time, changes::refused};
+use crate::{Node, catalog::Turn, outcome::Failure, shards::ShardHandle};
 
 /// Interval at which the leaders are checked.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -52,7 +52,7 @@ pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
     let mut returns = Returns::default();
     while !stop.is_cancelled() {
         ask_peers_for_time(&node).await;
-        let is_full = node.shards().iter().any(|handle| handle.shard.disk_is_full());
+        let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
         if is_full && left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE) {
             leave(&node).await;
             left_at = Some(Instant::now());
@@ -60,12 +60,12 @@ pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
         returns.note_changes(node.catalog());
         returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
         let catalog = node.catalog();
-        let leader = node.shards().first().and_then(|metadata| metadata.leader_elsewhere());
-        for handle in node.shards().iter().filter(|handle| handle.leads_group()) {
+        let leader = node.leader_elsewhere(0);
+        for handle in node.shards().local().filter(|handle| handle.leads_group()) {
             if let Some(preferred) = catalog.leaders.get(&handle.number) {
-                returns.give_back(&node, handle, *preferred).await;
+                returns.give_back(&node, &handle, *preferred).await;
             } else if let Some(leader) = &leader {
-                hand_over(handle, leader.node_id).await;
+                hand_over(&handle, leader.node_id).await;
             }
         }
         tokio::select! {
@@ -102,7 +102,9 @@ impl Returns {
             return;
         }
         // While members change, one node leads everything.
-        let Ok(_turn) = timeout(TURN_TIME_MAX, node.member_changes.lock()).await else { return };
+        let Ok(_turn) = timeout(TURN_TIME_MAX, node.cluster().member_changes.lock()).await else {
+            return;
+        };
         if has_missing(node) {
             return;
         }
@@ -111,7 +113,7 @@ impl Returns {
         let Some(target) = target.filter(|target| target.is_voter && handle.is_near(target)) else {
             return;
         };
-        let met = node.introduce(&node.connections().address(&target.member)).await;
+        let met = node.cluster().introduce(&node.connections().address(&target.member)).await;
         let ready_ms = met.ok().and_then(|reply| reply.from).map_or(0, |from| from.ready_ms);
         if ready_ms >= if is_ordered { 1 } else { READY_MS } {
             hand_over(handle, preferred).await;
@@ -127,14 +129,14 @@ impl Returns {
 pub(crate) async fn leave(node: &Node) {
     let leaving = async {
         // Transfer the metadata shard first: the other shards follow its leader.
-        for handle in node.shards() {
+        for handle in node.shards().local() {
             let others = handle
                 .replicas()
                 .into_iter()
                 .filter(|replica| replica.is_voter && replica.member.node_id != node.node_id());
             let Some(next) = others.max_by_key(|replica| replica.matched) else { continue };
             while handle.leads_group() {
-                hand_over(handle, next.member.node_id).await;
+                hand_over(&handle, next.member.node_id).await;
                 tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
             }
         }
@@ -147,14 +149,15 @@ pub(crate) async fn leave(node: &Node) {
 /// While this node is drained: leads a shard that no other node can lead, and hands it over as soon as another replica
 /// has caught up. The drained node may be the only one that runs and has the last writes.
 pub(crate) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken) {
-    let mut without_leader = vec![0; node.shards().len()];
+    let mut without_leader = BTreeMap::<u32, u32>::new();
     while !stop.is_cancelled() {
-        for (handle, checks) in node.shards().iter().zip(&mut without_leader) {
+        for handle in node.shards().local() {
+            let checks = without_leader.entry(handle.number).or_default();
             if !handle.is_drained() {
                 continue;
             }
             if handle.leads_group() {
-                leave_shard(&node, handle).await;
+                leave_shard(&node, &handle).await;
             } else if handle.read_barrier().await.is_ok() {
                 *checks = 0;
                 handle.group.set_stands_in(false);
@@ -193,18 +196,18 @@ pub(crate) async fn hand_over(handle: &ShardHandle, node_id: u64) {
     }
 }
 
-impl Node {
+impl Cluster<'_> {
     /// Gives up all leaderships, until the drain is undone or the node restarts.
     ///
     /// # Errors
     /// [`ErrorCode::MemberRefused`] if no other node takes over: this one keeps leading.
-    pub async fn drain(&self) -> Result<(), Failure> {
-        if self.shard(0)?.group.is_alone() {
+    pub async fn drain(self) -> Result<(), Failure> {
+        if self.node.shard(0)?.group.is_alone() {
             return Err(refused("no other node can lead".to_owned()));
         }
-        self.shards().iter().for_each(|handle| handle.group.set_drained(true));
-        leave(self).await;
-        let Some(led) = self.shards().iter().find(|handle| handle.leads_group()) else {
+        self.node.shards().local().for_each(|handle| handle.group.set_drained(true));
+        leave(self.node).await;
+        let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {
             return Ok(());
         };
         self.undrain();
@@ -213,8 +216,8 @@ impl Node {
     }
 
     /// Undoes a drain, so that this node can lead again.
-    pub fn undrain(&self) {
-        self.shards().iter().for_each(|handle| handle.group.set_drained(false));
+    pub fn undrain(self) {
+        self.node.shards().local().for_each(|handle| handle.group.set_drained(false));
     }
 
     /// Transfers every shard to another node (`None`: the most up-to-date one), and clears the
@@ -223,28 +226,30 @@ impl Node {
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], and [`ErrorCode::MemberRefused`] if
     /// it does not take over in time.
-    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<u64, Failure> {
-        self.check_leads(0)?;
-        let metadata = self.shard(0)?;
+    pub async fn transfer_leader(self, to: Option<u64>) -> Result<u64, Failure> {
+        self.node.check_leads(0)?;
+        let metadata = self.node.shard(0)?;
         let node_id = if let Some(node_id) = to {
             self.replicas_of(node_id)?;
             node_id
         } else {
             let mut others = metadata.replicas();
-            others.retain(|replica| replica.is_voter && replica.member.node_id != self.node_id());
+            others.retain(|replica| {
+                replica.is_voter && replica.member.node_id != self.node.node_id()
+            });
             let next = others.into_iter().max_by_key(|replica| replica.matched);
             next.ok_or_else(|| refused("no other node can lead".to_owned()))?.member.node_id
         };
         {
-            let _one_at_a_time = self.lead_catalog().await?;
-            let preferred = self.catalog().leaders.keys().copied().collect::<Vec<u32>>();
+            let turn = Turn::take(self.node).await?;
+            let preferred = self.node.catalog().leaders.keys().copied().collect::<Vec<u32>>();
             let none = preferred.into_iter().map(|shard| PreferredLeader { shard, node: 0 });
-            self.prefer_leaders(none.collect()).await?;
+            turn.prefer(none.collect()).await?;
         }
         let until = Instant::now() + TRANSFER_TIME_MAX;
-        for handle in self.shards() {
-            while node_id != self.node_id()
-                && handle.leader_elsewhere().is_none_or(|leader| leader.node_id != node_id)
+        for handle in self.node.shards().all()? {
+            while node_id != self.node.node_id()
+                && self.node.leader_of_shard(handle.number) != Some(node_id)
             {
                 if Instant::now() >= until {
                     let number = handle.number;
@@ -253,7 +258,7 @@ impl Node {
                     return Err(refused(message).with_hint("prkdb status"));
                 }
                 if handle.leads_group() {
-                    hand_over(handle, node_id).await;
+                    hand_over(&handle, node_id).await;
                 }
                 tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
             }

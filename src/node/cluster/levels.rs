@@ -1,43 +1,121 @@
-//! Which rows of the catalogue the members understand. New kinds of rows wait until a rolling upgrade has ended.
+//! The level of a cluster says which kinds of records and messages every member understands.
+//!
+//! The metadata shard stores it. Its leader raises it when every member has reported a higher one. From then on the
+//! features of that level are used, and older nodes are refused.
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use prkdb_proto::v1;
+use prkdb_storage::kv::catalog::Catalog;
+use prkdb_types::{ErrorCode, command::CollectionProperties};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
 
-use super::changes::refused;
-use crate::{Node, outcome::Failure};
+use super::{
+    Cluster,
+    admission::{has_missing, mismatch},
+    bootstrap::refuse,
+    changes::refused,
+};
+use crate::{Node, NodeError, catalog::Turn, core::Phase, outcome::Failure, raft::Replica};
 
-/// The level of this release. Level 1 adds preferred leaders and the properties of collections.
+/// The level of this release.
 pub(super) const LEVEL: u32 = 1;
+/// The level that adds the properties of collections.
+pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
+/// The level that adds preferred leaders.
+pub(super) const LEVEL_OF_LEADERS: u32 = 1;
+
+/// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
+const CLUSTER_ROW: u32 = 0;
+const PROPERTY: &str = "level";
+/// Interval of checks whether the level can be raised.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// The level that each other node reported last, by node id.
 #[derive(Debug, Default)]
-pub(crate) struct Levels(Mutex<BTreeMap<u64, u32>>);
+pub(super) struct Levels(Mutex<BTreeMap<u64, u32>>);
 
 impl Levels {
-    pub(super) fn note(&self, peer: &v1::Introduction) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(peer.node_id, peer.level);
+    fn reported(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_upgraded(&self, node: u64) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node) >= Some(&LEVEL)
+    pub(super) fn note(&self, peer: &v1::Introduction) {
+        self.reported().insert(peer.node_id, peer.level);
     }
 }
 
-impl Node {
-    /// Refuses `change` unless every member is known to have this release's level.
-    pub(crate) async fn check_upgraded(&self, change: &str) -> Result<(), Failure> {
-        for replica in self.shard(0)?.replicas() {
-            let node = replica.member.node_id;
-            if [0, self.node_id()].contains(&node) || self.levels.is_upgraded(node) {
-                continue;
+/// Returns the level of a cluster. One that has stored none has the level of the records that it uses.
+fn level_of(catalog: &Catalog) -> u32 {
+    let stored = catalog.properties.get(&CLUSTER_ROW).and_then(|row| row.get(PROPERTY));
+    let used = u32::from(!catalog.properties.is_empty() || !catalog.leaders.is_empty());
+    stored.map_or(used, |text| text.parse().unwrap_or(u32::MAX))
+}
+
+/// Refuses a node that lacks the cluster's level. The level of this release does not matter: it is higher during an
+/// upgrade.
+pub(super) fn check_member(catalog: &Catalog, from: &v1::Introduction) -> Result<(), Failure> {
+    let (id, own, level) = (from.node_id, from.level, level_of(catalog));
+    if own >= level {
+        return Ok(());
+    }
+    let message = format!(
+        "node {id} runs an older release: it has level {own}, and the cluster uses level {level}"
+    );
+    Err(mismatch(message).with_hint("run one release everywhere"))
+}
+
+/// Refuses a data directory whose cluster uses a level that this release lacks.
+pub(crate) fn check_stored_level(catalog: &Catalog) -> Result<(), NodeError> {
+    let level = level_of(catalog);
+    if level <= LEVEL {
+        return Ok(());
+    }
+    let reason = format!("the cluster uses level {level}, and this release has level {LEVEL}");
+    Err(refuse(ErrorCode::NewerFormat, reason, "start the node with the newer release".to_owned()))
+}
+
+/// Raises the level when an upgrade has ended, as long as the node runs.
+pub(crate) async fn keep_level(node: Arc<Node>, stop: CancellationToken) {
+    let raising = async {
+        while level_of(&node.catalog()) < LEVEL {
+            tokio::time::sleep(PAUSE).await;
+            if let Err(failure) = node.cluster().raise_if_reported().await {
+                debug!(%failure, "cannot raise the level of the cluster; will retry");
             }
-            let address = self.connections().address(&replica.member);
+        }
+    };
+    // Not cancelled in the middle of a write: the catalogue's lock must be held while an entry is pending.
+    tokio::select! {
+        () = raising => {}
+        _lock = async { stop.cancelled().await; node.catalog_lock().lock().await } => {}
+    }
+}
+
+impl Cluster<'_> {
+    /// Refuses `change` unless the cluster has the level `needed`, or can be raised to it now.
+    pub(crate) async fn require_level(
+        self,
+        turn: &Turn<'_>,
+        needed: u32,
+        change: &str,
+    ) -> Result<(), Failure> {
+        assert!(needed <= LEVEL, "a release has the levels of its own features");
+        let catalog = self.node.catalog();
+        if level_of(&catalog) >= needed {
+            return Ok(());
+        }
+        // Ask again: a node may have gone back to the older release since its last report.
+        for replica in self.other_replicas()? {
+            let (node, address) =
+                (replica.member.node_id, self.node.connections().address(&replica.member));
             let state = match self.introduce(&address).await {
-                Ok(_) if self.levels.is_upgraded(node) => continue,
+                Ok(_) if self.levels.reported().get(&node) >= Some(&needed) => continue,
                 Ok(_) => "runs an older one",
                 Err(_) => "does not answer",
             };
@@ -47,6 +125,73 @@ impl Node {
             let hint = format!("start it with this release, or: prkdb member remove {node}");
             return Err(refused(message).with_hint(hint));
         }
+        let mut properties = catalog.properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();
+        properties.insert(PROPERTY.to_owned(), needed.to_string());
+        turn.write(vec![
+            CollectionProperties { collection: CLUSTER_ROW, properties }.into_record(),
+        ])
+        .await?;
+        info!(level = needed, "the level of the cluster is raised: older releases cannot join");
         Ok(())
+    }
+
+    /// Raises the level to the lowest one that a member has reported, if this node leads and no node is joining.
+    async fn raise_if_reported(self) -> Result<(), Failure> {
+        let node = self.node;
+        let others = self.other_replicas()?;
+        // A single node can go back to an older release until it uses a new feature.
+        if others.is_empty()
+            || node.phase() != Phase::Serving
+            || node.check_leads(0).is_err()
+            || has_missing(node)
+        {
+            return Ok(());
+        }
+        let reported = |replica: &Replica| {
+            self.levels.reported().get(&replica.member.node_id).copied().unwrap_or(0)
+        };
+        let lowest = others.iter().map(reported).fold(LEVEL, u32::min);
+        self.require_level(&Turn::take(node).await?, lowest, "a higher level").await
+    }
+
+    fn other_replicas(self) -> Result<Vec<Replica>, Failure> {
+        let mut replicas = self.node.shard(0)?.replicas();
+        replicas.retain(|replica| ![0, self.node.node_id()].contains(&replica.member.node_id));
+        Ok(replicas)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn storing(level: u32) -> Catalog {
+        let mut catalog = Catalog::default();
+        catalog
+            .properties
+            .insert(CLUSTER_ROW, BTreeMap::from([(PROPERTY.to_owned(), level.to_string())]));
+        catalog
+    }
+
+    fn admits(catalog: &Catalog, level: u32) -> bool {
+        check_member(catalog, &v1::Introduction { level, ..v1::Introduction::default() }).is_ok()
+    }
+
+    #[test]
+    fn a_node_is_compared_with_the_cluster_and_not_with_this_release() {
+        assert!(admits(&Catalog::default(), 0));
+        let mut with_leaders = Catalog::default();
+        with_leaders.leaders.insert(1, 2);
+        assert_eq!([0, 1].map(|level| admits(&with_leaders, level)), [false, true]);
+        assert_eq!([1, 2, 3].map(|level| admits(&storing(2), level)), [false, true, true]);
+    }
+
+    #[test]
+    fn a_directory_of_a_higher_level_is_refused() {
+        check_stored_level(&storing(LEVEL)).unwrap();
+        assert_eq!(
+            check_stored_level(&storing(LEVEL + 1)).unwrap_err().code(),
+            ErrorCode::NewerFormat
+        );
     }
 }

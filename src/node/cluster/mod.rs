@@ -20,12 +20,43 @@ mod leaders;
 mod levels;
 
 pub(super) use addresses::keep_addresses;
-pub(super) use admission::{Candidates, VOTERS_MAX, admit_candidates};
+pub(super) use admission::{VOTERS_MAX, admit_candidates};
 pub use balance::LeaderMove;
 pub(super) use balance::let_lead;
 pub(super) use bootstrap::{Role, check_peers, meet};
-pub(super) use brokers::Brokers;
 pub use changes::{Removal, Voters};
-pub(super) use joining::{Adoption, check_directory, stay_member};
+pub(super) use joining::{check_directory, stay_member};
 pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
-pub(super) use levels::Levels;
+pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
+
+use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
+use crate::Node;
+
+/// What a node remembers about the other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterState {
+    candidates: Candidates,
+    adoption: Adoption,
+    member_changes: tokio::sync::Mutex<()>,
+    brokers: Brokers,
+    levels: Levels,
+}
+
+/// The cluster as one node sees it. Each file of this folder adds the operations of its subject.
+#[derive(Clone, Copy, Debug)]
+pub struct Cluster<'a> {
+    node: &'a Node,
+    candidates: &'a Candidates,
+    pub(crate) adoption: &'a Adoption,
+    /// Held while an operator changes the membership.
+    member_changes: &'a tokio::sync::Mutex<()>,
+    brokers: &'a Brokers,
+    levels: &'a Levels,
+}
+
+impl ClusterState {
+    pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
+        let Self { candidates, adoption, member_changes, brokers, levels } = self;
+        Cluster { node, candidates, adoption, member_changes, brokers, levels }
+    }
+}

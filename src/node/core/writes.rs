@@ -1,9 +1,9 @@
 //! Passes writes to the proposer of their shard.
 
-use std::{fmt, sync::atomic::Ordering, time::Duration};
+use std::fmt;
 
 use prkdb_storage::sequencer::WriteRequest;
-use prkdb_types::{ErrorCode, ShardCommand, command::PreferredLeader};
+use prkdb_types::ErrorCode;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{Node, Phase};
@@ -15,9 +15,6 @@ use crate::{
         queue::{Flow, PushError, QUEUE_WRITES_MAX},
     },
 };
-
-/// How long a change of the catalogue may take.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A write on its way to a proposer.
 pub struct Submission {
@@ -45,62 +42,12 @@ impl fmt::Debug for Submission {
 }
 
 impl Node {
-    /// Writes commands of the catalogue, here or at the shard's leader. Those of the metadata shard are decided here:
-    /// the caller has [`Node::lead_catalog`].
-    ///
-    /// # Errors
-    /// As [`Node::write`].
-    pub async fn command(&self, shard: u32, commands: Vec<ShardCommand>) -> Result<(), Failure> {
-        if shard != 0 && self.shard(shard)?.leader_elsewhere().is_some() {
-            let group = self.group(shard).ok_or_else(no_leader)?;
-            return Box::pin(group.command_leader(&commands)).await;
-        }
-        let request = WriteRequest::Control { commands, timestamp_ms: self.clock().wall_ms() };
-        let term = (shard == 0).then(|| self.catalog_term.load(Ordering::Acquire));
-        let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
-        self.write_in(shard, term, request, deadline).await.map(drop)
-    }
-
-    /// Stores the preferred leaders. The caller has [`Node::lead_catalog`].
-    ///
-    /// # Errors
-    /// As [`Node::write`].
-    pub(crate) async fn prefer_leaders(
-        &self,
-        leaders: Vec<PreferredLeader>,
-    ) -> Result<(), Failure> {
-        if leaders.is_empty() {
-            return Ok(());
-        }
-        let request = WriteRequest::Leaders { leaders, timestamp_ms: self.clock().wall_ms() };
-        self.write_catalog(request).await
-    }
-
-    /// Writes to the metadata shard. The caller has [`Node::lead_catalog`].
-    pub(crate) async fn write_catalog(&self, request: WriteRequest) -> Result<(), Failure> {
-        let term = Some(self.catalog_term.load(Ordering::Acquire));
-        let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
-        self.write_in(0, term, request, deadline).await.map(drop)
-    }
-
-    /// Locks the catalogue for changes. Changes under this lock are written in this term of the
-    /// metadata shard, or not at all: another leader may assign the same ids.
-    ///
-    /// # Errors
-    /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`].
-    pub async fn lead_catalog(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Failure> {
-        let turn = self.admin.lock().await;
-        let term = self.check_leads(0)?;
-        self.catalog_term.store(term, Ordering::Release);
-        Ok(turn)
-    }
-
     /// Hands a write to a shard. Never blocks; the reply is called once, or dropped if the outcome is unknown.
     pub fn submit(&self, shard: u32, write: Submission) {
         let refuse = match (self.phase(), self.shard(shard)) {
             (Phase::Stopping, _) => Failure::new(ErrorCode::Stopping, "the node is stopping"),
             (_, Err(failure)) => failure,
-            (_, Ok(handle)) if !handle.is_leading() && handle.leader_elsewhere().is_some() => {
+            (_, Ok(handle)) if !handle.is_leading() && self.leader_elsewhere(shard).is_some() => {
                 self.check_leads(shard).err().unwrap_or_else(no_leader)
             }
             (_, Ok(handle)) => match handle.queue.push(write) {
@@ -138,7 +85,8 @@ impl Node {
         self.write_in(shard, None, request, deadline).await
     }
 
-    async fn write_in(
+    /// As [`Node::write`], but only in `term` if there is one.
+    pub(crate) async fn write_in(
         &self,
         shard: u32,
         term: Option<u64>,

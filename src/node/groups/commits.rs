@@ -14,17 +14,15 @@ use super::{
     settings, store,
 };
 use crate::{
-    Node, collections,
+    Node, catalog,
     context::Context,
     limits::REQUEST_TIME_MAX,
     outcome::Failure,
     read::{Position, resolve},
     router::Route,
+    rows::Attempts,
     security::{Action, Resource},
 };
-
-/// Attempts to write a change after concurrent changes.
-pub(super) const TRIES: u32 = 16;
 
 /// Returns the failure for a group that does not exist.
 pub(super) fn not_found(group: &str) -> Failure {
@@ -52,7 +50,7 @@ pub(super) async fn write(
     rests_on: (&Group, &[CommitKey]),
     edit: Edit,
 ) -> Result<(), Failure> {
-    collections::ensure_internal(node, COLLECTION, settings()).await?;
+    catalog::ensure_internal(node, COLLECTION, settings()).await?;
     let deadline = Instant::now() + REQUEST_TIME_MAX;
     store::write(node, name, rests_on, edit, deadline).await
 }
@@ -154,7 +152,7 @@ pub async fn commit(
     }
     let keys: Vec<CommitKey> = wanted.keys().copied().collect();
     let by = (request.member, request.sequence);
-    let mut tries = 1;
+    let mut attempts = Attempts::default();
     loop {
         // The group's row stores the owners. The commit is conditional on that row, and on the
         // commits that it replaces.
@@ -172,12 +170,8 @@ pub async fn commit(
         }
         // The clone is of a short name.
         let edit = Edit { commits, by: by.clone(), ..Edit::default() };
-        match write(node, &request.group, (&group, &keys), edit).await {
-            Ok(()) => return Ok(v1::CommitOffsetsReply {}),
-            Err(failure) if failure.code == ErrorCode::VersionMismatch && tries < TRIES => {
-                tries += 1;
-            }
-            Err(failure) => return Err(failure),
+        if attempts.is_applied(write(node, &request.group, (&group, &keys), edit).await)? {
+            return Ok(v1::CommitOffsetsReply {});
         }
     }
 }

@@ -20,7 +20,7 @@ use super::{
     replaced, settings, store,
 };
 use crate::{
-    Node, collections,
+    Node, catalog,
     context::Context,
     outcome::Failure,
     security::{Action, Resource},
@@ -64,7 +64,7 @@ pub async fn join(
     check_coordinates(&context.node, Some(&begin.group))?;
     let member = member(context, &begin)?;
     let node = &context.node;
-    collections::ensure_internal(node, COLLECTION, settings()).await?;
+    catalog::ensure_internal(node, COLLECTION, settings()).await?;
     let membership = node.coordinator().join(node, &begin.group, &begin.member, member);
     let membership = Box::pin(membership).await?;
     let stay = Stay {

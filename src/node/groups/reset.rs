@@ -11,9 +11,7 @@ use prkdb_types::ErrorCode;
 
 use super::{
     Change, CommitKey, Edit, Group, ResetOffset, ResetRow, Roster, RowEdit,
-    commits::{
-        TRIES, admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write,
-    },
+    commits::{admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write},
     describe::state,
     plan::{OutOfRange, Wanted, plan},
     store,
@@ -24,6 +22,7 @@ use crate::{
     outcome::Failure,
     read::{Position, Resolved, resolve},
     router::Route,
+    rows::Attempts,
     security::{Action, Resource},
 };
 
@@ -240,7 +239,7 @@ pub async fn reset(
         return Err(invalid(format!("the reason is longer than {REASON_MAX} bytes")));
     }
     let node = &context.node;
-    let mut tries = 1;
+    let mut attempts = Attempts::default();
     loop {
         let group = read(node, &request.group).await?;
         if !request.force {
@@ -280,19 +279,12 @@ pub async fn reset(
         let row = if is_active { RowEdit::Roster(Roster::default()) } else { RowEdit::Keep };
         let reset = reset_row(node, &request.reason, &group, &changes);
         let edit = Edit { commits: changes, row, reset, ..Edit::default() };
-        match write(node, &request.group, (&group, &keys), edit).await {
-            Ok(()) => {
-                if is_active {
-                    Box::pin(node.coordinator().dismiss(node, &request.group)).await?;
-                }
-                return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
+        // After a conflict, the next attempt finds its reason, or finds that the offsets are the same.
+        if attempts.is_applied(write(node, &request.group, (&group, &keys), edit).await)? {
+            if is_active {
+                Box::pin(node.coordinator().dismiss(node, &request.group)).await?;
             }
-            // The group has changed meanwhile. The next attempt finds the reason, or finds that the offsets are the
-            // same.
-            Err(failure) if failure.code == ErrorCode::VersionMismatch && tries < TRIES => {
-                tries += 1;
-            }
-            Err(failure) => return Err(failure),
+            return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::{BYTES_AT_ONCE, KEYS_AT_ONCE};
-use crate::{core::Node, outcome::WrittenKind, shard_handle::ShardHandle};
+use crate::{core::Node, outcome::WrittenKind, shards::ShardHandle};
 
 /// Interval of checks for expired keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

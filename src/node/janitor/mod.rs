@@ -13,7 +13,7 @@ use prkdb_storage::log::entry::LogId;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{core::Node, raft::Group, shard_handle::ShardHandle};
+use super::{core::Node, raft::Group, shards::ShardHandle};
 
 pub use retention::trim;
 

@@ -14,7 +14,7 @@ use super::{BYTES_AT_ONCE, KEYS_AT_ONCE, next_check};
 use crate::{
     core::Node,
     outcome::{Failure, Outcome, WrittenKind},
-    shard_handle::ShardHandle,
+    shards::ShardHandle,
 };
 
 /// Interval of checks for partitions beyond their retention.

@@ -12,7 +12,7 @@ use super::{
     Description, process,
     scrape::{Samples, Scrape, labelled, problem_samples, single},
 };
-use crate::{COMMIT, Node, VERSION, condition::not_ready, shard_handle::ShardHandle};
+use crate::{COMMIT, Node, VERSION, condition::not_ready, shards::ShardHandle};
 
 type Read = fn(&Scrape<'_>) -> Samples;
 type Labels = &'static [&'static str];
@@ -88,7 +88,7 @@ const TABLE: &[(Description, Read)] = &[
         |it| it.by_shard(|shard| it.node.damage().of(shard.number).places)),
 
     gauge("prkdb_open_connections", &[], "gRPC and Kafka connections", |it| single(Some(it.node.limits().open_connections()))),
-    gauge("prkdb_kafka_connections", &[], "Kafka connections", |it| single(Some(it.node.kafka_connections().load(Relaxed)))),
+    gauge("prkdb_kafka_connections", &[], "Kafka connections", |it| single(Some(it.node.cluster().kafka_connections().load(Relaxed)))),
     gauge("prkdb_in_flight_bytes", &[], "Bytes of requests in flight", |it| single(Some(it.node.limits().in_flight_bytes()))),
     gauge("prkdb_disk_free_bytes", &[], "Free bytes of the disk of the data directory", |it| single(it.space.unzip().0)),
     gauge("prkdb_disk_bytes", &[], "Size of the disk of the data directory", |it| single(it.space.unzip().1)),

@@ -12,7 +12,7 @@ use crate::{
     Node,
     groups::{self, Lags},
     problems,
-    shard_handle::ShardHandle,
+    shards::ShardHandle,
 };
 
 /// This many collections have a series. The newer ones share that of the empty name.
@@ -87,7 +87,7 @@ impl<'n> Scrape<'n> {
             lags: groups::lags(node),
             stats: node
                 .shards()
-                .iter()
+                .local()
                 .map(|handle| (handle.number, handle.shard.stats()))
                 .collect(),
             collections: collections(node),
@@ -95,7 +95,7 @@ impl<'n> Scrape<'n> {
     }
 
     pub(super) fn by_shard<F: Figure>(&self, read: impl Fn(&ShardHandle) -> F) -> Samples {
-        labelled(self.node.shards().iter().map(|handle| ([handle.number], read(handle))))
+        labelled(self.node.shards().local().map(|handle| ([handle.number], read(&handle))))
     }
 
     pub(super) fn of_stats<F: Figure>(&self, read: fn(&ShardStats) -> F) -> Samples {
@@ -138,7 +138,7 @@ fn collections(node: &Node) -> BTreeMap<String, CollectionFigures> {
     let catalog = node.catalog();
     let is_dropped = |id| catalog.collections.get(&id).is_some_and(|entry| entry.is_dropped);
     let appended: Vec<_> =
-        node.shards().iter().map(|handle| handle.group.appended.sums(is_dropped)).collect();
+        node.shards().local().map(|handle| handle.group.appended.sums(is_dropped)).collect();
     let fetched = node.metrics().fetched.sums(is_dropped);
     let mut all = BTreeMap::<String, CollectionFigures>::new();
     for entry in catalog.collections.values().filter(|it| !it.is_dropped && !it.name.is_reserved())

@@ -32,7 +32,7 @@ pub struct Totals {
 impl Metrics {
     /// Returns the totals.
     pub fn totals(&self, node: &Node) -> Totals {
-        let appended = node.shards().iter().map(|handle| handle.group.appended.total());
+        let appended = node.shards().local().map(|handle| handle.group.appended.total());
         let (records_in, bytes_in) = appended.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         let (records_out, bytes_out) = self.fetched.total();
         let latencies = |methods: [Method; 2]| {

@@ -310,10 +310,7 @@ pub(super) fn no_leader() -> Failure {
 
 /// Returns whether a write is allowed on a full disk, because it may free space.
 fn goes_on_when_full(write: &Submission) -> bool {
-    matches!(
-        write.request,
-        WriteRequest::Control { .. } | WriteRequest::Catalog { .. } | WriteRequest::Leaders { .. }
-    )
+    matches!(write.request, WriteRequest::Control { .. } | WriteRequest::Catalog { .. })
 }
 
 fn disk_full() -> Failure {

@@ -9,13 +9,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use prkdb_storage::sequencer::{Basis, KeyChange, KeyVersion, Transaction, WriteRequest};
-use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Isolation, role::Role};
+use prkdb_types::{Cleanup, CollectionSettings, role::Role};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{Verifier, lock};
-use crate::{Node, collections, outcome::Failure};
+use crate::{
+    Node, catalog,
+    outcome::Failure,
+    rows::{Attempts, RowChanges},
+};
 
 /// The name of the collection.
 pub const COLLECTION: &str = "__access";
@@ -114,7 +117,7 @@ impl Users {
     /// Returns the users with every change that was acknowledged.
     ///
     /// # Errors
-    /// [`ErrorCode::NoLeader`].
+    /// [`prkdb_types::ErrorCode::NoLeader`].
     pub async fn latest(node: &Node) -> Result<Arc<Self>, Failure> {
         node.shard(0)?.read_barrier().await?;
         Self::refresh(node)
@@ -123,7 +126,7 @@ impl Users {
     /// Changes a user's row, and returns the result of `edit`. A row of `None` means that the user does not exist.
     ///
     /// # Errors
-    /// The errors of `edit` and of the write; [`ErrorCode::NotLeader`].
+    /// The errors of `edit` and of the write; [`prkdb_types::ErrorCode::NotLeader`].
     pub async fn change<T>(
         node: &Arc<Node>,
         name: &str,
@@ -135,11 +138,8 @@ impl Users {
             ..CollectionSettings::with_partitions(1)
         };
         // Also finishes a creation that another request has begun.
-        let (creator, collection) = (Arc::clone(node), collections::parse_name(COLLECTION)?);
-        collections::outlive(
-            async move { collections::create(&creator, collection, settings).await },
-        )
-        .await?;
+        catalog::create(node, catalog::parse_name(COLLECTION)?, settings).await?;
+        let mut attempts = Attempts::default();
         loop {
             let users = Self::latest(node).await?;
             let before = users.by_name.get(name);
@@ -148,38 +148,14 @@ impl Users {
             if row.as_ref() == before.map(|user| &user.row) {
                 return Ok(result);
             }
-            let request = write(node, name, before.map(|user| user.version), row)?;
-            match node.write(0, request, Some(deadline)).await {
-                Err(failure) if failure.code == ErrorCode::VersionMismatch => {}
-                written => return written.and_then(|_| Self::refresh(node)).map(|_| result),
+            let key = Bytes::from(format!("{USER_PREFIX}{name}"));
+            let changes = RowChanges {
+                expected: vec![(key.clone(), before.map(|user| user.version))],
+                values: vec![(key, row.map(|row| row.encode_to_vec().into()))],
+            };
+            if attempts.is_applied(changes.write(node, COLLECTION, name, deadline).await)? {
+                return Self::refresh(node).map(|_| result);
             }
         }
     }
-}
-
-/// Returns the write of a row that must still have this version.
-fn write(
-    node: &Node,
-    name: &str,
-    version: Option<u64>,
-    row: Option<UserRow>,
-) -> Result<WriteRequest, Failure> {
-    let route = node.route(COLLECTION)?;
-    let (partition, collection) = (route.place(0)?.partition, route.collection.id);
-    let key = Bytes::from(format!("{USER_PREFIX}{name}"));
-    let value = row.map(|row| row.encode_to_vec().into());
-    Ok(WriteRequest::Transaction(Arc::new(Transaction {
-        basis: Basis::Versions(vec![KeyVersion {
-            partition,
-            collection,
-            key: key.clone(),
-            version,
-        }]),
-        isolation: Isolation::Snapshot,
-        changes: vec![KeyChange { partition, collection, key, value, ttl: None }],
-        reads: Vec::new(),
-        ranges: Vec::new(),
-        timestamp_ms: node.clock().wall_ms(),
-        producers: BTreeMap::new(),
-    })))
 }

@@ -19,8 +19,8 @@ use prkdb_storage::{
     },
 };
 
-use super::{directory, shards};
-use crate::{Config, NodeError};
+use super::directory;
+use crate::{Config, NodeError, shards::files};
 
 /// The result of a check.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ pub fn check(config: &Config) -> Result<Checked, NodeError> {
             Err(error) => return Err(error.into()),
         };
     let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk)));
-    let numbers = shards::existing_shards(&config.data_dir)?;
+    let numbers = files::existing_shards(&config.data_dir)?;
     let logs =
         numbers.into_iter().map(|shard| check_log(config, &disk, identity.cluster_id.0, shard));
     Ok(Checked::Read(logs.collect::<Result<_, _>>()?))
@@ -77,8 +77,8 @@ fn check_log(
     cluster_id: [u8; 16],
     shard: u32,
 ) -> Result<CheckedLog, NodeError> {
-    let dir = shards::shard_dir(&config.data_dir, shard);
-    let options = shards::shard_options(config, cluster_id, shard);
+    let dir = files::shard_dir(&config.data_dir, shard);
+    let options = files::shard_options(config, cluster_id, shard);
     let (rng, now_ms) = (&mut directory::random(&dir)?, SystemClock::new().wall_ms());
     // The clones count references.
     match Shard::judge(Arc::clone(disk), &dir, &options, rng, now_ms) {

@@ -197,7 +197,7 @@ async fn report_readiness(node: &Node, health: &tonic_health::server::HealthRepo
     let mut reported = None;
     loop {
         let is_ready =
-            not_ready(node).is_none() && !node.shards().iter().any(|shard| shard.lacks_quorum());
+            not_ready(node).is_none() && !node.shards().local().any(|shard| shard.lacks_quorum());
         let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
         if reported.replace(status) != Some(status) {
             health.set_service_status(READINESS_SERVICE, status).await;

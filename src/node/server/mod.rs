@@ -13,7 +13,6 @@ mod listeners;
 mod machine;
 mod readiness;
 mod run;
-pub(super) mod shards;
 mod signals;
 mod sync_time;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb_types::command::PartitionPlace;
 
-use crate::{Node, cluster, raft::Replica, shard_handle::ShardHandle};
+use crate::{Node, cluster, raft::Replica, shards::ShardHandle};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -18,7 +18,7 @@ pub(super) async fn serves(node: &Node) {
         node.waits(distrusted(node).unwrap_or(reason));
         tokio::time::sleep(PAUSE).await;
     }
-    for handle in node.shards() {
+    for handle in node.shards().local() {
         // Catch up on missed writes before serving requests.
         while let Err(failure) = handle.read_barrier().await {
             node.waits(format!("catching up with {}", failure.message));
@@ -29,7 +29,7 @@ pub(super) async fn serves(node: &Node) {
 
 /// Names a member whose cluster key does not fit to this node's.
 fn distrusted(node: &Node) -> Option<String> {
-    node.members().iter().find_map(|member| {
+    node.cluster().members().iter().find_map(|member| {
         let reason = node.security().mismatch(&member.address)?;
         Some(format!("waiting for node {} ({}): {reason}", member.node_id, member.address))
     })
@@ -47,12 +47,12 @@ fn begins(handle: &ShardHandle) -> bool {
 }
 
 fn missing(node: &Node) -> Option<String> {
-    for handle in node.shards() {
+    for handle in node.shards().local() {
         let number = handle.number;
         let replicas = handle.replicas();
-        let begins = begins(handle);
+        let begins = begins(&handle);
         if begins {
-            let is_full = voters(handle) >= cluster::VOTERS_MAX;
+            let is_full = voters(&handle) >= cluster::VOTERS_MAX;
             let is_there = |id: u64| {
                 let mut all = replicas.iter().filter(|replica| replica.member.node_id == id);
                 all.any(|replica| replica.is_voter || is_full)
@@ -68,10 +68,10 @@ fn missing(node: &Node) -> Option<String> {
         let own = replicas.iter().find(|replica| replica.id == handle.group.replica());
         let is_standby = own.is_some_and(|own| own.member.is_standby);
         // Until then this node cannot replace another one that dies.
-        if !is_standby && !handle.group.has_vote() && voters(handle) < cluster::VOTERS_MAX {
+        if !is_standby && !handle.group.has_vote() && voters(&handle) < cluster::VOTERS_MAX {
             return Some(format!("waiting for a vote in shard {number}"));
         }
-        if !handle.has_leader() {
+        if node.leader_of_shard(number).is_none() {
             return Some(format!("shard {number} has no leader"));
         }
     }

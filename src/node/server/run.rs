@@ -18,24 +18,18 @@ use super::{
     boot::{self, Booted},
     directory,
     listeners::{Listeners, Sockets},
-    machine, readiness, shards,
+    machine, readiness,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, reload_on_signal},
 };
 use crate::{
-    Config, NodeError,
+    Config, NodeError, catalog,
     cluster::{self, Role},
-    collections,
     core::{Node, Phase},
     fatal::Fatal,
     security::{SecurityConfig, upkeep},
+    shards::files,
+    threads::off_runtime,
 };
-
-/// Interval of checks of the catalogue.
-const CATALOG_EVERY: Duration = Duration::from_secs(10);
-/// Pause after a failed check of the catalogue.
-const CATALOG_PAUSE: Duration = Duration::from_millis(100);
-/// Interval of checks whether every shard has a leader.
-const LEADER_PAUSE: Duration = Duration::from_millis(10);
 
 /// The announcement of a ready node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +156,7 @@ async fn live(
         .take()
         .map(|hangup| tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup)));
     if let Some(bound) = kafka {
-        node.advertise_kafka(bound);
+        node.cluster().advertise_kafka(bound);
     }
     let stop_listening = CancellationToken::new();
     // A node that ends early must acknowledge nothing more, so it skips the drain.
@@ -178,7 +172,7 @@ async fn live(
             error = fatal.raised() => return Err(error),
             signal = signals.next() => return Ok(Stopped { signal }),
             // Until then the node can only wait.
-            () = node.adoption.begins(), if on_ready.is_some() => {
+            () = node.cluster().adoption.begins(), if on_ready.is_some() => {
                 announce(&node, (grpc, http, kafka), on_ready.take())?;
             }
         }
@@ -234,7 +228,7 @@ pub(crate) async fn boot(
     if known {
         cluster::check_peers(node).await?;
     }
-    if role.is_none() && !shards::is_begun(directory.path())? {
+    if role.is_none() && !files::is_begun(directory.path())? {
         role = Some(cluster::meet(node).await?);
     }
     let data_shards = match role {
@@ -243,8 +237,8 @@ pub(crate) async fn boot(
     };
     let opened = {
         let (node, directory) = (Arc::clone(node), Arc::clone(&directory));
-        let open = move || shards::open_shards(&node, &directory, data_shards);
-        boot::off_runtime("open", open).await??
+        let open = move || files::open_shards(&node, &directory, data_shards);
+        off_runtime("open", open).await??
     };
     let is_member = opened.first().is_some_and(|(_, shard)| shard.applied().1.is_some());
     if !is_member && role.is_none() {
@@ -253,38 +247,9 @@ pub(crate) async fn boot(
     cluster::check_directory(node, &opened).await?;
     let begins = matches!(role, Some(Role::Begin));
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
-    tokio::spawn(keep_catalog(Arc::clone(node)));
+    tokio::spawn(catalog::keep(Arc::clone(node)));
     readiness::serves(node).await;
     Ok(booted)
-}
-
-/// Runs the catalogue's upkeep repeatedly while this node leads the metadata shard. That finishes
-/// interrupted changes, which a starting node would wait for.
-async fn keep_catalog(node: Arc<Node>) {
-    let Ok(metadata) = node.shard(0).cloned() else { return };
-    let mut leading = metadata.leading();
-    loop {
-        let Ok(term) = leading.wait_for(|term| *term != 0).await.map(|term| *term) else { return };
-        while !node.shards().iter().all(|shard| shard.has_leader()) {
-            tokio::time::sleep(LEADER_PAUSE).await;
-        }
-        let kept = async {
-            collections::ensure_default(&node).await?;
-            collections::reconcile(&node).await
-        };
-        match kept.await {
-            Ok(()) => {
-                let other_term = leading.wait_for(|now| *now != term);
-                if matches!(tokio::time::timeout(CATALOG_EVERY, other_term).await, Ok(Err(_))) {
-                    return;
-                }
-            }
-            Err(failure) => {
-                warn!(%failure, "cannot update the catalogue; will retry");
-                tokio::time::sleep(CATALOG_PAUSE).await;
-            }
-        }
-    }
 }
 
 /// Finishes open requests, writes pending entries, and closes.

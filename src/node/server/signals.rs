@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::info;
 
-use super::boot;
 use crate::{
     Node, NodeError,
     security::{SecurityConfig, upkeep},
+    threads::off_runtime,
 };
 
 /// Reads the configuration again, and returns its security settings.
@@ -17,7 +17,7 @@ pub(super) type Reload = Box<dyn Fn() -> Option<SecurityConfig> + Send>;
 /// Logs the state of the shards at every SIGUSR1.
 pub(super) async fn dump_on_signal(node: Arc<Node>, mut asked: Signal) {
     while asked.recv().await.is_some() {
-        for handle in node.shards() {
+        for handle in node.shards().local() {
             let stats = handle.shard.stats();
             info!(
                 shard = handle.number,
@@ -38,7 +38,7 @@ pub(super) async fn dump_on_signal(node: Arc<Node>, mut asked: Signal) {
 /// Reloads the configuration at every SIGHUP.
 pub(super) async fn reload_on_signal(node: Arc<Node>, mut on_reload: Reload, mut asked: Signal) {
     while asked.recv().await.is_some() {
-        let reloaded = boot::off_runtime("reload", move || (on_reload(), on_reload));
+        let reloaded = off_runtime("reload", move || (on_reload(), on_reload));
         let Ok((config, handler)) = reloaded.await else { return };
         on_reload = handler;
         upkeep::reload(&node, config).await;

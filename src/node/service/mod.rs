@@ -5,12 +5,11 @@
 mod convert;
 mod exchange;
 mod expire;
-mod forward;
 mod groups;
 mod grpc;
 mod kv;
 mod peer;
-mod produce;
+pub(crate) mod produce;
 mod scan;
 mod status;
 mod stream;

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::context::Admission;
 use crate::{
+    catalog::{Definition, define_here},
     cluster::let_lead,
-    definitions::{Definition, define_here},
     outcome::Failure,
     raft::Group,
     security::{Action, Principal, Resource},
@@ -68,9 +68,10 @@ impl PeerService {
         if to.cluster_id != node.cluster_id().as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
-        let group = node.group(to.shard).ok_or_else(|| {
-            Status::unavailable(format!("shard {} is not open on this node yet", to.shard))
-        })?;
+        let group =
+            node.shards().get(to.shard).map(|handle| Arc::clone(&handle.group)).ok_or_else(
+                || Status::unavailable(format!("shard {} is not open on this node yet", to.shard)),
+            )?;
         if group.replica() != to.replica {
             let reason = "this node has another data directory: prkdb member replace";
             return Err(Status::failed_precondition(format!("{reason} {}", node.node_id())));
@@ -100,8 +101,8 @@ impl Peer for PeerService {
         if let Some(peer) = request.into_inner().from {
             node.connections().announce(peer.node_id, &peer.address);
         }
-        let from = Some(node.introduction());
-        Ok(Response::new(v1::IntroduceReply { from, members: node.members() }))
+        let from = Some(node.cluster().introduction());
+        Ok(Response::new(v1::IntroduceReply { from, members: node.cluster().members() }))
     }
 
     async fn admit(
@@ -116,11 +117,13 @@ impl Peer for PeerService {
             hint: failure.hint.into_owned(),
             ..Default::default()
         };
-        let remembered = node.check_remembered(&request);
-        let mut reply = match node.admit(request).await {
-            Ok(node_id) => {
-                v1::AdmitReply { node_id, damage: node.unreadable(), ..Default::default() }
-            }
+        let remembered = node.cluster().check_remembered(&request);
+        let mut reply = match node.cluster().admit(request).await {
+            Ok(node_id) => v1::AdmitReply {
+                node_id,
+                damage: node.cluster().unreadable(),
+                ..Default::default()
+            },
             Err(failure) if failure.code == ErrorCode::IdentityMismatch => refuse(failure),
             // Another node leads, or no node does at present.
             Err(failure) => match remembered {
@@ -130,7 +133,7 @@ impl Peer for PeerService {
             },
         };
         // Another node may lead the metadata shard, and this one others.
-        reply.ends = node.replica_ends();
+        reply.ends = node.cluster().replica_ends();
         reply.cluster_id = Bytes::copy_from_slice(&node.cluster_id());
         Ok(Response::new(reply))
     }
@@ -140,7 +143,7 @@ impl Peer for PeerService {
         request: Request<v1::AdoptRequest>,
     ) -> Result<Response<v1::AdoptReply>, Status> {
         self.admit(&request)?;
-        let adopted = self.admission.node.adopt_into(request.into_inner());
+        let adopted = self.admission.node.cluster().adopt_into(request.into_inner());
         let refused = adopted.err().map(|failure| failure.message.into_owned());
         Ok(Response::new(v1::AdoptReply { refused: refused.unwrap_or_default() }))
     }
@@ -213,7 +216,7 @@ impl Peer for PeerService {
         let shard = to.map_or(0, |to| to.shard);
         let handle = self.admission.node.shard(shard).map_err(|failure| to_status(&failure))?;
         if handle.leads_group() {
-            let_lead(&self.admission.node, handle, node).await;
+            let_lead(&self.admission.node, &handle, node).await;
         }
         Ok(Response::new(v1::HandOverReply {}))
     }

@@ -18,12 +18,10 @@ use tonic::{Status, Streaming};
 
 use super::{
     convert,
-    forward::{OnItsWay, Ways},
     kv::{Replies, stopping},
     status::{to_detail, to_status},
     stream::check_same,
 };
-use crate::context::Context;
 use crate::{
     batches::write_of,
     core::Submission,
@@ -34,21 +32,25 @@ use crate::{
     router::Route,
     security::Action,
 };
+use crate::{
+    context::Context,
+    forward::batches::{Forwarder, InFlight},
+};
 
 /// Batches of one stream in flight at once.
 const BATCHES_MAX: u32 = 1024;
 /// Two more slots: for the opening, and for an error that ends the stream.
-pub(super) const PLACES: usize = 1026;
+pub(crate) const PLACES: usize = 1026;
 
 type Message = Result<v1::ProduceReply, Status>;
 type ReplySender = mpsc::Sender<(Message, Option<Permits>)>;
 
 /// A slot in the channel, the batch's share of the credit, and the pin of its partition's route.
-type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<OnItsWay>);
+type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit, Option<InFlight>);
 
 /// The call a stream came by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BatchCall {
+pub(crate) enum BatchCall {
     /// `Kv.BatchPut`: every record has a key, and the collection has a key index.
     BatchPut,
     /// `Stream.Produce`: a record without a key is an event.
@@ -57,7 +59,7 @@ pub(super) enum BatchCall {
 
 impl BatchCall {
     /// Returns the method its batches are counted under.
-    pub(super) fn method(self) -> Method {
+    pub(crate) fn method(self) -> Method {
         match self {
             Self::BatchPut => Method::BatchPut,
             Self::Produce => Method::Produce,
@@ -67,7 +69,7 @@ impl BatchCall {
 
 /// The sender of a stream of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sender {
+pub(crate) enum Sender {
     /// A client: batches for shards that other nodes lead are forwarded.
     Client,
     /// Another node, which found that this one leads.
@@ -75,7 +77,7 @@ pub(super) enum Sender {
 }
 
 /// Serves one stream.
-pub(super) fn serve(
+pub(crate) fn serve(
     (call, sender): (BatchCall, Sender),
     context: Context,
     requests: Streaming<v1::ProduceRequest>,
@@ -123,7 +125,7 @@ impl Reader {
         let credit = Arc::new(Semaphore::new(limits::STREAM_CREDIT_BYTES));
         let flow = Flow::new();
         let open = produce_request::Open { collection: name.clone(), collection_id };
-        let mut ways = Ways::new(self.call, open);
+        let mut forwarder = Forwarder::new(self.call, open);
         loop {
             let request = tokio::select! {
                 request = requests.message() => request,
@@ -147,7 +149,7 @@ impl Reader {
             ) else {
                 return Ok(());
             };
-            self.take(batch, (place, share, None), (&name, collection_id), flow, &mut ways);
+            self.take(batch, (place, share, None), (&name, collection_id), flow, &mut forwarder);
         }
     }
 }
@@ -160,7 +162,7 @@ impl Reader {
         permits: Permits,
         (name, collection_id): (&str, u32),
         flow: Flow,
-        ways: &mut Ways,
+        forwarder: &mut Forwarder,
     ) {
         let (context, size) = (&self.context, batch.batch.len());
         let mut responder = Responder {
@@ -184,12 +186,12 @@ impl Reader {
         };
         // If one node leads all shards, clients find it.
         if self.sender == Sender::Client && !context.node.catalog().leaders.is_empty() {
-            let (elsewhere, on_its_way) = ways.next(&context.node, (batch.partition, shard));
+            let (elsewhere, in_flight) = forwarder.route(&context.node, (batch.partition, shard));
             if let Some((_, _, kept)) = &mut responder.permits {
-                *kept = Some(on_its_way);
+                *kept = Some(in_flight);
             }
-            if let Some(address) = elsewhere {
-                return ways.hand_on(&context.node, &address, batch.batch, (responder, held));
+            if let Some(leader) = elsewhere {
+                return forwarder.send(&context.node, &leader, batch.batch, responder, held);
             }
         }
         match self.check(&route, batch.partition, batch.batch) {
@@ -264,7 +266,7 @@ impl Reader {
 }
 
 /// Sends the answer to one batch; dropped unused, it reports an unknown outcome.
-pub(super) struct Responder {
+pub(crate) struct Responder {
     method: Method,
     id: u64,
     partition: u32,
@@ -276,12 +278,12 @@ pub(super) struct Responder {
 
 impl Responder {
     /// Returns the number of the batch's partition in its collection.
-    pub(super) fn partition(&self) -> u32 {
+    pub(crate) fn partition(&self) -> u32 {
         self.partition
     }
 
     /// Passes the answer of another node on.
-    pub(super) fn pass_on(mut self, mut message: produce_reply::Message) {
+    pub(crate) fn pass_on(mut self, mut message: produce_reply::Message) {
         let Some(permits) = self.permits.take() else { return };
         let id = match &mut message {
             produce_reply::Message::Ack(ack) => {
@@ -298,7 +300,7 @@ impl Responder {
             self.replies.try_send((Ok(v1::ProduceReply { message: Some(message) }), Some(permits)));
     }
 
-    pub(super) fn send(mut self, result: Result<Written, Failure>) {
+    pub(crate) fn send(mut self, result: Result<Written, Failure>) {
         self.send_once(result);
     }
 

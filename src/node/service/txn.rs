@@ -7,25 +7,25 @@
 //! A transaction covers one shard: any access to another shard is refused, and nothing is applied.
 
 mod commit;
-mod elsewhere;
 mod snapshots;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prkdb_proto::v1::{self, txn_client::TxnClient, txn_server::Txn};
+use prkdb_proto::v1::{self, txn_server::Txn};
 use prkdb_types::{ErrorCode, batch::check_key};
 use prost::Message as _;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
-use self::{
-    elsewhere::Elsewhere,
-    snapshots::{Kept, Snapshots},
-};
+use self::snapshots::{Kept, Snapshots};
 use super::{convert, kv, to_status};
-use crate::context::{Admission, Context};
+use crate::{
+    context::{Admission, Context},
+    forward::transactions::{self, RemoteSnapshots},
+    placement::Leader,
+};
 use crate::{
     metrics::Method,
     outcome::{Failure, WrittenKind},
@@ -47,7 +47,7 @@ const ROW_OVERHEAD_BYTES: usize = 48;
 pub struct TxnService {
     admission: Admission,
     snapshots: Arc<Snapshots>,
-    elsewhere: Elsewhere,
+    remote: RemoteSnapshots,
     /// Releases unused snapshots; ends with the service.
     _sweeper: AbortOnDropHandle<()>,
 }
@@ -58,7 +58,12 @@ impl TxnService {
         let snapshots = Arc::new(Snapshots::default());
         let sweeper =
             AbortOnDropHandle::new(tokio::spawn(snapshots::sweep(Arc::clone(&snapshots))));
-        Self { admission, snapshots, elsewhere: Elsewhere::default(), _sweeper: sweeper }
+        Self {
+            admission,
+            snapshots,
+            remote: RemoteSnapshots::new(snapshots::SNAPSHOTS_MAX, snapshots::AGE_MAX),
+            _sweeper: sweeper,
+        }
     }
 
     /// Returns where a transaction is to begin, if another node leads its shard.
@@ -66,12 +71,11 @@ impl TxnService {
         &self,
         context: &Context,
         request: &Request<v1::BeginTxnRequest>,
-    ) -> Option<String> {
+    ) -> Option<Leader> {
         let begin = request.get_ref();
         context.wait_for_collection(&begin.collection).await;
         let route = kv::read_route(context, &begin.collection).ok()?;
-        let handle = context.node.shard(route.of(&begin.key).ok()?.shard).ok()?;
-        elsewhere::leader_of(&context.node, handle, request)
+        transactions::leader_of(&context.node, route.of(&begin.key).ok()?.shard, request)
     }
 
     async fn begin_now(
@@ -108,9 +112,9 @@ impl TxnService {
         context: &Context,
         (action, resource): (Action, Resource<'_>),
         snapshot: u64,
-    ) -> Result<Option<TxnClient<Channel>>, Status> {
+    ) -> Result<Option<Leader>, Status> {
         context.authorise(action, resource).map_err(|failure| to_status(&failure))?;
-        self.elsewhere.keeper(&context.node, snapshot).transpose()
+        Ok(self.remote.keeper(snapshot))
     }
 
     fn read_now(
@@ -251,7 +255,7 @@ impl Txn for TxnService {
     ) -> Result<Response<v1::BeginTxnReply>, Status> {
         let context = self.admission.of(&request);
         if let Some(leader) = self.leader_elsewhere(&context, &request).await {
-            return self.elsewhere.begin(&context, leader, context.forwarded(request)).await;
+            return self.remote.begin(&context, leader, context.forwarded(request)).await;
         }
         let begun = async {
             context.check_deadline()?;
@@ -267,8 +271,12 @@ impl Txn for TxnService {
         let context = self.admission.of(&request);
         let asked = request.get_ref();
         let right = (Action::Read, Resource::Collection(&asked.collection));
-        if let Some(mut keeper) = self.keeper(&context, right, asked.snapshot)? {
-            return keeper.read(context.forwarded(request)).await;
+        if let Some(keeper) = self.keeper(&context, right, asked.snapshot)? {
+            let request = context.forwarded(request);
+            return transactions::read(&context.node, &keeper, async |mut client| {
+                client.read(request).await
+            })
+            .await;
         }
         let read = async {
             let request = request.into_inner();
@@ -287,8 +295,12 @@ impl Txn for TxnService {
         let context = self.admission.of(&request);
         let asked = request.get_ref();
         let right = (Action::Read, Resource::Collection(&asked.collection));
-        if let Some(mut keeper) = self.keeper(&context, right, asked.snapshot)? {
-            return keeper.scan(context.forwarded(request)).await;
+        if let Some(keeper) = self.keeper(&context, right, asked.snapshot)? {
+            let request = context.forwarded(request);
+            return transactions::read(&context.node, &keeper, async |mut client| {
+                client.scan(request).await
+            })
+            .await;
         }
         let read = async {
             let request = request.into_inner();
@@ -305,14 +317,14 @@ impl Txn for TxnService {
     ) -> Result<Response<v1::CommitTxnReply>, Status> {
         let context = self.admission.of(&request);
         let right = (Action::Observe, Resource::Cluster);
-        if let Some(mut keeper) = self.keeper(&context, right, request.get_ref().snapshot)? {
+        if let Some(keeper) = self.keeper(&context, right, request.get_ref().snapshot)? {
             // The keeper may have no cluster key yet, and would then allow everything.
             for part in &request.get_ref().parts {
                 let action = if part.changes.is_empty() { Action::Read } else { Action::Write };
                 let allowed = context.permits(action, Resource::Collection(&part.collection));
                 allowed.map_err(|failure| to_status(&failure))?;
             }
-            return keeper.commit(context.forwarded(request)).await;
+            return transactions::commit(&context.node, &keeper, context.forwarded(request)).await;
         }
         let committed = async { self.commit_now(&context, request.into_inner()).await };
         context.answer(Method::CommitTxn, committed).await
@@ -325,9 +337,13 @@ impl Txn for TxnService {
         let context = self.admission.of(&request);
         let snapshot = request.get_ref().snapshot;
         let right = (Action::Observe, Resource::Cluster);
-        if let Some(mut keeper) = self.keeper(&context, right, snapshot)? {
-            self.elsewhere.forget(snapshot, context.principal().name());
-            return keeper.rollback(context.forwarded(request)).await;
+        if let Some(keeper) = self.keeper(&context, right, snapshot)? {
+            self.remote.forget(snapshot, context.principal().name());
+            let request = context.forwarded(request);
+            return transactions::read(&context.node, &keeper, async |mut client| {
+                client.rollback(request).await
+            })
+            .await;
         }
         let ended = async {
             context.authorise(Action::Observe, Resource::Cluster)?;

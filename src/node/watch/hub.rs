@@ -45,6 +45,7 @@ pub(crate) struct Hubs(Mutex<BTreeMap<u32, Weak<Hub>>>);
 /// Ends its task when the last watcher has left.
 #[derive(Debug)]
 struct Hub {
+    source: Arc<Source>,
     state: Arc<Mutex<State>>,
     task: AbortHandle,
 }
@@ -100,14 +101,18 @@ impl Hubs {
         let mut hubs = lock(&self.0);
         hubs.retain(|_, hub| hub.strong_count() > 0);
         let known = hubs.entry(source.route.collection.id).or_default();
-        let hub = known.upgrade().unwrap_or_else(|| {
-            let state = Arc::new(Mutex::new(State { offsets: ends.to_vec(), ..State::default() }));
-            let (source, shared) = (Arc::clone(source), Arc::clone(&state));
-            let task = tokio::spawn(async move {
-                tokio::join!(follow(&source, &shared), confirm(&source, &shared));
+        let hub = known
+            .upgrade()
+            .filter(|hub| hub.source.shards.values().all(|handle| handle.check_running().is_ok()))
+            .unwrap_or_else(|| {
+                let state =
+                    Arc::new(Mutex::new(State { offsets: ends.to_vec(), ..State::default() }));
+                let (read, shared) = (Arc::clone(source), Arc::clone(&state));
+                let task = tokio::spawn(async move {
+                    tokio::join!(follow(&read, &shared), confirm(&read, &shared));
+                });
+                Arc::new(Hub { source: Arc::clone(source), state, task: task.abort_handle() })
             });
-            Arc::new(Hub { state, task: task.abort_handle() })
-        });
         *known = Arc::downgrade(&hub);
         let mut state = lock(&hub.state);
         // The new watcher has just reached a majority.

@@ -10,7 +10,7 @@ use prkdb_types::{
 };
 
 use super::{Event, EventKind};
-use crate::{Node, outcome::Failure, router::Route, scrub, shard_handle::ShardHandle};
+use crate::{Node, outcome::Failure, router::Route, scrub, shards::ShardHandle};
 
 /// One read decodes about this many bytes.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -31,7 +31,7 @@ pub(super) struct Read {
 
 impl Source {
     pub(super) fn new(node: &Node, route: Arc<Route>) -> Result<Self, Failure> {
-        let handle = |number| Ok((number, Arc::clone(node.shard(number)?)));
+        let handle = |number| Ok((number, node.shard(number)?));
         let shards = route.shards().into_iter().map(handle).collect::<Result<_, Failure>>()?;
         Ok(Self { route, shards })
     }

@@ -7,7 +7,7 @@ use prkdb_storage::sequencer::{Condition, WriteRequest};
 use prkdb_types::{Cleanup, CollectionName, CollectionSettings, ErrorCode};
 
 use super::{Event, EventKind, Start, WatchOptions, Watcher, token::Token};
-use crate::{Node, collections, outcome::Failure, testing::Running};
+use crate::{Node, catalog, outcome::Failure, testing::Running};
 
 /// Runs a test with a collection `c` of three partitions.
 fn with_node<T>(cleanup: Cleanup, test: impl AsyncFnOnce(&Arc<Node>) -> T) -> T {
@@ -15,7 +15,7 @@ fn with_node<T>(cleanup: Cleanup, test: impl AsyncFnOnce(&Arc<Node>) -> T) -> T 
     let running = Running::start(dir.path());
     let result = running.runtime.block_on(async {
         let settings = CollectionSettings { cleanup, ..CollectionSettings::with_partitions(3) };
-        collections::create(&running.node, CollectionName::parse("c").unwrap(), settings)
+        catalog::create(&running.node, CollectionName::parse("c").unwrap(), settings)
             .await
             .unwrap();
         tokio::time::timeout(Duration::from_secs(300), test(&running.node)).await.unwrap()

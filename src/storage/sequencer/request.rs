@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prkdb_types::{
     ErrorCode, ProducerStamp, ShardCommand,
     batch::CheckedBatch,
-    command::{PreferredLeader, ShardChange, Trim},
+    command::{ShardChange, Trim},
     headers::{Operation, Ttl},
 };
 
@@ -100,13 +100,6 @@ pub enum WriteRequest {
         /// The proposer's time.
         timestamp_ms: i64,
     },
-    /// Preferred leaders; for the metadata shard.
-    Leaders {
-        /// Those that change.
-        leaders: Vec<PreferredLeader>,
-        /// The proposer's time.
-        timestamp_ms: i64,
-    },
 }
 
 impl WriteRequest {
@@ -120,10 +113,7 @@ impl WriteRequest {
             Self::Transaction(transaction) => {
                 transaction.producers.values().next().map(|stamp| stamp.id)
             }
-            Self::Sweep { .. }
-            | Self::Control { .. }
-            | Self::Catalog { .. }
-            | Self::Leaders { .. } => None,
+            Self::Sweep { .. } | Self::Control { .. } | Self::Catalog { .. } => None,
         }
     }
 
@@ -138,7 +128,7 @@ impl WriteRequest {
                 let changes = transaction.changes.iter();
                 changes.map(|change| (change.collection, change.partition)).collect()
             }
-            Self::Control { .. } | Self::Catalog { .. } | Self::Leaders { .. } => Vec::new(),
+            Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
         }
     }
 

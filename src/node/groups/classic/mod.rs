@@ -20,7 +20,7 @@ pub use offsets::{Offset, commit, delete_offsets, read};
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
 use super::{COLLECTION, check_coordinates, commits::admit, settings};
-use crate::{collections, context::Context, outcome::Failure, security::Action};
+use crate::{catalog, context::Context, outcome::Failure, security::Action};
 
 /// How a member names itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,7 +127,7 @@ pub async fn ask(
 
 async fn admit_member(context: &Context, group: &str) -> Result<(), Failure> {
     admit(context, Action::Commit, group)?;
-    collections::ensure_internal(&context.node, COLLECTION, settings()).await?;
+    catalog::ensure_internal(&context.node, COLLECTION, settings()).await?;
     // The new collection may have put the group into a shard that another node leads.
     check_coordinates(&context.node, Some(group))
 }

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use prkdb_types::ErrorCode;
-
 use super::{Caller, Refusal, admit_member};
 use crate::{
     context::Context,
     groups::{
         COLLECTION, Change, CommitKey, CommitNote, Edit, Group,
-        commits::{self, TRIES, admit},
+        commits::{self, admit},
         store,
     },
     outcome::Failure,
+    rows::Attempts,
     security::Action,
 };
 
@@ -90,18 +89,17 @@ async fn write_if(
     edit: Edit,
     check: impl Fn(&Group) -> Result<(), Refusal>,
 ) -> Result<(), Refusal> {
-    let mut tries = 1;
+    let mut attempts = Attempts::default();
     loop {
         let group = store::read_commits(&context.node, name, &[]).await?;
         check(&group)?;
         if edit.commits.is_empty() {
             return Ok(());
         }
-        match commits::write(&context.node, name, (&group, &[]), edit.clone()).await {
-            Err(failure) if failure.code == ErrorCode::VersionMismatch && tries < TRIES => {
-                tries += 1;
-            }
-            written => return Ok(written?),
+        if attempts
+            .is_applied(commits::write(&context.node, name, (&group, &[]), edit.clone()).await)?
+        {
+            return Ok(());
         }
     }
 }

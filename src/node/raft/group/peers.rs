@@ -1,23 +1,14 @@
 //! Handles the requests of other replicas.
 
-use std::{io, time::Duration};
+use std::io;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use prkdb_proto::v1;
-use prkdb_types::ShardCommand;
-use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::Group;
-use crate::{
-    outcome::Failure,
-    proposer::no_leader,
-    raft::{connections::Purpose, messages},
-};
-
-/// How long the leader may take to change the catalogue.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
+use crate::raft::messages;
 
 fn failed(error: impl std::fmt::Display) -> String {
     error.to_string()
@@ -53,20 +44,6 @@ impl Group {
             Ok(result) => Ok(messages::from_appended(&result)),
             Err(fatal) => Err(failed(fatal)),
         })
-    }
-
-    /// Forwards commands of the catalogue to the leader.
-    ///
-    /// # Errors
-    /// The leader's error; an unknown outcome if it does not answer.
-    pub(crate) async fn command_leader(&self, commands: &[ShardCommand]) -> Result<(), Failure> {
-        let (leader, member) = self.leader().ok_or_else(no_leader)?;
-        let link = self.links.to(leader, &member, Purpose::Control);
-        let commands = commands.iter().map(|command| command.encode_to_vec().into()).collect();
-        let asked = v1::CommandRequest { to: Some(link.replica_address()), commands };
-        let mut client = link.client().map_err(|_| no_leader())?;
-        let written = link.answer(COMMAND_TIME_MAX, client.command(asked)).await;
-        written.map(drop).map_err(|error| Failure::unknown(error.to_string()))
     }
 
     /// Answers a candidate.

@@ -1,8 +1,8 @@
 //! Batches for shards that other nodes lead.
 //!
-//! A client of any release has one stream for all partitions. If the shards have several leaders,
-//! this node hands each batch to the one that leads its shard. A partition changes its route only
-//! when all its batches are answered: a later one would otherwise arrive first.
+//! A client of any release has one stream for all partitions. If the shards have several leaders, this node forwards
+//! each batch to the one that leads its shard. A partition changes its route only when all its batches are answered: a
+//! later one would otherwise arrive first.
 
 use std::{
     collections::BTreeMap,
@@ -11,86 +11,72 @@ use std::{
 
 use bytes::Bytes;
 use prkdb_proto::v1::{self, produce_reply, produce_request};
-use prkdb_types::ErrorCode;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::produce::{BatchCall, PLACES, Responder};
-use crate::{Node, limits::HeldBytes, outcome::Failure, raft::of_peer};
+use super::{connect, lost};
+use crate::{
+    Node,
+    limits::HeldBytes,
+    outcome::Failure,
+    placement::Leader,
+    raft::of_peer,
+    service::produce::{BatchCall, PLACES, Responder},
+};
 
-/// Where the batches of a partition go.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Way {
-    Here,
-    /// To the node at this address.
-    To(String),
-}
+const CLOSED: &str = "the connection was lost";
 
-/// Pins a partition's route until the batch is answered.
-pub(super) type OnItsWay = Arc<()>;
+/// Keeps a partition's route until the batch is answered.
+pub(crate) type InFlight = Arc<()>;
 
 /// The routes of one client's batches.
-pub(super) struct Ways {
+pub(crate) struct Forwarder {
     call: BatchCall,
     open: produce_request::Open,
-    partitions: BTreeMap<u32, (Way, OnItsWay)>,
-    nodes: BTreeMap<String, Stream>,
+    /// The leader that gets the batches of each partition; `None`: this node.
+    partitions: BTreeMap<u32, (Option<Leader>, InFlight)>,
+    /// By the leader's address.
+    streams: BTreeMap<String, Stream>,
 }
 
-impl Ways {
+impl Forwarder {
     /// Returns the routes of a stream that was opened for a collection.
-    pub(super) fn new(call: BatchCall, open: produce_request::Open) -> Self {
-        Self { call, open, partitions: BTreeMap::new(), nodes: BTreeMap::new() }
+    pub(crate) fn new(call: BatchCall, open: produce_request::Open) -> Self {
+        Self { call, open, partitions: BTreeMap::new(), streams: BTreeMap::new() }
     }
 
     /// Returns which other node gets the next batch of a partition; `None`: this one decides it.
-    pub(super) fn next(
+    pub(crate) fn route(
         &mut self,
         node: &Node,
         (number, shard): (u32, u32),
-    ) -> (Option<String>, OnItsWay) {
-        let known = self.partitions.get(&number);
-        let (way, batch) = match known.filter(|(_, batches)| Arc::strong_count(batches) > 1) {
-            Some((way, batches)) => (way.clone(), Arc::clone(batches)),
-            None => {
-                let way = way(node, shard);
-                let batch = OnItsWay::default();
-                self.partitions.insert(number, (way.clone(), Arc::clone(&batch)));
-                (way, batch)
-            }
-        };
-        match way {
-            Way::Here => (None, batch),
-            Way::To(address) => (Some(address), batch),
+    ) -> (Option<Leader>, InFlight) {
+        let (leader, in_flight) = self.partitions.entry(number).or_default();
+        if Arc::strong_count(in_flight) == 1 {
+            *leader = node.leader_elsewhere(shard);
         }
+        (leader.clone(), Arc::clone(in_flight))
     }
 
-    /// Hands a batch to another node, which answers it.
-    pub(super) fn hand_on(
+    /// Sends a batch to another node, which answers it.
+    pub(crate) fn send(
         &mut self,
         node: &Node,
-        address: &str,
+        leader: &Leader,
         batch: Bytes,
-        (responder, held): (Responder, HeldBytes),
+        responder: Responder,
+        held: HeldBytes,
     ) {
-        if self.nodes.get(address).is_none_or(Stream::is_over) {
-            match Stream::open(node, address, self.call, self.open.clone()) {
-                Ok(stream) => self.nodes.insert(address.to_owned(), stream),
+        if self.streams.get(&leader.address).is_none_or(Stream::is_over) {
+            match Stream::open(node, leader, self.call, self.open.clone()) {
+                Ok(stream) => self.streams.insert(leader.address.clone(), stream),
                 Err(failure) => return responder.send(Err(failure)),
             };
         }
-        if let Some(stream) = self.nodes.get_mut(address) {
+        if let Some(stream) = self.streams.get_mut(&leader.address) {
             stream.send(batch, responder, held);
         }
-    }
-}
-
-fn way(node: &Node, shard: u32) -> Way {
-    let Ok(handle) = node.shard(shard) else { return Way::Here };
-    match handle.leader_elsewhere() {
-        Some(leader) if !handle.is_leading() => Way::To(node.connections().address(&leader)),
-        _ => Way::Here,
     }
 }
 
@@ -103,6 +89,7 @@ fn lock(waiting: &Waiting) -> MutexGuard<'_, Option<BTreeMap<u64, (Responder, He
 
 /// A stream to another node.
 struct Stream {
+    leader_id: u64,
     requests: mpsc::Sender<v1::ProduceRequest>,
     waiting: Arc<Waiting>,
     next_id: u64,
@@ -112,13 +99,11 @@ struct Stream {
 impl Stream {
     fn open(
         node: &Node,
-        address: &str,
+        leader: &Leader,
         call: BatchCall,
         open: produce_request::Open,
     ) -> Result<Self, Failure> {
-        let client = node.connections().for_requests(address).map(of_peer);
-        let mut client = client
-            .map_err(|error| Failure::new(ErrorCode::NoLeader, format!("{address}: {error}")))?;
+        let (mut client, leader_id) = (of_peer(connect(node, leader)?), leader.node_id);
         let (requests, queue) = mpsc::channel(PLACES);
         let first = v1::ProduceRequest { message: Some(produce_request::Message::Open(open)) };
         // The queue is empty, so this fits.
@@ -139,10 +124,10 @@ impl Stream {
             }
             let unanswered = lock(&answered).take().unwrap_or_default();
             for (responder, _held) in unanswered.into_values() {
-                responder.send(Err(leader_lost()));
+                responder.send(Err(lost(leader_id, CLOSED)));
             }
         }));
-        Ok(Self { requests, waiting, next_id: 0, _replies: replies })
+        Ok(Self { leader_id, requests, waiting, next_id: 0, _replies: replies })
     }
 
     fn is_over(&self) -> bool {
@@ -154,20 +139,13 @@ impl Stream {
         self.next_id += 1;
         match lock(&self.waiting).as_mut() {
             Some(waiting) => waiting.insert(id, (responder, held)),
-            None => return responder.send(Err(leader_lost())),
+            None => return responder.send(Err(lost(self.leader_id, CLOSED))),
         };
         let batch = produce_request::Batch { id, partition, batch };
         let message = Some(produce_request::Message::Batch(batch));
         // The channel has a slot for each pending batch. If it is closed, the stream ends and answers its waiters.
         let _queued = self.requests.try_send(v1::ProduceRequest { message });
     }
-}
-
-/// The failure of a batch that the leader did not answer. With this code clients repeat it until an election has ended;
-/// with `unknown_outcome` they would use up their retries first.
-fn leader_lost() -> Failure {
-    let unknown = Failure::unknown("the connection to the shard's leader was lost");
-    Failure { code: ErrorCode::NoLeader, ..unknown }
 }
 
 fn answer(waiting: &Waiting, reply: v1::ProduceReply) {

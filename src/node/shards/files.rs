@@ -16,7 +16,7 @@ use prkdb_storage::{
 };
 use tracing::{info, warn};
 
-use super::directory::random;
+use crate::server::directory::random;
 use crate::{Config, Node, NodeError};
 
 /// Returns the directory of a shard.
@@ -54,8 +54,7 @@ pub(crate) fn open_shards(
         // A first start of an earlier release that ended here.
         for number in 1..=data_shards {
             create_shard(data_dir, number)?;
-            let (judged, started) = judge_shard(node, data_dir, number)?;
-            shards.push((number, settle_shard(node, number, judged, started)?));
+            shards.push((number, open_shard(node, data_dir, number)?));
         }
     }
     let hosts = |number| shards.iter().any(|(known, _)| *known == number);
@@ -67,6 +66,16 @@ pub(crate) fn open_shards(
         warn!(%error, "no space to create the disk reserve");
     }
     Ok(shards)
+}
+
+/// Reads the log of one shard, and makes it ready for writes.
+pub(super) fn open_shard(
+    node: &Node,
+    data_dir: &Path,
+    number: u32,
+) -> Result<Arc<Shard>, NodeError> {
+    let (judged, started) = judge_shard(node, data_dir, number)?;
+    settle_shard(node, number, judged, started)
 }
 
 /// Returns whether the first start has created all shards: the directory of the metadata shard is created last.

@@ -12,13 +12,14 @@ use prkdb_driver::{Checkpointer, NoCheckpoint};
 use prkdb_storage::Shard;
 use prkdb_types::ErrorCode;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use super::{
+use crate::{
     append_notifier::AppendNotifier,
     log_time::SharedLogTime,
     outcome::Failure,
     proposer::queue::QueueSender,
-    raft::{Group, Leadership, Member, Replica},
+    raft::{Group, Leadership, Replica},
 };
 
 /// Largest lag at which a replica counts as caught up.
@@ -32,15 +33,17 @@ pub struct ShardHandle {
     pub number: u32,
     /// Its log and applied state.
     pub shard: Arc<Shard>,
-    pub(super) group: Arc<Group>,
-    pub(super) queue: QueueSender,
+    pub(crate) group: Arc<Group>,
+    pub(crate) queue: QueueSender,
     /// The term its sequencer is open in; 0 = closed.
-    pub(super) open_term: watch::Receiver<u64>,
-    pub(super) checkpointer: Checkpointer,
+    pub(crate) open_term: watch::Receiver<u64>,
+    pub(crate) checkpointer: Checkpointer,
     /// The time of its log.
-    pub(super) log_time: SharedLogTime,
+    pub(crate) log_time: SharedLogTime,
     /// How far the wall clock is ahead of the log's time, where it is not followed.
-    pub(super) clock_skew_ms: Arc<AtomicI64>,
+    pub(crate) clock_skew_ms: Arc<AtomicI64>,
+    /// Cancelled when the shard stops.
+    pub(super) stop: CancellationToken,
 }
 
 impl ShardHandle {
@@ -63,18 +66,13 @@ impl ShardHandle {
         }
     }
 
-    /// Returns the node that leads, if it is another one. Without a majority no node leads.
-    pub fn leader_elsewhere(&self) -> Option<Member> {
-        self.group.leader_elsewhere().filter(|_| !self.group.is_cut_off())
-    }
-
-    /// Returns whether some node leads, as this one knows.
-    pub fn has_leader(&self) -> bool {
-        self.is_leading() || self.leader_elsewhere().is_some()
+    /// Refuses a reader that has kept this handle after the shard stopped.
+    pub(crate) fn check_running(&self) -> Result<(), Failure> {
+        if self.stop.is_cancelled() { Err(super::not_here(self.number)) } else { Ok(()) }
     }
 
     /// Returns whether consensus has this replica as the leader; it may not take writes yet.
-    pub(super) fn leads_group(&self) -> bool {
+    pub(crate) fn leads_group(&self) -> bool {
         matches!(self.group.leadership(), Leadership::Leading(_))
     }
 
@@ -85,7 +83,7 @@ impl ShardHandle {
 
     /// Returns whether a replica has nearly caught up: as a voter or leader, a lagging replica would delay every write
     /// until it has. Only the leader knows.
-    pub(super) fn is_near(&self, replica: &Replica) -> bool {
+    pub(crate) fn is_near(&self, replica: &Replica) -> bool {
         replica.matched.is_some_and(|matched| {
             matched + LAG_ENTRIES_MAX >= self.group.last_index()
                 && self.shard.bytes_after(matched).is_some_and(|bytes| bytes <= LAG_BYTES_MAX)
@@ -118,7 +116,7 @@ impl ShardHandle {
     }
 
     /// Returns a watch of the term it takes writes in.
-    pub(super) fn leading(&self) -> watch::Receiver<u64> {
+    pub(crate) fn leading(&self) -> watch::Receiver<u64> {
         self.open_term.clone()
     }
 

@@ -1,0 +1,52 @@
+//! Sends work to the node that leads a shard, which [`Node::leader_elsewhere`] names.
+//!
+//! Everything here reaches the leader by [`connect`], and reports an answer that never came by [`lost`].
+
+pub(crate) mod batches;
+pub(crate) mod catalog;
+pub(crate) mod transactions;
+
+use std::time::Duration;
+
+use prkdb_proto::v1;
+use prkdb_types::ErrorCode;
+use tonic::{Response, Status, transport::Channel};
+
+use crate::{Node, outcome::Failure, placement::Leader};
+
+/// Returns a connection to a leader for forwarded work.
+fn connect(node: &Node, leader: &Leader) -> Result<Channel, Failure> {
+    let channel = node.connections().for_requests(&leader.address);
+    channel
+        .map_err(|error| Failure::new(ErrorCode::NoLeader, format!("{}: {error}", leader.address)))
+}
+
+/// Returns the failure of work that the leader did not answer. With this code clients repeat it until an election has
+/// ended; with `unknown_outcome` they would use up their retries first.
+fn lost(leader_id: u64, reason: &str) -> Failure {
+    let unknown =
+        Failure::unknown(format!("node {leader_id} leads the shard and did not confirm: {reason}"));
+    Failure { code: ErrorCode::NoLeader, ..unknown }
+}
+
+/// Waits for the leader's answer to a call.
+async fn answer<T>(
+    leader: &Leader,
+    time_max: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Failure> {
+    match tokio::time::timeout(time_max, Box::pin(call)).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) => Err(lost(leader.node_id, status.message())),
+        Err(_) => Err(lost(leader.node_id, "no answer in time")),
+    }
+}
+
+/// Names the leader's replica of a shard in a request.
+pub(crate) fn replica_address(node: &Node, shard: u32, leader: &Leader) -> v1::ReplicaAddress {
+    v1::ReplicaAddress {
+        cluster_id: node.cluster_id().to_vec().into(),
+        shard,
+        replica: leader.replica,
+    }
+}

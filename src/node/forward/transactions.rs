@@ -1,0 +1,126 @@
+//! Transactions on shards that other nodes lead: the leader keeps the snapshot, and this node forwards the calls.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use prkdb_proto::v1::{self, txn_client::TxnClient};
+use tokio::time::Instant;
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
+
+use super::{connect, lost};
+use crate::{
+    Node,
+    context::{Context, of_a_read},
+    outcome::Failure,
+    placement::Leader,
+    service::to_status,
+};
+
+/// Marks a call that a node has forwarded: it is not forwarded again.
+const FORWARDED: &str = "prkdb-handed-on";
+
+/// The nodes that keep snapshots for this node's clients.
+#[derive(Debug)]
+pub(crate) struct RemoteSnapshots {
+    by_number: Mutex<BTreeMap<u64, Remote>>,
+    /// How many snapshots a leader keeps, and for how long.
+    limits: (usize, Duration),
+}
+
+#[derive(Debug)]
+struct Remote {
+    keeper: Leader,
+    owner: String,
+    began: Instant,
+}
+
+/// Returns the leader of a shard, if that is another node and the call was not forwarded.
+pub(crate) fn leader_of<T>(node: &Node, shard: u32, request: &Request<T>) -> Option<Leader> {
+    node.leader_elsewhere(shard).filter(|_| !request.metadata().contains_key(FORWARDED))
+}
+
+/// Forwards a call that changes nothing.
+pub(crate) async fn read<T>(
+    node: &Node,
+    leader: &Leader,
+    call: impl AsyncFnOnce(TxnClient<Channel>) -> Result<Response<T>, Status>,
+) -> Result<Response<T>, Status> {
+    send(node, leader, call).await.unwrap_or_else(|failure| Err(to_status(&of_a_read(failure))))
+}
+
+/// Forwards a commit.
+pub(crate) async fn commit(
+    node: &Node,
+    leader: &Leader,
+    request: Request<v1::CommitTxnRequest>,
+) -> Result<Response<v1::CommitTxnReply>, Status> {
+    let sent = send(node, leader, async |mut client| client.commit(request).await).await;
+    sent.unwrap_or_else(|failure| Err(to_status(&failure)))
+}
+
+/// Returns the leader's own answer, or the failure to get one.
+async fn send<T>(
+    node: &Node,
+    leader: &Leader,
+    call: impl AsyncFnOnce(TxnClient<Channel>) -> Result<Response<T>, Status>,
+) -> Result<Result<Response<T>, Status>, Failure> {
+    let client = TxnClient::new(connect(node, leader)?)
+        .max_decoding_message_size(usize::MAX)
+        .max_encoding_message_size(usize::MAX);
+    let is_of_transport = |status: &Status| {
+        status.details().is_empty()
+            && matches!(
+                status.code(),
+                Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
+            )
+    };
+    match call(client).await {
+        Err(status) if is_of_transport(&status) => Err(lost(leader.node_id, status.message())),
+        answer => Ok(answer),
+    }
+}
+
+impl RemoteSnapshots {
+    pub(crate) fn new(count_max: usize, age_max: Duration) -> Self {
+        Self { by_number: Mutex::default(), limits: (count_max, age_max) }
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Remote>> {
+        self.by_number.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Begins a transaction at the leader of its shard.
+    pub(crate) async fn begin(
+        &self,
+        context: &Context,
+        keeper: Leader,
+        mut request: Request<v1::BeginTxnRequest>,
+    ) -> Result<Response<v1::BeginTxnReply>, Status> {
+        request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
+        let begun =
+            read(&context.node, &keeper, async |mut client| client.begin(request).await).await?;
+        let (mut known, now, (count_max, age_max)) = (self.known(), Instant::now(), self.limits);
+        if known.len() >= count_max {
+            known.retain(|_, remote| now.duration_since(remote.began) < age_max);
+        }
+        let owner = context.principal().name().to_owned();
+        known.insert(begun.get_ref().snapshot, Remote { keeper, owner, began: now });
+        Ok(begun)
+    }
+
+    /// Returns the node that keeps a snapshot; `None` if this one does, or no node does.
+    pub(crate) fn keeper(&self, snapshot: u64) -> Option<Leader> {
+        self.known().get(&snapshot).map(|remote| remote.keeper.clone())
+    }
+
+    /// Forgets a snapshot.
+    pub(crate) fn forget(&self, snapshot: u64, owner: &str) {
+        let mut known = self.known();
+        if known.get(&snapshot).is_some_and(|remote| remote.owner == owner) {
+            known.remove(&snapshot);
+        }
+    }
+}

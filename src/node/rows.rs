@@ -1,0 +1,94 @@
+//! Rows of internal collections, such as groups and users.
+//!
+//! Each write is conditional on the versions of the rows that it was decided on. The sequencer compares them, so no
+//! concurrent change is overwritten.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use prkdb_storage::{
+    ShardSnapshot,
+    sequencer::{Basis, KeyChange, KeyVersion, Transaction, WriteRequest},
+};
+use prkdb_types::{ErrorCode, Isolation};
+use tokio::time::Instant;
+
+use crate::{Node, outcome::Failure, router::Route};
+
+/// How often a change is decided before a conflict is reported.
+const ATTEMPTS_MAX: u32 = 16;
+
+/// Returns the route of an internal collection; `None` if it does not exist yet.
+pub(crate) fn route(node: &Node, collection: &str) -> Result<Option<Arc<Route>>, Failure> {
+    match node.route(collection) {
+        Err(failure) if failure.code == ErrorCode::CollectionNotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Returns a snapshot of a shard with every row that was acknowledged.
+pub(crate) async fn read(node: &Node, shard: u32) -> Result<ShardSnapshot, Failure> {
+    let handle = node.shard(shard)?;
+    handle.read_barrier().await?;
+    Ok(handle.shard.snapshot())
+}
+
+/// Changes of rows in one partition, which are applied as a whole or not at all.
+#[derive(Debug, Default)]
+pub(crate) struct RowChanges {
+    /// The version that each of these keys must still have; `None`: it must not exist.
+    pub(crate) expected: Vec<(Bytes, Option<u64>)>,
+    /// The new value of each of these keys; `None` removes it.
+    pub(crate) values: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl RowChanges {
+    /// Writes the rows of `owner`, whose name selects the partition.
+    ///
+    /// # Errors
+    /// [`ErrorCode::VersionMismatch`] if a row has changed: then nothing is written.
+    pub(crate) async fn write(
+        self,
+        node: &Node,
+        collection: &str,
+        owner: &str,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
+        let route = node.route(collection)?;
+        let (place, collection) = (route.of(owner.as_bytes())?, route.collection.id);
+        let partition = place.partition;
+        let version = |(key, version)| KeyVersion { partition, collection, key, version };
+        let change = |(key, value)| KeyChange { partition, collection, key, value, ttl: None };
+        let transaction = Transaction {
+            basis: Basis::Versions(self.expected.into_iter().map(version).collect()),
+            isolation: Isolation::Snapshot,
+            changes: self.values.into_iter().map(change).collect(),
+            reads: Vec::new(),
+            ranges: Vec::new(),
+            timestamp_ms: node.clock().wall_ms(),
+            producers: BTreeMap::new(),
+        };
+        let request = WriteRequest::Transaction(Arc::new(transaction));
+        node.write(place.shard, request, Some(deadline)).await.map(drop)
+    }
+}
+
+/// Counts the attempts of a loop that reads rows, decides and writes.
+#[derive(Debug, Default)]
+pub(crate) struct Attempts(u32);
+
+impl Attempts {
+    /// Returns whether a write was applied. If it was not, a row had changed, and the caller reads again.
+    ///
+    /// # Errors
+    /// Any other failure of the write, and the conflict after [`ATTEMPTS_MAX`] attempts.
+    pub(crate) fn is_applied(&mut self, written: Result<(), Failure>) -> Result<bool, Failure> {
+        self.0 += 1;
+        match written {
+            Err(failure) if failure.code == ErrorCode::VersionMismatch && self.0 < ATTEMPTS_MAX => {
+                Ok(false)
+            }
+            written => written.map(|()| true),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Starts and stops the threads and tasks of one shard.
+
+use std::{
+    sync::{Arc, atomic::AtomicI64},
+    time::Duration,
+};
+
+use prkdb_driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer};
+use prkdb_storage::{Shard, dir::DataDir, disk::RealDisk, sequencer::SequencerLimits};
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{ShardHandle, files::shard_dir};
+use crate::{
+    Node, NodeError,
+    fatal::{Fatal, ShardObserver},
+    janitor::{self, ThroughRaft},
+    log_time::SharedLogTime,
+    proposer::{Proposer, queue},
+    raft::{Group, GroupOptions, Member, OwnReplica},
+    threads::off_runtime,
+};
+
+/// Maximum bytes of pending entries in a shard; every new write waits for them. Enough for one
+/// group to gather while another is synced.
+const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
+/// Maximum number of entries in flight in a shard.
+const IN_FLIGHT_ENTRIES_MAX: usize = 1024;
+
+/// What the shards of a node share.
+pub(crate) struct Host {
+    /// The data directory, which stays locked while this lives.
+    pub(crate) directory: Arc<DataDir>,
+    /// The runtime of Raft and the proposers.
+    pub(crate) consensus: Handle,
+    pub(crate) fatal: Fatal,
+    /// Bytes of the key index of one shard.
+    pub(crate) index_bytes_max: u64,
+    /// The node has been the only one, and names no peers.
+    pub(crate) is_alone: bool,
+    pub(crate) election_timeout: (Duration, Duration),
+}
+
+/// The threads and tasks of a shard.
+pub(super) struct Running {
+    pub(super) handle: Arc<ShardHandle>,
+    janitors: Vec<JoinHandle<()>>,
+    proposer: JoinHandle<()>,
+    driver: Driver,
+    cleaner: Cleaner,
+    consensus: Handle,
+}
+
+/// Returns the replica that this node has of every shard.
+pub(crate) fn own_replica(node: &Node, directory: &DataDir) -> OwnReplica {
+    let identity = directory.identity();
+    let address = node.advertised().to_owned();
+    let member = Member { address, node_id: identity.node_id, is_standby: false };
+    OwnReplica { id: identity.replica(), member, cluster_id: node.cluster_id() }
+}
+
+impl Running {
+    /// Starts driver, consensus, proposer, cleaner and janitors. `metadata` is the shard with the catalogue.
+    #[expect(clippy::too_many_lines, reason = "one thing after the other, each with its parts")]
+    pub(super) async fn start(
+        node: &Arc<Node>,
+        host: &Host,
+        number: u32,
+        shard: Arc<Shard>,
+        metadata: Arc<Shard>,
+    ) -> Result<Self, NodeError> {
+        let Host {
+            ref directory,
+            ref consensus,
+            ref fatal,
+            index_bytes_max,
+            is_alone,
+            election_timeout,
+        } = *host;
+        let stop = CancellationToken::new();
+        let config = node.config();
+        let observer: Arc<dyn Observer> = Arc::new(ShardObserver {
+            shard: number,
+            metrics: Arc::clone(&node.metrics),
+            fatal: fatal.clone(),
+        });
+        let driver = Driver::start(DriverParts {
+            number,
+            shard: Arc::clone(&shard),
+            clock: Arc::clone(&node.clock),
+            observer: Arc::clone(&observer),
+            reserve: Arc::new(Ballast::new(directory, Arc::new(RealDisk))),
+            mode: FlushMode::Synced,
+        })
+        .map_err(|source| NodeError::Io {
+            action: "start threads of shard",
+            path: shard_dir(directory.path(), number),
+            source,
+        })?;
+        let clock = Arc::clone(&node.clock);
+        let log_time = match (node.clock_ahead_ms(), shard.log_time_ms()) {
+            (None, last_ms @ 1..) if !is_alone => SharedLogTime::going_on(clock, last_ms),
+            (ahead_ms, _) => SharedLogTime::new(clock, ahead_ms),
+        };
+        let options = GroupOptions {
+            shard: number,
+            own: own_replica(node, directory),
+            log_time: log_time.clone(),
+            connections: Arc::clone(&node.connections),
+            incoming: directory.path().join(format!("incoming-{number:010}")),
+            catch_up_bytes: config.catch_up_bytes,
+            heartbeat: config.heartbeat,
+            election_timeout,
+        };
+        let started = {
+            let (shard, driven) = (Arc::clone(&shard), (driver.flusher(), driver.checkpointer()));
+            consensus.spawn(Group::start(options, shard, driven))
+        };
+        let group = started
+            .await
+            .map_err(|error| NodeError::Consensus { shard: number, reason: error.to_string() })??;
+        let group = Arc::new(group);
+        let (queue, writes) = queue::new();
+        let (term, open_term) = watch::channel(0);
+        let clock_skew_ms = Arc::new(AtomicI64::new(0));
+        let proposer = Proposer {
+            group: Arc::clone(&group),
+            shard: Arc::clone(&shard),
+            metadata,
+            limits: SequencerLimits {
+                entry_bytes_max: config.max_message as u64,
+                in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
+                in_flight_entries_max: IN_FLIGHT_ENTRIES_MAX,
+                index_bytes_max,
+            },
+            queue: writes,
+            stop: stop.clone(),
+            open_term: term,
+            fatal: fatal.clone(),
+            number,
+            log_time: log_time.clone(),
+            clock_skew_ms: Arc::clone(&clock_skew_ms),
+            full_since: None,
+        };
+        let proposer = consensus.spawn(proposer.run());
+        let checkpointer = driver.checkpointer();
+        let cleaner = Cleaner::start(CleanerParts {
+            number,
+            shard: Arc::clone(&shard),
+            checkpointer: checkpointer.clone(),
+            clock: Arc::clone(&node.clock),
+            purge: Box::new(ThroughRaft {
+                group: Arc::clone(&group),
+                consensus: consensus.clone(),
+            }),
+            observer,
+        })
+        .map_err(|source| NodeError::Io {
+            action: "start threads of shard",
+            path: shard_dir(directory.path(), number),
+            source,
+        })?;
+        let handle = Arc::new(ShardHandle {
+            number,
+            shard,
+            group,
+            queue,
+            open_term,
+            checkpointer,
+            log_time,
+            clock_skew_ms,
+            stop,
+        });
+        let janitors = janitor::start(node, &handle, &handle.stop);
+        Ok(Self { handle, janitors, proposer, driver, cleaner, consensus: consensus.clone() })
+    }
+
+    /// Lets the proposer finish, stops consensus, writes pending entries, and ends the threads.
+    pub(super) async fn stop(self) {
+        let Self { handle, janitors, proposer, driver, cleaner, consensus } = self;
+        handle.stop.cancel();
+        // Readers that wait for records find that the shard has stopped.
+        handle.append_notifier().changed();
+        for janitor in janitors {
+            // The proposer ends later, and answers the janitor's pending batch.
+            let _ended = janitor.await;
+        }
+        // The cleaner's work in progress is abandoned; a purge that it waits for ends with consensus, or in time.
+        let _stopped = off_runtime("stop", move || cleaner.stop()).await;
+        // A panic of the task has ended the process already.
+        let _ended = proposer.await;
+        if let Ok(Err(error)) = consensus.spawn(async move { handle.group.shutdown().await }).await
+        {
+            warn!(%error, "consensus did not stop cleanly");
+        }
+        // Joining blocks until a group is written. Do it on another thread, so that a second signal is still handled.
+        let _joined = off_runtime("stop", move || driver.stop()).await;
+    }
+}
