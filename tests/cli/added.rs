@@ -2,7 +2,7 @@
 
 use std::{
     io::{BufRead as _, BufReader},
-    process::{Child, ChildStdout, Command},
+    process::{Child, ChildStdout},
 };
 
 use crate::{serve::Node, support::lines};
@@ -37,8 +37,7 @@ impl Following {
     }
 
     fn stop(mut self) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+        prkdb_testkit::signal(&self.child, "-INT");
         assert_eq!(self.child.wait().unwrap().code(), Some(130));
     }
 }

@@ -35,14 +35,14 @@ fn a_bad_line_stops_the_run_after_the_good_ones_before_it() {
         (8, "prkdb: d2:7: no separator ',' in record\n")
     );
     assert!(stopped.text().starts_with("6 put, 1 rejected"));
-    assert_eq!(node.state.lock().unwrap().keys.len(), 6);
+    assert_eq!(node.state().keys.len(), 6);
     let all = node.run("batch-put d2 --separator=, --on-error continue --rejects r");
     assert_eq!(all.code, 8);
-    assert_eq!(node.state.lock().unwrap().keys.len(), 9);
+    assert_eq!(node.state().keys.len(), 9);
     assert_eq!(fs::read_to_string(node.home.dir.path().join("r")).unwrap(), "bad\n");
     node.write("r", "k7,v\n");
     assert_eq!(node.run("batch-put r").code, 0);
-    assert_eq!(node.state.lock().unwrap().keys.len(), 10);
+    assert_eq!(node.state().keys.len(), 10);
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_value_over_the_limit_is_a_rejected_record() {
     let put = node.run("batch-put d.txt --on-error continue");
     assert_eq!(put.code, 8);
     assert!(put.stderr.contains("d.txt:2: value is 1.5 MiB, limit 1.0 MiB"), "{}", put.stderr);
-    assert_eq!(node.state.lock().unwrap().keys.len(), 2);
+    assert_eq!(node.state().keys.len(), 2);
 }
 
 #[test]
@@ -108,13 +108,13 @@ fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
         [(false, 5), (true, 1), (true, 40), (true, 60), (false, 100)]
     {
         {
-            let mut state = node.state.lock().unwrap();
+            let mut state = node.state();
             state.fails_after = Some(fails_after);
             state.loses_last_answer = loses_last_answer;
         }
         let is_first = !node.home.dir.path().join("c.json").exists();
         let line = if is_first { line.to_owned() } else { format!("{line} --resume") };
-        let failed = said(node.command(&line).args(["-o", "json", "--timeout", "1s"]));
+        let failed = said(node.command(&line).args(["-o", "json"]));
         assert!([4, 5].contains(&failed.code), "{}\n{}", failed.code, failed.stderr);
         assert!(
             failed.stderr.contains("hint: resume with: prkdb batch-put d.txt"),
@@ -123,12 +123,12 @@ fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
         );
         assert!(failed.stdout.is_empty());
     }
-    node.state.lock().unwrap().fails_after = None;
+    node.state().fails_after = None;
     let resumed = said(node.command(line).args(["--resume", "-o", "json"]));
     assert_eq!(resumed.code, 8, "{}", resumed.stderr);
     let json: serde_json::Value = serde_json::from_slice(&resumed.stdout).unwrap();
     assert_eq!((json["put"].as_u64(), json["rejected"].as_u64()), (Some(19_980), Some(20)));
-    let state = node.state.lock().unwrap();
+    let state = node.state();
     assert_eq!(state.keys.len(), 19_980);
     // Each record has one offset: nothing was put twice.
     assert_eq!(state.keys.values().map(|(_, version)| *version).max(), Some(19_979));
@@ -142,10 +142,10 @@ fn a_run_that_lost_its_node_is_resumed_and_puts_nothing_twice() {
 fn a_checkpoint_that_does_not_fit_is_refused() {
     let node = Fake::new();
     node.write("d.txt", many(3000));
-    node.state.lock().unwrap().fails_after = Some(20);
+    node.state().fails_after = Some(20);
     let line = "batch-put d.txt --checkpoint c.json --batch-size 50 --on-error continue";
     assert_ne!(node.run(line).code, 0);
-    node.state.lock().unwrap().fails_after = None;
+    node.state().fails_after = None;
     let refused = |line: &str, part: &str| {
         let said = node.run(line);
         assert_eq!(said.code, 7, "{line}\n{}", said.stderr);
@@ -160,7 +160,7 @@ fn a_checkpoint_that_does_not_fit_is_refused() {
     refused(&format!("{line} --resume"), "has changed");
     node.write("d.txt", many(4000));
     assert_eq!(node.run(&format!("{line} --resume")).code, 8);
-    assert_eq!(node.state.lock().unwrap().keys.len(), 3996);
+    assert_eq!(node.state().keys.len(), 3996);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn behind_a_put_that_is_refused_nothing_more_is_sent() {
     assert!(put.stderr.starts_with("prkdb: d.txt:1: "), "{}", put.stderr);
     let json: serde_json::Value = serde_json::from_slice(&put.stdout).unwrap();
     assert_eq!(json["rejected"].as_u64(), Some(1), "{json}");
-    let state = node.state.lock().unwrap();
+    let state = node.state();
     assert_eq!(json["put"].as_u64(), u64::try_from(state.keys.len() - 1).ok());
     assert!(state.keys.len() <= 16, "{}", state.keys.len());
 }
@@ -219,7 +219,7 @@ fn rejects_never_empty_the_input_or_the_checkpoint() {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .env_clear()
         .env("HOME", dir)
-        .env("PRKDB_SERVER", node.address.to_string())
+        .env("PRKDB_SERVER", &node.address)
         .current_dir(dir)
         .stdin(stdin)
         .args(["batch-put", "--rejects", "d.txt"])
@@ -228,5 +228,5 @@ fn rejects_never_empty_the_input_or_the_checkpoint() {
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(fs::read_to_string(dir.join("d.txt")).unwrap(), text);
     assert!(!dir.join("c.json").exists());
-    assert_eq!(node.state.lock().unwrap().writes, 0);
+    assert_eq!(node.state().changes, 0);
 }

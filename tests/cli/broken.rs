@@ -5,35 +5,29 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     process::{Child, Command, Stdio},
-    time::{Duration, Instant},
 };
+
+use prkdb_testkit::{fake::Step, wait_until};
 
 use crate::{fake::Fake, serve::Node};
 
-/// Looks again and again, without a pause, until it is so.
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "never: {what}");
-        std::thread::yield_now();
-    }
-}
-
-/// Starts a put that is never answered, and returns once the node has it.
+/// Starts a put that is never answered. Returns once the node has it, or the command has ended.
 fn unanswered(node: &Fake, more: &[&str]) -> Child {
-    node.state.lock().unwrap().is_silent = true;
-    let child = Command::new(env!("CARGO_BIN_EXE_prkdb"))
+    node.state().script.push_back(Step::ApplyAndHold);
+    let mut child = Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .args(["put", "k", "v", "--retries", "0"])
         .args(more)
         .env_clear()
         .env("HOME", node.home.dir.path())
-        .env("PRKDB_SERVER", node.address.to_string())
+        .env("PRKDB_SERVER", &node.address)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    until("the node has the write", || node.state.lock().unwrap().writes > 0);
+    wait_until("the node has the write", || {
+        node.state().changes > 0 || child.try_wait().unwrap().is_some()
+    });
     child
 }
 
@@ -42,8 +36,7 @@ fn an_interrupted_write_says_that_its_outcome_is_unknown() {
     for (signal, code) in [("-INT", 130), ("-TERM", 143)] {
         let node = Fake::new();
         let child = unanswered(&node, &["-o", "json"]);
-        let pid = child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        prkdb_testkit::signal(&child, signal);
         let output = child.wait_with_output().unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{stderr}");
@@ -58,8 +51,14 @@ fn an_interrupted_write_says_that_its_outcome_is_unknown() {
 
 #[test]
 fn a_write_without_an_answer_ends_at_its_deadline_with_an_unknown_outcome() {
-    let node = Fake::new();
-    let output = unanswered(&node, &["--timeout", "300ms"]).wait_with_output().unwrap();
+    // The shortest timeout within which this machine sends the write.
+    let sent = (0..8).find_map(|doublings| {
+        let (node, timeout) = (Fake::new(), format!("{}ms", 300 << doublings));
+        let output = unanswered(&node, &["--timeout", &timeout]).wait_with_output().unwrap();
+        let has_arrived = node.state().changes > 0;
+        has_arrived.then_some(output)
+    });
+    let output = sent.expect("the write is sent");
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(5), "{stderr}");
     assert!(stderr.contains("the write may or may not be applied"), "{stderr}");
@@ -148,7 +147,7 @@ fn a_second_signal_ends_a_node_that_waits_and_loses_nothing() {
         // The settings of the node come when it has ours.
         stream.read_exact(&mut [0; 9]).unwrap();
         node.signal(signal);
-        until("it stops", || node.log().contains("\"stopping\""));
+        wait_until("the node stops", || node.log().contains("\"stopping\""));
         node.signal(signal);
         assert_eq!(node.ended(), Some(code), "{}", node.log());
         let home = std::mem::replace(&mut node.home, crate::support::Home::new());

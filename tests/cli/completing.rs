@@ -2,6 +2,8 @@
 
 use std::{fs, net::TcpListener, process::Command, time::Duration, time::Instant};
 
+use prkdb_testkit::{speed_goal, wait_until};
+
 use crate::{
     fake::Fake,
     support::{Home, Said, said},
@@ -15,13 +17,25 @@ fn complete(home: &Home, server: &str, words: &[&str]) -> Said {
     said(command.env("COMPLETE", "fish").env("PRKDB_SERVER", server).env("XDG_CACHE_HOME", cache))
 }
 
+/// Asks until there are names. Completion gives up silently after 300 ms, which a busy machine may need.
+fn names(home: &Home, server: &str, words: &[&str]) -> String {
+    let mut names = String::new();
+    wait_until("the server answers within the time of a completion", || {
+        let said = complete(home, server, words);
+        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{words:?}");
+        names = said.text();
+        !names.is_empty()
+    });
+    names
+}
+
 #[test]
 fn names_of_collections_are_completed_where_they_are_wanted() {
     let node = Fake::new();
     for name in ["flights", "flowers", "zoo"] {
         node.run(&format!("collection create {name}"));
     }
-    let server = node.address.to_string();
+    let server = node.address.clone();
     for words in [
         &["scan", "-c", "fl"][..],
         &["get", "--collection", "fl"],
@@ -32,55 +46,55 @@ fn names_of_collections_are_completed_where_they_are_wanted() {
         &["topic", "alter", "fl"],
         &["collection", "drop", "fl"],
     ] {
-        let said = complete(&node.home, &server, words);
-        assert_eq!((said.code, said.stderr.as_str()), (0, ""), "{words:?}");
-        let text = said.text();
+        let text = names(&node.home, &server, words);
         assert!(text.contains("flights") && text.contains("flowers"), "{words:?}\n{text}");
         assert!(!text.contains("zoo"), "{words:?}\n{text}");
     }
     let commands = complete(&node.home, &server, &["batch"]).text();
     assert!(commands.starts_with("batch-put\t"), "{commands}");
-    let elsewhere = complete(&node.home, "127.0.0.1:1", &["-s", &server, "consume", "zo"]);
-    assert!(elsewhere.text().starts_with("zoo"), "{}", elsewhere.text());
+    let elsewhere = names(&node.home, "127.0.0.1:1", &["-s", &server, "consume", "zo"]);
+    assert!(elsewhere.starts_with("zoo"), "{elsewhere}");
 }
 
 #[test]
 fn names_of_consumer_groups_are_completed_too() {
     let node = Fake::new();
     let group = |name: &str| prkdb_proto::v1::Group { name: name.to_owned(), ..Default::default() };
-    node.state.lock().unwrap().groups = vec![group("billing"), group("audit")];
-    let server = node.address.to_string();
+    node.state().groups = vec![group("billing"), group("audit")];
+    let server = node.address.clone();
     for words in [
         &["consume", "default", "--group", "b"][..],
         &["consumer", "lag", "b"],
         &["reset-offset", "b"],
         &["reset-offset", "other", "--topic", "default", "--to-group", "b"],
     ] {
-        assert_eq!(complete(&node.home, &server, words).text(), "billing\n", "{words:?}");
+        assert_eq!(names(&node.home, &server, words), "billing\n", "{words:?}");
     }
 }
 
 #[test]
 fn an_answer_is_kept_for_a_moment() {
     let node = Fake::new();
-    let server = node.address.to_string();
-    assert_eq!(complete(&node.home, &server, &["consume", "d"]).text(), "default\n");
+    let server = node.address.clone();
+    assert_eq!(names(&node.home, &server, &["consume", "d"]), "default\n");
     let dir = node.home.dir.path().join("cache/prkdb");
     let file = fs::read_dir(&dir).unwrap().next().unwrap().unwrap().path();
     assert_eq!(fs::read_to_string(&file).unwrap(), "default\n");
-    fs::write(&file, "double\n").unwrap();
-    assert_eq!(complete(&node.home, &server, &["consume", "d"]).text(), "double\n");
+    wait_until("a completion begins while the cache is fresh", || {
+        fs::write(&file, "double\n").unwrap();
+        names(&node.home, &server, &["consume", "d"]) == "double\n"
+    });
     fs::File::options()
         .append(true)
         .open(&file)
         .unwrap()
         .set_modified(std::time::UNIX_EPOCH)
         .unwrap();
-    assert_eq!(complete(&node.home, &server, &["consume", "d"]).text(), "default\n");
+    assert_eq!(names(&node.home, &server, &["consume", "d"]), "default\n");
 }
 
 #[test]
-fn without_a_server_nothing_is_said_and_soon() {
+fn without_a_server_nothing_is_said() {
     let home = Home::new();
     // It takes connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -94,7 +108,7 @@ fn without_a_server_nothing_is_said_and_soon() {
             "{server}"
         );
         // 300 ms, and what a machine that has other things to do takes to start a program.
-        assert!(begun.elapsed() < Duration::from_millis(1500), "{server}: {:?}", begun.elapsed());
+        speed_goal(server, begun.elapsed(), Duration::from_millis(1500));
     }
     assert!(!home.dir.path().join("cache").exists());
 }
@@ -108,14 +122,15 @@ fn bash_completes_a_line_by_the_script() {
     let script = "source <(prkdb completions bash --dynamic) && \
         COMP_WORDS=(prkdb consume de) COMP_CWORD=2 COMP_TYPE=9 && \
         _clap_complete_prkdb prkdb de consume && echo \"${COMPREPLY[@]}\"";
-    let output = Command::new("bash")
-        .args(["-c", script])
+    let mut bash = Command::new("bash");
+    bash.args(["-c", script])
         .env_clear()
         .env("PATH", format!("{}:/usr/bin:/bin", dir.join("bin").display()))
         .env("HOME", dir)
-        .env("PRKDB_SERVER", node.address.to_string())
-        .output()
-        .unwrap();
-    assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
-    assert_eq!(String::from_utf8(output.stdout).unwrap().trim_end(), "default");
+        .env("PRKDB_SERVER", &node.address);
+    wait_until("bash completes the name", || {
+        let output = bash.output().unwrap();
+        assert_eq!(String::from_utf8(output.stderr).unwrap(), "");
+        String::from_utf8(output.stdout).unwrap().trim_end() == "default"
+    });
 }

@@ -199,13 +199,13 @@ fn it_follows_and_hands_over_each_record_before_it_waits() {
         (stdout, line)
     });
     node.write("one.log", "one\n");
-    while !first.is_finished() {
+    prkdb_testkit::wait_until("the consumer prints a record", || {
         node.done("produce c one.log");
-    }
+        first.is_finished()
+    });
     let (mut stdout, line) = first.join().unwrap();
     assert!(line.contains("\"value\":\"one\""), "{line}");
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    prkdb_testkit::signal(&child, "-INT");
     assert_eq!(child.wait().unwrap().code(), Some(130));
     let mut rest = String::new();
     stdout.read_to_string(&mut rest).unwrap();
@@ -231,8 +231,7 @@ fn it_goes_on_behind_its_last_record_when_the_node_is_back() {
     node.write("more.log", "more\nand more\n");
     node.done("produce c more.log");
     assert_eq!(offsets.by_ref().take(2).collect::<Vec<_>>(), ["3", "4"]);
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    prkdb_testkit::signal(&child, "-INT");
     assert_eq!(child.wait().unwrap().code(), Some(130));
     let mut talk = String::new();
     child.stderr.take().unwrap().read_to_string(&mut talk).unwrap();
@@ -249,8 +248,7 @@ fn a_document_that_is_interrupted_is_whole() {
     while text.matches("\"offset\"").count() < 3 {
         stdout.read_line(&mut text).unwrap();
     }
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    prkdb_testkit::signal(&child, "-TERM");
     stdout.read_to_string(&mut text).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(143));
     let json: Value = serde_json::from_str(&text).unwrap();

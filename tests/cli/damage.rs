@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
+use prkdb_testkit::wait_until;
+
 use crate::{
     serve::Node,
     support::{Home, NOBODY, lines},
@@ -80,9 +82,7 @@ fn every_damaged_record_is_named_and_none_is_served() {
     );
     let node = Node::start_with(home, &["--scrub-every", "10ms", "--log-format", "text"]);
     // The first reading begins with the node.
-    while offsets(&node.log()) != all {
-        assert_eq!(node.run("health").code, 0);
-    }
+    wait_until("the log names every damaged record", || offsets(&node.log()) == all);
     let status = node.run("status -o json");
     assert_eq!(status.code, 10, "{}", status.text());
     assert!(status.text().contains("\"damaged\""), "{}", status.text());
@@ -109,7 +109,7 @@ fn a_reader_that_meets_damage_has_the_logs_read() {
     let node = Node::start_with(damaged(), &["--scrub-every", "0", "--log-format", "text"]);
     assert_eq!(node.run("status --fail-on critical").code, 0);
     assert_eq!(node.run("consume events --exit-at-end").code, 12);
-    while node.run("status").code != 10 {}
+    wait_until("the status is critical", || node.run("status").code == 10);
     assert!(node.log().contains("a read found damage"), "{}", node.log());
 }
 

@@ -99,11 +99,11 @@ fn binary_keys_round_trip_through_scan_and_batch_put() {
     assert_eq!(keys, "{\"schema\":\"prkdb.scan/1\",\"key_b64\":\"AP8K\"}\n");
     node.run("put text {\"a\":[1,\"\u{e9}\"]}");
     let dump = node.run("scan -o ndjson");
-    let before = node.state.lock().unwrap().keys.clone();
+    let before = node.state().keys.clone();
     let other = Fake::new();
     other.write("dump.jsonl", &dump.stdout);
     assert_eq!(other.run("batch-put dump.jsonl").code, 0);
-    let after = other.state.lock().unwrap().keys.clone();
+    let after = other.state().keys.clone();
     let values = |keys: &std::collections::BTreeMap<Vec<u8>, (Vec<u8>, u64)>| {
         keys.iter().map(|(key, (value, _))| (key.clone(), value.clone())).collect::<Vec<_>>()
     };
@@ -132,7 +132,7 @@ fn delete_by_prefix_asks_and_sends_nothing_before() {
     for key in ["a:1", "a:2", "b:1"] {
         node.run(&format!("put {key} v"));
     }
-    let writes = node.state.lock().unwrap().writes;
+    let writes = node.state().changes;
     let refused = node.run("delete --prefix a:");
     assert_eq!(refused.code, 9);
     assert!(
@@ -140,7 +140,7 @@ fn delete_by_prefix_asks_and_sends_nothing_before() {
     );
     let dry = node.run("delete --prefix a: --dry-run");
     assert_eq!(dry.text(), "KEY\tVERSION\tPARTITION\na:1\t0\t0\na:2\t1\t0\n");
-    assert_eq!(node.state.lock().unwrap().writes, writes);
+    assert_eq!(node.state().changes, writes);
     assert_eq!(node.run("delete --prefix a: --yes").text(), "deleted 2\n");
     assert_eq!(node.run("delete --prefix zzz").text(), "deleted 0\n");
 }
@@ -155,9 +155,9 @@ fn collections_are_listed_in_order_and_dropped_by_name() {
     let described = node.run("collection describe zoo");
     assert_eq!(described.text().lines().count(), 4);
     assert_eq!(node.run("collection describe nope").code, 3);
-    let writes = node.state.lock().unwrap().writes;
+    let writes = node.state().changes;
     assert_eq!(node.run("collection drop zoo --yes").code, 9);
-    assert_eq!(node.state.lock().unwrap().writes, writes);
+    assert_eq!(node.state().changes, writes);
     assert_eq!(node.run("collection drop zoo --confirm zoo").text(), "dropped collection zoo\n");
     assert_eq!(node.run("collection drop zoo --confirm zoo").code, 3);
     assert_eq!(node.run("collection drop zoo --confirm zoo --if-exists").code, 0);
@@ -220,7 +220,7 @@ fn consumer_groups_are_listed_by_name() {
         last_commit_ms: collections.first().map(|_| 1_356_998_400_000),
         ..prkdb_proto::v1::Group::default()
     };
-    node.state.lock().unwrap().groups = vec![group("b", &["x", "y"]), group("a", &[])];
+    node.state().groups = vec![group("b", &["x", "y"]), group("a", &[])];
     assert_eq!(
         node.run("group list").text(),
         "GROUP\tSTATE\tMEMBERS\tCOLLECTIONS\tLAG\tCOORDINATOR\tLAST-COMMIT\n\
@@ -241,7 +241,7 @@ fn status_and_metrics_and_health_answer() {
         serde_json::from_slice(&node.run("status -o json").stdout).unwrap();
     assert_eq!(json["nodes"][0]["disk_used_bytes"], 1 << 30);
     assert_eq!(json["cluster"]["state"], "healthy");
-    node.state.lock().unwrap().fails_after = Some(0);
+    node.state().fails_after = Some(0);
     let critical = node.run("status");
     assert_eq!(
         (critical.code, critical.stderr.as_str()),
@@ -251,8 +251,7 @@ fn status_and_metrics_and_health_answer() {
     assert_eq!(node.run("metrics").text(), "METRIC\tLABELS\tVALUE\nprkdb_keys\tshard=\"1\"\t7\n");
     assert!(node.run("metrics -o prometheus").text().ends_with("# EOF\n"));
     assert_eq!(node.run("metrics names").text(), "NAME\tTYPE\tHELP\nprkdb_keys\tgauge\tKeys.\n");
-    let version =
-        node.command("version").args(["--server", &node.address.to_string()]).output().unwrap();
+    let version = node.command("version").args(["--server", &node.address]).output().unwrap();
     assert!(String::from_utf8(version.stdout).unwrap().contains("server 0.1.0"));
 }
 
@@ -262,13 +261,16 @@ fn a_delete_that_fails_midway_says_how_many_are_gone() {
     for number in 1..=9 {
         node.run(&format!("put a:{number} v"));
     }
-    node.state.lock().unwrap().kept = Some(b"a:2".to_vec());
+    node.state().kept = Some(b"a:2".to_vec());
     // By a prefix they go in batches, of which one is refused.
     for (line, begin) in [
-        ("delete a:1 a:2 a:3 -o json", "prkdb: delete a:2: no room; 1 deleted before it"),
-        ("delete --prefix a: --yes -o json", "prkdb: no room; "),
+        (
+            "delete a:1 a:2 a:3 -o json",
+            "prkdb: delete a:2: scripted disk_full; 1 deleted before it",
+        ),
+        ("delete --prefix a: --yes -o json", "prkdb: scripted disk_full; "),
     ] {
-        let keys = || node.state.lock().unwrap().keys.keys().cloned().collect::<Vec<_>>();
+        let keys = || node.state().keys.keys().cloned().collect::<Vec<_>>();
         let before = keys().len();
         let midway = node.run(line);
         assert_eq!(midway.code, 8, "{line}\n{}", midway.stderr);
@@ -282,7 +284,7 @@ fn a_delete_that_fails_midway_says_how_many_are_gone() {
         assert!(deleted > 0 && keys().contains(&b"a:2".to_vec()), "{said}");
     }
     let none = node.run("delete a:2 a:3");
-    assert_eq!((none.code, none.stderr.as_str()), (1, "prkdb: delete a:2: no room\n"));
+    assert_eq!((none.code, none.stderr.as_str()), (1, "prkdb: delete a:2: scripted disk_full\n"));
 }
 
 #[test]

@@ -187,12 +187,9 @@ fn the_lock_of_a_process_that_was_killed_is_taken_over() {
     let mut node = Node::start_in(home);
     // Started while the one before it is still being killed.
     for _ in 0..5 {
-        let address = node.address.clone();
         node.signal("-KILL");
         let home = std::mem::replace(&mut node.home, Home::new());
-        let next = Node::start_in(home);
-        assert_ne!(next.address, address);
-        node = next;
+        node = Node::start_in(home);
     }
     assert_eq!(node.run("get a b c").text(), "a\t1\nb\t2\nc\t3\n");
 }

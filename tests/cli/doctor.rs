@@ -1,7 +1,8 @@
 //! What `doctor` finds on this machine, whatever machine it is, and in directories made for it.
 
-use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
+use std::{fs, os::unix::fs::PermissionsExt as _};
 
+use prkdb_testkit::{Process, free_addresses, wait_until};
 use serde_json::Value;
 
 use crate::{
@@ -130,14 +131,13 @@ fn what_is_wrong_with_the_cluster_is_found_too() {
     let is_low = status == "WARN" && text.contains(" are free on the disk");
     assert!(is_low || (&*status, &*text) == ("OK", "1 node, all well | null"), "{status} {text}");
     let home = Home::new();
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    let mut standby = Node::command_at(home.dir.path(), &free, &["--standby"]).spawn().unwrap();
-    // It may not listen yet.
-    while node.run(&format!("replication add {free}")).code != 0 {
-        assert_eq!(standby.try_wait().unwrap(), None);
-    }
-    standby.kill().unwrap();
-    standby.wait().unwrap();
+    let free = free_addresses(1)[0].to_string();
+    let mut standby = Process::spawn(&mut Node::command_at(home.dir.path(), &free, &["--standby"]));
+    wait_until("the standby listens", || {
+        assert!(!standby.has_ended());
+        node.run(&format!("replication add {free}")).code == 0
+    });
+    standby.kill();
     let found = node.run("doctor -o json").text();
     let is_named = |line: &str| line.contains(&free) && line.contains("does not answer");
     assert!(found.lines().any(is_named), "{found}");

@@ -4,9 +4,9 @@ use std::{
     collections::BTreeMap,
     fs,
     process::{Command, Stdio},
-    time::{Duration, Instant},
 };
 
+use prkdb_testkit::wait_until;
 use serde_json::Value;
 
 use crate::{generated::root, serve::Node};
@@ -43,9 +43,11 @@ fn flights_are_there_once_and_in_order_after_the_node_was_killed() {
     let text = slice();
     fs::write(node.home.dir.path().join("flights.csv"), &text).unwrap();
     let line = "produce flights flights.csv --key-column tailnum --timestamp-column time_hour \
-                --create=3 --checkpoint c.json --batch-size 50 --retries 0 --timeout 5s";
+                --create=3 --checkpoint c.json --batch-size 50 --retries 0";
     let mut load = Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .args(line.split_whitespace())
+        // So slow that the kill comes before the end.
+        .args(["--rate", "1000/s"])
         .env_clear()
         .env("PRKDB_SERVER", &node.address)
         .current_dir(node.home.dir.path())
@@ -55,11 +57,7 @@ fn flights_are_there_once_and_in_order_after_the_node_was_killed() {
         .spawn()
         .unwrap();
     let checkpoint = node.home.dir.path().join("c.json");
-    let begun = Instant::now();
-    while !checkpoint.exists() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "no checkpoint");
-        std::thread::yield_now();
-    }
+    wait_until("the load has a checkpoint", || checkpoint.exists());
     let node = node.restart("-KILL", None);
     let code = load.wait().unwrap().code().unwrap();
     assert!([4, 5].contains(&code), "{code}");

@@ -1,9 +1,8 @@
 //! Reading for a group from the command line: what is committed, and what comes again.
 
-use std::{
-    io::{BufRead as _, BufReader, Read as _},
-    process::{Child, Command},
-};
+use std::io::{BufRead as _, BufReader, Read as _};
+
+use prkdb_testkit::signal;
 
 use crate::{serve::Node, support::lines};
 
@@ -16,11 +15,6 @@ fn with_numbers() -> Node {
     node.done("collection create t --partitions 2 --no-index");
     node.done("produce t numbers.jsonl");
     node
-}
-
-fn signal(child: &Child, signal: &str) {
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
 }
 
 /// The values of records as numbers, in order.

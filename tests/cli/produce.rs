@@ -7,18 +7,21 @@ use std::{
     process::Stdio,
 };
 
+use prkdb_testkit::{
+    fake::{Event, PARTITIONS},
+    wait_until,
+};
 use serde_json::Value;
 
 use crate::{
-    fake::{Event, Fake, PARTITIONS},
+    fake::Fake,
     support::{lines, said},
 };
 
 impl Fake {
     /// Returns the records of all partitions.
     fn events(&self) -> Vec<Event> {
-        let state = self.state.lock().unwrap();
-        state.events.values().flatten().cloned().collect()
+        self.state().stream.events()
     }
 
     /// Returns the values of all partitions, sorted.
@@ -140,7 +143,7 @@ fn a_partition_that_is_named_must_be_there_and_be_the_keys_own() {
     node.write("d.log", "a\nb\n");
     let said = node.run("produce default d.log --partition 2");
     assert_eq!(said.code, 0, "{}", said.stderr);
-    assert_eq!(node.state.lock().unwrap().events.keys().copied().collect::<Vec<_>>(), [2]);
+    assert_eq!(node.state().stream.log.keys().copied().collect::<Vec<_>>(), [2]);
     let said = node.run("produce default d.log --partition 3");
     assert_eq!((said.code, said.stderr.contains("partition 3")), (3, true), "{}", said.stderr);
     let codes: Vec<i32> = (0..PARTITIONS)
@@ -181,7 +184,7 @@ fn flags_that_say_nothing_together_are_refused() {
         assert_eq!(said.code, 2, "{line}\n{}", said.stderr);
         assert!(said.stdout.is_empty(), "{line}");
     }
-    assert_eq!(node.state.lock().unwrap().writes, 0);
+    assert_eq!(node.state().changes, 0);
 }
 
 #[test]
@@ -192,7 +195,7 @@ fn a_missing_collection_is_created_only_when_that_is_asked_for() {
     assert_eq!(said.code, 3);
     assert!(said.stderr.contains("hint: pass --create"), "{}", said.stderr);
     let dry = node.run("produce events d.log --create --dry-run");
-    assert_eq!((dry.code, node.state.lock().unwrap().writes), (0, 0));
+    assert_eq!((dry.code, node.state().changes), (0, 0));
     assert!(dry.text().starts_with("1 record would be produced, 1 B in "), "{}", dry.text());
     assert_eq!(node.run("produce events d.log --create=3").code, 0);
     assert_eq!(node.run("produce events d.log --create").code, 0);
@@ -210,7 +213,7 @@ fn what_is_there_is_sent_while_the_pipe_is_open() {
         .args(["produce", "default", "--print-offsets", "--no-headers", "--columns", "key,offset"])
         .args(["--key", "k"])
         .env_clear()
-        .env("PRKDB_SERVER", node.address.to_string())
+        .env("PRKDB_SERVER", &node.address)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -250,30 +253,29 @@ fn a_run_that_lost_its_node_is_resumed_and_appends_nothing_twice() {
         [(false, 5), (true, 1), (true, 40), (true, 60), (false, 100), (true, 7)]
     {
         {
-            let mut state = node.state.lock().unwrap();
+            let mut state = node.state();
             state.fails_after = Some(fails_after);
             state.loses_last_answer = loses_last_answer;
         }
         let is_first = !node.home.dir.path().join("c.json").exists();
         let line = if is_first { line.to_owned() } else { format!("{line} --resume") };
-        let failed = said(node.command(&line).args(["-o", "json", "--timeout", "1s"]));
+        let failed = said(node.command(&line).args(["-o", "json"]));
         assert!([4, 5].contains(&failed.code), "{}\n{}", failed.code, failed.stderr);
         let hint = "hint: resume with: prkdb produce default d.csv";
         assert!(failed.stderr.contains(hint), "{}", failed.stderr);
     }
-    node.state.lock().unwrap().fails_after = None;
+    node.state().fails_after = None;
     let resumed = said(node.command(line).args(["--resume", "-o", "json"]));
     assert_eq!(resumed.code, 8, "{}", resumed.stderr);
     let json: Value = serde_json::from_slice(&resumed.stdout).unwrap();
     assert_eq!((json["produced"].as_u64(), json["rejected"].as_u64()), (Some(19_980), Some(20)));
-    let state = node.state.lock().unwrap();
+    let state = node.state();
     assert!(state.duplicates > 0, "the test must meet batches that come again");
     // Each partition tells all its offsets, those of the runs before too.
     for partition in json["partitions"].as_array().unwrap() {
         let number = u32::try_from(partition["partition"].as_u64().unwrap()).unwrap();
         assert_eq!(partition["first_offset"], 0);
-        let count = u64::try_from(state.events[&number].len()).unwrap();
-        assert_eq!(partition["last_offset"], count - 1);
+        assert_eq!(partition["last_offset"], state.stream.end(number) - 1);
     }
     drop(state);
     let mut found: Vec<u32> = node.values().iter().map(|value| value.parse().unwrap()).collect();
@@ -294,11 +296,11 @@ fn a_run_that_lost_its_node_is_resumed_and_appends_nothing_twice() {
 fn a_checkpoint_of_another_run_is_refused() {
     let node = Fake::new();
     node.write("d.csv", many(3000));
-    node.state.lock().unwrap().fails_after = Some(20);
+    node.state().fails_after = Some(20);
     let line = "produce default d.csv --value-column 1 --timestamp-column 3 --checkpoint c.json \
                 --batch-size 50 --on-error continue";
     assert_ne!(node.run(line).code, 0);
-    node.state.lock().unwrap().fails_after = None;
+    node.state().fails_after = None;
     for (line, part) in [
         (line.to_owned(), "exists already"),
         (format!("{line} --resume --compression zstd"), "compression was \"none\""),
@@ -330,7 +332,7 @@ fn a_reader_of_offsets_that_goes_away_ends_no_run() {
     let mut child = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .env_clear()
         .env("HOME", node.home.dir.path())
-        .env("PRKDB_SERVER", node.address.to_string())
+        .env("PRKDB_SERVER", &node.address)
         .args(["produce", "default", "--print-offsets", "-q"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -338,13 +340,6 @@ fn a_reader_of_offsets_that_goes_away_ends_no_run() {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
-    let until_stored = |count: usize| {
-        let begun = std::time::Instant::now();
-        while node.events().len() < count {
-            assert!(begun.elapsed().as_secs() < 30, "{count} records are not stored");
-            std::thread::yield_now();
-        }
-    };
     stdin.write_all(b"0\n").unwrap();
     for _ in 0..2 {
         stdout.read_line(&mut String::new()).unwrap();
@@ -352,7 +347,7 @@ fn a_reader_of_offsets_that_goes_away_ends_no_run() {
     drop(stdout);
     for number in 1..20 {
         stdin.write_all(format!("{number}\n").as_bytes()).unwrap();
-        until_stored(number + 1);
+        wait_until("the record is stored", || node.events().len() > number);
     }
     drop(stdin);
     assert_eq!(child.wait().unwrap().code(), Some(0));

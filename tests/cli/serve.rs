@@ -2,18 +2,20 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Command,
     time::{Duration, Instant},
 };
+
+use prkdb_testkit::{Process, speed_goal};
 
 use crate::support::{Home, NOBODY, said};
 
 /// A node of its own; killed when dropped.
 pub(crate) struct Node {
+    // Before the home, which is removed when it is dropped.
+    process: Process,
     pub(crate) home: Home,
-    child: Child,
     pub(crate) address: String,
 }
 
@@ -36,14 +38,8 @@ impl Node {
     }
 
     fn spawned(home: Home, command: impl FnOnce(&Path) -> Command) -> Self {
-        let mut child = command(home.dir.path()).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        let line = line.trim_end();
-        assert!(line.starts_with("prkdb ready node=1 grpc=127.0.0.1:"), "{line}");
-        assert!(line.ends_with(" http=none"), "{line}");
-        let address = line.split(' ').find_map(|word| word.strip_prefix("grpc=")).unwrap();
-        Self { address: address.to_owned(), home, child }
+        let mut process = Process::spawn(&mut command(home.dir.path()));
+        Self { address: process.ready().to_string(), home, process }
     }
 
     pub(crate) fn command(dir: &Path, more: &[&str]) -> Command {
@@ -51,26 +47,16 @@ impl Node {
     }
 
     pub(crate) fn command_at(dir: &Path, address: &str, more: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
-        command
-            .args(["serve", "--listen", address, "--http", "none", "--data-dir", "d"])
-            .args(more)
-            .env_clear()
-            .env("HOME", dir)
-            .current_dir(dir)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(
-                fs::File::options().create(true).append(true).open(dir.join("node.log")).unwrap(),
-            );
+        let mut command =
+            prkdb_testkit::serve(env!("CARGO_BIN_EXE_prkdb"), dir, &dir.join("node.log"));
+        command.args(["--listen", address, "--http", "none", "--data-dir", "d"]).args(more);
         command
     }
 
     /// Kills it and returns its home with all that it wrote.
     pub(crate) fn killed(mut self) -> Home {
-        self.signal("-KILL");
-        let _reaped = self.child.wait().unwrap();
-        std::mem::replace(&mut self.home, Home::new())
+        self.process.kill();
+        self.home
     }
 
     /// Returns what it logged, and what the nodes before it in the same home did.
@@ -80,28 +66,18 @@ impl Node {
 
     /// Waits until its process has ended and returns its exit code.
     pub(crate) fn ended(&mut self) -> Option<i32> {
-        self.child.wait().unwrap().code()
+        self.process.wait()
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        self.process.signal(signal);
     }
 
     /// Ends the process with a signal and starts another one on its data.
     pub(crate) fn restart(mut self, signal: &str, code: Option<i32>) -> Self {
         self.signal(signal);
-        assert_eq!(self.child.wait().unwrap().code(), code);
-        let home = std::mem::replace(&mut self.home, Home::new());
-        drop(self);
-        Self::start_in(home)
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _killed = self.child.kill();
-        let _reaped = self.child.wait();
+        assert_eq!(self.process.wait(), code);
+        Self::start_in(self.home)
     }
 }
 
@@ -112,7 +88,7 @@ fn serve_ends_with_the_code_of_what_is_wrong() {
     let locked = Node::command(dir, &[]).output().unwrap();
     assert_eq!(locked.status.code(), Some(15));
     let log = fs::read_to_string(dir.join("node.log")).unwrap();
-    assert!(log.contains(&node.child.id().to_string()), "names the process\n{log}");
+    assert!(log.contains(&node.process.id().to_string()), "names the process\n{log}");
     let other = Home::new();
     let used = Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .args(["serve", "--listen", &node.address, "--http", "none", "--data-dir", "d"])
@@ -129,25 +105,26 @@ fn serve_ends_with_the_code_of_what_is_wrong() {
 fn ready_and_pid_file_are_there_while_the_node_runs() {
     let home = Home::new();
     let files = ["--ready-file", "ready.json", "--pid-file", "pid"];
-    let mut child = Node::command(home.dir.path(), &files).spawn().unwrap();
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let mut node = Process::spawn(&mut Node::command(home.dir.path(), &files));
+    let line = node.read_line();
     let ready = fs::read(home.dir.path().join("ready.json")).unwrap();
     let ready: serde_json::Value = serde_json::from_slice(&ready).unwrap();
-    assert!(line.contains(&format!("grpc={}", ready["grpc"].as_str().unwrap())), "{line}");
+    let grpc = ready["grpc"].as_str().unwrap();
+    assert!(line.starts_with(&format!("prkdb ready node=1 grpc={grpc} ")), "{line}");
+    assert!(line.ends_with(" http=none\n"), "{line}");
     let pid = fs::read_to_string(home.dir.path().join("pid")).unwrap();
-    assert_eq!(pid.trim_end(), child.id().to_string());
-    assert!(Command::new("kill").args(["-TERM", pid.trim_end()]).status().unwrap().success());
-    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(pid.trim_end(), node.id().to_string());
+    node.signal("TERM");
+    assert_eq!(node.wait(), Some(0));
     assert!(!home.dir.path().join("ready.json").exists() && !home.dir.path().join("pid").exists());
 }
 
 #[test]
-fn nobody_serving_is_exit_4_within_the_connect_timeout() {
+fn nobody_serving_is_exit_4() {
     let home = Home::new();
     let begun = Instant::now();
     assert_eq!(said(home.command(["status"]).env("PRKDB_SERVER", NOBODY)).code, 4);
-    assert!(begun.elapsed() < Duration::from_secs(3));
+    speed_goal("a command without a server", begun.elapsed(), Duration::from_secs(3));
 }
 
 #[test]

@@ -3,8 +3,9 @@
 use std::{
     fs,
     process::{Command, Stdio},
-    time::{Duration, Instant},
 };
+
+use prkdb_testkit::{Rng, wait_until};
 
 use crate::{
     serve::Node,
@@ -45,13 +46,7 @@ fn put_get_delete() {
 #[test]
 fn a_megabyte_of_any_bytes_comes_back_unchanged() {
     let node = Node::start();
-    let mut state = 1_u32;
-    let blob: Vec<u8> = std::iter::repeat_with(|| {
-        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        state.to_le_bytes()[3]
-    })
-    .take(1_000_000)
-    .collect();
+    let blob = Rng::new(1).bytes(1_000_000);
     assert_eq!(said(node.prepare("put blob").write_stdin(blob.clone())).code, 0);
     assert_eq!(node.run("get --raw blob").stdout, blob);
     let too_large = said(node.prepare("put big").write_stdin(vec![0; (1 << 20) + 1]));
@@ -137,9 +132,11 @@ fn a_load_that_lost_its_node_goes_on_after_the_restart() {
     let node = Node::start();
     let lines = lines(20_000, |n| format!("key-{n},value-{n}"));
     fs::write(node.home.dir.path().join("d.txt"), lines).unwrap();
-    let line = "batch-put d.txt --checkpoint c.json --batch-size 20 --retries 0 --timeout 5s";
+    let line = "batch-put d.txt --checkpoint c.json --batch-size 20 --retries 0";
     let mut load = Command::new(env!("CARGO_BIN_EXE_prkdb"))
         .args(line.split(' '))
+        // So slow that the kill comes before the end.
+        .args(["--rate", "1000/s"])
         .env_clear()
         .env("PRKDB_SERVER", &node.address)
         .current_dir(node.home.dir.path())
@@ -149,11 +146,7 @@ fn a_load_that_lost_its_node_goes_on_after_the_restart() {
         .spawn()
         .unwrap();
     let checkpoint = node.home.dir.path().join("c.json");
-    let begun = Instant::now();
-    while !checkpoint.exists() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "no checkpoint");
-        std::thread::yield_now();
-    }
+    wait_until("the load has a checkpoint", || checkpoint.exists());
     let node = node.restart("-KILL", None);
     let code = load.wait().unwrap().code().unwrap();
     assert!([4, 5].contains(&code), "{code}");

@@ -4,20 +4,17 @@ use std::{
     fs::File,
     io::{Seek as _, SeekFrom, Write as _},
     process::{Command, Stdio},
-    time::{Duration, Instant},
 };
+
+use prkdb_testkit::wait_until;
 
 use crate::{fake::Fake, support::lines};
 
 /// Prepares the program itself, without a helper that waits for it.
 fn program(node: &Fake, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
+    let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
     command
-        .env_clear()
-        .env("HOME", node.home.dir.path())
-        .env("PRKDB_SERVER", node.address.to_string())
-        .current_dir(node.home.dir.path())
-        .stdin(Stdio::null())
+        .env("PRKDB_SERVER", &node.address)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .args(args);
@@ -31,17 +28,12 @@ fn an_interrupted_load_says_how_to_go_on_and_goes_on() {
     node.write("d.txt", lines);
     let load = ["batch-put", "d.txt", "--checkpoint", "c.json", "--batch-size", "10"];
     for (signal, code, is_first) in [("-INT", 130, true), ("-TERM", 143, false)] {
-        let before = node.state.lock().unwrap().applied;
+        let before = node.state().applied;
         let resume: &[&str] = if is_first { &[] } else { &["--resume"] };
-        let args = [&load[..], &["--rate", "1000/s"], resume].concat();
+        let args = [&load[..], &["--rate", "200/s"], resume].concat();
         let child = program(&node, &args).spawn().unwrap();
-        let begun = Instant::now();
-        while node.state.lock().unwrap().applied < before + 5 {
-            assert!(begun.elapsed() < Duration::from_secs(30), "nothing was put");
-            std::thread::yield_now();
-        }
-        let pid = child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+        wait_until("five batches are applied", || node.state().applied >= before + 5);
+        prkdb_testkit::signal(&child, signal);
         let output = child.wait_with_output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{said}");
@@ -55,7 +47,7 @@ fn an_interrupted_load_says_how_to_go_on_and_goes_on() {
     let resumed = node.run(&format!("{} --resume", load.join(" ")));
     assert_eq!(resumed.code, 0, "{}", resumed.stderr);
     assert!(resumed.text().starts_with("5000 put, 0 rejected"), "{}", resumed.text());
-    let state = node.state.lock().unwrap();
+    let state = node.state();
     assert_eq!(state.keys.len(), 5000);
     assert_eq!(state.keys.values().map(|(_, version)| *version).max(), Some(4999));
 }
@@ -65,14 +57,9 @@ fn an_interrupted_run_of_events_goes_on_without_a_repeat() {
     let node = Fake::new();
     node.write("d.log", lines(3000, |n| format!("event {n}")));
     let load = ["produce", "default", "d.log", "--checkpoint", "c.json", "--batch-size", "10"];
-    let child = program(&node, &[&load[..], &["--rate", "1000/s"]].concat()).spawn().unwrap();
-    let begun = Instant::now();
-    while node.state.lock().unwrap().applied < 5 {
-        assert!(begun.elapsed() < Duration::from_secs(30), "nothing was appended");
-        std::thread::yield_now();
-    }
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    let child = program(&node, &[&load[..], &["--rate", "200/s"]].concat()).spawn().unwrap();
+    wait_until("five batches are applied", || node.state().applied >= 5);
+    prkdb_testkit::signal(&child, "-INT");
     let output = child.wait_with_output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(130), "{said}");
@@ -83,8 +70,7 @@ fn an_interrupted_run_of_events_goes_on_without_a_repeat() {
     let resumed = node.run(&format!("{} --resume", load.join(" ")));
     assert_eq!(resumed.code, 0, "{}", resumed.stderr);
     assert!(resumed.text().starts_with("3000 records in 3 partitions, "), "{}", resumed.text());
-    let state = node.state.lock().unwrap();
-    assert_eq!(state.events.values().map(Vec::len).sum::<usize>(), 3000);
+    assert_eq!(node.state().stream.events().len(), 3000);
 }
 
 #[test]
@@ -92,21 +78,16 @@ fn an_interrupted_load_without_an_answer_says_so_and_goes_on() {
     let node = Fake::new();
     node.write("d.txt", lines(100, |n| format!("k{n},v{n}")));
     {
-        let mut state = node.state.lock().unwrap();
+        let mut state = node.state();
         (state.fails_after, state.loses_last_answer) = (Some(1), true);
     }
     let load = ["batch-put", "d.txt", "--checkpoint", "c.json", "--batch-size", "10"];
     let args = [&load[..], &["--concurrency", "1", "-o", "json"]].concat();
     let child = program(&node, &args).spawn().unwrap();
-    let begun = Instant::now();
-    while node.state.lock().unwrap().applied < 1 {
-        assert!(begun.elapsed() < Duration::from_secs(30), "nothing was put");
-        std::thread::yield_now();
-    }
+    wait_until("a batch is applied", || node.state().applied >= 1);
     // Whatever happens to the first batch, another run can go on.
     assert!(node.home.dir.path().join("c.json").exists());
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+    prkdb_testkit::signal(&child, "-INT");
     let output = child.wait_with_output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(130), "{said}");
@@ -114,10 +95,10 @@ fn an_interrupted_load_without_an_answer_says_so_and_goes_on() {
     assert!(said.contains("hint: resume with: prkdb batch-put d.txt"), "{said}");
     let json: serde_json::Value = serde_json::from_str(said.lines().last().unwrap()).unwrap();
     assert_eq!(json["error"]["outcome"], "unknown", "{said}");
-    node.state.lock().unwrap().fails_after = None;
+    node.state().fails_after = None;
     let resumed = node.run(&format!("{} --resume", load.join(" ")));
     assert_eq!(resumed.code, 0, "{}", resumed.stderr);
-    let state = node.state.lock().unwrap();
+    let state = node.state();
     assert_eq!((state.keys.len(), state.duplicates), (100, 1));
     assert_eq!(state.keys.values().map(|(_, version)| *version).max(), Some(99));
 }
@@ -126,21 +107,16 @@ fn an_interrupted_load_without_an_answer_says_so_and_goes_on() {
 fn a_signal_ends_a_command_whose_reader_pauses() {
     let node = Fake::new();
     {
-        let mut state = node.state.lock().unwrap();
+        let mut state = node.state();
         for key in 0..4_u8 {
             state.keys.insert(vec![key], (vec![b'x'; 1 << 20], 0));
         }
     }
     let mut child = program(&node, &["scan", "--no-headers"]).spawn().unwrap();
     let stdout = child.stdout.take().unwrap();
-    let begun = Instant::now();
-    // As much as a pipe holds: the command waits in its write.
-    while rustix::io::ioctl_fionread(&stdout).unwrap() < 60_000 {
-        assert!(begun.elapsed() < Duration::from_secs(30), "nothing is printed");
-        std::thread::yield_now();
-    }
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    // The command then waits in its write.
+    wait_until("the pipe is full", || rustix::io::ioctl_fionread(&stdout).unwrap() >= 60_000);
+    prkdb_testkit::signal(&child, "-TERM");
     assert_eq!(child.wait().unwrap().code(), Some(143));
     drop(stdout);
 }
@@ -152,7 +128,7 @@ fn limited(node: &Fake, kib: u32, args: &str) -> (i32, String, String) {
         .args(["-c", &line])
         .env_clear()
         .env("HOME", node.home.dir.path())
-        .env("PRKDB_SERVER", node.address.to_string())
+        .env("PRKDB_SERVER", &node.address)
         .env("MALLOC_ARENA_MAX", "1")
         .current_dir(node.home.dir.path())
         .stdin(Stdio::null())

@@ -2,9 +2,10 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader},
     process::{Command, Stdio},
 };
+
+use prkdb_testkit::Process;
 
 use crate::{
     serve::Node,
@@ -105,12 +106,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
         if let Some(id) = environment {
             command.env("PRKDB_NODE_ID", id);
         }
-        let mut child = command.spawn().unwrap();
-        let mut line = String::new();
-        let stdout = child.stdout.take().unwrap();
-        BufReader::new(stdout).read_line(&mut line).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        let line = Process::spawn(&mut command).read_line();
         assert!(line.contains(expected), "{line}");
     }
 }
@@ -119,12 +115,9 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
 fn a_node_goes_on_when_nobody_reads_its_logs() {
     let home = Home::new();
     let mut command = Node::command(home.dir.path(), &[]);
-    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-    drop(child.stderr.take());
-    let mut line = String::new();
-    BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    child.kill().unwrap();
-    child.wait().unwrap();
+    let mut node = Process::spawn(command.stderr(Stdio::piped()));
+    drop(node.take_stderr());
+    let line = node.read_line();
     assert!(line.starts_with("prkdb ready"), "{line:?}");
 }
 

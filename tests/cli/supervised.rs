@@ -1,12 +1,8 @@
 //! What a node tells systemd, and what it reads again.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader},
-    os::unix::net::UnixDatagram,
-    process::{Child, Command},
-    time::Duration,
-};
+use std::{fs, os::unix::net::UnixDatagram, process::Command};
+
+use prkdb_testkit::{Process, TIME_LIMIT};
 
 use crate::{generated::root, serve::Node, support::Home};
 
@@ -15,8 +11,8 @@ const SERVING: &str = "READY=1\nSTATUS=serving\n";
 
 /// A node whose supervisor listens.
 struct Supervised {
+    process: Process,
     home: Home,
-    child: Child,
     socket: UnixDatagram,
 }
 
@@ -26,30 +22,25 @@ impl Supervised {
         let dir = home.dir.path();
         fs::write(dir.join("server.toml"), config).unwrap();
         let socket = UnixDatagram::bind(dir.join("notify")).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
-        let mut child = Node::command(dir, &["--config", "server.toml"])
-            .env("NOTIFY_SOCKET", dir.join("notify"))
-            .spawn()
-            .unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert!(line.starts_with("prkdb ready "), "{line}");
-        let node = Self { home, child, socket };
+        socket.set_read_timeout(Some(TIME_LIMIT)).unwrap();
+        let mut command = Node::command(dir, &["--config", "server.toml"]);
+        let mut process = Process::spawn(command.env("NOTIFY_SOCKET", dir.join("notify")));
+        process.ready();
+        let node = Self { process, home, socket };
         // A log may take longer to read than a service may take to start.
-        assert_eq!(node.told(), "EXTEND_TIMEOUT_USEC=30000000\nSTATUS=reading the logs\n");
+        assert_eq!(node.receive(), "EXTEND_TIMEOUT_USEC=30000000\nSTATUS=reading the logs\n");
         node
     }
 
-    /// What the supervisor is told next.
+    /// Returns the next message that is not about a slow start, of which a busy machine sends several.
     fn told(&self) -> String {
+        std::iter::repeat_with(|| self.receive()).find(|told| !told.starts_with("EXTEND_")).unwrap()
+    }
+
+    fn receive(&self) -> String {
         let mut bytes = [0; 512];
         let length = self.socket.recv(&mut bytes).unwrap();
         String::from_utf8_lossy(bytes.get(..length).unwrap()).into_owned()
-    }
-
-    fn signal(&self, signal: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
     }
 
     fn log(&self) -> String {
@@ -59,17 +50,10 @@ impl Supervised {
     /// Reads the configuration again, and waits until that is done.
     fn reload(&self, config: &str) {
         fs::write(self.home.dir.path().join("server.toml"), config).unwrap();
-        self.signal("-HUP");
+        self.process.signal("-HUP");
         let told = self.told();
         assert!(told.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{told}");
         assert_eq!(self.told(), SERVING);
-    }
-}
-
-impl Drop for Supervised {
-    fn drop(&mut self) {
-        let _killed = self.child.kill();
-        let _reaped = self.child.wait();
     }
 }
 
@@ -95,9 +79,9 @@ fn the_supervisor_hears_ready_reloading_and_stopping() {
     let mut node = Supervised::start("");
     assert_eq!(node.told(), SERVING);
     node.reload("");
-    node.signal("-TERM");
+    node.process.signal("-TERM");
     assert_eq!(node.told().trim_end(), "STOPPING=1");
-    assert_eq!(node.child.wait().unwrap().code(), Some(0));
+    assert_eq!(node.process.wait(), Some(0));
 }
 
 #[test]

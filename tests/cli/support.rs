@@ -1,8 +1,9 @@
 //! Running the binary in surroundings of its own.
 
-use std::{ffi::OsStr, time::Duration};
+use std::ffi::OsStr;
 
 use assert_cmd::Command;
+use prkdb_testkit::TIME_LIMIT;
 use tempfile::TempDir;
 
 /// An address where nobody listens.
@@ -32,7 +33,7 @@ impl Home {
         Self { dir: tempfile::tempdir().unwrap() }
     }
 
-    /// Prepares a command: empty environment, empty standard input, 30 s.
+    /// Prepares a command: empty environment and empty standard input.
     pub(crate) fn command<I: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = I>) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
         command
@@ -40,7 +41,7 @@ impl Home {
             .env("HOME", self.dir.path())
             .env("XDG_CONFIG_HOME", self.dir.path().join("config"))
             .current_dir(self.dir.path())
-            .timeout(Duration::from_secs(30))
+            .timeout(TIME_LIMIT)
             .write_stdin("")
             .args(args);
         command
@@ -66,7 +67,7 @@ pub(crate) fn lines(count: u32, mut line: impl FnMut(u32) -> String) -> String {
 pub(crate) fn said(command: &mut Command) -> Said {
     let output = command.output().unwrap();
     Said {
-        code: output.status.code().expect("ended by a signal or too slow"),
+        code: output.status.code().expect("it ended by a signal, or is stuck"),
         stdout: output.stdout,
         stderr: String::from_utf8(output.stderr).unwrap(),
     }

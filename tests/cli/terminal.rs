@@ -6,11 +6,11 @@ use rexpect::session::{PtySession, spawn_command};
 
 use crate::{fake::Fake, serve::Node};
 
-const TIMEOUT_MS: u64 = 30_000;
+const TIMEOUT_MS: u64 = prkdb_testkit::TIME_LIMIT.as_secs() * 1000;
 
 /// Starts a command on a terminal of its own.
 fn start(node: &Fake, args: &[&str]) -> PtySession {
-    start_in(node.home.dir.path(), &node.address.to_string(), args)
+    start_in(node.home.dir.path(), &node.address, args)
 }
 
 fn start_in(home: &Path, server: &str, args: &[&str]) -> PtySession {
@@ -118,7 +118,7 @@ fn tables_are_for_terminals_and_no_color_is_respected() {
         .env_clear()
         .env("NO_COLOR", "1")
         .env("TERM", "xterm")
-        .env("PRKDB_SERVER", node.address.to_string())
+        .env("PRKDB_SERVER", &node.address)
         .args(["scan"]);
     let (said, _) = end(spawn_command(command, Some(TIMEOUT_MS)).unwrap());
     assert!(!said.contains('\x1b'), "{said:?}");

@@ -1,58 +1,56 @@
 //! What a command says when the cluster does not serve it.
 
-use std::net::TcpListener;
+use std::thread;
+
+use prkdb_testkit::{Process, free_addresses, wait_until};
 
 use crate::{serve::Node, support::Home};
 
-fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+fn start(home: &Home, id: &str, address: &str, peer: &str) -> Process {
+    let flags = ["--node-id", id, "--peers", peer];
+    Process::spawn(&mut Node::command_at(home.dir.path(), address, &flags))
+}
+
+fn two_addresses() -> (String, String) {
+    let free = free_addresses(2);
+    (free[0].to_string(), free[1].to_string())
+}
+
+/// Runs each command until its error explains the state. A node needs some time to listen, or to notice the state. The
+/// commands run at the same time, since each waits for its timeout.
+fn all_fail(home: &Home, lines: &[&str], servers: &str, explains: impl Fn(&str) -> bool + Sync) {
+    let is_explained = |line: &str| {
+        let said = home.run(&format!("{line} --server {servers} --timeout 3s"));
+        assert_ne!(said.code, 0, "{line}");
+        explains(&said.stderr)
+    };
+    thread::scope(|scope| {
+        for line in lines {
+            scope.spawn(|| wait_until(&format!("'{}' says why", *line), || is_explained(line)));
+        }
+    });
 }
 
 #[test]
 fn commands_name_the_node_that_a_start_waits_for() {
-    let home = Home::new();
-    let (own, other) = (free_address(), free_address());
-    let peers = format!("2={other}");
-    let mut node = Node::command_at(home.dir.path(), &own, &["--node-id", "1", "--peers", &peers])
-        .spawn()
-        .unwrap();
-    for line in ["status", "health", "put k v", "leader show"] {
-        // It may not listen yet, or not have said yet what it waits for.
-        let said = loop {
-            let said = home.run(&format!("{line} --server {own} --timeout 1s"));
-            assert_ne!(said.code, 0, "{line}");
-            assert_eq!(node.try_wait().unwrap(), None);
-            if said.stderr.contains("waiting for") {
-                break said;
-            }
-        };
-        assert!(said.stderr.contains(&other), "{line}: {}", said.stderr);
-    }
-    node.kill().unwrap();
-    node.wait().unwrap();
+    let (home, (own, other)) = (Home::new(), two_addresses());
+    let _node = start(&home, "1", &own, &format!("2={other}"));
+    all_fail(&home, &["status", "health", "put k v", "leader show"], &own, |error| {
+        error.contains("waiting for") && error.contains(&other)
+    });
 }
 
 #[test]
 fn commands_say_that_there_is_no_majority() {
-    let (home, other_home) = (Home::new(), Home::new());
-    let (own, other) = (free_address(), free_address());
-    let start = |home: &Home, id: &str, at: &str, peer: String| {
-        let flags = ["--node-id", id, "--peers", peer.as_str()];
-        Node::command_at(home.dir.path(), at, &flags).spawn().unwrap()
-    };
-    let mut node = start(&home, "1", &own, format!("2={other}"));
-    let mut gone = start(&other_home, "2", &other, format!("1={own}"));
-    let servers = format!("--server {other},{own}");
-    let ready = home.run(&format!("health --wait 25s {servers}"));
-    assert_eq!(ready.code, 0, "{}", ready.stderr);
-    gone.kill().unwrap();
-    gone.wait().unwrap();
-    for line in ["put k v", "get k", "leader show", "collection list", "health"] {
-        let said = home.run(&format!("{line} {servers} --timeout 3s"));
-        assert_ne!(said.code, 0, "{line}");
-        let names_it = ["majority", "has no leader"].iter().any(|why| said.stderr.contains(why));
-        assert!(names_it, "{line}: {}", said.stderr);
-    }
-    node.kill().unwrap();
-    node.wait().unwrap();
+    let (home, other_home, (own, other)) = (Home::new(), Home::new(), two_addresses());
+    let mut node = start(&home, "1", &own, &format!("2={other}"));
+    let mut gone = start(&other_home, "2", &other, &format!("1={own}"));
+    node.ready();
+    gone.ready();
+    gone.kill();
+    let servers = format!("{other},{own}");
+    let explains = |error: &str| error.contains("majority") || error.contains("has no leader");
+    all_fail(&home, &["put k v", "get k", "leader show", "collection list"], &servers, explains);
+    // By now the node has noticed that it is alone.
+    all_fail(&home, &["health"], &servers, explains);
 }

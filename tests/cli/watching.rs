@@ -28,8 +28,7 @@ fn a_view_is_shown_again_until_it_is_interrupted() {
             let line = lines.next().unwrap().unwrap();
             assert!(line.contains(field), "{line}");
         }
-        let pid = child.id().to_string();
-        assert!(Command::new("kill").args(["-INT", &pid]).status().unwrap().success());
+        prkdb_testkit::signal(&child, "-INT");
         assert_eq!(child.wait().unwrap().code(), Some(130));
     }
 }

@@ -3,13 +3,14 @@
 use std::{collections::BTreeMap, io::Write as _, sync::Arc, time::Instant};
 
 use prkdb_client::{Isolation, Transport};
+use prkdb_testkit::{TIME_LIMIT, speed_goal, wait_until};
 use prkdb_types::{PartitionTable, Partitioner};
 use tokio::time::timeout;
 
 use crate::{
     clients::client_of,
     ledger::{Ledger, find},
-    nodes::{Cluster, PATIENCE, refused_start},
+    nodes::{Cluster, refused_start},
     readers,
     writers::Writers,
 };
@@ -55,13 +56,13 @@ async fn ten_kills_lose_nothing_where_every_node_leads() {
         for _ in 0..5 {
             let killed = kills % 3;
             cluster.kill(&[killed]);
-            timeout(PATIENCE, ledger.wait_for(100)).await.expect("the others go on");
+            timeout(TIME_LIMIT, ledger.wait_for(100)).await.expect("the others go on");
             tokio::task::block_in_place(|| cluster.start_again(&[killed]));
             kills += 1;
         }
     };
     readers::churn(&addresses, home, disturb).await;
-    timeout(PATIENCE, writers.finish()).await.expect("writers end");
+    timeout(TIME_LIMIT, writers.finish()).await.expect("writers end");
     for address in &addresses {
         let one = client_of(&[*address], Transport::Unary, u32::MAX).await;
         ledger.judge(&find(&one).await).unwrap();
@@ -83,7 +84,7 @@ async fn transactions_work_through_any_node() {
                 value.push(b'x');
                 tx.put("default", key, value)
             });
-            timeout(PATIENCE, added).await.expect("it is committed").unwrap();
+            timeout(TIME_LIMIT, added).await.expect("it is committed").unwrap();
         }
     }
     for key in ["a", "b", "c", "d", "e", "f"] {
@@ -108,12 +109,12 @@ async fn forwarded_writes_wait_for_an_election_and_rebalance_returns_the_shard()
         let transactions = keys.map(|key| {
             client.transact(Isolation::Serializable, async move |tx| tx.get("default", key).await)
         });
-        let read = timeout(PATIENCE, futures_util::future::try_join_all(transactions)).await;
+        let read = timeout(TIME_LIMIT, futures_util::future::try_join_all(transactions)).await;
         assert!(loading.wait().unwrap().success());
         read.unwrap().unwrap();
 
         cluster.start_again(&[killed]);
-        let balanced = cluster.prkdb(witness, &["rebalance", "--wait", "20s"]);
+        let balanced = cluster.prkdb(witness, &["rebalance", "--wait", "2m"]);
         assert!(balanced.status.success(), "{balanced:?}");
         assert_eq!(leaders(&cluster, witness).unwrap(), before);
     }
@@ -142,21 +143,13 @@ async fn a_shard_returns_to_its_node_and_one_node_leads_all_again_if_asked() {
     let witness = (stopped + 1) % 3;
     cluster.signal(stopped, "TERM");
     assert_eq!(cluster.ended(stopped), Some(0));
-    let until = async |what: &str, is_so: &dyn Fn() -> bool| {
-        let began = Instant::now();
-        while !is_so() {
-            assert!(began.elapsed() < PATIENCE, "never: {what}");
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-    };
     let has_leaders = || leaders(&cluster, witness).is_some_and(|now| now[&3] != stopped);
-    until("another node leads the shard", &has_leaders).await;
+    wait_until("another node leads the shard", has_leaders);
     cluster.start_again(&[stopped]);
     // It is left in peace for half a minute first.
-    until("the shard returns", &|| {
+    wait_until("the shard returns", || {
         leaders(&cluster, witness).is_some_and(|now| now[&3] == stopped)
-    })
-    .await;
+    });
 
     let moved = cluster.prkdb(witness, &["leader", "transfer", "--to", "2"]);
     assert!(moved.status.success(), "{moved:?}");
@@ -205,17 +198,14 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
     assert!(cluster.prkdb(node, &["put", &key, "acknowledged by two of three"]).status.success());
     let shard_number = shard.to_string();
     let lags = ["shard", "describe", &shard_number, "--columns", "lag", "--no-headers"];
-    let began = Instant::now();
     // Its leader has heard that every replica has the write, and has told the others.
-    while String::from_utf8(cluster.prkdb(metadata, &lags).stdout).unwrap() != "0\n0\n0\n" {
-        assert!(began.elapsed() < PATIENCE, "a replica does not have the write");
-    }
+    let has_no_lag = || cluster.prkdb(metadata, &lags).stdout == b"0\n0\n0\n";
+    wait_until("every replica has the write", has_no_lag);
     cluster.kill(&[node]);
     std::fs::remove_dir_all(cluster.data(node)).unwrap();
     std::fs::rename(&copy, cluster.data(node)).unwrap();
-    let output = refused_start(&mut cluster.command(node));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(7), "{said}");
+    let (code, said) = refused_start(&mut cluster.command(node));
+    assert_eq!(code, Some(7), "{said}");
     assert!(said.contains(&format!("is an old copy: shard {shard} ends")), "{said}");
 }
 
@@ -245,5 +235,5 @@ async fn a_leadership_that_is_handed_over_is_a_short_pause() {
     let figures =
         format!("{HANDOVERS} handovers, longest write {half:?} (p50), {most:?} (largest)\n");
     std::io::stdout().write_all(figures.as_bytes()).unwrap();
-    assert!(most < std::time::Duration::from_secs(5), "{pauses:?}");
+    speed_goal("the longest write in a handover", most, std::time::Duration::from_secs(5));
 }

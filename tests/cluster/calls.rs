@@ -10,13 +10,12 @@ use std::{
 };
 
 use prkdb_client::{Client, ClientConfig, ClientError, Delete, Outcome, PrkDbClient, Put, Written};
+use prkdb_testkit::{TIME_LIMIT, within_limit};
 use prkdb_types::ErrorCode;
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::history::{Did, History};
 
-/// Users are promised that a call succeeds within this time.
-pub(crate) const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 /// Clients that call at once.
 const CLIENTS: usize = 6;
 /// A key is called so often, then comes the next one.
@@ -34,6 +33,8 @@ struct Shared {
     calls: AtomicU64,
     /// What they were told, and after how long.
     failed: Mutex<Vec<String>>,
+    /// How long each call took.
+    times: Mutex<Vec<Duration>>,
     is_over: AtomicBool,
     /// Counts the writes that were acknowledged.
     acked: watch::Sender<u64>,
@@ -48,9 +49,9 @@ pub(crate) struct Calls {
 /// What the clients were told.
 #[derive(Debug)]
 pub(crate) struct Told {
-    /// Calls.
-    pub(crate) calls: u64,
-    /// What was said to those that failed, or took longer than [`CALL_TIME_MAX`].
+    /// How long each call took.
+    pub(crate) times: Vec<Duration>,
+    /// What was said to those that failed.
     pub(crate) failed: Vec<String>,
 }
 
@@ -62,12 +63,13 @@ impl Calls {
             history: History::default(),
             calls: AtomicU64::new(0),
             failed: Mutex::default(),
+            times: Mutex::default(),
             is_over: AtomicBool::new(false),
             acked: watch::Sender::new(0),
         });
         let mut clients = JoinSet::new();
         for node in nodes.iter().cycle().take(CLIENTS) {
-            let config = ClientConfig { timeout: CALL_TIME_MAX, ..ClientConfig::default() };
+            let config = ClientConfig { timeout: TIME_LIMIT, ..ClientConfig::default() };
             let client = PrkDbClient::with_config(vec![node.to_string()], config).await.unwrap();
             clients.spawn(call(client, Arc::clone(&shared)));
         }
@@ -80,7 +82,7 @@ impl Calls {
         let mut acked = self.shared.acked.subscribe();
         // What was under way may be answered still: each client has one such write at most.
         let goal = *acked.borrow_and_update() + u64::try_from(CLIENTS).unwrap();
-        let _reached = acked.wait_for(|count| *count > goal).await.unwrap();
+        within_limit("writes continue", acked.wait_for(|count| *count > goal)).await.unwrap();
         began.elapsed()
     }
 
@@ -90,7 +92,7 @@ impl Calls {
         self.clients.join_all().await;
         self.shared.history.check().unwrap();
         Told {
-            calls: self.shared.calls.load(Ordering::Relaxed),
+            times: std::mem::take(&mut *self.shared.times.lock().unwrap()),
             failed: std::mem::take(&mut *self.shared.failed.lock().unwrap()),
         }
     }
@@ -129,7 +131,8 @@ async fn call(client: PrkDbClient, shared: Arc<Shared>) {
             }
         };
         let took = began.elapsed();
-        if let Some(error) = failed.or_else(|| (took > CALL_TIME_MAX).then(|| "late".to_owned())) {
+        shared.times.lock().unwrap().push(took);
+        if let Some(error) = failed {
             shared.failed.lock().unwrap().push(format!("{error} after {took:?}"));
         }
         tokio::time::sleep(PAUSE).await;

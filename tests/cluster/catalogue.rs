@@ -3,12 +3,12 @@
 use std::{fs, process::Stdio};
 
 use prkdb_client::Transport;
-use tokio::time::timeout;
+use prkdb_testkit::wait_until_async;
 
 use crate::{
     balance::{leaders, spread},
     clients::client_of,
-    nodes::{Cluster, PATIENCE},
+    nodes::Cluster,
 };
 
 /// So many that each shard gets its partitions in several entries.
@@ -26,8 +26,8 @@ async fn a_collection_whose_creation_was_interrupted_is_finished() {
     let (name, partitions) = ("half", PARTITIONS.to_string());
     let create = ["collection", "create", name, "--partitions", &partitions, "--retries", "0"];
     let mut creating = cluster.client(leader, &create).stderr(Stdio::null()).spawn().unwrap();
-    let is_in_catalogue = async { while client.describe_collection(name).await.is_err() {} };
-    timeout(PATIENCE, is_in_catalogue).await.expect("the collection comes into the catalogue");
+    let is_there = async || client.describe_collection(name).await.is_ok();
+    wait_until_async("the collection is in the catalogue", is_there).await;
     cluster.kill(&[leader]);
     cluster.signal(frozen, "CONT");
     // On a stalled machine the creation may have succeeded after an election. The rest holds then, too.

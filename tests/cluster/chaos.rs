@@ -6,37 +6,42 @@ use std::{
     fs,
     io::{Read as _, Write as _},
     path::PathBuf,
-    time::{Duration, Instant},
+    time::Duration,
 };
+
+use prkdb_testkit::{speed_goal, wait_until};
 
 use crate::{
     calls::{Calls, Told},
-    nodes::{Cluster, PATIENCE},
+    nodes::Cluster,
 };
 
-/// No failover takes longer, on a busy machine either.
+/// The goal for a failover, and for all but one of a thousand calls.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Of so many calls one may fail, and of those that are left another one.
-const CALLS_PER_FAILURE: u64 = 1000;
+const CALLS_PER_FAILURE: usize = 1000;
 
 /// Prints what came of a scenario, and checks it.
 fn judge(scenario: &str, told: &Told, pauses: &mut [Duration]) {
     pauses.sort_unstable();
-    let Told { calls, failed } = told;
-    let count = u64::try_from(failed.len()).unwrap();
+    let (mut times, failed) = (told.times.clone(), &told.failed);
+    times.sort_unstable();
+    let (calls, allowed) = (times.len(), times.len().div_ceil(CALLS_PER_FAILURE));
+    let late = times.iter().filter(|took| **took > PAUSE_MAX).count();
     let pause = |per_cent: usize| {
         let last = pauses.len() - 1;
         pauses.get((last * per_cent).div_ceil(100)).unwrap().as_secs_f64()
     };
     let line = format!(
-        "{scenario}: {} of {calls} calls succeeded within 5 s; paused {:.2} s (p50), {:.2} s (p99)\n",
-        calls - count,
+        "{scenario}: {} of {calls} calls succeeded, {late} took over 5 s; paused {:.2} s (p50), {:.2} s (p99)\n",
+        calls - failed.len(),
         pause(50),
         pause(99)
     );
     std::io::stdout().write_all(line.as_bytes()).unwrap();
-    assert!(count <= calls.div_ceil(CALLS_PER_FAILURE), "{failed:#?}");
-    assert!(pauses.iter().all(|pause| *pause <= PAUSE_MAX), "{pauses:?}");
+    assert!(failed.len() <= allowed, "{failed:#?}");
+    speed_goal("one call in a thousand", *times.iter().rev().nth(allowed).unwrap(), PAUSE_MAX);
+    speed_goal("the longest pause", *pauses.last().unwrap(), PAUSE_MAX);
 }
 
 /// Kills nodes and starts them again, so often; returns how long writes paused.
@@ -149,8 +154,8 @@ async fn a_deaf_leader_is_replaced_by_followers_with_longer_timeouts() {
     // A node lengthens its timeouts by itself if its disk is slow.
     for node in [1, 2] {
         cluster.kill(&[node]);
-        let slow = cluster.command(node).args(["--election-timeout", "3s..3300ms"]).spawn();
-        tokio::task::block_in_place(|| cluster.await_ready(vec![(node, slow.unwrap())]));
+        cluster.spawn(node, &["--election-timeout", "3s..3300ms"]);
+        tokio::task::block_in_place(|| cluster.await_ready(node));
     }
     let transferred = tokio::task::block_in_place(|| {
         cluster.prkdb(0, &["leader", "transfer", "--to", "1", "--timeout", "60s"])
@@ -162,7 +167,7 @@ async fn a_deaf_leader_is_replaced_by_followers_with_longer_timeouts() {
     cluster.wires().cut([(1, 0), (2, 0)]);
     // Their first election begins after 8 s; three more fit.
     let pause = calls.pause().await;
-    assert!(pause < Duration::from_secs(20), "{pause:?}");
+    speed_goal("the pause", pause, Duration::from_secs(20));
     cluster.wires().cut([]);
     calls.end().await;
 }
@@ -188,20 +193,16 @@ async fn disk_full() {
     fill(&disk.join("filler"));
     let value = disk.with_extension("value");
     fs::write(&value, vec![7; 900_000]).unwrap();
-    let began = Instant::now();
     // There is room in what was prepared, and in the reserve.
-    while !cluster.has_logged(0, "leadership is handed over") {
-        assert!(began.elapsed() < PATIENCE, "a node without room goes on leading");
+    wait_until("the node without room gives up its leadership", || {
         let put = cluster.prkdb(1, &["put", "large", "--value-file", value.to_str().unwrap()]);
         assert!(put.status.success(), "{put:?}");
-    }
+        cluster.has_logged(0, "leadership is handed over")
+    });
     let mut pauses = vec![calls.pause().await];
     judge("the leader's disk full", &calls.end().await, &mut pauses);
     // With room again, it has what it missed.
     fs::remove_file(disk.join("filler")).unwrap();
-    let began = Instant::now();
     let large = || cluster.prkdb(0, &["get", "large", "--consistency", "follower"]);
-    while large().stdout.len() < 900_000 {
-        assert!(began.elapsed() < PATIENCE, "it does not catch up: {:?}", large().stderr);
-    }
+    wait_until("the node catches up", || large().stdout.len() >= 900_000);
 }

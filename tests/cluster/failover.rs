@@ -6,6 +6,7 @@ use std::{
 };
 
 use prkdb_client::{ClientConfig, PrkDbClient};
+use prkdb_testkit::{TIME_LIMIT, speed_goal};
 
 use crate::nodes::Cluster;
 
@@ -22,7 +23,7 @@ async fn client(cluster: &Cluster, node: usize, timeout: Duration) -> PrkDbClien
 async fn a_client_that_was_told_one_address_goes_on_without_that_node() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader_among(&[0, 1, 2]).await;
-    let client = client(&cluster, leader, PAUSE_MAX).await;
+    let client = client(&cluster, leader, TIME_LIMIT).await;
     client.put(b"k", b"1").await.unwrap();
     cluster.signal(leader, "STOP");
     let began = Instant::now();
@@ -40,18 +41,20 @@ async fn a_client_that_was_told_one_address_goes_on_without_that_node() {
     let killed = began.elapsed();
     let figures = format!("paused for {frozen:?} by a frozen leader, {killed:?} by a killed one\n");
     std::io::stdout().write_all(figures.as_bytes()).unwrap();
-    assert!(killed < Duration::from_secs(5), "{killed:?}");
+    speed_goal("the pause after a freeze", frozen, PAUSE_MAX);
+    speed_goal("the pause after a kill", killed, Duration::from_secs(5));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_a_node_answers_what_it_has_and_nothing_else() {
     let mut cluster = Cluster::start(3);
-    let client = client(&cluster, 0, Duration::from_secs(2)).await;
+    let hasty = client(&cluster, 0, Duration::from_secs(3)).await;
+    let client = client(&cluster, 0, TIME_LIMIT).await;
     client.put(b"k", b"v").await.unwrap();
     let follower = client.get_follower_read(b"k").await.unwrap();
     assert_eq!(follower.as_deref(), Some(&b"v"[..]));
     cluster.kill(&[1, 2]);
     assert_eq!(client.get_local(b"k").await.unwrap().as_deref(), Some(&b"v"[..]));
-    assert!(client.get(b"k").await.is_err(), "another value may be there by now");
-    assert!(client.get_follower_read(b"k").await.is_err());
+    assert!(hasty.get(b"k").await.is_err(), "another value may be there by now");
+    assert!(hasty.get_follower_read(b"k").await.is_err());
 }

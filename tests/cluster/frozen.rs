@@ -1,13 +1,10 @@
 //! A leader that is frozen, replaced meanwhile, and wakes up without knowing it.
 
 use prkdb_client::{Get, Put, Transport};
+use prkdb_testkit::TIME_LIMIT;
 use tokio::{task::JoinSet, time::timeout};
 
-use crate::{
-    clients::client_of,
-    ledger::COLLECTION,
-    nodes::{Cluster, PATIENCE},
-};
+use crate::{clients::client_of, ledger::COLLECTION, nodes::Cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_frozen_answers_no_read_from_the_past() {
@@ -22,7 +19,7 @@ async fn a_leader_that_was_frozen_answers_no_read_from_the_past() {
         cluster.signal(frozen, "STOP");
         let value = format!("new {round}");
         let put = rest.put(Put::new(COLLECTION, "k", value.clone()));
-        timeout(PATIENCE, put).await.expect("the others elect a leader").unwrap();
+        timeout(TIME_LIMIT, put).await.expect("the others elect a leader").unwrap();
         // They wait for it in its sockets, and are the first that it reads.
         let mut reads = JoinSet::new();
         for _ in 0..20 {

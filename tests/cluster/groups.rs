@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use prkdb_testkit::speed_goal;
+
 use crate::{moves, nodes::Cluster, readers};
 
 /// Kills the node that leads; returns it, and the one that leads next.
@@ -46,5 +48,5 @@ async fn a_frozen_leader_is_a_pause_for_those_who_follow_it() {
     })
     .await;
     readers::say(&format!("nothing was read for {pause:?}"));
-    assert!(pause < Duration::from_secs(15), "{pause:?}");
+    speed_goal("the pause after a freeze", pause, Duration::from_secs(15));
 }

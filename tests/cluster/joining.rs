@@ -1,15 +1,12 @@
 //! Nodes that come and go while clients write.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader},
-    process::Stdio,
-    time::Instant,
-};
+use std::{fs, process::Stdio};
+
+use prkdb_testkit::{Process, wait_until};
 
 use crate::{
     calls::Calls,
-    nodes::{Cluster, PATIENCE, refused_start},
+    nodes::{Cluster, refused_start},
 };
 
 fn text(bytes: &[u8]) -> String {
@@ -30,19 +27,9 @@ fn refused(cluster: &Cluster, node: usize, args: &[&str], code: i32) -> String {
     text(&output.stderr)
 }
 
-/// Looks again and again until it is so.
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
-    }
-}
-
 /// Starts a node that must not start; returns its exit code and what it says.
 fn not_started(cluster: &Cluster, node: usize, args: &[&str]) -> (Option<i32>, String) {
-    let mut command = cluster.command_with(node, "");
-    let output = refused_start(command.args(args));
-    (output.status.code(), text(&output.stderr))
+    refused_start(cluster.command_with(node, "").args(args))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,7 +156,7 @@ fn refuses_its_old_copy(cluster: &mut Cluster, leader: usize, is_leader_dead: bo
     done(cluster, node, &["put", "k", "acknowledged by two of three"]);
     // It need not be one of the two: it has to have the write, too.
     let lags = ["shard", "describe", "1", "--columns", "lag", "--no-headers"];
-    until("every replica has the write", || {
+    wait_until("every replica has the write", || {
         done(cluster, leader, &lags).lines().all(|lag| lag == "0")
     });
     cluster.kill(&[node]);
@@ -177,14 +164,13 @@ fn refuses_its_old_copy(cluster: &mut Cluster, leader: usize, is_leader_dead: bo
         // The third node asks the leader every two seconds how far the others are.
         let told = || cluster.count_logged(3 - node - leader, "how far the replicas are");
         let before = told();
-        until("the third node is told how far the others are", || told() > before);
+        wait_until("the third node is told how far the others are", || told() > before);
         cluster.kill(&[leader]);
     }
     fs::remove_dir_all(cluster.data(node)).unwrap();
     fs::rename(&copy, cluster.data(node)).unwrap();
-    let output = refused_start(&mut cluster.command(node));
-    let said = text(&output.stderr);
-    assert_eq!(output.status.code(), Some(7), "{said}");
+    let (code, said) = refused_start(&mut cluster.command(node));
+    assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("is an old copy"), "{said}");
     assert!(said.contains(&format!("prkdb member replace {}", node + 1)), "{said}");
 }
@@ -213,11 +199,7 @@ async fn a_node_that_was_given_its_id_starts_again_by_its_directory_alone() {
     for more in [&join[..], &[]] {
         let mut command = cluster.client(1, &["serve", "--http", "none", "--listen", &own]);
         command.arg("--data-dir").arg(cluster.data(1)).args(more).stdout(Stdio::piped());
-        let mut node = command.spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(node.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        node.kill().unwrap();
-        node.wait().unwrap();
+        let line = Process::spawn(&mut command).read_line();
         assert!(line.starts_with("prkdb ready node=2 "), "{more:?}: {line:?}");
     }
 }
@@ -236,8 +218,7 @@ async fn what_cannot_join_is_told_why() {
     // Without an id the cluster gives one; the one that is taken is refused.
     let serve = |args: &[&str]| {
         let mut command = cluster.client(0, &["serve", "--http", "none", "--listen", &own]);
-        let output = refused_start(command.args(["--join", &other]).args(args));
-        (output.status.code(), text(&output.stderr))
+        refused_start(command.args(["--join", &other]).args(args))
     };
     let (code, said) = serve(&["--node-id", "2"]);
     assert_eq!(code, Some(7), "{said}");

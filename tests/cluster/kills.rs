@@ -3,12 +3,13 @@
 use std::{io::Write as _, sync::Arc};
 
 use prkdb_client::Transport;
+use prkdb_testkit::TIME_LIMIT;
 use tokio::time::timeout;
 
 use crate::{
     clients::client_of,
     ledger::{Ledger, check_kept, find},
-    nodes::{Cluster, PATIENCE},
+    nodes::Cluster,
     writers::Writers,
 };
 
@@ -21,7 +22,7 @@ async fn kills_of_any_node_lose_nothing_and_repeat_nothing() {
     let writers = Writers::start(&cluster.addresses, &ledger, false).await;
     let reader = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
     for round in 0..7 {
-        timeout(PATIENCE, ledger.wait_for(100)).await.expect("writes are answered");
+        timeout(TIME_LIMIT, ledger.wait_for(100)).await.expect("writes are answered");
         let leader = cluster.leader_among(&ALL).await;
         let killed: Vec<usize> = match round % 3 {
             0 => vec![leader],
@@ -32,14 +33,14 @@ async fn kills_of_any_node_lose_nothing_and_repeat_nothing() {
         let acked = ledger.acked();
         if killed.len() < 3 {
             // The others go on.
-            timeout(PATIENCE, ledger.wait_for(100)).await.expect("a majority goes on");
+            timeout(TIME_LIMIT, ledger.wait_for(100)).await.expect("a majority goes on");
         }
         cluster.start_again(&killed);
         ledger.pause(true);
         check_kept(&acked, &find(&reader).await).unwrap();
         ledger.pause(false);
     }
-    timeout(PATIENCE, writers.finish()).await.expect("writers end");
+    timeout(TIME_LIMIT, writers.finish()).await.expect("writers end");
     ledger.judge(&find(&reader).await).unwrap();
     // Each replica has all of it: any of them may be what is left.
     for address in &cluster.addresses {
@@ -60,13 +61,13 @@ async fn nodes_are_restarted_one_by_one_without_an_error() {
     let ledger = Arc::new(Ledger::new());
     let writers = Writers::start(&cluster.addresses, &ledger, false).await;
     for node in ALL {
-        timeout(PATIENCE, ledger.wait_for(100)).await.expect("writes are answered");
+        timeout(TIME_LIMIT, ledger.wait_for(100)).await.expect("writes are answered");
         cluster.signal(node, "TERM");
         assert_eq!(cluster.ended(node), Some(0));
-        timeout(PATIENCE, ledger.wait_for(100)).await.expect("a majority goes on");
+        timeout(TIME_LIMIT, ledger.wait_for(100)).await.expect("a majority goes on");
         cluster.start_again(&[node]);
     }
-    timeout(PATIENCE, writers.finish()).await.expect("writers end");
+    timeout(TIME_LIMIT, writers.finish()).await.expect("writers end");
     let reader = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;
     ledger.judge(&find(&reader).await).unwrap();
 }

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::nodes::{Cluster, PATIENCE};
+use prkdb_testkit::{speed_goal, wait_until};
 
-/// Users are promised that a cluster takes writes again so soon after its network is whole.
+use crate::nodes::Cluster;
+
+/// On a quiet machine, a cluster takes writes again so soon after its network is whole.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -16,12 +18,8 @@ async fn a_node_that_moved_is_found_though_the_others_name_its_old_address() {
     cluster.move_node(moved);
     cluster.start_again(&[moved]);
     assert!(cluster.prkdb(leader, &["put", "k", "v"]).status.success());
-    let began = Instant::now();
     let stale = ["get", "k", "--consistency", "stale"];
-    while !cluster.prkdb(moved, &stale).status.success() {
-        assert!(began.elapsed() < PATIENCE, "the node that moved gets nothing");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_until("the node that moved has the key", || cluster.prkdb(moved, &stale).status.success());
     // It is needed for a majority now.
     cluster.kill(&[other]);
     let put = cluster.prkdb(leader, &["put", "k", "w", "--timeout", "20s"]);
@@ -37,10 +35,9 @@ async fn writes_go_on_when_a_firewall_has_forgotten_all_connections() {
             cluster.prkdb(leader, &["put", "k", value, "--timeout", "2s"]).status.success()
         })
     };
-    assert!(put("before"));
+    wait_until("the first write succeeds", || put("before"));
     cluster.wires().forget();
     let began = Instant::now();
-    while !put("after") {
-        assert!(began.elapsed() < RECOVERY_TIME_MAX, "no write is taken");
-    }
+    wait_until("a write succeeds again", || put("after"));
+    speed_goal("the recovery", began.elapsed(), RECOVERY_TIME_MAX);
 }

@@ -2,26 +2,22 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Write as _},
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::SocketAddr,
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
-    time::{Duration, Instant},
+    process::{Command, Output, Stdio},
 };
 
 use prkdb_client::Transport;
+use prkdb_testkit::{Process, free_addresses, print_log, wait_until_async};
 use tempfile::TempDir;
 
 use crate::{clients::client_of, wires::Wires};
-
-/// What has not come by then never will.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes that know each other, and their processes while they run. Node `n` is at index `n - 1`.
 pub(crate) struct Cluster {
     home: TempDir,
     pub(crate) addresses: Vec<SocketAddr>,
-    nodes: Vec<Option<Child>>,
+    nodes: Vec<Option<Process>>,
     /// What every node is started with besides.
     options: Vec<&'static str>,
     /// Where the first node has its data; `None`: where the others have theirs.
@@ -30,43 +26,11 @@ pub(crate) struct Cluster {
     wires: Option<Wires>,
 }
 
-/// Returns addresses that were free a moment ago, on an IP address that no other test has.
-fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let [a, b, _, _] = getrandom::u32().unwrap().to_le_bytes();
-    let own = Ipv4Addr::new(127, a | 1, b, 2);
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind((own, 0)).unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap()).collect()
-}
-
-/// Returns the first line that a node prints: empty if the node ends before. Kills a node that does neither in time.
-fn first_line(node: &mut Child) -> String {
-    let mut stdout = BufReader::new(node.stdout.take().unwrap());
-    let (send, read) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        let mut line = String::new();
-        stdout.read_line(&mut line).unwrap();
-        send.send(line)
-    });
-    read.recv_timeout(PATIENCE).unwrap_or_else(|_| {
-        node.kill().unwrap();
-        String::new()
-    })
-}
-
-fn send_signal(process: u32, signal: &str) {
-    let status = Command::new("kill").args([format!("-{signal}"), process.to_string()]).status();
-    assert!(status.unwrap().success());
-}
-
-/// Runs a node that should refuse to start, and returns its output. Kills a node that starts.
-pub(crate) fn refused_start(serve: &mut Command) -> Output {
-    let mut node = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let line = first_line(&mut node);
-    if !line.is_empty() {
-        node.kill().unwrap();
-    }
-    Output { stdout: line.into(), ..node.wait_with_output().unwrap() }
+/// Runs a node that must refuse to start. Returns its exit code and its error.
+pub(crate) fn refused_start(serve: &mut Command) -> (Option<i32>, String) {
+    let mut node = Process::spawn(serve.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    assert_eq!(node.read_line(), "", "the node has started");
+    node.wait_with_stderr()
 }
 
 impl Cluster {
@@ -161,10 +125,10 @@ impl Cluster {
 
     /// Returns the command that starts a node with other peers.
     pub(crate) fn command_with(&self, node: usize, peers: &str) -> Command {
-        let log = fs::File::options().create(true).append(true).open(self.log(node)).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
+        let binary = env!("CARGO_BIN_EXE_prkdb");
+        let mut command = prkdb_testkit::serve(binary, self.home.path(), &self.log(node));
         command
-            .args(["serve", "--log-format", "json"])
+            .args(["--log-format", "json"])
             .args(if self.options.contains(&"--config") { &[][..] } else { &["--http", "none"] })
             .args(if self.options.is_empty() {
                 &["--segment-bytes", "1MiB"]
@@ -174,13 +138,7 @@ impl Cluster {
             .args(["--node-id", &(node + 1).to_string()])
             .args(["--listen", &self.addresses.get(node).unwrap().to_string()])
             .arg("--data-dir")
-            .arg(self.data(node))
-            .env_clear()
-            .env("HOME", self.home.path())
-            .current_dir(self.home.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log);
+            .arg(self.data(node));
         if !peers.is_empty() {
             command.args(["--peers", peers]);
         }
@@ -189,20 +147,25 @@ impl Cluster {
 
     /// Starts nodes and waits until all of them are ready.
     pub(crate) fn start_again(&mut self, nodes: &[usize]) {
-        let spawned: Vec<(usize, Child)> =
-            nodes.iter().map(|node| (*node, self.command(*node).spawn().unwrap())).collect();
-        self.await_ready(spawned);
+        nodes.iter().for_each(|node| self.spawn(*node, &[]));
+        nodes.iter().for_each(|node| self.await_ready(*node));
     }
 
     /// Starts a node that was told of no peers, with more arguments, and waits until it is ready.
     pub(crate) fn start_alone(&mut self, node: usize, args: &[&str]) {
-        let child = self.command_with(node, "").args(args).spawn().unwrap();
-        self.await_ready(vec![(node, child)]);
+        self.spawn_alone(node, args);
+        self.await_ready(node);
+    }
+
+    /// Starts a node that was told of no peers, and does not wait for it.
+    pub(crate) fn spawn_alone(&mut self, node: usize, args: &[&str]) {
+        let process = Process::spawn(self.command_with(node, "").args(args));
+        *self.nodes.get_mut(node).unwrap() = Some(process);
     }
 
     /// Starts a node with more arguments, and does not wait for it.
     pub(crate) fn spawn(&mut self, node: usize, args: &[&str]) {
-        *self.nodes.get_mut(node).unwrap() = Some(self.command(node).args(args).spawn().unwrap());
+        *self.nodes.get_mut(node).unwrap() = Some(Process::spawn(self.command(node).args(args)));
     }
 
     /// Returns the id of a node's process.
@@ -210,64 +173,48 @@ impl Cluster {
         self.nodes.get(node).unwrap().as_ref().unwrap().id()
     }
 
-    /// Waits until nodes that were started are ready.
-    pub(crate) fn await_ready(&mut self, spawned: Vec<(usize, Child)>) {
-        let nodes: Vec<usize> = spawned.iter().map(|(node, _)| *node).collect();
-        // First, so that a failure stops all of them.
-        for (node, child) in spawned {
-            *self.nodes.get_mut(node).unwrap() = Some(child);
-        }
-        for node in nodes {
-            let line = first_line(self.nodes.get_mut(node).unwrap().as_mut().unwrap());
-            assert!(line.starts_with("prkdb ready"), "node {} is not ready: {line:?}", node + 1);
-        }
+    /// Waits until a node that was started is ready.
+    pub(crate) fn await_ready(&mut self, node: usize) {
+        self.nodes.get_mut(node).unwrap().as_mut().unwrap().ready();
     }
 
     /// Kills nodes at once and waits for their ends.
     pub(crate) fn kill(&mut self, nodes: &[usize]) {
-        let mut children: Vec<Child> =
+        let killed: Vec<Process> =
             nodes.iter().filter_map(|node| self.nodes.get_mut(*node).unwrap().take()).collect();
-        for child in &mut children {
-            child.kill().unwrap();
-        }
-        for mut child in children {
-            assert_eq!(child.wait().unwrap().code(), None, "it ended by itself");
+        killed.iter().for_each(|process| process.signal("KILL"));
+        for mut process in killed {
+            assert_eq!(process.kill(), None, "it ended by itself");
         }
     }
 
     /// Sends a signal to a node, such as `STOP`.
     pub(crate) fn signal(&self, node: usize, signal: &str) {
-        send_signal(self.pid(node), signal);
+        self.nodes.get(node).unwrap().as_ref().unwrap().signal(signal);
     }
 
     /// Waits for the end of a node that was asked to stop; returns its exit code.
     pub(crate) fn ended(&mut self, node: usize) -> Option<i32> {
-        let mut process = self.nodes.get_mut(node).unwrap().take().unwrap();
-        let id = process.id();
-        let (send, status) = std::sync::mpsc::channel();
-        std::thread::spawn(move || send.send(process.wait().unwrap()));
-        let Ok(status) = status.recv_timeout(PATIENCE) else {
-            send_signal(id, "KILL");
-            panic!("node {} does not end", node + 1);
-        };
-        status.code()
+        self.nodes.get_mut(node).unwrap().take().unwrap().wait()
     }
 
     /// Waits until one of these nodes leads every shard; returns it.
     pub(crate) async fn leader_among(&self, nodes: &[usize]) -> usize {
-        let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        let mut leader = None;
+        wait_until_async("one node leads every shard", async || {
             for node in nodes {
                 let address = *self.addresses.get(*node).unwrap();
                 let client = client_of(&[address], Transport::Unary, u32::MAX).await;
                 let own = client.status().await.unwrap().node.unwrap();
                 if own.leads == own.shards {
-                    return *node;
+                    leader = Some(*node);
+                    break;
                 }
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("no node leads every shard");
+            leader.is_some()
+        })
+        .await;
+        leader.unwrap()
     }
 
     /// Runs the command line against one of the nodes.
@@ -277,33 +224,15 @@ impl Cluster {
 
     /// Returns a command that talks to one of the nodes.
     pub(crate) fn client(&self, node: usize, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
-        command
-            .args(args)
-            .env_clear()
-            .env("HOME", self.home.path())
-            .env("PRKDB_SERVER", self.addresses.get(node).unwrap().to_string())
-            .stdin(Stdio::null());
+        let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), self.home.path());
+        command.args(args).env("PRKDB_SERVER", self.addresses.get(node).unwrap().to_string());
         command
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in self.nodes.iter_mut().flatten() {
-            let _dead = child.kill();
-            let _waited = child.wait();
-        }
-        if std::thread::panicking() {
-            for node in 0..self.nodes.len() {
-                let log = fs::read_to_string(self.log(node)).unwrap_or_default();
-                let last: Vec<&str> = log.lines().rev().take(40).collect();
-                let mut told = std::io::stderr().lock();
-                let _told = writeln!(told, "== node {}", node + 1);
-                for line in last.iter().rev() {
-                    let _told = writeln!(told, "{line}");
-                }
-            }
-        }
+        self.nodes.fill_with(|| None);
+        (0..self.nodes.len()).for_each(|node| print_log(&self.log(node)));
     }
 }

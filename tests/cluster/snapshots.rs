@@ -1,8 +1,10 @@
 //! Nodes that need what the logs of the others have no more.
 
-use std::{fmt::Write as _, fs, io::Read as _, path::Path, time::Instant};
+use std::{fmt::Write as _, fs, path::Path};
 
-use crate::nodes::{Cluster, PATIENCE};
+use prkdb_testkit::wait_until;
+
+use crate::nodes::Cluster;
 
 /// Logs are cleaned soon, and kept for nobody.
 const SMALL: [&str; 6] =
@@ -21,10 +23,10 @@ fn write_until_cleaned(cluster: &Cluster, node: usize) -> String {
     let create = ["collection", "create", "c", "--partitions", "1", "--cleanup", "compact"];
     assert!(cluster.prkdb(node, &create).status.success());
     let file = cluster.data(node).with_extension("tsv");
-    let began = Instant::now();
-    for round in 0.. {
-        assert!(began.elapsed() < PATIENCE, "the log is never cleaned");
-        let value = format!("{round}-{}", "x".repeat(500));
+    let (mut round, mut value) = (0, String::new());
+    wait_until("the log is cleaned", || {
+        round += 1;
+        value = format!("{round}-{}", "x".repeat(500));
         let mut text = String::new();
         for number in 0..5000 {
             writeln!(text, "k{}\t{value}", number % 100).unwrap();
@@ -35,11 +37,9 @@ fn write_until_cleaned(cluster: &Cluster, node: usize) -> String {
             &["batch-put", file.to_str().unwrap(), "--format", "tsv", "--collection", "c"],
         );
         assert!(put.status.success(), "{put:?}");
-        if has_cleaned(&cluster.data(node)) {
-            return value;
-        }
-    }
-    unreachable!("the rounds have no end")
+        has_cleaned(&cluster.data(node))
+    });
+    value
 }
 
 fn check(cluster: &Cluster, node: usize, value: &str) {
@@ -58,11 +58,7 @@ async fn a_node_that_missed_what_is_gone_gets_a_snapshot() {
     cluster.kill(&[behind]);
     let value = write_until_cleaned(&cluster, leader);
     cluster.start_again(&[behind]);
-    let began = Instant::now();
-    while !cluster.has_logged(behind, INSTALLED) {
-        assert!(began.elapsed() < PATIENCE, "no snapshot came");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    wait_until("a snapshot is installed", || cluster.has_logged(behind, INSTALLED));
     // Its copy and its vote are needed now.
     cluster.kill(&[witness]);
     check(&cluster, behind, &value);
@@ -78,11 +74,9 @@ async fn a_node_that_missed_what_is_gone_gets_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_cleaned_log_becomes_the_first_of_three() {
     let mut cluster = Cluster::new(3).with(&SMALL);
-    let mut alone = cluster.command_with(0, "").spawn().unwrap();
-    alone.stdout.as_mut().unwrap().read_exact(&mut [0; 11]).unwrap();
+    cluster.start_alone(0, &[]);
     let value = write_until_cleaned(&cluster, 0);
-    alone.kill().unwrap();
-    alone.wait().unwrap();
+    cluster.kill(&[0]);
     cluster.start_again(&[0, 1, 2]);
     assert!(cluster.has_logged(1, INSTALLED) && cluster.has_logged(2, INSTALLED));
     cluster.kill(&[0]);
@@ -127,15 +121,11 @@ async fn a_damaged_old_record_keeps_another_node_away_and_ends_nobody() {
     damage(&cluster.data(0), b"event 77 ");
     cluster.start_alone(0, &[]);
     let first = cluster.addresses[0].to_string();
-    let mut second = cluster.command_with(1, "").args(["--join", &first]).spawn().unwrap();
-    let began = Instant::now();
-    while !(0..2).all(|node| cluster.has_logged(node, "cannot be sent")) {
-        assert!(began.elapsed() < PATIENCE, "nobody is told of the damage");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    cluster.spawn_alone(1, &["--join", &first]);
+    let is_logged = || (0..2).all(|node| cluster.has_logged(node, "cannot be sent"));
+    wait_until("both nodes log the damage", is_logged);
     let put = cluster.prkdb(0, &["put", "k", "v"]);
-    second.kill().unwrap();
-    second.wait().unwrap();
+    cluster.kill(&[1]);
     assert!(put.status.success(), "{put:?}");
     // The second node has all of shard 0. With a vote there, its end would leave that shard without a majority.
     for command in [&["collection", "create", "later"][..], &["member", "remove", "2", "--yes"]] {
@@ -149,22 +139,17 @@ async fn a_damaged_old_record_keeps_another_node_away_and_ends_nobody() {
 async fn the_last_node_is_backed_up_and_becomes_another_cluster() {
     let mut cluster = Cluster::start(3);
     assert!(cluster.prkdb(0, &["put", "k", "precious"]).status.success());
-    let began = Instant::now();
-    while cluster.prkdb(2, &["get", "k", "--consistency", "stale"]).stdout != b"precious\n" {
-        assert!(began.elapsed() < PATIENCE, "the last node does not have the write");
-    }
+    let stale = || cluster.prkdb(2, &["get", "k", "--consistency", "stale"]).stdout;
+    wait_until("the last node has the write", || stale() == b"precious\n");
     cluster.signal(2, "TERM");
     assert_eq!(cluster.ended(2), Some(0));
     cluster.kill(&[0, 1]);
-    let mut last = cluster.command(2).spawn().unwrap();
+    cluster.spawn(2, &[]);
     let file = cluster.home().join("last.backup");
     let file = file.to_str().unwrap();
     let create = ["backup", "create", file, "--consistency", "stale"];
-    while !cluster.prkdb(2, &create).status.success() {
-        assert!(began.elapsed() < PATIENCE, "{:?}", cluster.prkdb(2, &create));
-    }
-    last.kill().unwrap();
-    last.wait().unwrap();
+    wait_until("the backup is created", || cluster.prkdb(2, &create).status.success());
+    cluster.kill(&[2]);
 
     let mut next = Cluster::new(1);
     let data = next.data(0);

@@ -2,12 +2,13 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read as _},
+    io::{BufRead as _, BufReader},
     process::Stdio,
-    time::{Duration, Instant},
 };
 
-use crate::nodes::{Cluster, PATIENCE, refused_start};
+use prkdb_testkit::wait_until;
+
+use crate::nodes::{Cluster, refused_start};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -47,13 +48,10 @@ async fn every_command_works_through_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_alone_becomes_the_first_of_three() {
     let mut cluster = Cluster::new(3);
-    let mut alone = cluster.command_with(0, "").spawn().unwrap();
-    let mut ready = [0; 11];
-    alone.stdout.as_mut().unwrap().read_exact(&mut ready).unwrap();
+    cluster.start_alone(0, &[]);
     let written = cluster.prkdb(0, &["put", "k", "v"]);
     assert!(written.status.success(), "{written:?}");
-    alone.kill().unwrap();
-    alone.wait().unwrap();
+    cluster.kill(&[0]);
     cluster.start_again(&[0, 1, 2]);
     cluster.kill(&[0]);
     let read = cluster.prkdb(1, &["get", "k"]);
@@ -64,8 +62,7 @@ async fn a_node_that_was_alone_becomes_the_first_of_three() {
 async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     let mut cluster = Cluster::start(3);
     let refused = |cluster: &Cluster, node: usize, peers: &str| {
-        let output = refused_start(&mut cluster.command_with(node, peers));
-        (output.status.code(), text(&output.stderr))
+        refused_start(&mut cluster.command_with(node, peers))
     };
     let [one, two, _] = *cluster.addresses.as_slice() else { panic!("three nodes") };
 
@@ -100,9 +97,8 @@ async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
     // It has voted, and acknowledged what it no longer has.
     cluster.kill(&[lost]);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
-    let refused = refused_start(&mut cluster.command(lost));
-    let said = text(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(7), "{said}");
+    let (code, said) = refused_start(&mut cluster.command(lost));
+    assert_eq!(code, Some(7), "{said}");
     assert!(said.contains(&format!("prkdb member replace {id}")), "{said}");
     assert!(!cluster.data(lost).exists());
 
@@ -123,16 +119,9 @@ async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_start_that_breaks_off_is_finished_by_whoever_leads() {
     let mut cluster = Cluster::new(3);
-    let nodes: Vec<_> = (0..3).map(|node| cluster.command(node).spawn().unwrap()).collect();
-    let began = Instant::now();
-    while !cluster.has_logged(0, "replicas get a vote") {
-        assert!(began.elapsed() < PATIENCE, "nobody gets a vote");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    for mut node in nodes {
-        node.kill().unwrap();
-        node.wait().unwrap();
-    }
+    (0..3).for_each(|node| cluster.spawn(node, &[]));
+    wait_until("replicas get a vote", || cluster.has_logged(0, "replicas get a vote"));
+    cluster.kill(&[0, 1, 2]);
     cluster.start_again(&[0, 1, 2]);
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     cluster.kill(&[leader]);
@@ -163,13 +152,12 @@ async fn of_three_nodes_with_the_same_backup_one_serves() {
         restored.spawn(node, &[]);
     }
     // Any node may be the one that stays: it depends on which of them opens its directory first.
-    let (mut refused, began) = (Vec::new(), Instant::now());
-    while refused.len() < 2 {
-        assert!(began.elapsed() < PATIENCE, "only these were refused: {refused:?}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
+    let mut refused = Vec::new();
+    wait_until("two nodes are refused", || {
         let hint = "keep the directory of one node";
         refused = (0..3).filter(|node| restored.has_logged(*node, hint)).collect();
-    }
+        refused.len() >= 2
+    });
     // As the hint says.
     for node in &refused {
         assert_eq!(restored.ended(*node), Some(7));

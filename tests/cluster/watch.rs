@@ -6,22 +6,15 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::Write as _,
-    process::Child,
 };
 
 use prkdb_client::{Delete, ErrorCode, Put, Scan, Transport};
-use rustix::process::{Pid, Signal, kill_process};
+use prkdb_testkit::{Process, TIME_LIMIT, wait_until_async};
 use serde::Deserialize;
-use tokio::{
-    task::JoinSet,
-    time::{Duration, interval, timeout},
-};
+use tokio::{task::JoinSet, time::timeout};
 use tokio_stream::StreamExt as _;
 
-use crate::{
-    clients::client_of,
-    nodes::{Cluster, PATIENCE},
-};
+use crate::{clients::client_of, nodes::Cluster};
 
 const KEYS: usize = 1000;
 
@@ -33,40 +26,22 @@ struct Line {
     token: String,
 }
 
-/// A process that appends events to a file.
-struct Watcher(Child);
-
-impl Watcher {
-    fn start(cluster: &Cluster, from: &str) -> Self {
-        let file = File::options().create(true).append(true).open(cluster.home().join("events"));
-        let mut command = cluster.client(0, &["watch", "user:", "-o", "ndjson", "--from", from]);
-        Self(command.stdout(file.unwrap()).spawn().unwrap())
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
-    }
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
-    }
+/// Starts a process that appends events to a file.
+fn watch(cluster: &Cluster, from: &str) -> Process {
+    let file = File::options().create(true).append(true).open(cluster.home().join("events"));
+    let mut command = cluster.client(0, &["watch", "user:", "-o", "ndjson", "--from", from]);
+    Process::spawn(command.stdout(file.unwrap()))
 }
 
 /// Waits until the file has so many lines, and returns all.
 async fn lines(cluster: &Cluster, count: usize) -> Vec<Line> {
-    let mut ticks = interval(Duration::from_millis(20));
-    let waiting = async {
-        loop {
-            ticks.tick().await;
-            let text = fs::read_to_string(cluster.home().join("events")).unwrap();
-            if text.ends_with('\n') && text.lines().count() >= count {
-                return text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-            }
-        }
-    };
-    timeout(PATIENCE, waiting).await.expect("events are missing")
+    let mut text = String::new();
+    wait_until_async("the watch has printed the events", async || {
+        text = fs::read_to_string(cluster.home().join("events")).unwrap();
+        text.ends_with('\n') && text.lines().count() >= count
+    })
+    .await;
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -74,7 +49,7 @@ async fn a_watch_has_every_change_once_and_in_order() {
     let rounds = std::env::var("PRKDB_WATCH_ROUNDS").map_or(7, |rounds| rounds.parse().unwrap());
     let mut cluster = Cluster::start(3);
     let client = client_of(&cluster.addresses, Transport::default(), u32::MAX).await;
-    let mut watcher = Watcher::start(&cluster, client.watch("user:").await.unwrap().token());
+    let mut watcher = watch(&cluster, client.watch("user:").await.unwrap().token());
     let mut written: BTreeMap<String, Vec<(u64, Option<String>)>> = BTreeMap::new();
     for round in 0..rounds {
         let mut writes = JoinSet::new();
@@ -97,17 +72,17 @@ async fn a_watch_has_every_change_once_and_in_order() {
                 cluster.kill(&[leader]);
                 cluster.start_again(&[leader]);
             }
-            Some(2) => watcher.signal(Signal::STOP),
-            Some(4) => watcher.signal(Signal::CONT),
+            Some(2) => watcher.signal("STOP"),
+            Some(4) => watcher.signal("CONT"),
             Some(6) => {
                 lines(&cluster, round * KEYS).await;
-                watcher.signal(Signal::TERM);
-                assert_eq!(watcher.0.wait().unwrap().code(), Some(143));
-                watcher = Watcher::start(&cluster, &lines(&cluster, 1).await.last().unwrap().token);
+                watcher.signal("TERM");
+                assert_eq!(watcher.wait(), Some(143));
+                watcher = watch(&cluster, &lines(&cluster, 1).await.last().unwrap().token);
             }
             _ => {}
         }
-        for (key, change) in timeout(PATIENCE, writes.join_all()).await.unwrap() {
+        for (key, change) in timeout(TIME_LIMIT, writes.join_all()).await.unwrap() {
             written.entry(key).or_default().push(change);
         }
     }
@@ -144,5 +119,5 @@ async fn a_watch_leaves_a_frozen_node_and_ends_with_its_collection() {
         assert_eq!(stream.next().await.unwrap().unwrap_err().code(), ErrorCode::CollectionNotFound);
         assert!(stream.next().await.is_none());
     };
-    timeout(PATIENCE, Box::pin(watching)).await.unwrap();
+    timeout(TIME_LIMIT, Box::pin(watching)).await.unwrap();
 }

@@ -6,13 +6,12 @@ use prkdb::db::{
     Durability, PrkDb,
     adapter::{SegmentedLog, WalStorage},
 };
+use prkdb_testkit::wait_until;
 use prkdb_types::adapter::{
     AdapterError, LogLimit, ReadSet, StorageAdapter, WriteBatch,
     conformance::{self, Fixture, wait},
 };
 use tempfile::TempDir;
-
-use super::until;
 
 struct Wal(TempDir);
 
@@ -113,7 +112,7 @@ fn what_is_not_trimmed_stays_readable_however_much_is_cleaned() {
             "{refused}"
         );
     };
-    until("what is trimmed gives its room back", || {
+    wait_until("what is trimmed gives its room back", || {
         // Segments that are prepared meanwhile must not count against the removed ones.
         let removed = before.iter().filter(|(path, _)| !path.exists()).map(|(_, bytes)| bytes);
         let history: u64 = files("history").iter().map(|(_, bytes)| bytes).sum();

@@ -13,13 +13,14 @@ use prkdb::{
         disk::{Disk as _, sim::SimDisk},
     },
 };
+use prkdb_testkit::wait_until;
 use prkdb_types::{
     Cleanup, CollectionChanges, CollectionSettings, ErrorCode, KeyIndex, Retention,
     adapter::{AdapterError, LogLimit, StorageAdapter as _},
 };
 use tempfile::TempDir;
 
-use super::{fresh, until};
+use super::fresh;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
@@ -73,11 +74,11 @@ fn a_value_with_a_time_to_live_is_gone_after_it_and_frees_its_key() {
     assert_eq!(kv.get("cut short").wait().unwrap().unwrap().value, "4");
 
     clock.advance(6 * SECOND);
-    until("the first is swept", || kv.count() == 3);
+    wait_until("the first is swept", || kv.count() == 3);
     assert_eq!(kv.get("cut short").wait().unwrap(), None);
     assert_eq!(kv.ttl("goes").wait().unwrap(), Some(4 * SECOND));
     clock.advance(5 * SECOND);
-    until("the second is swept", || kv.count() == 2);
+    wait_until("the second is swept", || kv.count() == 2);
     assert_eq!(kv.get("goes").wait().unwrap(), None);
     assert_eq!(kv.get("kept").wait().unwrap().unwrap().value, "3");
     assert!(kv.expire("kept", Duration::ZERO).wait().unwrap());
@@ -126,7 +127,7 @@ fn a_collection_has_a_time_to_live_for_values_that_state_none() {
     kv.put("short", "1").wait().unwrap();
     kv.put_with_ttl("long", "2", 60 * SECOND).wait().unwrap();
     clock.advance(4 * SECOND);
-    until("what stated nothing is gone", || kv.count() == 1);
+    wait_until("what stated nothing is gone", || kv.count() == 1);
     assert_eq!(kv.get("long").wait().unwrap().unwrap().value, "2");
 }
 
@@ -167,16 +168,16 @@ fn what_is_beyond_a_retention_goes_and_so_do_its_keys_and_its_room() {
         let event = Event::new(number.to_be_bytes().repeat(16 << 10));
         stream.append(0, &[event]).wait().unwrap();
     }
-    until("the partition begins later", || stream.bounds(0).unwrap().0 > 350);
+    wait_until("the partition begins later", || stream.bounds(0).unwrap().0 > 350);
     let keyed = db.create_collection("keyed", settings).wait().unwrap();
     let kv = db.kv_in(&keyed);
     for key in 0..400_u32 {
         kv.put(key.to_be_bytes().to_vec(), vec![1; 64 << 10]).wait().unwrap();
     }
-    until("the keys go whose records go", || kv.count() < 50);
+    wait_until("the keys go whose records go", || kv.count() < 50);
     assert_eq!(kv.get(0_u32.to_be_bytes()).wait().unwrap(), None);
     assert!(kv.get(399_u32.to_be_bytes()).wait().unwrap().is_some());
-    until("the room comes back", || db.stats().log_bytes < 24 * MIB);
+    wait_until("the room comes back", || db.stats().log_bytes < 24 * MIB);
     let (start, end) = stream.bounds(0).unwrap();
     assert_eq!(end, 400);
     assert!(stream.read(0, start, 1 << 20).is_ok());
@@ -194,7 +195,7 @@ fn a_compacted_collection_keeps_what_is_alive_and_a_dropped_one_nothing() {
     put_again(&db, &kept, 10);
     db.drop_collection("kept").wait().unwrap();
     // 48 MB and 16 MB were written; 1.6 MB are alive, beside files that are written to and ready.
-    until("the room comes back", || db.stats().log_bytes < 20 * MIB);
+    wait_until("the room comes back", || db.stats().log_bytes < 20 * MIB);
     let is_there = |db: &PrkDb| {
         let kv = db.kv_in(&db.collection("compacted").unwrap());
         for key in 0..100_u8 {
@@ -209,7 +210,7 @@ fn a_compacted_collection_keeps_what_is_alive_and_a_dropped_one_nothing() {
     assert!(db.collection("kept").is_err());
     // And it goes on.
     put_again(&db, &db.collection("compacted").unwrap(), 30);
-    until("the room comes back again", || db.stats().log_bytes < 20 * MIB);
+    wait_until("the room comes back again", || db.stats().log_bytes < 20 * MIB);
     is_there(&db);
 }
 
@@ -235,7 +236,7 @@ fn a_log_at_rest_is_cleaned_again_and_again() {
     }
     assert!(db.stats().log_bytes > 120 * MIB);
     db.drop_collection("dropped").wait().unwrap();
-    until("all of its room comes back", || db.stats().log_bytes < 20 * MIB);
+    wait_until("all of its room comes back", || db.stats().log_bytes < 20 * MIB);
     assert_eq!(db.kv().count(), 16);
 }
 
@@ -264,7 +265,7 @@ fn a_database_closes_on_a_full_disk_with_a_trim_under_way() {
     assert_eq!(refused.code(), ErrorCode::DiskFull, "{refused}");
     // The janitor has looked at it at least once meanwhile.
     let begun = Instant::now();
-    until("it had its time", || begun.elapsed() > SECOND);
+    wait_until("it had its time", || begun.elapsed() > SECOND);
     drop(kv);
     db.close().unwrap();
     disk.set_capacity(None);
@@ -296,11 +297,11 @@ fn retention_goes_on_where_a_full_disk_refuses_tombstones() {
     };
     assert_eq!(refused.code(), ErrorCode::DiskFull, "{refused}");
     let begun = Instant::now();
-    until("the value is over", || begun.elapsed() > SECOND);
+    wait_until("the value is over", || begun.elapsed() > SECOND);
     let changes = CollectionChanges { retention_bytes: Some(MIB), ..CollectionChanges::default() };
     let before = events.bounds(0).unwrap().0;
     db.alter_collection("events", changes).wait().unwrap();
-    until("it is trimmed", || events.bounds(0).unwrap().0 > before + 100);
+    wait_until("it is trimmed", || events.bounds(0).unwrap().0 > before + 100);
 }
 
 #[test]
@@ -316,7 +317,9 @@ fn a_start_on_a_full_disk_gives_up_the_reserve_and_has_it_again_when_there_is_ro
     for key in 0..36_u8 {
         db.kv().put(vec![key], vec![key; 2 << 20]).wait().unwrap();
     }
-    until("there is a reserve", || disk.exists(std::path::Path::new("/data/BALLAST")).unwrap());
+    wait_until("there is a reserve", || {
+        disk.exists(std::path::Path::new("/data/BALLAST")).unwrap()
+    });
     // As after a kill, before the log said that all of it is synced.
     let killed = disk.clone_image();
     drop(db);
@@ -331,7 +334,7 @@ fn a_start_on_a_full_disk_gives_up_the_reserve_and_has_it_again_when_there_is_ro
     assert!(!has_ballast(), "there is no room for it");
     db.kv().put("key", "goes on").wait().unwrap();
     killed.set_capacity(None);
-    until("the reserve is there again", has_ballast);
+    wait_until("the reserve is there again", has_ballast);
 }
 
 #[test]
@@ -346,7 +349,7 @@ fn a_log_that_was_cleaned_says_from_where_on_it_is_whole() {
         db.create_collection("other", CollectionSettings::with_partitions(1)).wait().unwrap();
     put_again(&db, &other, 10);
     db.drop_collection("other").wait().unwrap();
-    until(
+    wait_until(
         "the log is cleaned",
         || matches!(adapter.log(1, limit), Err(AdapterError::Compacted { oldest }) if oldest > 2),
     );
@@ -365,12 +368,12 @@ fn a_clock_that_is_set_right_ends_no_value_early() {
     // The machine began 20 days behind.
     clock.set_wall_ms(1_000_000 + 20 * 24 * 3_600_000);
     let saved = dir.path().join("data/CLOCK");
-    until("the difference is saved", || saved.exists());
+    wait_until("the difference is saved", || saved.exists());
     assert!(db.kv().get("k").wait().unwrap().is_some());
     db.close().unwrap();
 
     let db = with_clock(&dir, &clock);
     assert!(db.kv().get("k").wait().unwrap().is_some(), "an hour has not passed");
     clock.advance(HOUR + SECOND);
-    until("the hour is over", || db.kv().get("k").wait().unwrap().is_none());
+    wait_until("the hour is over", || db.kv().get("k").wait().unwrap().is_none());
 }

@@ -6,11 +6,12 @@ use prkdb::{
     db::{Event, PrkDb},
     storage::clock::ManualClock,
 };
+use prkdb_testkit::wait_until;
 use prkdb_types::{
     Cleanup, CollectionChanges, CollectionSettings, ErrorCode, KeyIndex, headers::Ttl,
 };
 
-use super::{fresh, until};
+use super::fresh;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -31,7 +32,7 @@ fn a_collection_is_changed_and_stays_so_after_a_restart() {
     assert_eq!(altered.settings().ttl_ms, Some(3_000));
     kv.put("after", "2").wait().unwrap();
     clock.advance(4 * SECOND);
-    until("what was written since is gone", || kv.count() == 1);
+    wait_until("what was written since is gone", || kv.count() == 1);
     assert_eq!(kv.get("before").wait().unwrap().unwrap().value, "1");
     drop(kv);
     db.close().unwrap();
@@ -52,7 +53,7 @@ fn a_collection_is_changed_and_stays_so_after_a_restart() {
     kv.put("last", "4").wait().unwrap();
     // What stands before a record is known to be as old as that at least.
     clock.advance(12 * SECOND);
-    until("what is older than its retention is gone", || kv.count() == 1);
+    wait_until("what is older than its retention is gone", || kv.count() == 1);
     assert_eq!(kv.get("last").wait().unwrap().unwrap().value, "4");
 }
 

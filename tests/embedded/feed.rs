@@ -3,10 +3,11 @@
 use std::{thread, time::Duration};
 
 use prkdb::db::{Cleanup, CollectionSettings, DbError, ErrorCode, WatchFrom};
+use prkdb_testkit::wait_until;
 
 use super::{
     cleanup::{put_again, with_small_files},
-    fresh, open, until,
+    fresh, open,
 };
 
 #[test]
@@ -62,7 +63,7 @@ fn a_feed_is_refused_where_the_log_was_cleaned() {
     let all = [db.create_collection("c", settings).wait().unwrap()];
     put_again(&db, &all[0], 12);
     db.checkpoint().wait().unwrap();
-    until("the log is cleaned", || {
+    wait_until("the log is cleaned", || {
         let read = db.feed(&all, 0).unwrap().read();
         read.is_err_and(|error| error.code() == ErrorCode::OffsetOutOfRange)
     });

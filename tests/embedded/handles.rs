@@ -21,18 +21,19 @@ use prkdb::{
         },
     },
 };
+use prkdb_testkit::{TIME_LIMIT, wait_until};
 use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Retention};
 
-use super::{fresh, open, open_relaxed, until};
+use super::{fresh, open, open_relaxed};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const MIB: u64 = 1 << 20;
 
-/// Waits, and gives up after a minute.
+/// Waits, and gives up at the time limit.
 fn answer<T: Send + 'static>(reply: Reply<T>) -> Result<T, DbError> {
     let (answers, answered) = mpsc::channel();
     thread::spawn(move || answers.send(reply.wait()));
-    answered.recv_timeout(Duration::from_secs(60)).expect("an answer")
+    answered.recv_timeout(TIME_LIMIT).expect("an answer")
 }
 
 #[test]
@@ -89,7 +90,7 @@ fn a_clock_that_is_set_forward_takes_nothing_before_its_retention() {
             probe.append(0, &[Event::new("event")]).wait().unwrap();
         }
         // It comes behind the other one.
-        until("it was looked", || probe.bounds(0).unwrap().0 > start);
+        wait_until("it was looked", || probe.bounds(0).unwrap().0 > start);
     }
     assert_eq!((kv.count(), db.stream_in(&logs).bounds(0).unwrap()), (10, (0, 10)));
 }
@@ -121,7 +122,7 @@ fn a_second_close_returns_when_everything_is_synced_too() {
         }
         let other = db.clone();
         let first = thread::spawn(move || db.close());
-        until("it closes", || other.kv().put("late", "value").wait().is_err());
+        wait_until("it closes", || other.kv().put("late", "value").wait().is_err());
         other.close().unwrap();
         let crashed = disk.crash_image(Loss::All);
         first.join().unwrap().unwrap();

@@ -55,7 +55,7 @@ pub fn check(target: &Target, data: &[u8]) {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let _input = Input(target.name, data);
     let allowed = target.memory.fixed + target.memory.per_byte * data.len();
-    // What is made once, as a table, is there the second time; and other tests read their corpora beside.
+    // What is made once, as a table, is there the second time; and the threads of a node work beside.
     let mut peak = peak_of(target, data);
     for _ in 0..4 {
         if peak > allowed {

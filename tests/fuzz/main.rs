@@ -2,7 +2,6 @@
 //!
 //! The long run is libFuzzer's: `tests/long.sh fuzz`. `fuzz/README.md` says which entries a corpus keeps.
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-#![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
 #![allow(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 #![allow(unreachable_pub, reason = "the targets are a library of libFuzzer's too")]
 

@@ -1,6 +1,6 @@
 //! Mutation without coverage: the same seed makes the same bytes.
 
-use prkdb::storage::clock::{Rng as _, SeededRng};
+use prkdb_testkit::Rng;
 
 /// Nothing grows beyond it.
 const LEN_MAX: usize = 4096;
@@ -23,16 +23,16 @@ const NUMBERS: [u64; 12] = [
 
 /// Draws mutations of a corpus.
 pub(crate) struct Mutator {
-    rng: SeededRng,
+    rng: Rng,
 }
 
 impl Mutator {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { rng: SeededRng::new(seed) }
+    pub(crate) fn new(rng: Rng) -> Self {
+        Self { rng }
     }
 
     fn below(&mut self, end: usize) -> usize {
-        usize::try_from(self.rng.next_u64() % u64::try_from(end.max(1)).unwrap()).unwrap()
+        self.rng.below(end.max(1))
     }
 
     /// Returns one of the corpus, changed in one to four places.

@@ -1,11 +1,11 @@
 //! The harness sees what it is there to see.
 
-use std::{panic::catch_unwind, time::Duration};
+use std::panic::catch_unwind;
 
 use prkdb::storage::bug::{Bug, plant};
 
 use super::{
-    corpus::mutate,
+    corpus::{alone, mutate},
     harness::{Memory, Target, check},
     targets,
 };
@@ -25,15 +25,17 @@ fn seeds() -> Vec<Vec<u8>> {
 
 #[test]
 fn planted_panicking_decoder_is_caught() {
+    let _alone = alone();
     let target = targets::named("catalogue").unwrap();
-    assert_eq!(mutate(target, 2000, Duration::from_secs(20)), 2000);
+    mutate(target, 2000);
     let _planted = plant(Bug::LengthBelieved);
-    let caught = catch_unwind(|| mutate(target, 2000, Duration::from_secs(20)));
+    let caught = catch_unwind(|| mutate(target, 2000));
     assert!(caught.is_err(), "the mutations must find a length that is not there");
 }
 
 #[test]
 fn planted_greedy_decoder_is_caught() {
+    let _alone = alone();
     let memory = Memory::DECODER;
     let target = Target { name: "greedy", run: believes, seeds, memory };
     seeds().iter().for_each(|seed| check(&target, seed));

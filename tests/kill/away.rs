@@ -42,11 +42,10 @@ async fn clients_wait_for_a_node_that_restarts() {
 async fn a_node_that_stays_away_is_named_when_the_timeout_is_over() {
     let mut server = Server::start();
     let address = server.address.to_string();
-    let timeout = Some(Duration::from_secs(1));
-    let options = ClientOptions { timeout, ..ClientOptions::at(&address).unwrap() };
-    let client = Client::connect(options).await.unwrap();
+    let client = Client::connect(ClientOptions::at(&address).unwrap()).await.unwrap();
     server.kill();
     let begun = tokio::time::Instant::now();
+    let client = client.with_deadline(Some(begun + Duration::from_secs(1)));
     let error = client.put(Put::new("default", "key", "value")).await.unwrap_err();
     assert!(begun.elapsed() >= AWAY / 2, "{:?}", begun.elapsed());
     assert_eq!(error.code().name(), "unreachable", "{error}");

@@ -1,10 +1,8 @@
 //! A node that runs out of files.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use prkdb_client::{ClientError, ErrorCode, Get, Put, Transport};
-use tokio::time::{sleep, timeout};
+use prkdb_testkit::wait_until_async;
 
 use crate::{
     clients::{client, client_with},
@@ -32,14 +30,12 @@ async fn a_node_that_may_open_no_more_files_refuses_writes_and_reads_on() {
     assert!(refusal.hint.contains("LimitNOFILE"), "{refusal:?}");
     let read = hasty.get(Get::new(COLLECTION, "first")).await.unwrap();
     assert_eq!(read.value.unwrap().value, "1");
-    let told = async {
-        while !server.has_logged("the disk is full: shard 1 refuses writes") {
-            // A file may have been closed since: then there is room for one more segment.
-            let _refused = hasty.put(Put::new(COLLECTION, "more", value.clone())).await;
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(10), told).await.expect("the log says nothing");
+    wait_until_async("the log names the full disk", async || {
+        // A file may have been closed since: then there is room for one more segment.
+        let _refused = Box::pin(hasty.put(Put::new(COLLECTION, "more", value.clone()))).await;
+        server.has_logged("the disk is full: shard 1 refuses writes")
+    })
+    .await;
 
     server.kill();
     server.allow_files(None);

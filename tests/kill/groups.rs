@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use prkdb_testkit::speed_goal;
+
 use crate::{moves, readers, server::Server};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -30,5 +32,5 @@ async fn a_restart_of_the_node_is_a_pause() {
     })
     .await;
     readers::say(&format!("nothing was read for {pause:?}"));
-    assert!(pause < Duration::from_secs(10), "{pause:?}");
+    speed_goal("the pause of a restart", pause, Duration::from_secs(10));
 }

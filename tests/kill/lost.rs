@@ -4,12 +4,12 @@ use std::{
     fmt::Write as _,
     fs,
     path::Path,
-    process::{Command, Output, Stdio},
-    time::{Duration, Instant},
+    process::{Output, Stdio},
 };
 
 use bytes::Bytes;
 use prkdb_client::{BatchAnswer, BatchWriter, Client, Delete, Get, Put, Transport, WriterOptions};
+use prkdb_testkit::wait_until_async;
 use prkdb_types::{PartitionTable, Partitioner};
 
 use crate::{
@@ -19,8 +19,6 @@ use crate::{
     server::Server,
     writers::send,
 };
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A node, the proxy before it, and a client that sees the node itself.
 struct Scene {
@@ -39,14 +37,8 @@ impl Scene {
 
     /// Waits until the reply is being lost and the node has so many records, then cuts the client off.
     async fn cut_off_at(&self, applied: u64) {
-        let begun = Instant::now();
-        loop {
-            let (is_silent, applied_yet) = (self.proxy.is_silent(), records(&self.direct).await);
-            if is_silent && applied_yet >= applied {
-                break;
-            }
-            assert!(begun.elapsed() < PATIENCE, "silent: {is_silent}, applied: {applied_yet}");
-        }
+        let is_lost = async || self.proxy.is_silent() && records(&self.direct).await >= applied;
+        wait_until_async("the write is applied and its reply is lost", is_lost).await;
         self.proxy.cut();
     }
 
@@ -132,13 +124,9 @@ fn value_of_start(key: &Bytes) -> Vec<u8> {
 
 /// Starts a command of the binary against an address.
 fn command(home: &Path, address: &str, args: &[&str]) -> std::process::Child {
-    Command::new(env!("CARGO_BIN_EXE_prkdb"))
+    prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home)
         .args(args)
-        .env_clear()
-        .env("HOME", home)
         .env("PRKDB_SERVER", address)
-        .current_dir(home)
-        .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -171,10 +159,8 @@ async fn commands_whose_replies_are_lost_write_once() {
     scene.proxy.lose_reply_to(b"the reply to this is lost too");
     let child = command(home.path(), &address, &["batch-put", "d.txt"]);
     // The other partitions' last batches may wait for this one's answer.
-    let begun = Instant::now();
-    while scene.value("last").await.is_none() {
-        assert!(begun.elapsed() < PATIENCE, "the batch does not reach the node");
-    }
+    let has_arrived = async || scene.value("last").await.is_some();
+    wait_until_async("the last batch is applied", has_arrived).await;
     assert!(scene.proxy.is_silent());
     scene.proxy.cut();
     let said = output(child).await;

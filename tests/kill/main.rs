@@ -2,10 +2,9 @@
 //!
 //! Nothing that was acknowledged may be lost, and nothing that was sent again may be there twice. The
 //! tests know the binary and the client crate. Figures: `cargo test --test kill -- --nocapture`; more
-//! kills: `PRKDB_KILLS=100` before it.
+//! kills: `PRKDB_KILLS=100` before it; other moments: `PRKDB_SEED=N`.
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
-#![expect(clippy::disallowed_methods, reason = "a test gives up by the clock of the machine")]
 
 mod away;
 mod clients;

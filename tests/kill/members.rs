@@ -10,11 +10,10 @@ use prkdb_client::{
     Client, CollectionPartition, Consumer, ConsumerBuilder, ErrorCode, GroupConsumer, Producer,
     ProducerOptions, Record, Transport, wire,
 };
+use prkdb_testkit::TIME_LIMIT;
 use tokio::time::timeout;
 
 use crate::{clients::client, server::Server};
-
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A node with the collections `a` and `b` of two partitions, five records in each partition.
 async fn with_records() -> (Server, Client) {
@@ -53,7 +52,7 @@ fn builder() -> ConsumerBuilder {
 async fn take(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<(String, u32, u64)> {
     let mut taken = BTreeSet::new();
     while taken.len() < count {
-        let next = timeout(PATIENCE, consumer.next()).await.expect("nothing comes");
+        let next = timeout(TIME_LIMIT, consumer.next()).await.expect("nothing comes");
         let record = next.unwrap().unwrap();
         let place = (record.collection().to_owned(), record.partition, record.offset);
         assert!(taken.insert(place), "{record:?} came twice");
@@ -132,7 +131,7 @@ async fn partitions_are_paused_sought_and_told() {
             seen.insert((record.collection().to_owned(), record.partition, record.offset));
         }
     };
-    timeout(PATIENCE, both).await.expect("nothing comes");
+    timeout(TIME_LIMIT, both).await.expect("nothing comes");
     assert!(one.is_disjoint(&two), "{one:?} {two:?}");
     let settled = async {
         while consumer.partitions().count() != 2 || other.partitions().count() != 2 {
@@ -143,7 +142,7 @@ async fn partitions_are_paused_sought_and_told() {
             }
         }
     };
-    timeout(PATIENCE, settled).await.expect("the partitions are not shared");
+    timeout(TIME_LIMIT, settled).await.expect("the partitions are not shared");
     assert!(told.lock().unwrap().contains(&("go", 2)), "{:?}", told.lock().unwrap());
 }
 
@@ -161,7 +160,7 @@ async fn an_instance_has_its_partitions_after_a_restart_and_is_there_once() {
             }
         }
     };
-    timeout(PATIENCE, shared).await.expect("the partitions are not shared");
+    timeout(TIME_LIMIT, shared).await.expect("the partitions are not shared");
     let had: Vec<CollectionPartition> = left.partitions().cloned().collect();
     left.leave().await.unwrap();
     let mut left = named("left").await.unwrap();
@@ -174,7 +173,7 @@ async fn an_instance_has_its_partitions_after_a_restart_and_is_there_once() {
             }
         }
     };
-    timeout(PATIENCE, back).await.expect("it does not get its partitions");
+    timeout(TIME_LIMIT, back).await.expect("it does not get its partitions");
     assert_eq!(right.partitions().count(), 2, "nothing moved to the other one");
     assert_eq!(left.partitions().cloned().collect::<Vec<_>>(), had);
     // A second one of the name takes over, and the first is told why it is out.
@@ -186,7 +185,7 @@ async fn an_instance_has_its_partitions_after_a_restart_and_is_there_once() {
             }
         }
     };
-    let error = timeout(PATIENCE, out).await.expect("it is not told");
+    let error = timeout(TIME_LIMIT, out).await.expect("it is not told");
     assert_eq!(error.code(), ErrorCode::InstanceTaken);
 }
 

@@ -8,22 +8,33 @@ use std::{
     time::Duration,
 };
 
-use prkdb_client::{Client, Consumer, Transport};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, interval, timeout},
-};
+use prkdb_client::{Client, CollectionPartition, Consumer, Transport};
+use prkdb_testkit::{speed_goal, wait_until_async};
+use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     clients::client_of,
-    readers::{GROUP, PARTITIONS, PATIENCE, Reader, TOPIC, produce, say, settings},
+    readers::{GROUP, PARTITIONS, Reader, TOPIC, produce, say, settings},
 };
 
 /// When a member got a record of which partition.
 type Log = Arc<Mutex<Vec<(u32, Instant)>>>;
 
-async fn read(client: Client, log: Log) {
-    let joining = Consumer::builder().group(GROUP).topics([TOPIC]).join(&client);
+/// How many partitions a member has, after each change.
+type Owned = Arc<Mutex<Vec<usize>>>;
+
+async fn read(client: Client, log: Log, owned: Owned) {
+    let count = |change: fn(usize, usize) -> usize| {
+        let owned = Arc::clone(&owned);
+        move |partitions: &[CollectionPartition]| {
+            let mut owned = owned.lock().unwrap();
+            let now = change(owned.last().copied().unwrap_or(0), partitions.len());
+            owned.push(now);
+        }
+    };
+    let member = Consumer::builder().group(GROUP).topics([TOPIC]);
+    let member = member.on_assigned(count(usize::saturating_add));
+    let joining = member.on_revoked(count(usize::saturating_sub)).join(&client);
     let mut consumer = joining.await.unwrap();
     while let Some(record) = consumer.next().await {
         log.lock().unwrap().push((record.unwrap().partition, Instant::now()));
@@ -32,43 +43,28 @@ async fn read(client: Client, log: Log) {
 
 /// Waits until a group has so many members and nothing moves between them.
 async fn settled(client: &Client, members: u32) {
-    let mut looks = interval(Duration::from_millis(10));
-    let waiting = async {
-        loop {
-            looks.tick().await;
-            let groups = client.list_groups().await.unwrap();
-            if groups.iter().any(|group| group.state == "stable" && group.members == members) {
-                return;
-            }
-        }
-    };
-    timeout(PATIENCE, waiting).await.expect("the group does not settle");
+    wait_until_async("the group settles", async || {
+        let groups = client.list_groups().await.unwrap();
+        groups.iter().any(|group| group.state == "stable" && group.members == members)
+    })
+    .await;
 }
 
 /// Waits until a member has read something of every partition that came after `since`.
 async fn all_read(log: &Log, since: Instant) {
-    let mut looks = interval(Duration::from_millis(10));
-    let waiting = async {
-        loop {
-            looks.tick().await;
-            let log = log.lock().unwrap();
-            let read = log.iter().rev().take_while(|(_, at)| *at > since);
-            let partitions: BTreeSet<u32> = read.map(|(partition, _)| *partition).collect();
-            if partitions.len() == PARTITIONS as usize {
-                return;
-            }
-        }
-    };
-    timeout(PATIENCE, waiting).await.expect("some partition is not read");
+    wait_until_async("every partition is read", async || {
+        let log = log.lock().unwrap();
+        let read = log.iter().rev().take_while(|(_, at)| *at > since);
+        let partitions: BTreeSet<u32> = read.map(|(partition, _)| *partition).collect();
+        partitions.len() == PARTITIONS as usize
+    })
+    .await;
 }
 
 /// Returns the longest time without a record, up to the first one after `until`.
 async fn longest_pause(log: &Log, from: Instant, until: Instant) -> Duration {
-    let mut looks = interval(Duration::from_millis(10));
-    let has_gone_on = || log.lock().unwrap().last().is_some_and(|(_, at)| *at > until);
-    while !has_gone_on() {
-        looks.tick().await;
-    }
+    let has_continued = async || log.lock().unwrap().last().is_some_and(|(_, at)| *at > until);
+    wait_until_async("the member reads again", has_continued).await;
     let log = log.lock().unwrap();
     let mut times: Vec<Instant> = log.iter().map(|(_, at)| *at).collect();
     let end = times.partition_point(|at| *at <= until) + 1;
@@ -82,6 +78,7 @@ async fn longest_pause(log: &Log, from: Instant, until: Instant) -> Duration {
 struct Stage {
     client: Client,
     log: Log,
+    owned: Owned,
     tasks: JoinSet<()>,
 }
 
@@ -89,12 +86,12 @@ impl Stage {
     async fn set(servers: &[SocketAddr]) -> Self {
         let client = client_of(servers, Transport::Stream, u32::MAX).await;
         client.create_collection(TOPIC, settings()).await.unwrap();
-        let (log, mut tasks) = (Log::default(), JoinSet::new());
-        // Some 13,000 in a second, for longer than this takes.
-        tasks.spawn(produce(client.clone(), 13_000 * 600, Duration::from_mins(10)));
-        tasks.spawn(read(client.clone(), Arc::clone(&log)));
+        let (log, owned, mut tasks) = (Log::default(), Owned::default(), JoinSet::new());
+        // Some 2,000 in a second, for longer than this takes.
+        tasks.spawn(produce(client.clone(), 2_000 * 600, Duration::from_mins(10)));
+        tasks.spawn(read(client.clone(), Arc::clone(&log), Arc::clone(&owned)));
         all_read(&log, Instant::now()).await;
-        Self { client, log, tasks }
+        Self { client, log, owned, tasks }
     }
 
     /// Ends the tasks; one that has failed fails the test.
@@ -104,25 +101,27 @@ impl Stage {
     }
 }
 
-/// Measures how long a member that keeps partitions pauses while another one joins, and how long those of a killed one are
-/// not read. `disturb` is called before.
+/// Checks that a member keeps half of the partitions while another one joins, and gets all back when that one is killed.
+/// Measures both pauses. `disturb` is called before.
 pub(crate) async fn measure(servers: &[SocketAddr], home: &Path, disturb: impl AsyncFnOnce()) {
     let stage = Stage::set(servers).await;
     let log = &stage.log;
     disturb().await;
     all_read(log, Instant::now()).await;
-    let joins = Instant::now();
+    let (joins, changes) = (Instant::now(), stage.owned.lock().unwrap().len());
     let other = Reader::start(servers, &home.join("other"));
     settled(&stage.client, 2).await;
     let joined = Instant::now();
     let pause = longest_pause(log, joins, joined).await;
+    let least = stage.owned.lock().unwrap().iter().skip(changes).min().copied();
+    assert_eq!(least, Some(PARTITIONS as usize / 2), "a join revokes only the half that moves");
     other.end("-KILL");
     let killed = Instant::now();
     all_read(log, killed).await;
     let taken = killed.elapsed();
     say(&format!("read on {taken:?} after a kill, longest pause while one joined {pause:?}"));
-    assert!(taken < Duration::from_secs(3), "{taken:?}");
-    assert!(pause < Duration::from_secs(1), "{pause:?}");
+    speed_goal("the takeover after a kill", taken, Duration::from_secs(3));
+    speed_goal("the pause during a join", pause, Duration::from_secs(1));
     stage.clear().await;
 }
 

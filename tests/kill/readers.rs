@@ -1,6 +1,6 @@
 //! A consumer group at work: reading processes that come, go, die and freeze while records arrive.
 //!
-//! Longer: `PRKDB_GROUP_SECONDS=60 PRKDB_GROUP_RECORDS=300000` before it; the same again: `PRKDB_GROUP_SEED=N`.
+//! Longer: `PRKDB_GROUP_SECONDS=60 PRKDB_GROUP_RECORDS=300000` before it; other events: `PRKDB_SEED=N`.
 
 use std::{
     collections::BTreeMap,
@@ -8,11 +8,11 @@ use std::{
     io::Write as _,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
     time::Duration,
 };
 
 use prkdb_client::{Client, Producer, ProducerOptions, Record, Transport, wire};
+use prkdb_testkit::{Process, Rng, TIME_LIMIT};
 use tokio::time::{Instant, interval, timeout};
 
 use crate::clients::client_of;
@@ -22,28 +22,14 @@ pub(crate) const GROUP: &str = "readers";
 pub(crate) const PARTITIONS: u32 = 12;
 /// Short, so that frozen members are out soon.
 const SESSION: Duration = Duration::from_secs(2);
-/// What has not happened by then never will.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 fn from_env(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |number| number.parse().unwrap())
 }
 
-/// Numbers that a seed foretells.
-struct Chance(u64);
-
-impl Chance {
-    fn below(&mut self, end: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 >> 33).unwrap() % end
-    }
-}
-
 /// A reading process; what it printed is in a file.
 pub(crate) struct Reader {
-    child: Child,
+    process: Process,
     frozen: Option<Instant>,
 }
 
@@ -51,39 +37,23 @@ impl Reader {
     pub(crate) fn start(servers: &[SocketAddr], output: &Path) -> Self {
         let servers: Vec<String> = servers.iter().map(SocketAddr::to_string).collect();
         let session = format!("{}s", SESSION.as_secs());
-        let child = Command::new(env!("CARGO_BIN_EXE_prkdb"))
+        let home = output.parent().unwrap();
+        let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), home);
+        command
             .args(["consume", TOPIC, "--group", GROUP, "--session-timeout", &session])
             .args(["--no-headers", "--columns", "partition,offset"])
-            .env_clear()
             .env("PRKDB_SERVER", servers.join(","))
-            .current_dir(output.parent().unwrap())
-            .stdin(Stdio::null())
             .stdout(fs::File::create(output).unwrap())
-            .stderr(fs::File::create(output.with_extension("err")).unwrap())
-            .spawn()
-            .unwrap();
-        Self { child, frozen: None }
-    }
-
-    fn signal(&self, signal: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
+            .stderr(fs::File::create(output.with_extension("err")).unwrap());
+        Self { process: Process::spawn(&mut command), frozen: None }
     }
 
     pub(crate) fn end(mut self, signal: &str) {
-        self.signal(signal);
+        self.process.signal(signal);
         if self.frozen.is_some() {
-            self.signal("-CONT");
+            self.process.signal("-CONT");
         }
-        let _code = self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        // One that has ended cannot be killed: so what.
-        let _dead = self.child.kill();
-        let _waited = self.child.wait();
+        self.process.wait();
     }
 }
 
@@ -118,16 +88,16 @@ impl Churn {
     }
 
     /// Lets something happen to one of 3 to 8 readers.
-    fn act(&mut self, chance: &mut Chance) {
+    fn act(&mut self, rng: &mut Rng) {
         for reader in &mut self.readers {
             // Its session is long over when it wakes.
             if reader.frozen.is_some_and(|since| since.elapsed() > 2 * SESSION) {
-                reader.signal("-CONT");
+                reader.process.signal("-CONT");
                 reader.frozen = None;
             }
         }
-        let at = chance.below(self.readers.len());
-        match chance.below(4) {
+        let at = rng.below(self.readers.len());
+        match rng.below(4) {
             _ if self.readers.len() <= 3 => self.join(),
             0 if self.readers.len() < 8 => self.join(),
             1 => {
@@ -141,7 +111,7 @@ impl Churn {
             _ => {
                 let awake = self.readers.get_mut(at).filter(|reader| reader.frozen.is_none());
                 if let Some(reader) = awake {
-                    reader.signal("-STOP");
+                    reader.process.signal("-STOP");
                     reader.frozen = Some(Instant::now());
                     self.met.frozen += 1;
                 }
@@ -161,7 +131,10 @@ impl Churn {
 
     /// Says how far the group is, which readers ended by themselves, and what they complained about.
     fn describe(&mut self) -> String {
-        let ended = self.readers.iter_mut().filter_map(|reader| reader.child.try_wait().unwrap());
+        let ended = self
+            .readers
+            .iter_mut()
+            .filter_map(|reader| reader.process.has_ended().then(|| reader.process.wait()));
         let ended: Vec<_> = ended.collect();
         let complaints = self.outputs.iter().map(|output| output.with_extension("err"));
         let complaints: Vec<_> = complaints.map(|file| fs::read_to_string(file).unwrap()).collect();
@@ -233,9 +206,7 @@ pub(crate) async fn produce(client: Client, count: u64, during: Duration) {
 pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: impl AsyncFnMut()) {
     let seconds = from_env("PRKDB_GROUP_SECONDS", 12);
     let records = from_env("PRKDB_GROUP_RECORDS", 40_000);
-    let seed = from_env("PRKDB_GROUP_SEED", u64::from(getrandom::u32().unwrap()) | 1);
-    say(&format!("PRKDB_GROUP_SEED={seed}"));
-    let mut chance = Chance(seed);
+    let mut rng = Rng::from_env();
     let client = client_of(servers, Transport::Stream, u32::MAX).await;
     client.create_collection(TOPIC, settings()).await.unwrap();
     let during = Duration::from_secs(seconds);
@@ -256,7 +227,7 @@ pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: im
     let mut steps = interval(Duration::from_millis(500));
     while !producing.is_finished() || disturbed < 2 {
         steps.tick().await;
-        churn.act(&mut chance);
+        churn.act(&mut rng);
         if began.elapsed() > during / 3 * (disturbed + 1) && disturbed < 2 {
             disturbed += 1;
             disturb().await;
@@ -268,7 +239,7 @@ pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: im
         loop {
             steps.tick().await;
             for reader in churn.readers.iter_mut().filter(|reader| reader.frozen.is_some()) {
-                reader.signal("-CONT");
+                reader.process.signal("-CONT");
                 reader.frozen = None;
             }
             if churn.look().await == records {
@@ -276,7 +247,7 @@ pub(crate) async fn churn(servers: &[SocketAddr], home: PathBuf, mut disturb: im
             }
         }
     };
-    let in_time = timeout(PATIENCE, all_read).await;
+    let in_time = timeout(TIME_LIMIT, all_read).await;
     assert!(in_time.is_ok(), "the group does not come to the end: {}", churn.describe());
     let met = churn.judge().await;
     say(&format!("{records} records in {seconds} s, 0 left out, 0 commits went back: {met:?}"));

@@ -1,19 +1,17 @@
 //! Kills under load and in start-up, again and again.
 
-use std::{env, fs, io::Write as _, path::Path, sync::Arc, time::Duration};
+use std::{env, fs, io::Write as _, path::Path, sync::Arc};
 
 use prkdb_client::Transport;
+use prkdb_testkit::{Rng, TIME_LIMIT};
 use tokio::time::timeout;
 
 use crate::{
     clients::client,
     ledger::{Ledger, check_kept, find},
-    server::{Server, random},
+    server::Server,
     writers::Writers,
 };
-
-/// A node that has not come as far by then never will.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What a run of kills met.
 #[derive(Debug, Default)]
@@ -28,27 +26,32 @@ struct Met {
 /// What is done to a node between its death and its next life.
 type Harm = fn(&Server, life: usize);
 
-/// Kills a node so often and judges it after each start; returns what it met and held in the end.
-async fn rounds(kills: usize, forgetful: bool, harm: Harm) -> Result<(Met, Arc<Ledger>), String> {
+/// Kills a node until `is_enough`, and judges it after each start. Returns what it met and held in the end.
+async fn rounds(
+    is_enough: impl Fn(&Met, &Ledger) -> bool,
+    forgetful: bool,
+    harm: Harm,
+) -> Result<(Met, Arc<Ledger>), String> {
+    let mut rng = Rng::from_env();
     let mut server = Server::start();
     let lines = server.log_lines();
     let ledger = Arc::new(Ledger::new());
     let writers = Writers::start(&[server.address], &ledger, forgetful).await;
     let reader = client(server.address, Transport::Stream).await;
     let mut met = Met::default();
-    while met.kills < kills {
-        let more = 1 + u64::from(random() % 200);
-        timeout(PATIENCE, ledger.wait_for(more)).await.map_err(|_| "no answers")?;
+    while !is_enough(&met, &ledger) {
+        // More than the writers have in flight, so that every life acknowledges writes of its own.
+        let more = 40 + rng.next_u64() % 160;
+        timeout(TIME_LIMIT, ledger.wait_for(more)).await.map_err(|_| "no answers")?;
         met.kills += 1;
         met.unanswered += usize::from(ledger.open() > 0);
         server.kill();
         // What is answered from here on was on its way, and need not be known.
         let acked = ledger.acked();
         harm(&server, met.kills);
-        if met.kills < kills && met.kills % 3 == 2 {
+        if met.kills % 3 == 2 {
             met.kills += 1;
-            let lines = usize::try_from(random()).unwrap() % lines;
-            met.start_up += usize::from(server.kill_in_start_up(lines));
+            met.start_up += usize::from(server.kill_in_start_up(rng.below(lines)));
         }
         // Reading takes its time, and what is written meanwhile would have to be read too.
         ledger.pause(true);
@@ -57,10 +60,10 @@ async fn rounds(kills: usize, forgetful: bool, harm: Harm) -> Result<(Met, Arc<L
         ledger.pause(false);
     }
     let has_checkpoint = server.data().join("shard-0000000001/MANIFEST").exists();
-    if kills >= 10 && !has_checkpoint {
+    if met.kills >= 10 && !has_checkpoint {
         return Err("no checkpoint was ever taken".to_owned());
     }
-    timeout(PATIENCE, writers.finish()).await.map_err(|_| "writers do not end")?;
+    timeout(TIME_LIMIT, writers.finish()).await.map_err(|_| "writers do not end")?;
     ledger.judge(&find(&reader).await)?;
     Ok((met, ledger))
 }
@@ -68,7 +71,15 @@ async fn rounds(kills: usize, forgetful: bool, harm: Harm) -> Result<(Met, Arc<L
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_lose_nothing_and_repeat_nothing() {
     let kills = env::var("PRKDB_KILLS").map_or(25, |number| number.parse().unwrap());
-    let (met, ledger) = rounds(kills, false, |_, _| {}).await.unwrap();
+    // The scheduler decides what a kill meets, so the kills continue until each case was met.
+    let is_enough = |met: &Met, ledger: &Ledger| {
+        assert!(met.kills < kills * 20, "the kills miss a case: {met:?}, {}", ledger.repeats());
+        met.kills >= kills
+            && met.unanswered * 2 >= kills
+            && met.start_up * 10 >= kills
+            && ledger.repeats() > 0
+    };
+    let (met, ledger) = rounds(is_enough, false, |_, _| {}).await.unwrap();
     let figures = format!(
         "{} kills, {} with unanswered writes, {} in start-up; {} records acknowledged and kept, {} \
          writes were applied and their answer lost\n",
@@ -79,15 +90,12 @@ async fn kills_lose_nothing_and_repeat_nothing() {
         ledger.repeats(),
     );
     std::io::stdout().write_all(figures.as_bytes()).unwrap();
-    assert!(met.unanswered * 2 >= met.kills, "{met:?}");
-    assert!(met.start_up * 10 >= met.kills, "{met:?}");
-    assert!(ledger.repeats() > 0, "no kill came between a write and its answer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planted_writers_that_forget_their_producer_are_caught() {
-    for _attempt in 0..10 {
-        match rounds(5, true, |_, _| {}).await {
+    for _attempt in 0..40 {
+        match rounds(|met, _| met.kills >= 5, true, |_, _| {}).await {
             Ok(_) => {}
             Err(reason) => {
                 assert!(reason.starts_with("twice: "), "{reason}");
@@ -109,7 +117,7 @@ async fn planted_loss_of_a_whole_life_is_caught() {
             fs::rename(&kept, server.data()).unwrap();
         }
     };
-    let reason = rounds(6, false, harm).await.unwrap_err();
+    let reason = rounds(|met, _| met.kills >= 6, false, harm).await.unwrap_err();
     assert!(reason.starts_with("lost: "), "{reason}");
 }
 

@@ -2,12 +2,13 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::{Ipv4Addr, SocketAddr},
+    io::BufRead as _,
+    net::SocketAddr,
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
+use prkdb_testkit::{Process, print_log, private_ip};
 use tempfile::TempDir;
 
 /// A node's directory and address, and its process while it runs.
@@ -15,7 +16,7 @@ pub(crate) struct Server {
     home: TempDir,
     /// Kept from the first start on, so that clients find it again.
     pub(crate) address: SocketAddr,
-    child: Option<Child>,
+    process: Option<Process>,
     /// How many files it may open.
     files: Option<u32>,
     /// How many data shards it begins with.
@@ -40,27 +41,16 @@ impl Server {
 
     fn start_as(files: Option<u32>, shards: u32) -> Self {
         let home = tempfile::tempdir().unwrap();
-        // An address of our own, so that no other test takes the port between two lives.
-        let [a, b, _, _] = random().to_le_bytes();
-        let own = Ipv4Addr::new(127, a | 1, b, 1);
-        let mut server =
-            Self { home, address: SocketAddr::from((own, 0)), child: None, files, shards };
+        let address = SocketAddr::from((private_ip(), 0));
+        let mut server = Self { home, address, process: None, files, shards };
         server.start_again();
         server
     }
 
     /// Starts the node on its directory and waits until it is ready.
     pub(crate) fn start_again(&mut self) {
-        let log = fs::File::options().create(true).append(true).open(self.log()).unwrap();
-        let mut child = self.command().stderr(log).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        self.child = Some(child);
-        let grpc = line.split_whitespace().find_map(|word| word.strip_prefix("grpc="));
-        let Some(grpc) = grpc else {
-            panic!("not ready: {line:?}; {}", fs::read_to_string(self.log()).unwrap())
-        };
-        self.address = grpc.parse().unwrap();
+        let process = Process::spawn(&mut self.command());
+        self.address = self.process.insert(process).ready();
     }
 
     /// Lets its next life open so many files.
@@ -80,27 +70,21 @@ impl Server {
 
     /// Kills the node and waits for its end.
     pub(crate) fn kill(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        child.kill().unwrap();
-        let code = child.wait().unwrap().code();
-        let log = fs::read_to_string(self.log()).unwrap();
-        assert_eq!(code, None, "it ended by itself: {}", log.lines().last().unwrap_or_default());
+        let code = self.process.take().and_then(|mut process| process.kill());
+        assert_eq!(code, None, "it ended by itself");
     }
 
     /// Starts the node and kills it once it has written `lines` lines of its log. Returns whether it
     /// was not ready yet.
     pub(crate) fn kill_in_start_up(&mut self, lines: usize) -> bool {
-        let mut child = self.command().stderr(Stdio::piped()).spawn().unwrap();
-        let mut said = BufReader::new(child.stderr.take().unwrap());
+        let mut process = Process::spawn(self.command().stderr(Stdio::piped()));
+        let mut said = process.take_stderr();
         let mut line = String::new();
         for _ in 0..lines {
             said.read_line(&mut line).unwrap();
         }
-        child.kill().unwrap();
-        assert_eq!(child.wait().unwrap().code(), None, "it ended by itself: {line}");
-        let mut ready = String::new();
-        child.stdout.take().unwrap().read_to_string(&mut ready).unwrap();
-        ready.is_empty()
+        assert_eq!(process.kill(), None, "it ended by itself: {line}");
+        process.read_line().is_empty()
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -117,42 +101,26 @@ impl Server {
 
     fn command(&self) -> Command {
         let binary = env!("CARGO_BIN_EXE_prkdb");
-        let mut command = match self.files {
-            None => Command::new(binary),
-            Some(files) => {
-                let mut shell = Command::new("sh");
-                shell.arg("-c").arg(format!("ulimit -n {files} && exec {binary} \"$@\"")).arg("sh");
-                shell
-            }
-        };
+        let (home, log) = (self.home.path(), self.log());
+        let mut command = prkdb_testkit::serve(binary, home, &log);
+        if let Some(files) = self.files {
+            let log = fs::File::options().append(true).open(log).unwrap();
+            command = prkdb_testkit::command("sh", home);
+            command.args(["-c", &format!("ulimit -n {files} && exec {binary} serve \"$@\""), "sh"]);
+            command.stdout(Stdio::piped()).stderr(log);
+        }
         command
-            .args(["serve", "--http", "none", "--data-dir", "d", "--segment-bytes", "1MiB"])
+            .args(["--http", "none", "--data-dir", "d", "--segment-bytes", "1MiB"])
             // So that kills come inside of checkpoints, and starts begin with one.
             .args(["--checkpoint-bytes", "64KiB", "--shards", &self.shards.to_string()])
-            .args(["--log-format", "json", "--listen", &self.address.to_string()])
-            .env_clear()
-            .env("HOME", self.home.path())
-            .current_dir(self.home.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
+            .args(["--log-format", "json", "--listen", &self.address.to_string()]);
         command
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _dead = child.kill();
-            let _waited = child.wait();
-        }
-        if std::thread::panicking() {
-            let log = fs::read_to_string(self.log()).unwrap_or_default();
-            let _told = std::io::stderr().write_all(log.as_bytes());
-        }
+        self.process = None;
+        print_log(&self.log());
     }
-}
-
-/// A number that nobody foretells.
-pub(crate) fn random() -> u32 {
-    getrandom::u32().unwrap()
 }

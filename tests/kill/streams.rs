@@ -10,20 +10,20 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
 };
 
 use prkdb_client::{
     BatchAnswer, BatchWriter, Client, Consumer, ConsumerOptions, Purpose, Transport, WriterOptions,
     wire,
 };
+use prkdb_testkit::{Rng, TIME_LIMIT, wait_until_async};
 use prkdb_types::{BatchBuilder, Compression};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use crate::{
     clients::{client, client_with},
     proxy::Proxy,
-    server::{Server, random},
+    server::Server,
 };
 
 const EVENTS: &str = "events";
@@ -31,7 +31,6 @@ const PARTITIONS: u32 = 3;
 const PRODUCERS: u32 = 6;
 const UNANSWERED: usize = 8;
 const KILLS: usize = 12;
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// An event: its producer, and its number among those of the producer.
 type Event = (u32, u64);
@@ -132,7 +131,7 @@ async fn produce_forgetfully(producer: u32, hasty: Client, ledger: Arc<Ledger>) 
         loop {
             let Ok((writer, mut answers)) = BatchWriter::open(&hasty, EVENTS, options(None)).await
             else {
-                tokio::task::yield_now().await;
+                tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 continue;
             };
             if !send(&writer, producer, next, count_of(next)).await {
@@ -239,29 +238,32 @@ async fn rounds(kills: usize, forgetful: bool) -> Result<(usize, Arc<Ledger>), S
             producers.spawn(produce(producer, own, Arc::clone(&ledger)));
         }
     }
-    let mut unanswered = 0;
-    for _ in 0..kills {
+    let (mut rng, mut killed, mut unanswered) = (Rng::from_env(), 0, 0);
+    // The scheduler decides what a kill meets, so the kills continue until one has lost an answer.
+    while killed < kills || (!forgetful && ledger.repeats.load(Ordering::Relaxed) == 0) {
+        killed += 1;
+        assert!(killed <= kills * 20, "no kill came between a batch and its answer");
         let mut answers = ledger.answers.subscribe();
-        let goal = *answers.borrow_and_update() + 20 + u64::from(random() % 300);
-        let waited = timeout(PATIENCE, answers.wait_for(|count| *count >= goal)).await;
+        let goal = *answers.borrow_and_update() + 20 + rng.next_u64() % 300;
+        let waited = timeout(TIME_LIMIT, answers.wait_for(|count| *count >= goal)).await;
         let _count = waited.map_err(|_| "no answers")?.map_err(|_| "no ledger")?;
         unanswered += usize::from(ledger.open.load(Ordering::Relaxed) > 0);
         server.kill();
         server.start_again();
     }
     ledger.stop.store(true, Ordering::Relaxed);
-    timeout(PATIENCE, producers.join_all()).await.map_err(|_| "producers do not end")?;
+    timeout(TIME_LIMIT, producers.join_all()).await.map_err(|_| "producers do not end")?;
     let ends = ends(&direct).await;
     at_end.send_replace(Some(ends));
     let followed =
-        timeout(PATIENCE, follower).await.map_err(|_| "the follower does not come to the end")?;
+        timeout(TIME_LIMIT, follower).await.map_err(|_| "the follower does not come to the end")?;
     let followed = followed.map_err(|error| error.to_string())?;
     judge(&ledger, &followed)?;
     // Another life, and a reader that comes late, find the same.
     server.kill();
     server.start_again();
     let late = Consumer::open(&direct, EVENTS, ConsumerOptions::default()).await.unwrap();
-    let late = timeout(PATIENCE, read(late, told)).await.map_err(|_| "no end")?;
+    let late = timeout(TIME_LIMIT, read(late, told)).await.map_err(|_| "no end")?;
     if late != followed {
         return Err("a late reader finds another log".to_owned());
     }
@@ -275,17 +277,16 @@ async fn kills_keep_every_event_once_in_order_for_all_readers() {
     let (events, repeats) =
         (ledger.acked(|acked| acked.len()), ledger.repeats.load(Ordering::Relaxed));
     let figures = format!(
-        "events: {kills} kills, {unanswered} with unanswered batches; {events} events acknowledged \
+        "events: {kills} kills or more, {unanswered} with unanswered batches; {events} events acknowledged \
          and kept in order, {repeats} batches were applied and their answer lost\n"
     );
     std::io::Write::write_all(&mut std::io::stdout(), figures.as_bytes()).unwrap();
     assert!(unanswered * 2 >= kills, "{unanswered}");
-    assert!(repeats > 0, "no kill came between a batch and its answer");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planted_producers_that_forget_who_they_are_are_caught() {
-    for _attempt in 0..10 {
+    for _attempt in 0..40 {
         match rounds(5, true).await {
             Ok(_) => {}
             Err(reason) => {
@@ -317,14 +318,11 @@ async fn events_whose_replies_are_lost_stand_once() {
     }
     writer.finish();
     let cut = async {
-        let begun = Instant::now();
-        loop {
-            let applied: u64 = ends(&direct).await.values().sum();
-            if proxy.is_silent() && applied == sent {
-                break proxy.cut();
-            }
-            assert!(begun.elapsed() < PATIENCE, "{applied} of {sent} applied");
-        }
+        wait_until_async("all events are applied and their replies are lost", async || {
+            proxy.is_silent() && ends(&direct).await.values().sum::<u64>() == sent
+        })
+        .await;
+        proxy.cut();
     };
     let ledger = Ledger::default();
     ledger.open.store(batches.len(), Ordering::Relaxed);
@@ -340,7 +338,7 @@ async fn events_whose_replies_are_lost_stand_once() {
     assert!(repeats > 0, "no answer was lost");
     let (at_end, told) = watch::channel(Some(ends(&direct).await));
     let reader = Consumer::open(&direct, EVENTS, ConsumerOptions::default()).await.unwrap();
-    let log = timeout(PATIENCE, read(reader, told)).await.unwrap();
+    let log = timeout(TIME_LIMIT, read(reader, told)).await.unwrap();
     drop(at_end);
     assert_eq!(log.values().map(|events| events.len() as u64).sum::<u64>(), sent);
     judge(&ledger, &log).unwrap();

@@ -7,6 +7,7 @@ use prkdb_client::{
     Client, ClientError, ClientOptions, Endpoint, ErrorCode, Get, Isolation, Order, Put,
     TransactionOptions, Transport, blocking, wire,
 };
+use prkdb_testkit::wait_until_async;
 
 use crate::{clients::client, ledger::records, proxy::Proxy, server::Server};
 
@@ -194,7 +195,8 @@ async fn a_commit_whose_reply_is_lost_is_applied_once() {
         }
         proxy.lose_reply_to(mark.as_bytes());
         let cut = async {
-            while value(&direct, "d").await.as_deref() != Some(mark.as_bytes()) {}
+            let is_applied = async || value(&direct, "d").await.as_deref() == Some(mark.as_bytes());
+            wait_until_async("the commit is applied", is_applied).await;
             proxy.cut();
         };
         let (committed, ()) = tokio::join!(tx.commit(), cut);
@@ -226,7 +228,8 @@ async fn planted_a_commit_again_as_another_is_seen() {
         }
         proxy.lose_reply_to(mark.as_bytes());
         let cut = async {
-            while value(&direct, "b").await.as_deref() != Some(mark.as_bytes()) {}
+            let is_applied = async || value(&direct, "b").await.as_deref() == Some(mark.as_bytes());
+            wait_until_async("the commit is applied", is_applied).await;
             proxy.cut();
         };
         // Given up: the next one cannot know that it is the same.

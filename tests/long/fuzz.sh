@@ -28,7 +28,8 @@ cargo +nightly fuzz build "${build[@]}" --target-dir "$target_dir"
 work=$target_dir/run
 mkdir -p "$work"
 # What the targets begin with is made by a test.
-UPDATE=1 cargo test --quiet --test fuzz seeds_are_read >"$work/seeds.log" 2>&1 || {
+rm -rf "$work/seeds"
+PRKDB_FUZZ_SEEDS=$work/seeds cargo test --quiet --workspace --test fuzz seeds_are_read >"$work/seeds.log" 2>&1 || {
   cat "$work/seeds.log" >&2
   exit 1
 }
@@ -41,17 +42,18 @@ run() {
   # Directories of nodes are made in memory where that is possible.
   [[ -d /dev/shm ]] && export TMPDIR=/dev/shm
   local status=0
-  "$binary" "$dir/found" "$corpus" -max_total_time="$budget" -timeout=30 -rss_limit_mb=4096 \
+  "$binary" "$dir/found" "$corpus" "$work/seeds/$name" -max_total_time="$budget" -timeout=30 -rss_limit_mb=4096 \
     -print_final_stats=1 -artifact_prefix="$dir/artifacts/" >"$dir/log" 2>&1 || status=$?
-  # Seeds and inputs of failures always stay. Then libFuzzer chooses, again and again, the input that reaches
-  # the most new edges, and prints its path: the first of these fill the corpus up.
-  find "$corpus" -type f \( -name 'seed-*' -o -name 'crash-*' \) -exec cp {} "$dir/merged/" \;
+  # Inputs of failures always stay. Then libFuzzer chooses, again and again, the input that reaches the most edges
+  # that they and the seeds miss, and prints its path: the first of these fill the corpus up.
+  find "$corpus" -type f -name 'crash-*' -exec cp {} "$dir/merged/" \;
   local kept
   kept=$(find "$dir/merged" -type f | wc -l)
+  cp "$work/seeds/$name"/* "$dir/merged/"
   "$binary" "$dir/merged" "$corpus" "$dir/found" -set_cover_merge=1 -use_counters=0 -max_len=2048 \
     -verbosity=2 -timeout=30 -rss_limit_mb=4096 >"$dir/merge.log" 2>&1 || status=$?
   if ((status == 0)); then
-    find "$corpus" -type f ! -name 'seed-*' ! -name 'crash-*' -delete
+    find "$corpus" -type f ! -name 'crash-*' -delete
     sed -n 's/^Written [0-9]* bytes to //p' "$dir/merge.log" | awk -v most=$((entries_max - kept)) 'NR <= most' |
       while read -r path; do cp "$path" "$corpus/"; done
   fi

@@ -9,7 +9,7 @@ while (($#)); do
   case $1 in
     --seconds) seconds=${2:?--seconds takes a number}; shift 2 ;;
     --records) records=${2:?--records takes a number}; shift 2 ;;
-    --seed) export PRKDB_GROUP_SEED=${2:?--seed takes a number}; shift 2 ;;
+    --seed) export PRKDB_SEED=${2:?--seed takes a number}; shift 2 ;;
     *) echo "groups: unknown option $1" >&2; exit 2 ;;
   esac
 done

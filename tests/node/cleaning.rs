@@ -1,24 +1,15 @@
 //! What goes of a collection: by its retention, by truncation, by compaction; and the room it took.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use prkdb_proto::v1::{
     AlterCollectionRequest, Cleanup, CollectionSettings, CreateCollectionRequest, PutRequest,
     ScanRequest, TruncateCollectionRequest, truncate_collection_request::Before,
 };
+use prkdb_testkit::wait_until_async;
 use tonic::Code;
 
 use crate::rig::{Rig, Settings, put, refused};
-
-/// Waits until something holds.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let waited = async {
-        while !holds().await {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waited).await.expect(what);
-}
 
 async fn create(rig: &Rig, name: &str, settings: CollectionSettings) {
     let request = CreateCollectionRequest { name: name.to_owned(), settings: Some(settings) };
@@ -51,14 +42,14 @@ async fn records_beyond_a_retention_go_and_their_keys_with_them() {
     for number in 0..100 {
         rig.kv().put(put_in("c", &format!("key-{number}"), &"v".repeat(100))).await.unwrap();
     }
-    until("the beginning goes", async || starts(&rig, "c").await[0] > 50).await;
+    wait_until_async("the beginning goes", async || starts(&rig, "c").await[0] > 50).await;
     // More goes for the tombstones of the keys that went.
     let is_all = async || {
         let start = starts(&rig, "c").await[0];
         keys(&rig, "c").await == 100_u64.saturating_sub(start)
             && starts(&rig, "c").await[0] == start
     };
-    until("the keys that went had their records there", is_all).await;
+    wait_until_async("the keys that went had their records there", is_all).await;
     let start = starts(&rig, "c").await[0];
     let rig = rig.kill().await.start().await;
     assert!(starts(&rig, "c").await[0] >= start);
@@ -82,7 +73,7 @@ async fn records_of_an_age_go() {
         rig.kv().put(put_in("c", &format!("old-{number}"), "v")).await.unwrap();
     }
     // What is newest stays: the age of the others is known by it.
-    until("the old ones go", async || {
+    wait_until_async("the old ones go", async || {
         rig.kv().put(put_in("c", "new", "v")).await.unwrap();
         starts(&rig, "c").await[0] >= 10
     })
@@ -171,7 +162,7 @@ async fn compaction_gives_room_back_and_keeps_the_latest() {
     compact.set_cleanup(Cleanup::Compact);
     create(&rig, "c", compact).await;
     replace_often(&rig, "c").await;
-    until("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
+    wait_until_async("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
     check_latest(&rig, "c").await;
     let rig = rig.kill().await.start().await;
     check_latest(&rig, "c").await;
@@ -187,7 +178,7 @@ async fn what_was_replaced_before_a_collection_is_compacted_goes_too() {
     alter.set_cleanup(Cleanup::Compact);
     let altered = rig.collections().alter(alter).await.unwrap().into_inner();
     assert_eq!(altered.collection.unwrap().settings.unwrap().cleanup(), Cleanup::Compact);
-    until("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
+    wait_until_async("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
     check_latest(&rig, "default").await;
     rig.stop().await;
 }
@@ -202,7 +193,7 @@ async fn a_dropped_collection_gives_its_room_back() {
     }
     let request = prkdb_proto::v1::DropCollectionRequest { name: "c".to_owned() };
     rig.collections().drop(request).await.unwrap();
-    until("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
+    wait_until_async("the room comes back", async || log_bytes(rig.data_dir()) < 7 << 20).await;
     rig.stop().await;
 }
 

@@ -1,7 +1,5 @@
 //! What a node keeps for consumer groups: closed to clients, never short of memory, and seen in the metrics.
 
-use std::time::Duration;
-
 use prkdb_proto::v1::{
     CommitOffsetsRequest, CommitTxnRequest, CommittedOffset, DescribeGroupsRequest,
     DropCollectionRequest, ExpireRequest, FetchOffsetsRequest, JoinReply, JoinRequest,
@@ -9,10 +7,8 @@ use prkdb_proto::v1::{
     commit_txn_request::{Change, Part},
     join_request::Begin,
 };
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
+use prkdb_testkit::wait_until_async;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
@@ -167,13 +163,12 @@ async fn members_that_died_with_the_node_are_out_after_their_session() {
     replies.message().await.unwrap().unwrap();
     let rig = rig.kill().await.start().await;
     // A commit from outside looks at nobody's time: it is refused until the node has put the member out by itself.
-    let is_out = async {
-        while let Err(refusal) = commit(&rig, "g", 5).await {
-            refused(&refusal, Code::FailedPrecondition, "group_active");
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(Duration::from_secs(30), is_out).await.expect("the member is waited for");
+    wait_until_async("the session of the member ends", async || {
+        let Err(refusal) = commit(&rig, "g", 5).await else { return true };
+        refused(&refusal, Code::FailedPrecondition, "group_active");
+        false
+    })
+    .await;
     rig.stop().await;
 }
 

@@ -3,10 +3,9 @@
 use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
-    time::Duration,
 };
 
-use tokio::time::timeout;
+use prkdb_testkit::within_limit;
 
 use crate::rig::{Rig, put};
 
@@ -85,8 +84,8 @@ async fn silent_connections_do_not_hide_that_the_node_lives() {
     let rig = Rig::start().await;
     let http = rig.http.unwrap();
     let silent: Vec<_> = (0..400).map(|_| TcpStream::connect(http).unwrap()).collect();
-    let asked = timeout(Duration::from_secs(2), fetch(http, "GET /livez"));
-    assert_eq!(asked.await.expect("an answer within 2 s").0, 200);
+    let asked = within_limit("the node answers", fetch(http, "GET /livez"));
+    assert_eq!(asked.await.0, 200);
     // Those that were closed for it are counted.
     let (_, metrics) = fetch(http, "GET /metrics").await;
     let counted = metrics.lines().find(|line| line.contains("limit=\"http-connections\""));

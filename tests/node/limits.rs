@@ -5,7 +5,7 @@ use std::time::Duration;
 use prkdb_proto::v1::{
     GetReply, MultiGetReply, MultiGetRequest, Producer, PutRequest, kv_client::KvClient,
 };
-use tokio::time::timeout;
+use prkdb_testkit::within_limit;
 use tonic::{Code, Request, client::Grpc, codegen::http::uri::PathAndQuery};
 use tonic_prost::ProstCodec;
 
@@ -171,7 +171,7 @@ async fn answers_that_nobody_reads_have_a_limit() {
             }
         }
     };
-    let mut answer = timeout(Duration::from_secs(10), reading).await.unwrap();
+    let mut answer = within_limit("the node answers again", reading).await;
     assert_eq!(answer.message().await.unwrap().unwrap().replies.len(), 7);
     rig.stop().await;
 }

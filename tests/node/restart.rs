@@ -8,7 +8,7 @@ use std::sync::{
 use prkdb_proto::v1::{
     CreateCollectionRequest, MetadataRequest, Producer, PutRequest, ScanRequest,
 };
-use rustix::process::Signal;
+use prkdb_testkit::wait_until_async;
 
 use crate::rig::{Rig, delete, get, put};
 
@@ -99,9 +99,8 @@ async fn what_was_acknowledged_survives_a_kill_under_load() {
             });
         }
         let enough = acknowledged.load(Ordering::Relaxed) + 500;
-        while acknowledged.load(Ordering::Relaxed) < enough {
-            tokio::task::yield_now().await;
-        }
+        let has_enough = async || acknowledged.load(Ordering::Relaxed) >= enough;
+        wait_until_async("500 more puts are acknowledged", has_enough).await;
         let stopped = rig.kill().await;
         let written = writers.join_all().await;
         rig = stopped.start().await;
@@ -136,9 +135,7 @@ async fn writes_under_way_are_finished_by_a_stop() {
             }
         });
     }
-    while begun.load(Ordering::Relaxed) < 100 {
-        tokio::task::yield_now().await;
-    }
+    wait_until_async("100 puts are answered", async || begun.load(Ordering::Relaxed) >= 100).await;
     let stopped = rig.stop().await;
     let ended = writers.join_all().await;
     let acknowledged: u64 = ended.iter().map(|(count, _)| count).sum();
@@ -155,7 +152,7 @@ async fn writes_under_way_are_finished_by_a_stop() {
 async fn sigint_stops_it_as_well() {
     let rig = Rig::start().await;
     rig.kv().put(put("k", "v")).await.unwrap();
-    let (ended, stopped) = rig.end(Signal::INT).await;
+    let (ended, stopped) = rig.end("INT").await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     let rig = stopped.start().await;
     assert!(rig.kv().get(get("k")).await.unwrap().into_inner().found.is_some());
@@ -165,7 +162,7 @@ async fn sigint_stops_it_as_well() {
 #[tokio::test]
 async fn a_state_dump_does_not_stop_it() {
     let rig = Rig::start().await;
-    rig.signal(Signal::USR1);
+    rig.signal("USR1");
     rig.kv().put(put("k", "v")).await.unwrap();
     rig.stop().await;
 }

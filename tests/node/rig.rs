@@ -3,10 +3,10 @@
 //! So a test can signal and kill its node, and sees the exit code a supervisor would see.
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::Write as _,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{Command, Stdio},
     sync::Arc,
     time::Duration,
 };
@@ -21,9 +21,9 @@ use prkdb_proto::{
         txn_client::TxnClient,
     },
 };
+use prkdb_testkit::Process;
 use prkdb_types::{PartitionTable, Partitioner};
 use prost::Message as _;
-use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tonic::{
@@ -33,8 +33,6 @@ use tonic::{
 
 /// What the process of a node is told, as JSON in the environment.
 const SETTINGS: &str = "PRKDB_TEST_NODE";
-/// A node that has not answered or ended by then never will.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Begins the line that says that the node is ready.
 const READY: &str = "the node is ready at ";
 
@@ -123,52 +121,31 @@ pub(crate) struct Ended {
     pub(crate) stderr: String,
 }
 
-/// A process that may be a node one day.
-struct Process {
-    child: Child,
-    stdout: BufReader<ChildStdout>,
-}
-
-impl Process {
-    fn spawn(settings: &Settings) -> Self {
-        let mut child = Command::new(std::env::current_exe().unwrap())
+/// Starts this binary as a node. Returns its gRPC and HTTP addresses, or how it ended before it was ready.
+fn launch(settings: &Settings) -> Result<(Process, (SocketAddr, Option<SocketAddr>)), Ended> {
+    let mut process = Process::spawn(
+        Command::new(std::env::current_exe().unwrap())
             .args(["rig::is_a_node_when_started_as_one", "--exact", "--nocapture"])
             .env(SETTINGS, serde_json::to_string(settings).unwrap())
             .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let stdout = BufReader::new(child.stdout.take().unwrap());
-        Self { child, stdout }
-    }
-
-    /// Waits for the line that says where it listens; `None` if it ended before.
-    fn ready(&mut self) -> Option<(SocketAddr, Option<SocketAddr>)> {
-        let mut line = String::new();
-        while self.stdout.read_line(&mut line).unwrap() > 0 {
-            if let Some((grpc, http)) =
-                line.trim().strip_prefix(READY).and_then(|at| at.split_once(' '))
-            {
-                return Some((grpc.parse().unwrap(), http.parse().ok()));
-            }
-            line.clear();
+            .stderr(Stdio::piped()),
+    );
+    loop {
+        let line = process.read_line();
+        if line.is_empty() {
+            return Err(wait(process));
         }
-        None
-    }
-
-    fn wait(&mut self) -> Ended {
-        let mut stderr = String::new();
-        self.child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
-        Ended { code: self.child.wait().unwrap().code(), stderr }
+        if let Some((grpc, http)) =
+            line.trim().strip_prefix(READY).and_then(|at| at.split_once(' '))
+        {
+            return Ok((process, (grpc.parse().unwrap(), http.parse().ok())));
+        }
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        // A test that failed leaves no node behind. One that has ended cannot be killed: so what.
-        let _dead = self.child.kill();
-        let _waited = self.child.wait();
-    }
+fn wait(mut process: Process) -> Ended {
+    let (code, stderr) = process.wait_with_stderr();
+    Ended { code, stderr }
 }
 
 /// A node that is ready, and its directory.
@@ -206,58 +183,42 @@ impl Rig {
     /// As [`Rig::open`], for a node that may refuse.
     pub(crate) async fn try_open(dir: Arc<TempDir>, settings: Settings) -> Result<Self, Ended> {
         let begun = settings.clone();
-        let (process, ready) = tokio::task::spawn_blocking(move || {
-            let mut process = Process::spawn(&begun);
-            match process.ready() {
-                Some(ready) => Ok((process, ready)),
-                None => Err(process.wait()),
-            }
-        })
-        .await
-        .unwrap()?;
-        let (grpc, http) = ready;
+        let launched = tokio::task::spawn_blocking(move || launch(&begun));
+        let (process, (grpc, http)) = launched.await.unwrap()?;
         let channel = connect(grpc).await;
         Ok(Self { process, dir, settings, grpc, http, channel })
     }
 
     /// Asks it to stop, and waits until it has stopped well.
     pub(crate) async fn stop(self) -> Stopped {
-        let (ended, stopped) = self.end(Signal::TERM).await;
+        let (ended, stopped) = self.end("TERM").await;
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
         stopped
     }
 
     /// Kills it.
     pub(crate) async fn kill(self) -> Stopped {
-        let (ended, stopped) = self.end(Signal::KILL).await;
+        let (ended, stopped) = self.end("KILL").await;
         assert_eq!(ended.code, None);
         stopped
     }
 
     /// Sends a signal and waits for the end.
-    pub(crate) async fn end(self, signal: Signal) -> (Ended, Stopped) {
+    pub(crate) async fn end(self, signal: &str) -> (Ended, Stopped) {
         self.signal(signal);
         self.ended().await
     }
 
     /// Sends a signal.
-    pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process.child), signal).unwrap();
+    pub(crate) fn signal(&self, signal: &str) {
+        self.process.signal(signal);
     }
 
     /// Waits for the end.
     pub(crate) async fn ended(self) -> (Ended, Stopped) {
-        let Self { mut process, dir, settings, channel, .. } = self;
-        let pid = Pid::from_child(&process.child);
+        let Self { process, dir, settings, channel, .. } = self;
         // The channel lives on: the node must end although a client is connected.
-        let mut waiting = tokio::task::spawn_blocking(move || process.wait());
-        let ended = match tokio::time::timeout(PATIENCE, &mut waiting).await {
-            Ok(ended) => ended.unwrap(),
-            Err(_) => {
-                kill_process(pid, Signal::KILL).unwrap();
-                panic!("the node does not end: {:?}", waiting.await.unwrap());
-            }
-        };
+        let ended = tokio::task::spawn_blocking(move || wait(process)).await.unwrap();
         drop(channel);
         (ended, Stopped { dir, settings })
     }
@@ -327,7 +288,7 @@ async fn connect(at: SocketAddr) -> Channel {
         .unwrap()
         .initial_connection_window_size(16 << 20)
         .initial_stream_window_size(16 << 20)
-        .timeout(PATIENCE)
+        .timeout(prkdb_testkit::TIME_LIMIT)
         .connect()
         .await
         .unwrap()

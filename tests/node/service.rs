@@ -11,7 +11,6 @@ use prkdb_proto::v1::{
     produce_request::{Batch, Message as Ask, Open},
 };
 use prkdb_types::{BatchBuilder, Compression, ProducerStamp};
-use rustix::process::Signal;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request};
@@ -50,7 +49,7 @@ async fn open_streams_end_with_the_reason_when_the_node_stops() {
     let first = watch.message().await.unwrap().unwrap();
     assert_eq!(first.status(), ServingStatus::Serving);
 
-    rig.signal(Signal::TERM);
+    rig.signal("TERM");
     refused(&replies.message().await.unwrap_err(), Code::Unavailable, "stopping");
     refused(&answers.message().await.unwrap_err(), Code::Unavailable, "stopping");
     while let Ok(Some(reply)) = watch.message().await {
@@ -71,7 +70,7 @@ async fn a_reader_that_does_not_read_is_cut_off_by_a_stop_that_is_a_clean_one() 
     let scan = ScanRequest { collection: "default".to_owned(), ..ScanRequest::default() };
     let mut pages = rig.kv().scan(scan).await.unwrap().into_inner();
     pages.message().await.unwrap().unwrap();
-    rig.signal(Signal::TERM);
+    rig.signal("TERM");
     let (ended, _) = rig.ended().await;
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     drop(pages);

@@ -1,6 +1,6 @@
 //! The stream view: produced batches are read by offset and time, at once and after restarts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use prkdb_proto::v1::{
@@ -13,6 +13,7 @@ use prkdb_proto::v1::{
     produce_reply::Message as Reply,
     produce_request::{Batch as Sent, Message as Ask, Open},
 };
+use prkdb_testkit::{Rng, within_limit};
 use prkdb_types::{Batch, BatchBuilder, Compression, DecompressLimit, ProducerStamp};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -39,13 +40,8 @@ pub(crate) fn records(first: u64, count: u64, bytes: usize) -> Vec<(Vec<u8>, i64
     let record = |number: u64| {
         let mut value = format!("event {number} ").into_bytes();
         // Letters that compress little.
-        let mut noise = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        while value.len() < bytes {
-            noise ^= noise << 13;
-            noise ^= noise >> 7;
-            noise ^= noise << 17;
-            value.push(b'a' + u8::try_from(noise >> 59).unwrap() % 26);
-        }
+        let noise = Rng::new(number).bytes(bytes.saturating_sub(value.len()));
+        value.extend(noise.iter().map(|byte| b'a' + byte % 26));
         (value, time_of(number))
     };
     (first..first + count).map(record).collect()
@@ -356,17 +352,17 @@ async fn a_fetch_waits_no_longer_than_it_said_and_sends_no_more_than_it_said() {
     assert!(got.values().all(|got| got.batches.is_empty()));
     // Something comes: the wait ends early.
     let waiting =
-        FetchRequest { max_wait_ms: Some(60_000), ..fetch(vec![start(1, Place::Earliest(true))]) };
+        FetchRequest { max_wait_ms: Some(600_000), ..fetch(vec![start(1, Place::Earliest(true))]) };
     let mut replies = rig.streams().fetch(waiting).await.unwrap().into_inner();
     assert!(replies.message().await.unwrap().unwrap().batches.is_empty());
     producer.produce(1, 1, 3, 10).await;
     let mut got = Got::default();
-    let ended = tokio::time::timeout(Duration::from_secs(20), async {
+    let ended = within_limit("the fetch ends", async {
         while let Some(reply) = replies.message().await.unwrap() {
             got.take(&reply);
         }
     });
-    ended.await.unwrap();
+    ended.await;
     assert_eq!(got.records(), expected(0, 3));
     rig.stop().await;
 }

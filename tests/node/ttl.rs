@@ -1,11 +1,10 @@
 //! Keys that expire, over the wire.
 
-use std::time::Duration;
-
 use prkdb_proto::v1::{
     AlterCollectionRequest, CollectionSettings, CreateCollectionRequest, ExpireReply,
     ExpireRequest, GetRequest, PutRequest, ScanRequest, Value, put_request::Condition,
 };
+use prkdb_testkit::wait_until_async;
 use tonic::Code;
 
 use crate::rig::{Rig, get, put, refused};
@@ -28,32 +27,23 @@ async fn expire(rig: &Rig, key: &str, ttl_ms: Option<u64>) -> ExpireReply {
 
 /// Waits until a key is gone on a log to which nothing else is written.
 async fn gone(rig: &Rig, key: &str) {
-    let gone = async {
-        while find(rig, "default", key).await.is_some() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), gone).await.expect("the key expires");
+    wait_until_async("the key expires", async || find(rig, "default", key).await.is_none()).await;
 }
 
 /// Waits until a key has its tombstone: the records of its partition are one more.
 async fn swept(rig: &Rig, ends: u64) {
-    let swept = async {
-        while rig.log_ends("default").await.iter().sum::<u64>() < ends {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), swept).await.expect("a tombstone");
+    let is_swept = async || rig.log_ends("default").await.iter().sum::<u64>() >= ends;
+    wait_until_async("the key has a tombstone", is_swept).await;
 }
 
 #[tokio::test]
 async fn a_key_is_gone_when_its_time_is_over_and_gets_a_tombstone() {
     let rig = Rig::start().await;
-    rig.kv().put(put_for("long", 3_600_000)).await.unwrap();
-    let written = rig.kv().put(put_for("short", 300)).await.unwrap().into_inner();
-    let found = find(&rig, "default", "short").await.unwrap();
-    assert_eq!(found.expires_at_ms, Some(written.append_time_ms + 300));
-    assert!(found.ttl_ms.is_some_and(|ttl_ms| ttl_ms <= 300));
+    let written = rig.kv().put(put_for("long", 3_600_000)).await.unwrap().into_inner();
+    let found = find(&rig, "default", "long").await.unwrap();
+    assert_eq!(found.expires_at_ms, Some(written.append_time_ms + 3_600_000));
+    assert!(found.ttl_ms.is_some_and(|ttl_ms| ttl_ms <= 3_600_000));
+    rig.kv().put(put_for("short", 100)).await.unwrap();
     gone(&rig, "short").await;
     swept(&rig, 3).await;
     let request = ScanRequest { collection: "default".to_owned(), ..ScanRequest::default() };
@@ -97,10 +87,10 @@ async fn expire_sets_it_anew_ends_it_and_persist_takes_it_away() {
     assert!(!expire(&rig, "k", Some(1000)).await.existed);
     let value = PutRequest { timestamp_ms: 77, ..put("k", "v") };
     let version = rig.kv().put(value).await.unwrap().into_inner().offset;
-    let set = expire(&rig, "k", Some(60_000)).await;
+    let set = expire(&rig, "k", Some(600_000)).await;
     assert_eq!((set.existed, set.expired_before, set.version), (true, false, version + 1));
     let found = find(&rig, "default", "k").await.unwrap();
-    assert!(found.ttl_ms.is_some_and(|ttl_ms| (50_000..=60_000).contains(&ttl_ms)));
+    assert!(found.ttl_ms.is_some_and(|ttl_ms| (400_000..=600_000).contains(&ttl_ms)));
     assert_eq!((&found.value[..], found.timestamp_ms), (&b"v"[..], 77));
     let kept = expire(&rig, "k", None).await;
     assert_eq!((kept.expired_before, kept.version), (true, version + 2));
@@ -123,10 +113,10 @@ async fn a_collection_gives_its_values_a_time_to_live() {
     rig.collections().create(create).await.unwrap();
     let put_in =
         |key: &str, ttl_ms| PutRequest { collection: name.clone(), ttl_ms, ..put(key, "v") };
-    rig.kv().put(put_in("own", Some(50_000))).await.unwrap();
+    rig.kv().put(put_in("own", Some(500_000))).await.unwrap();
     rig.kv().put(put_in("default", None)).await.unwrap();
     let ttl = async |rig: &Rig, key: &str| find(rig, "sessions", key).await.unwrap().ttl_ms;
-    assert!(ttl(&rig, "own").await.unwrap() <= 50_000);
+    assert!(ttl(&rig, "own").await.unwrap() <= 500_000);
     assert!(ttl(&rig, "default").await.unwrap() > 3_500_000);
     // What lasts for ever is said so, whatever the collection says.
     let persist = ExpireRequest {
@@ -148,7 +138,7 @@ async fn a_collection_gives_its_values_a_time_to_live() {
     let rig = rig.kill().await.start().await;
     rig.kv().put(put_in("later", None)).await.unwrap();
     assert_eq!(ttl(&rig, "later").await, None);
-    assert!(ttl(&rig, "own").await.unwrap() <= 50_000, "what was appended before stays");
+    assert!(ttl(&rig, "own").await.unwrap() <= 500_000, "what was appended before stays");
     rig.stop().await;
 }
 

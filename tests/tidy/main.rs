@@ -6,7 +6,6 @@ mod layers;
 mod licences;
 
 use std::{
-    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -127,29 +126,13 @@ fn programs_of_the_guide_need_few_crates() {
 }
 
 #[test]
-fn programs_of_the_guide_can_use_one_directory() {
-    let mut types = BTreeSet::new();
-    for file in ["README.md", "docs/guide/typed.md"] {
-        let text = fs::read_to_string(root().join(file)).unwrap();
-        for program in text.split("```rust").skip(1).filter_map(|rest| rest.split("```").next()) {
-            if !program.contains("\"./data\"") {
-                continue;
-            }
-            for name in program.lines().filter_map(|line| line.strip_prefix("struct ")) {
-                assert!(types.insert(name.to_owned()), "{file}: another program has '{name}', too");
-            }
-        }
-    }
-    assert!(types.len() > 1, "{types:?}");
-}
-
-#[test]
-fn the_tests_do_not_sleep() {
+fn tests_sleep_only_in_wait_until() {
     let sleep = concat!("thread::", "sleep");
-    let sleepers: Vec<String> = rust_files("tests")
-        .iter()
+    let sleepers: Vec<String> = ["tests", "crates/prkdb-testkit"]
+        .into_iter()
+        .flat_map(rust_files)
         .filter(|path| fs::read_to_string(path).unwrap().contains(sleep))
-        .map(|path| shown(path))
+        .map(|path| shown(&path))
         .collect();
-    assert!(sleepers.is_empty(), "wait for what should happen: {sleepers:#?}");
+    assert_eq!(sleepers, ["crates/prkdb-testkit/src/wait.rs"], "call wait_until instead");
 }

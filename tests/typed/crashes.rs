@@ -91,27 +91,22 @@ fn records_and_indexes_fit_after_each_power_cut() {
     let db = open(&disk);
     let done = AtomicUsize::new(0);
     // The disk as it is in the middle of the writes.
-    let images = thread::scope(|scope| {
+    let (images, taken) = std::sync::mpsc::channel();
+    thread::scope(|scope| {
         for writer in 0..WRITERS {
-            let (db, done) = (&db, &done);
+            let (db, done, disk, images) = (&db, &done, &disk, images.clone());
             scope.spawn(move || {
                 write(db, writer, 0..40, |_| {
-                    done.fetch_add(1, Ordering::Relaxed);
+                    if done.fetch_add(1, Ordering::Relaxed) % 39 == 0 {
+                        images.send(disk.clone_image()).unwrap();
+                    }
                 });
             });
         }
-        let mut images = Vec::new();
-        for wanted in [1, 40, 80, 120, 160] {
-            while done.load(Ordering::Relaxed) < wanted {
-                thread::yield_now();
-            }
-            images.push(disk.clone_image());
-        }
-        images
     });
     drop(db);
     let mut last = BTreeSet::new();
-    for image in &images {
+    for image in taken.try_iter() {
         for seed in 0..12 {
             let db = open(&image.crash_image(Loss::Coins(seed)));
             assert_clean(&db);

@@ -335,6 +335,7 @@ fn an_index_that_is_made_meanwhile_misses_no_write() {
             }
         })
     };
+    prkdb_testkit::wait_until("the writer runs", || next.load(Ordering::Relaxed) > 1000);
     for _ in 0..10 {
         db.create_text_index::<plain::User, _>("words", |user| &user.role).wait().unwrap();
         db.create_compound_index::<plain::User>("role", |user| vec![user.role.clone()])
@@ -343,7 +344,6 @@ fn an_index_that_is_made_meanwhile_misses_no_write() {
     }
     is_over.store(true, Ordering::Relaxed);
     writer.join().unwrap();
-    assert!(next.load(Ordering::Relaxed) > 1000, "nothing was written meanwhile");
     let count = db.count::<plain::User>().wait().unwrap();
     assert_eq!(db.search::<plain::User>("words", "ROLE").wait().unwrap().len(), count);
     assert_clean(&db);

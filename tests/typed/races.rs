@@ -67,25 +67,26 @@ fn a_value_that_changes_hands_is_found_at_every_moment() {
     });
     db.insert_batch(&people).wait().unwrap();
     let is_done = AtomicBool::new(false);
+    let seen = [AtomicUsize::new(0), AtomicUsize::new(0)];
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            let mut seen = [0_u32; 2];
             while !is_done.load(Ordering::Relaxed) {
                 let found: Option<Person> = db.query_unique_by("email", VALUE).wait().unwrap();
                 let found = found.expect("one of the two has the value");
                 assert_eq!(found.email, VALUE);
-                seen[usize::from(found.id == 2)] += 1;
+                seen[usize::from(found.id == 2)].fetch_add(1, Ordering::Relaxed);
             }
-            seen
         });
         let [mut one, mut other] = people;
-        for _ in 0..2000 {
+        // On a busy machine the reader may need more swaps to see both records.
+        let has_seen_both = || seen.iter().all(|count| count.load(Ordering::Relaxed) > 10);
+        for _ in
+            (0..).take_while(|swaps| (*swaps < 2000 || !has_seen_both()) && !reader.is_finished())
+        {
             std::mem::swap(&mut one.email, &mut other.email);
             db.upsert_batch(&[one.clone(), other.clone()]).wait().unwrap();
         }
         is_done.store(true, Ordering::Relaxed);
-        let seen = reader.join().unwrap();
-        assert!(seen.iter().all(|count| *count > 10), "the reader saw one record alone: {seen:?}");
     });
 }
 

@@ -2,7 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use super::{ADMIN, NOBODY, WITH_KEY, holder, until};
+use prkdb_testkit::wait_until;
+
+use super::{ADMIN, NOBODY, WITH_KEY, holder};
 use crate::nodes::Cluster;
 
 #[test]
@@ -91,7 +93,7 @@ async fn a_node_names_the_peer_whose_key_does_not_fit() {
         (0, format!("node 3 ({}): it has no cluster key", at[2])),
         (2, format!("node 1 ({}): it has a cluster key, and this node has no", at[0])),
     ] {
-        until(&words, || cluster.curl(node, "http", "/readyz", &[]).contains(&words)).await;
+        wait_until(&words, || cluster.curl(node, "http", "/readyz", &[]).contains(&words));
     }
     cluster.refused(NOBODY, &format!("health -s {}", at[0]), 10, "not ready");
 }

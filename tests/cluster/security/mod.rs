@@ -9,12 +9,12 @@ use std::{
     fs,
     io::Write as _,
     process::{Command, Stdio},
-    time::{Duration, Instant},
 };
 
 use prkdb_client::{Client, ClientOptions, Credentials};
+use prkdb_testkit::TIME_LIMIT;
 
-use crate::nodes::{Cluster, PATIENCE};
+use crate::nodes::Cluster;
 
 const WITH_KEY: &str = "cluster_key = 'cluster.key'\n";
 
@@ -94,7 +94,7 @@ impl Cluster {
 
     async fn connect(&self, token: Option<&str>) -> Client {
         let options = ClientOptions::at(&self.addresses.last().unwrap().to_string()).unwrap();
-        let options = ClientOptions { timeout: Some(PATIENCE), ..options };
+        let options = ClientOptions { timeout: Some(TIME_LIMIT), ..options };
         let credentials = token.map(|token| Credentials::token(token).unwrap());
         Client::connect(options.with_credentials(credentials)).await.unwrap()
     }
@@ -109,13 +109,5 @@ impl Cluster {
             .current_dir(self.home())
             .output();
         String::from_utf8(output.unwrap().stdout).unwrap()
-    }
-}
-
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "never: {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

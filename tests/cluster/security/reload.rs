@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use prkdb_client::{Client, Clock as _, ErrorCode, Get, Put, SystemClock};
+use prkdb_testkit::wait_until;
 use prkdb_tls::{ClusterKey, Holder};
 use tokio_util::sync::CancellationToken;
 
-use super::{ADMIN, NOBODY, WITH_KEY, holder, until};
+use super::{ADMIN, NOBODY, WITH_KEY, holder};
 use crate::nodes::Cluster;
 
 /// Writes and reads until the returned future is awaited. That fails if any operation did.
@@ -31,11 +32,11 @@ fn load(client: Client, key: &'static str) -> impl Future<Output = ()> {
 }
 
 /// Sends SIGHUP to one node after the other, and waits until each has logged these words once more.
-async fn reload(cluster: &Cluster, words: &str) {
+fn reload(cluster: &Cluster, words: &str) {
     for node in 0..cluster.addresses.len() {
         let before = cluster.count_logged(node, words);
         cluster.signal(node, "HUP");
-        until(words, || cluster.count_logged(node, words) > before).await;
+        wait_until(words, || cluster.count_logged(node, words) > before);
     }
 }
 
@@ -48,21 +49,21 @@ async fn an_open_cluster_is_secured_without_a_failed_operation() {
     let anonymous = cluster.connect(None).await;
     let without = load(anonymous.clone(), "without");
     cluster.write("server.toml", &format!("{WITH_KEY}allow_insecure = true"));
-    reload(&cluster, LOADED).await;
+    reload(&cluster, LOADED);
     cluster.refused(NOBODY, "user create me --role admin", 6, "asks who you are");
     let token = cluster.user("shop", "writer:default");
     let with = load(cluster.connect(Some(&token)).await, "with");
-    until("nodes encrypt among themselves", || !cluster.ok(ADMIN, STATUS).contains("Peer/")).await;
+    wait_until("nodes encrypt among themselves", || !cluster.ok(ADMIN, STATUS).contains("Peer/"));
     assert!(cluster.ok(ADMIN, STATUS).contains("callers without credentials: 127.0.0.1 ("));
     without.await;
 
     cluster.write("server.toml", WITH_KEY);
-    reload(&cluster, LOADED).await;
+    reload(&cluster, LOADED);
     let refused = anonymous.get(Get::new("default", "with")).await.unwrap_err();
     assert_eq!(refused.code(), ErrorCode::Unauthenticated);
     assert!(!cluster.ok(ADMIN, STATUS).contains("insecure_callers"));
     cluster.write("server.toml", "");
-    reload(&cluster, "stays secured").await;
+    reload(&cluster, "stays secured");
     cluster.refused(NOBODY, "get with", 6, "asks who you are");
     with.await;
 }
@@ -91,10 +92,10 @@ async fn the_next_connection_has_a_replaced_certificate_and_a_bad_one_is_ignored
     let metrics = cluster.ok(ADMIN, "metrics -o prometheus");
     assert!(metrics.contains("prkdb_certificate_expiry_timestamp_seconds{certificate=\"file\"} "));
     cluster.write("site.pem", "half a file");
-    reload(&cluster, "previous content stays").await;
+    reload(&cluster, "previous content stays");
     assert_eq!(trusted(), [true, false]);
     write_certificate(&cluster, "new.pem", 15);
-    reload(&cluster, LOADED).await;
+    reload(&cluster, LOADED);
     assert_eq!(trusted(), [false, true]);
     let status = cluster.ok(ADMIN, STATUS);
     assert!(
@@ -113,21 +114,20 @@ async fn a_renewed_key_keeps_tokens_and_a_new_key_ends_them() {
     cluster.ok(NOBODY, "auth init --renew");
     cluster.kill(&[2]);
     cluster.start_again(&[2]);
-    reload(&cluster, "configuration reloaded").await;
+    reload(&cluster, "configuration reloaded");
     cluster.ok(&holder(&token), "put a 1");
     assert_eq!(cluster.curl(2, "https", "/livez", &["--cacert", "ca.pem"]), "live\n200");
     working.await;
 
-    until("all have the renewed key", || {
+    wait_until("all have the renewed key", || {
         (0..3).all(|node| cluster.count_logged(node, LOADED) == 2)
-    })
-    .await;
+    });
     std::fs::remove_file(cluster.home().join("cluster.key")).unwrap();
     cluster.ok(NOBODY, "auth init");
-    reload(&cluster, LOADED).await;
+    reload(&cluster, LOADED);
     cluster.ok(ADMIN, "put a 2 --timeout 60s");
     let refused = client.get(Get::new("default", "a")).await.unwrap_err();
     assert_eq!(refused.code(), ErrorCode::Unauthenticated);
     let asked = || cluster.curl(2, "http", "/metrics", &["--oauth2-bearer", &token]);
-    until("the node refuses the token too", || asked().ends_with("401")).await;
+    wait_until("the node refuses the token too", || asked().ends_with("401"));
 }

@@ -6,8 +6,9 @@ use std::{
 };
 
 use prkdb_client::{ErrorCode, Isolation, Producer, ProducerOptions, Put, Record};
+use prkdb_testkit::wait_until;
 
-use super::{ADMIN, NOBODY, WITH_KEY, holder, until};
+use super::{ADMIN, NOBODY, WITH_KEY, holder};
 use crate::nodes::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,7 +34,7 @@ async fn a_right_that_is_taken_away_ends_open_streams() {
         let mut lines = BufReader::new(reader.stdout.take().unwrap()).lines();
         lines.next().unwrap().unwrap();
         cluster.ok(ADMIN, cause);
-        until(cause, || reader.try_wait().unwrap().is_some()).await;
+        wait_until(cause, || reader.try_wait().unwrap().is_some());
         assert_eq!(reader.wait().unwrap().code(), Some(6), "{cause}");
     }
     assert_eq!(send().await.unwrap_err().code(), ErrorCode::PermissionDenied);
@@ -122,7 +123,7 @@ async fn curl_comes_with_a_token_a_password_or_a_certificate_and_is_audited() {
         r#""user":"ann","address":"127.0.0.1","call":"GET /metrics","object":"the cluster","result":"permission_denied""#,
         r#""call":"Collections/Create","object":"collection 'orders'","result":"ok""#,
     ] {
-        until(line, || cluster.read("d0/audit.log").contains(line)).await;
+        wait_until(line, || cluster.read("d0/audit.log").contains(line));
     }
     assert_eq!(cluster.data(0).join("audit.log").metadata().unwrap().mode() & 0o777, 0o600);
 }

@@ -13,15 +13,16 @@ use prkdb::{
         planted::{Defect, plant},
     },
 };
+use prkdb_testkit::Rng;
 
 use self::{
-    question::{Level, Question, Random, Row},
+    question::{Level, Question, Row},
     schema::{Indexed, Misordered, Model, Plain, Several, SeveralUnique, Sparse, Unique},
 };
 use super::{fresh, open};
 
 /// Writes to a store and to rows alike. Returns the error if only one of the two refuses.
-fn write<T: Model>(store: &Store, rows: &mut Vec<Row>, random: &mut Random) -> Result<(), String> {
+fn write<T: Model>(store: &Store, rows: &mut Vec<Row>, random: &mut Rng) -> Result<(), String> {
     let row = Row::random(random);
     let known = rows.iter().position(|known| known.id == row.id);
     let clashes =
@@ -80,7 +81,7 @@ fn ends<T: Model>(store: &Store, question: &Question) -> (Option<T::Id>, Option<
 
 /// Compares a store with rows, after each of some writes.
 fn run<T: Model>(store: &Store, seed: u64) -> Result<(), String> {
-    let (mut random, mut rows) = (Random(seed), Vec::new());
+    let (mut random, mut rows) = (Rng::new(seed), Vec::new());
     for _ in 0..12 {
         for _ in 0..6 {
             write::<T>(store, &mut rows, &mut random)?;

@@ -3,26 +3,8 @@
 use std::cmp::Ordering;
 
 use prkdb::Key;
+use prkdb_testkit::Rng;
 use serde::{Deserialize, Serialize};
-
-/// A small generator: the same seed gives the same test.
-pub(super) struct Random(pub(super) u64);
-
-impl Random {
-    /// Returns a number below a limit.
-    pub(super) fn below(&mut self, limit: usize) -> usize {
-        // SplitMix64.
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).unwrap()
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len())]
-    }
-}
 
 const NUMBERS: &[i64] = &[i64::MIN, -300, -2, -1, 0, 1, 9, 10, 255, 256, i64::MAX];
 const TEXTS: &[&str] = &["", "\0", "a", "a\0", "ab", "b", "ä"];
@@ -48,7 +30,7 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn random(random: &mut Random) -> Self {
+    pub(super) fn random(random: &mut Rng) -> Self {
         Self {
             id: (random.pick(TEXTS).to_owned(), u8::try_from(random.below(5)).unwrap()),
             number: random.pick(NUMBERS),
@@ -114,7 +96,7 @@ impl Comparison {
 }
 
 impl Part {
-    fn random(random: &mut Random) -> Self {
+    fn random(random: &mut Rng) -> Self {
         let comparison = random.pick(COMPARISONS);
         let few = random.below(4);
         match random.below(10) {
@@ -174,12 +156,12 @@ pub(super) struct Question {
 }
 
 impl Question {
-    pub(super) fn random(random: &mut Random) -> Self {
+    pub(super) fn random(random: &mut Rng) -> Self {
         let parts = (0..random.below(4)).map(|_| Part::random(random)).collect();
         let sortings =
             [Sorting::Keys, Sorting::Number, Sorting::RatioDown, Sorting::TextThenNumber];
         let is_paged = random.below(4) == 0;
-        let limited = |random: &mut Random| (random.below(3) == 0).then(|| random.below(6));
+        let limited = |random: &mut Rng| (random.below(3) == 0).then(|| random.below(6));
         Self {
             parts,
             sorting: random.pick(&sortings),

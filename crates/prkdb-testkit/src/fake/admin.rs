@@ -1,17 +1,22 @@
-//! What operators ask of the node in memory.
-
-use std::pin::Pin;
+//! The fake server's answers to operators.
 
 use bytes::Bytes;
 use prkdb_proto::v1::{self, admin_server};
-use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use super::{Service, limits};
+use super::{Fake, Replies};
 
 #[tonic::async_trait]
-impl admin_server::Admin for Service {
-    type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::BackupReply, Status>> + Send>>;
+impl admin_server::Admin for Fake {
+    type BackupStream = Replies<v1::BackupReply>;
+
+    unimplemented_calls! {
+        plan_offset_reset(v1::PlanOffsetResetRequest) -> v1::PlanOffsetResetReply;
+        reset_consumer_offset(v1::ResetConsumerOffsetRequest) -> v1::ResetConsumerOffsetReply;
+        stop_replication(v1::StopReplicationRequest) -> v1::StopReplicationReply;
+        create_snapshot(v1::CreateSnapshotRequest) -> v1::CreateSnapshotReply;
+        list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsReply;
+    }
 
     /// A backup that is cut short.
     async fn backup(
@@ -29,26 +34,12 @@ impl admin_server::Admin for Service {
         Ok(Response::new(Box::pin(tokio_stream::iter(replies))))
     }
 
-    async fn plan_offset_reset(
-        &self,
-        _: Request<v1::PlanOffsetResetRequest>,
-    ) -> Result<Response<v1::PlanOffsetResetReply>, Status> {
-        Err(Status::unimplemented("a node in memory has no offsets"))
-    }
-
-    async fn reset_consumer_offset(
-        &self,
-        _: Request<v1::ResetConsumerOffsetRequest>,
-    ) -> Result<Response<v1::ResetConsumerOffsetReply>, Status> {
-        Err(Status::unimplemented("a node in memory has no offsets"))
-    }
-
     async fn start_replication(
         &self,
         request: Request<v1::StartReplicationRequest>,
     ) -> Result<Response<v1::StartReplicationReply>, Status> {
         let target = request.into_inner().target;
-        let standbys = &mut self.0.lock().unwrap().standbys;
+        let standbys = &mut self.state().standbys;
         let known = standbys.iter().position(|known| *known == target);
         let is_changed = known.is_none();
         let place = known.unwrap_or_else(|| {
@@ -59,41 +50,20 @@ impl admin_server::Admin for Service {
         Ok(Response::new(v1::StartReplicationReply { node: place as u64 + 4, is_changed }))
     }
 
-    async fn stop_replication(
-        &self,
-        _: Request<v1::StopReplicationRequest>,
-    ) -> Result<Response<v1::StopReplicationReply>, Status> {
-        Err(Status::unimplemented("a node in memory has no log"))
-    }
-
-    async fn create_snapshot(
-        &self,
-        _: Request<v1::CreateSnapshotRequest>,
-    ) -> Result<Response<v1::CreateSnapshotReply>, Status> {
-        Err(Status::unimplemented("a node in memory has none"))
-    }
-
-    async fn list_snapshots(
-        &self,
-        _: Request<v1::ListSnapshotsRequest>,
-    ) -> Result<Response<v1::ListSnapshotsReply>, Status> {
-        Err(Status::unimplemented("a node in memory has none"))
-    }
-
     async fn metadata(
         &self,
         request: Request<v1::MetadataRequest>,
     ) -> Result<Response<v1::MetadataReply>, Status> {
-        let state = self.0.lock().unwrap();
+        let mut state = self.state();
+        state.metadata_calls += 1;
         let names = request.into_inner().collections;
-        let found = names.iter().map(|name| state.collections.get(name).cloned());
-        let collections: Option<Vec<_>> = found.collect();
+        let collections = names.iter().map(|name| self.routed(&state, name));
         Ok(Response::new(v1::MetadataReply {
             cluster_id: vec![7; 16].into(),
             node_id: 1,
-            nodes: vec![v1::Node { id: 1, address: state.address.clone() }],
-            limits: Some(limits()),
-            collections: collections.ok_or_else(|| Status::not_found("no such collection"))?,
+            nodes: vec![v1::Node { id: 1, address: self.address.clone() }],
+            limits: Some(state.limits),
+            collections: collections.collect::<Result<_, _>>()?,
             version: "0.1.0".to_owned(),
         }))
     }
@@ -102,10 +72,10 @@ impl admin_server::Admin for Service {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
-        let state = self.0.lock().unwrap();
+        let state = self.state();
         let mut node = v1::NodeStatus {
             id: 1,
-            address: state.address.clone(),
+            address: self.address.clone(),
             version: "0.1.0".to_owned(),
             shards: 2,
             leads: 2,
@@ -124,7 +94,7 @@ impl admin_server::Admin for Service {
             full.set_severity(v1::Severity::Critical);
             reasons.push(full);
         }
-        let nodes = vec![v1::Node { id: 1, address: state.address.clone() }];
+        let nodes = vec![v1::Node { id: 1, address: self.address.clone() }];
         let cluster_id = vec![7; 16].into();
         Ok(Response::new(v1::StatusReply { cluster_id, node: Some(node), reasons, nodes }))
     }
@@ -133,6 +103,7 @@ impl admin_server::Admin for Service {
         &self,
         _: Request<v1::MetricsRequest>,
     ) -> Result<Response<v1::MetricsReply>, Status> {
+        self.state().metrics_error.clone().map_or(Ok(()), Err)?;
         let exposition =
             "# HELP prkdb_keys Keys.\n# TYPE prkdb_keys gauge\nprkdb_keys{shard=\"1\"} 7\n# EOF\n";
         Ok(Response::new(v1::MetricsReply { exposition: exposition.to_owned() }))
