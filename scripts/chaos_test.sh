@@ -6,8 +6,10 @@
 #
 # Scenarios: leader_killed follower_killed all_killed two_of_five_killed leader_frozen leader_cut_off
 # leader_cut_one_way disk_full. The last one needs root, for a small disk of its own.
+# On a busy machine, set PRKDB_CHECK_SPEED=0: then a call or a pause may take longer than 5 s.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+export PRKDB_CHECK_SPEED=${PRKDB_CHECK_SPEED:-1}
 
 all="leader_killed follower_killed all_killed two_of_five_killed leader_frozen leader_cut_off leader_cut_one_way disk_full"
 [ $# -gt 0 ] || set -- $all

@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
-binary=$(ls -t "$target"/release/prkdb "$target"/debug/prkdb 2>/dev/null | head -n 1 || true)
+binary=$(ls -t "$target"/dist/prkdb "$target"/release/prkdb "$target"/debug/prkdb 2>/dev/null | head -n 1 || true)
 if [ -z "$binary" ]; then
   echo "no binary in $target: run cargo build --release" >&2
   exit 1

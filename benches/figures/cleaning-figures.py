@@ -3,7 +3,7 @@
 
 usage: cleaning-figures.py PRKDB-BINARY [--rounds 3] [--seconds 40] [--keys 200000] [--value 500] [--results FILE.json]
 
-A release build, as root, on a machine that does nothing else. In each round two nodes run, one after the other, with the
+A build of the profile dist, as root, on a machine that does nothing else. In each round two nodes run, one after the other, with the
 same load: the same keys are put again and again, as fast as it goes, into a collection that is compacted on the
 one node and kept whole on the other; beside that a producer sends batches of 100 records, one at a time, and
 times them. Figures: the latencies of the producer, and how often the log was synced for how long; for the
@@ -29,14 +29,16 @@ import json
 import multiprocessing
 import os
 import re
-import signal
 import statistics
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import urllib.request
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node as BaseNode
 
 DATA_SHARD = "shard-0000000001"
 STALL_S = 0.050
@@ -50,42 +52,25 @@ def say(text):
     print(text, file=sys.stderr, flush=True)
 
 
-class Node:
+class Node(BaseNode):
     def __init__(self, binary, work):
-        self.binary, self.dir = binary, os.path.join(work, "data")
-        self.log = os.path.join(work, "log")
-        words = "serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --log-format json --log-level warn,prkdb::driver=trace"
-        with open(self.log, "w") as log:
-            self.process = subprocess.Popen([binary, *words.split(), "--data-dir", self.dir],
-                                            stdout=subprocess.PIPE, stderr=log, text=True)
-        line = self.process.stdout.readline()
-        if not line:
-            raise SystemExit("the node did not start")
-        self.server = re.search(r"grpc=(\S+)", line)[1]
-        self.http = re.search(r"http=(\S+)", line)[1]
+        super().__init__(binary, work, "--log-format", "json", "--log-level", "warn,prkdb::driver=trace")
+        self.start().ready()
 
     def run(self, line, *before, **more):
         words = [*before, self.binary, "--server", self.server, *line.split()]
         return subprocess.run(words, check=True, text=True, **more)
 
-    def metrics(self):
-        with urllib.request.urlopen(f"http://{self.http}/metrics", timeout=30) as reply:
-            return reply.read().decode()
-
-    def metric(self, text, name):
-        found = re.search(rf"^{re.escape(name)} (\S+)", text, re.M)
-        return float(found[1]) if found else 0.0
-
     def slow_syncs(self, text):
         """Syncs that took more than 41 ms: the bound of a bucket next to 50."""
         buckets = re.findall(r'^prkdb_fsync_seconds_bucket\{le="([^"]+)"\} (\d+)', text, re.M)
         below = max((int(n) for le, n in buckets if le != "+Inf" and float(le) <= 0.041), default=0)
-        return int(self.metric(text, "prkdb_fsync_seconds_count")) - below
+        return int(self.metric("prkdb_fsync_seconds_count", text)) - below
 
     def longest_sync_ms(self, text):
         """The bound of the bucket that the longest sync is in."""
         buckets = re.findall(r'^prkdb_fsync_seconds_bucket\{le="([^"]+)"\} (\d+)', text, re.M)
-        count = int(self.metric(text, "prkdb_fsync_seconds_count"))
+        count = int(self.metric("prkdb_fsync_seconds_count", text))
         return 1000 * min(float(le) for le, below in buckets if int(below) == count)
 
     def log_bytes(self):
@@ -97,10 +82,6 @@ class Node:
                 except FileNotFoundError:
                     pass
         return total
-
-    def stop(self):
-        self.process.send_signal(signal.SIGTERM)
-        self.process.wait(60)
 
 
 def groups_of_log(path):
@@ -237,7 +218,7 @@ def measure(binary, cleanup, path, seconds):
             text = node.metrics()
             with open(result) as file:
                 bench = json.load(file)["figures"][0]
-            appended = node.metric(text, "prkdb_append_bytes_total")
+            appended = node.metric("prkdb_append_bytes_total", text)
             return {
                 "cleanup": cleanup,
                 "latency_us": bench["latency_us"],
@@ -247,9 +228,9 @@ def measure(binary, cleanup, path, seconds):
                 "append_mb_s": appended / seconds / 1e6,
                 "slow_syncs": node.slow_syncs(text),
                 "longest_sync_ms": node.longest_sync_ms(text),
-                "cleanings": node.metric(text, "prkdb_clean_seconds_count"),
-                "cleaned_bytes": node.metric(text, "prkdb_cleaned_bytes_total"),
-                "clean_written_bytes": node.metric(text, "prkdb_clean_written_bytes_total"),
+                "cleanings": node.metric("prkdb_clean_seconds_count", text),
+                "cleaned_bytes": node.metric("prkdb_cleaned_bytes_total", text),
+                "clean_written_bytes": node.metric("prkdb_clean_written_bytes_total", text),
                 "disk_max_bytes": max(disk.samples),
                 "disk_last_bytes": node.log_bytes(),
                 "live_bytes": os.path.getsize(path) + int(bench["value"] * (seconds - 4)),

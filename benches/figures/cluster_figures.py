@@ -3,15 +3,18 @@
 
 usage: cluster_figures.py PRKDB-BINARY [--duration 60] [--rounds 1] [--etcd DIR]
 
-A release build, on a machine that does nothing else. All servers run on this machine, one cluster after the other, with
-their data in the system's temporary directory. DIR has a program `etcd.sh` that knows `start 3`, `load put -clients N
--valsize BYTES -duration TIME` and `stop`; the load prints `ops_s=`.
+A build of the profile dist, on a machine that does nothing else. All servers run on this machine, one cluster after the other, with
+their data in the system's temporary directory. DIR is benches/figures/etcd, after `etcd.sh build`.
 
 Printed are medians, as a table in Markdown, their ratios, and how often PrkDB elected a leader while it was measured; the
 rounds go to stderr.
 """
 
-import argparse, json, os, re, signal, statistics, subprocess, sys, time
+import argparse, os, re, statistics, subprocess, sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Cluster
 
 CLIENTS, VALUE_BYTES, EVENTS_SECONDS_MAX = 64, 100, 15
 PUTS, EVENTS = f"puts in a second, {CLIENTS} at a time", "events, MB/s"
@@ -35,18 +38,6 @@ def run(command):
     return done.stdout
 
 
-def bench(command):
-    """The figure of a bench, as soon as the nodes have done what the last one left them to do."""
-    for _ in range(20):
-        done = subprocess.run(command, capture_output=True, text=True)
-        if done.returncode == 0:
-            return json.loads(done.stdout)["figures"][0]["value"]
-        if "is busy" not in done.stderr:
-            break
-        time.sleep(3)
-    sys.exit(f"{command}: exit {done.returncode}\n{done.stderr}")
-
-
 def note(what, where, rate):
     print(f"{what}, {where}: {rate:,.0f}", file=sys.stderr, flush=True)
     figures.setdefault((what, where), []).append(rate)
@@ -65,28 +56,20 @@ def terms(servers):
 
 def measure(nodes):
     global elections
-    dev = subprocess.Popen([binary, "dev", "--nodes", str(nodes)], stdout=subprocess.PIPE, text=True)
-    try:
-        servers = dev.stdout.readline().strip().removeprefix("export PRKDB_SERVER=")
-        if not servers:
-            sys.exit("the nodes did not start")
-        before = terms(servers.split(","))
+    with Cluster(binary, nodes) as cluster:
+        before = terms(cluster.addresses)
         for what, unit, kind in [
-            (PUTS, 1, ["put", "--clients", str(CLIENTS)]),
-            (EVENTS, 1e6, ["produce"]),
+            (PUTS, 1, f"put --clients {CLIENTS}"),
+            (EVENTS, 1e6, "produce"),
         ]:
-            command = [binary, "--server", servers, "-o", "json", "bench", *kind]
             # Events fill the disk.
             seconds = args.duration if what == PUTS else min(args.duration, EVENTS_SECONDS_MAX)
-            command += ["--value-size", str(VALUE_BYTES), "--duration", f"{seconds}s"]
-            note(what, f"PrkDB, {nodes}", bench(command) / unit)
-        after = terms(servers.split(","))
+            rate = cluster.bench(f"{kind} --value-size {VALUE_BYTES} --duration {seconds}s")
+            note(what, f"PrkDB, {nodes}", rate / unit)
+        after = terms(cluster.addresses)
         if not before or before.keys() != after.keys():
             sys.exit(f"the metrics name other shards than before: {before}, {after}")
         elections += sum(after[shard] - term for shard, term in before.items())
-    finally:
-        dev.send_signal(signal.SIGINT)
-        dev.wait()
 
 
 def measure_etcd():

@@ -4,13 +4,17 @@
 usage: figures.py PRKDB-BINARY [--rounds 5] [--seconds 4]
                   [--peer NAME --peer-load 'COMMAND with {op}, {clients} and {seconds}']
 
-A release build, on a machine that does nothing else. The peer's command runs a load of `put` or
+A build of the profile dist, on a machine that does nothing else. The peer's command runs a load of `put` or
 `get` against a server that runs already, and prints `ops_s=`, `p50_us=` and `p99_us=`. Every round
 measures every line once, so that slow minutes of the machine meet all of them. Printed are medians,
 as a table in Markdown; the rounds go to stderr.
 """
 
-import argparse, base64, json, os, re, shlex, signal, statistics, subprocess, sys, tempfile
+import argparse, base64, json, os, re, shlex, statistics, subprocess, sys, tempfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node
 
 parser = argparse.ArgumentParser()
 parser.add_argument("binary")
@@ -82,12 +86,8 @@ with tempfile.TemporaryDirectory(dir=".") as work:
         for number in range(1_000_000):
             file.write(b"key-%012d," % number + base64.b64encode(os.urandom(75)) + b"\n")
     size = 1_000_000 * (16 + 100)
-    node = subprocess.Popen(
-        [binary, "serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir", f"{work}/d"],
-        stdout=subprocess.PIPE, stderr=open(f"{work}/log", "w"), text=True,
-    )
-    try:
-        server = re.search(r"grpc=(\S+)", node.stdout.readline()).group(1)
+    with Node(binary, work, http="none") as node:
+        server = node.server
         for _ in range(args.rounds):
             for op in ["put", "get"]:
                 for clients in [1, 64, 256]:
@@ -96,9 +96,6 @@ with tempfile.TemporaryDirectory(dir=".") as work:
                     if args.peer:
                         peer(op, clients)
             load(server, work, path, size)
-    finally:
-        node.send_signal(signal.SIGTERM)
-        node.wait()
 
 print("| what | under way | through | rate | p50 us | p99 us | limit | of the limit |")
 print("|---|---|---|---|---|---|---|---|")

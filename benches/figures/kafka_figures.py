@@ -3,8 +3,8 @@
 
 usage: kafka_figures.py RK ROUNDS RECORDS NAME,ADDRESS,PID...
 
-RK is the librdkafka client that stream-figures.py describes. Each round uses a new topic, which the servers create
-automatically: start Kafka with log.flush.interval.messages=1, so that both sync every batch.
+RK is a build of kafka/rk.c. Each round uses a new topic, which the servers create automatically. Start Kafka with
+`KAFKA_SERVER_PROPS=log.flush.interval.messages=1 kafka/kafka.sh start`, so that both sync every batch.
 """
 
 import statistics

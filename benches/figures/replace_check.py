@@ -7,7 +7,11 @@ Three nodes on this machine get so much data. Node 3 is killed, its directory re
 brings it back, while writers put records. It fails where a write fails, or the node does not have everything then.
 """
 
-import argparse, os, random, socket, subprocess, sys, tempfile, threading, time
+import argparse, os, shutil, subprocess, sys, threading, time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Cluster
 
 parser = argparse.ArgumentParser()
 parser.add_argument("binary")
@@ -15,34 +19,9 @@ parser.add_argument("--mib", type=int, default=1024)
 parser.add_argument("--writers", type=int, default=8)
 args = parser.parse_args()
 binary = os.path.realpath(args.binary)
-home = tempfile.TemporaryDirectory()
-nodes = {}
-
-
-def free_addresses(count):
-    own = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}.2"
-    sockets = [socket.create_server((own, 0)) for _ in range(count)]
-    addresses = ["{}:{}".format(*one.getsockname()) for one in sockets]
-    for one in sockets:
-        one.close()
-    return addresses
-
-
-addresses = free_addresses(3)
+cluster = Cluster(binary, 3)
+addresses, lost = cluster.addresses, cluster.nodes[2]
 servers = ",".join(addresses[:2])
-
-
-def start(node):
-    peers = ",".join(f"{id + 1}={at}" for id, at in enumerate(addresses) if id + 1 != node)
-    command = [binary, "serve", "--node-id", str(node), "--listen", addresses[node - 1], "--peers", peers, "--http", "none"]
-    command += ["--data-dir", f"{home.name}/{node}"]
-    log = open(f"{home.name}/{node}.log", "a")
-    nodes[node] = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
-
-
-def ready(node):
-    if not nodes[node].stdout.readline().startswith("prkdb ready"):
-        sys.exit(f"node {node} did not start:\n" + open(f"{home.name}/{node}.log").read()[-2000:])
 
 
 def prkdb(*words, at=servers, **more):
@@ -68,28 +47,23 @@ class Writer(threading.Thread):
             self.written += 200
 
 
-try:
-    for node in (1, 2, 3):
-        start(node)
-    for node in (1, 2, 3):
-        ready(node)
+with cluster:
     prkdb("collection", "create", "load", "--partitions", "3", "--no-index")
     line = "x" * 1023 + "\n"
     prkdb("produce", "load", "-", "--format", "lines", "--compression", "none", "--timeout", "10m", input=line * (args.mib << 10))
     writers = [Writer(f"w{number}") for number in range(args.writers)]
     time.sleep(2)
-    nodes[3].kill()
-    nodes[3].wait()
-    subprocess.run(["rm", "-r", f"{home.name}/3"], check=True)
+    lost.kill()
+    shutil.rmtree(lost.dir)
     replacing = subprocess.Popen(
         [binary, "--server", servers, "member", "replace", "3", "--yes", "--wait", "10m"], stdout=subprocess.PIPE, text=True
     )
     replacing.stdout.readline()
     began = time.monotonic()
-    start(3)
+    lost.start()
     said = replacing.stdout.read().strip()
     took = time.monotonic() - began
-    ready(3)
+    lost.ready()
     for writer in writers:
         writer.is_over = True
     for writer in writers:
@@ -101,8 +75,3 @@ try:
     print(f"{args.mib} MiB behind: {said}; {written} records were put meanwhile, {len(failed)} writers failed")
     if replacing.wait() or failed or found != "v199\n":
         sys.exit("\n".join(["FAILED", *failed[:3], found]))
-finally:
-    for node in nodes.values():
-        node.kill()
-        node.wait()
-    home.cleanup()

@@ -3,17 +3,19 @@
 
 usage: scale_figures.py PRKDB-BINARY [--rounds 3]
 
-A release build, on a machine that does nothing else. Each measurement has a new node.
+A build of the profile dist, on a machine that does nothing else. Each measurement has a new node.
 """
 
 import argparse
 import statistics
+import sys
 import time
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
-from node_figures import Nodes, first_line
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Cluster, first_line
 
 RECORDS = 100_000
 
@@ -25,7 +27,7 @@ def timed(work: Callable[[], object]) -> float:
     return time.monotonic() - began
 
 
-def partitions(nodes: Nodes, count: int) -> dict[str, float]:
+def partitions(nodes: Cluster, count: int) -> dict[str, float]:
     """Writes and reads the same records, whose keys spread them over all partitions."""
     Path(nodes.home, "records").write_text("".join(f"key{number},value\n" for number in range(RECORDS)))
 
@@ -39,12 +41,12 @@ def partitions(nodes: Nodes, count: int) -> dict[str, float]:
     }
 
 
-def collections(nodes: Nodes, count: int) -> dict[str, float]:
+def collections(nodes: Cluster, count: int) -> dict[str, float]:
     """Creates collections, each with a command of its own."""
     return {"create them one by one": timed(lambda: [nodes.run(f"collection create c{number}") for number in range(count)])}
 
 
-def consumers(nodes: Nodes, count: int) -> dict[str, float]:
+def consumers(nodes: Cluster, count: int) -> dict[str, float]:
     """Starts consumers, each in a process of its own, and sends a record to all of them."""
     nodes.run("put k first")
     began, started = time.monotonic(), []
@@ -67,7 +69,7 @@ def main() -> None:
     for measure, usual in (partitions, 1000), (collections, 100), (consumers, 100):
         figures: dict[str, dict[int, list[float]]] = defaultdict(lambda: defaultdict(list))
         for count in [usual, 10 * usual] * args.rounds:
-            with Nodes(args.binary) as nodes:
+            with Cluster(args.binary) as nodes:
                 for name, seconds in measure(nodes, count).items():
                     figures[name][count].append(seconds)
         for name, rounds in figures.items():

@@ -3,7 +3,7 @@
 
 usage: startup-figures.py PRKDB-BINARY [--keys 10000000] [--tail 67108864] [--results FILE.json]
 
-A release build, on a machine that does nothing else. Keys of 16 bytes with values of 100 are put into a new
+A build of the profile dist, on a machine that does nothing else. Keys of 16 bytes with values of 100 are put into a new
 node, then more of them again until a checkpoint is taken, then --tail bytes more. The node is killed with
 SIGKILL and started: from the checkpoint, and, without its manifest, from the whole log; both with a cold page
 cache where the script may drop it (root). A node is ready when it says so; what was read is its own count,
@@ -18,15 +18,16 @@ import argparse
 import glob
 import json
 import os
-import re
-import signal
 import statistics
 import subprocess
 import sys
 import tempfile
 import threading
 import time
-import urllib.request
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node as BaseNode, memory_mib
 
 VALUE = b"v" * 100
 LINE_BYTES = 16 + 1 + len(VALUE) + 1
@@ -46,25 +47,12 @@ def lines(first, count):
         yield b"".join(b"%016x,%s\n" % (key, VALUE) for key in keys)
 
 
-class Node:
+class Node(BaseNode):
     def __init__(self, binary, work):
-        self.binary, self.dir = binary, os.path.join(work, "data")
+        super().__init__(binary, work)
         begun = time.monotonic()
-        self.process = subprocess.Popen(
-            [binary, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--data-dir", self.dir],
-            stdout=subprocess.PIPE, stderr=open(os.path.join(work, "log"), "a"), text=True,
-        )
-        line = self.process.stdout.readline()
+        self.start().ready()
         self.ready_s = time.monotonic() - begun
-        if not line:
-            raise SystemExit("the node did not start")
-        self.server = re.search(r"grpc=(\S+)", line)[1]
-        self.http = re.search(r"http=(\S+)", line)[1]
-
-    def metric(self, name):
-        with urllib.request.urlopen(f"http://{self.http}/metrics", timeout=30) as reply:
-            found = re.search(rf"^{re.escape(name)} (\S+)", reply.read().decode(), re.M)
-        return float(found[1]) if found else 0.0
 
     def of_shard(self, name):
         return self.metric(f'prkdb_{name}{{shard="1"}}')
@@ -83,16 +71,7 @@ class Node:
             raise SystemExit("batch-put failed")
 
     def rss_mib(self):
-        with open(f"/proc/{self.process.pid}/status") as file:
-            return int(re.search(r"RssAnon:\s+(\d+)", file.read())[1]) / 1024
-
-    def kill(self):
-        self.process.send_signal(signal.SIGKILL)
-        self.process.wait()
-
-    def stop(self):
-        self.process.send_signal(signal.SIGTERM)
-        self.process.wait()
+        return memory_mib(self.process.pid, "RssAnon")
 
 
 class Rates:

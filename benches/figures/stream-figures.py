@@ -4,14 +4,14 @@
 usage: stream-figures.py PRKDB-BINARY [--rounds 5] [--bytes 3221225472] [--results FILE.json]
                          [--kafka-dir DIR [--rk PROGRAM] [--delay PROGRAM]] [--sync-calls] [--before COMMAND]
 
-A release build, on a machine that does nothing else. Every round measures every line once, one server
+A build of the profile dist, on a machine that does nothing else. Every round measures every line once, one server
 at a time: a node on a new directory, stopped before the broker is started, and the other way round.
 Both get the same load: one partition, records of 100 random bytes without key, batches of 10,000
 records, 1 MB, over loopback, and an acknowledgement from all replicas, of which there is one. PrkDB
 syncs before it acknowledges; Kafka does where its topic has flush.messages=1, and is measured with and
 without.
 
-DIR holds kafka.sh (fetch, start, stop, env, topic; environment KAFKA_WORK) and rk.c, a client of
+DIR is benches/figures/kafka. It has kafka.sh, which runs the broker, and rk.c, a client of
 librdkafka that is built if --rk names none. Time from due to consumed is measured there by kafka-delay.c,
 which lies beside this script and is built if --delay names none: like ours, it sends a batch's records at
 once when they are due, and counts when the last of them was read. --sync-calls counts, with strace, what each server syncs for
@@ -35,7 +35,10 @@ import sys
 import tempfile
 import threading
 import time
-import urllib.request
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node, cpu_seconds, memory_mib
 
 RECORD_BYTES = 100
 BATCH_RECORDS = 10_000
@@ -87,8 +90,6 @@ TRIES = 5
 COMMITS = 100
 TOPICS = {"page": [], "sync": ["flush.messages=1"]}
 
-TICKS = os.sysconf("SC_CLK_TCK")
-
 
 def say(text):
     print(text, file=sys.stderr, flush=True)
@@ -99,17 +100,6 @@ def run(command, **more):
     if done.returncode != 0:
         raise SystemExit(f"{shlex.join(command)}: exit {done.returncode}\n{done.stdout}{done.stderr}")
     return done.stdout
-
-
-def processor_seconds(pid):
-    with open(f"/proc/{pid}/stat") as file:
-        fields = file.read().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS
-
-
-def rss_mib(pid):
-    with open(f"/proc/{pid}/status") as file:
-        return int(re.search(r"VmRSS:\s+(\d+)", file.read())[1]) / 1024
 
 
 def wait_until_quiet():
@@ -177,20 +167,15 @@ def sync_calls(pids, load):
 class Rise:
     """Processor time of a process while a counter of its metrics rises, and by how much it rose."""
 
-    def __init__(self, pid, http, counter):
-        self.pid, self.http, self.counter = pid, http, counter
+    def __init__(self, node, counter):
+        self.node, self.counter = node, counter
         self.samples = []
         self.is_done = threading.Event()
         self.thread = threading.Thread(target=self.watch)
 
     def sample(self):
-        try:
-            with urllib.request.urlopen(f"http://{self.http}/metrics", timeout=5) as reply:
-                found = re.search(rf"^{self.counter} (\S+)", reply.read().decode(), re.M)
-        except OSError:
-            return
-        if found:
-            self.samples.append((processor_seconds(self.pid), float(found[1])))
+        value = self.node.metric(self.counter)
+        self.samples.append((cpu_seconds(self.node.process.pid), value))
 
     def watch(self):
         self.sample()
@@ -222,17 +207,9 @@ class Ours:
 
     def __init__(self, binary, work):
         self.binary, self.work = binary, work
-        command = [binary, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]
         begun = time.monotonic()
-        self.node = subprocess.Popen(
-            command + ["--data-dir", os.path.join(work, "data")],
-            stdout=subprocess.PIPE, stderr=open(os.path.join(work, "log"), "w"), text=True,
-        )
-        line = self.node.stdout.readline()
-        if not line:
-            raise SystemExit("the node did not start")
-        self.server = re.search(r"grpc=(\S+)", line)[1]
-        self.http = re.search(r"http=(\S+)", line)[1]
+        self.node = Node(binary, work).start().ready()
+        self.server = self.node.server
         run([binary, "--server", self.server, "put", "first", "ack"])
         self.first_ack = time.monotonic() - begun
         self.half = 0
@@ -245,7 +222,7 @@ class Ours:
         ).split()
         command = [self.binary, "--server", self.server, "--timeout", "0", "-o", "json"] + command
         for attempt in range(TRIES):
-            rise = Rise(self.node.pid, self.http, COUNTERS.get(what, "prkdb_append_bytes_total"))
+            rise = Rise(self.node, COUNTERS.get(what, "prkdb_append_bytes_total"))
             try:
                 with rise:
                     report = json.loads(run(command))
@@ -272,14 +249,14 @@ class Ours:
     def round(self, records):
         figures = {"start": {"first_ack_s": self.first_ack}}
         wait_until_quiet()
-        figures["memory"] = {"idle_mib": rss_mib(self.node.pid)}
+        figures["memory"] = {"idle_mib": memory_mib(self.node.process.pid)}
         for what in OURS:
             figures[what] = self.bench(what, records)
             if what == "produce":
                 # Half of the records a second that were just seen.
                 self.half = int(figures[what]["rate"] / RECORD_BYTES / 2)
             say(f"  {what}: {figures[what]['rate']:,.0f}")
-        figures["memory"]["loaded_mib"] = rss_mib(self.node.pid)
+        figures["memory"]["loaded_mib"] = memory_mib(self.node.process.pid)
         return figures
 
     def sync_calls(self):
@@ -287,11 +264,10 @@ class Ours:
             for number in range(COMMITS):
                 run([self.binary, "--server", self.server, "put", f"key-{number}", "value"])
 
-        return sync_calls([self.node.pid], load)
+        return sync_calls([self.node.process.pid], load)
 
     def stop(self):
-        self.node.send_signal(signal.SIGTERM)
-        self.node.wait()
+        self.node.stop()
 
 
 class Kafka:
@@ -307,7 +283,7 @@ class Kafka:
             self.rk = os.path.join(self.work, "rk")
             if not os.path.exists(self.rk):
                 source = os.path.join(folder, "rk.c")
-                run(["cc", "-O2", "-w", "-o", self.rk, source, "-lrdkafka"])
+                run(["cc", "-O2", "-o", self.rk, source, "-lrdkafka"])
         if not self.delay_client:
             self.delay_client = os.path.join(self.work, "kafka-delay")
             source = os.path.join(os.path.dirname(os.path.realpath(__file__)), "kafka-delay.c")
@@ -362,7 +338,7 @@ class Kafka:
             acknowledged = int(self.client("firstack", "first", 1, 0, PING)["epoch_ms"]) / 1000
             figures = {"start": {"first_ack_s": acknowledged - begun}}
             wait_until_quiet()
-            figures["memory"] = {"idle_mib": sum(map(rss_mib, self.pids))}
+            figures["memory"] = {"idle_mib": sum(map(memory_mib, self.pids))}
             for name, settings in TOPICS.items():
                 topic = f"{name}-{number}-{os.getpid()}"
                 self.topic("create", topic, "1", "1", *settings)
@@ -390,7 +366,7 @@ class Kafka:
                     "p99_us": float(said["p99_us"]), "client": said["client"], "said": said["said"],
                 }
                 self.topic("delete", topic)
-            figures["memory"]["loaded_mib"] = sum(map(rss_mib, self.pids))
+            figures["memory"]["loaded_mib"] = sum(map(memory_mib, self.pids))
             for name, values in figures.items():
                 if "rate" in values:
                     say(f"  kafka {name}: {values['rate']:,.0f}")

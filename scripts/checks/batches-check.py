@@ -26,7 +26,7 @@ import sys
 
 import prkdb_log
 
-PROTO = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "proto")
+PROTO = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "proto")
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 # Of the batches that `send` encodes.
 SENT_RECORDS = 500

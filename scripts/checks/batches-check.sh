@@ -16,11 +16,9 @@ stop() {
 trap stop EXIT
 fail() { echo "FAILED: $*" >&2; tail -n 20 "$work/log" >&2; exit 1; }
 
-python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install -q --disable-pip-version-check \
-  'kafka-python==3.0.*' 'python-snappy==0.7.*' 'lz4==4.4.*' 'zstandard==0.26.*' 'crc32c==2.9.*' \
-  'grpcio==1.86.*' 'grpcio-tools==1.86.*'
-check() { PYTHONDONTWRITEBYTECODE=1 "$work/venv/bin/python" "$here/batches-check.py" "$@"; }
+source "$here/install.sh"
+need batches
+check() { PYTHONDONTWRITEBYTECODE=1 python "$here/batches-check.py" "$@"; }
 
 # Small segments, so that the log has several.
 serve() {

@@ -1,17 +1,12 @@
 #!/usr/bin/env python3
 """Runs Prometheus with the files of docker/ on three secured nodes under load; see monitoring-check.sh."""
 
-import contextlib
 import json
 import math
-import os
 import re
-import shlex
 import shutil
-import socket
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.parse
 import urllib.request
@@ -21,7 +16,10 @@ from typing import Any
 
 import top_check
 
-PROJECT = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Cluster, Node, free_addresses
+
+PROJECT = Path(__file__).resolve().parents[2]
 RECORDS_PER_SECOND = 1000
 PATIENCE_SECONDS = 90
 
@@ -41,48 +39,20 @@ def wait_until_none(problem: Callable[[], object], seconds: float = PATIENCE_SEC
         time.sleep(0.5)
 
 
-class Rig(contextlib.ExitStack):
-    """Nodes, their load and Prometheus. All of them end with the `with` block."""
+class Rig(Cluster):
+    """Nodes with a key, so that certificates and the monitor's token are checked too; their load, and Prometheus."""
 
     def __init__(self, binary: str) -> None:
-        super().__init__()
-        self.binary = binary
-        self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        self.grpc = [self.reserve_address() for _ in range(3)]
-        self.http = [self.reserve_address() for _ in range(3)]
-        self.prometheus = self.reserve_address()
-        self.environment = {"PATH": os.environ["PATH"], "HOME": str(self.home), "PRKDB_SERVER": ",".join(self.grpc)}
+        super().__init__(binary, 3, has_key=True)
+        (self.prometheus,) = free_addresses(1)
 
-    def reserve_address(self) -> str:
-        """Binds a free port without listening: a server can still take it, and an outgoing connection cannot."""
-        holder = self.enter_context(socket.socket())
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        holder.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{holder.getsockname()[1]}"
+    def run(self, line: str, stdin: str = "") -> str:
+        """Runs a prkdb command, with time for a busy machine."""
+        return super().run(f"--timeout=60s {line}", stdin)
 
-    def run(self, line: str) -> str:
-        """Runs a prkdb command, and returns its output."""
-        command = [self.binary, "--timeout=60s", *shlex.split(line)]
-        return subprocess.check_output(command, cwd=self.home, env=self.environment, text=True)
-
-    def start(self, program: str, line: str) -> subprocess.Popen[bytes]:
+    def start(self, program: str, line: str) -> None:
         """Starts a program in the background."""
-        process = subprocess.Popen([program, *line.split()], cwd=self.home, env=self.environment, stdout=subprocess.DEVNULL)
-        self.callback(process.wait)
-        self.callback(process.kill)
-        return process
-
-    def start_nodes(self) -> list[subprocess.Popen[bytes]]:
-        """Starts a cluster with a key, so that certificates and the monitor's token are checked too."""
-        self.run("auth init")
-        self.environment["PRKDB_CLUSTER_KEY"] = str(self.home / "cluster.key")
-        nodes = []
-        for node, (grpc, http) in enumerate(zip(self.grpc, self.http, strict=True), 1):
-            peers = ",".join(f"{other}={address}" for other, address in enumerate(self.grpc, 1) if other != node)
-            line = f"serve --node-id {node} --listen {grpc} --http {http} --peers {peers} --data-dir node{node}"
-            nodes.append(self.start(self.binary, f"{line} --ready-file ready{node} --log-level error"))
-        wait_until_none(lambda: len(list(self.home.glob("ready?"))) < 3 and "the nodes are not ready")
-        return nodes
+        self.spawn(program, *line.split(), stdout=subprocess.DEVNULL)
 
     def start_load(self) -> None:
         """Starts a producer and a consumer group."""
@@ -95,7 +65,7 @@ class Rig(contextlib.ExitStack):
         """Starts Prometheus with the project's configuration, its lines for users enabled and a shorter interval."""
         configuration = (PROJECT / "docker/prometheus.yml").read_text().replace("interval: 5s", "interval: 2s")
         (self.home / "prometheus.yml").write_text(re.sub(r"# (?=\w+: )", "", configuration))
-        (self.home / "targets.yml").write_text(json.dumps([{"targets": self.http}]))
+        (self.home / "targets.yml").write_text(json.dumps([{"targets": [node.http for node in self.nodes]}]))
         (self.home / "monitor.token").write_text(self.run("user create prometheus --role monitor"))
         (self.home / "ca.pem").write_text(self.run("auth ca"))
         shutil.copy(PROJECT / "docker/alerts.yml", self.home)
@@ -130,6 +100,7 @@ def check_expressions(rig: Rig) -> None:
     reference = (PROJECT / "docs/reference/metrics.md").read_text()
     for name in re.findall(r"\b((?:prkdb|process)_\w+?)(?:_total|_bucket)?\b", " ".join(expressions)):
         assert f"| {name} |" in reference, f"{name} is not in the reference"
+    assert all(rule["annotations"]["description"] for rule in rules if rule["type"] == "alerting")
     for runbook in {rule["annotations"]["runbook"] for rule in rules if rule["type"] == "alerting"}:
         rig.run(runbook.removeprefix("prkdb") + " --help")
 
@@ -142,7 +113,7 @@ def check_expressions(rig: Rig) -> None:
     print(f"all {len(expressions)} expressions have values")
 
 
-def check_kill(rig: Rig, node: subprocess.Popen[bytes]) -> None:
+def check_kill(rig: Rig, node: Node) -> None:
     """Checks that two alerts are pending soon after a node is killed, and not before."""
     alerts = ['ALERTS{alertname="PrkdbNodeDown"}', 'ALERTS{alertname="PrkdbDegraded",code="node_down"}']
     wait_until_none(lambda: [alert for alert in alerts if rig.has_values(alert)])
@@ -153,14 +124,13 @@ def check_kill(rig: Rig, node: subprocess.Popen[bytes]) -> None:
 
 def main() -> None:
     """Runs the checks."""
-    with Rig(str(Path(sys.argv[1]).resolve())) as rig:
-        nodes = rig.start_nodes()
+    with Rig(sys.argv[1]) as rig:
         rig.start_load()
         rig.start_prometheus()
         check_expressions(rig)
-        environment = {**rig.environment, "PRKDB_TOKEN_FILE": str(rig.home / "monitor.token")}
+        environment = {**rig.env, "PRKDB_TOKEN_FILE": str(rig.home / "monitor.token")}
         top_check.check_rate(rig.binary, environment, RECORDS_PER_SECOND)
-        check_kill(rig, nodes[2])
+        check_kill(rig, rig.nodes[2])
         top_check.check_down(rig.binary, environment, node=3)
 
 

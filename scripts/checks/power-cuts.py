@@ -25,6 +25,10 @@ import sys
 import tempfile
 import threading
 import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node as BaseNode
 
 SHUTDOWN = 0x8004587D  # _IOR('X', 125, __u32)
 LOG_FLUSH, NO_LOG_FLUSH = 1, 2
@@ -68,18 +72,9 @@ class Disk:
         fail("the file system cannot be unmounted")
 
 
-class Node:
-    def __init__(self, binary, disk, log):
-        self.binary = binary
-        self.process = subprocess.Popen(
-            [binary, "serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir", f"{disk.at}/data",
-             "--segment-bytes", "128KiB", "--checkpoint-bytes", "128KiB"],
-            stdout=subprocess.PIPE, stderr=log, text=True,
-        )
-        line = self.process.stdout.readline()
-        if "grpc=" not in line:
-            fail(f"the node did not start: exit code {self.process.wait()}")
-        self.server = line.split("grpc=")[1].split()[0]
+class Node(BaseNode):
+    def __init__(self, binary, work):
+        super().__init__(binary, work, "--segment-bytes", "128KiB", "--checkpoint-bytes", "128KiB", name="disk/data", http="none")
 
     def command(self, *words):
         return [self.binary, "--server", self.server, "--retries", "0", *words]
@@ -92,10 +87,6 @@ class Node:
         if done.returncode != 0:
             fail(f"{' '.join(words)}: {done.stderr}")
         return done.stdout
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
 
 
 class Puts(threading.Thread):
@@ -194,10 +185,10 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     args = parser.parse_args()
     rng, binary = random.Random(args.seed), os.path.abspath(args.binary)
-    with tempfile.TemporaryDirectory() as work, open(os.path.join(work, "log"), "w+") as log:
-        disk, node = Disk(work), None
+    with tempfile.TemporaryDirectory() as work:
+        disk, node = Disk(work), Node(binary, work)
         try:
-            node = Node(binary, disk, log)
+            node.start().ready()
             node.must("collection", "create", "compacted", "--partitions", "1", "--cleanup", "compact")
             node.must("collection", "create", "events", "--partitions", "1", "--no-index", "--retention", "400KiB")
             known, there, unanswered, puts = {}, 0, 0, 0
@@ -217,7 +208,7 @@ def main():
                     thread.join()
                 disk.unmount()
                 disk.mount()
-                node = Node(binary, disk, log)
+                node.start().ready()
                 puts += sum(writer.acked for writer in writers)
                 unanswered += sum(writer.in_doubt is not None for writer in writers) + (events.sent > there + events.acked)
                 known, there = check(node, known, writers, events, there + events.acked)
@@ -227,12 +218,10 @@ def main():
             if not history or puts == 0 or there == 0:
                 fail("nothing was cleaned, put or produced: the cuts prove nothing")
         except BaseException:
-            log.seek(0)
-            sys.stderr.write("".join(log.readlines()[-30:]))
+            print(node.log_end(), file=sys.stderr)
             raise
         finally:
-            if node:
-                node.kill()
+            node.kill()
             disk.unmount()
 
 

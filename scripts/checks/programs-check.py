@@ -5,7 +5,6 @@ PrkDB, serde, tokio and anyhow, each in an empty directory, those of clients aga
 usage: programs-check.py PRKDB-BINARY [NAME...]     NAME: readme, typed, index_example, ...
 """
 
-import json
 import os
 import re
 import subprocess
@@ -14,7 +13,10 @@ import tempfile
 import time
 from pathlib import Path
 
-PROJECT = Path(__file__).resolve().parent.parent
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node
+
+PROJECT = Path(__file__).resolve().parents[2]
 PAGES = ["README.md"] + [f"docs/guide/{name}.md" for name in ("embedded", "typed", "transactions", "groups")]
 EXAMPLES = ["index_example", "transaction_example", "ttl_example"]
 # Programs that follow a stream never end: they have done their work when they print this.
@@ -92,22 +94,6 @@ def run(program, expected, environment):
         return "" if code == 0 else f"ended with {code or 'no end in time'}: {said}"
 
 
-def start_node(binary, directory):
-    """Starts a new node that has one event in the collection of the guide. Returns it and its address."""
-    ready = directory / "ready"
-    node = subprocess.Popen(
-        [binary, "serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir", directory / "data",
-         "--ready-file", ready], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-    )
-    end = time.monotonic() + SECONDS_MAX
-    while not (ready.exists() and ready.read_text()):
-        if node.poll() is not None or time.monotonic() > end:
-            node.kill()
-            sys.exit("FAILED: the node did not start")
-        time.sleep(0.02)
-    return node, json.loads(ready.read_text())["grpc"]
-
-
 def main():
     if len(sys.argv) < 2:
         sys.exit(__doc__)
@@ -128,8 +114,8 @@ def main():
             node, environment = None, {}
             try:
                 if crate == "client":
-                    node, address = start_node(binary, directory)
-                    environment = {"PRKDB_SERVER": address}
+                    node = Node(binary, directory).start().ready()
+                    environment = {"PRKDB_SERVER": node.server}
                     subprocess.run(
                         [binary, "produce", "flights", "--create=1"], input=b"N1\n", check=True,
                         env={**os.environ, **environment}, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
@@ -140,8 +126,7 @@ def main():
                     failed += [name] if problem else []
             finally:
                 if node:
-                    node.terminate()
-                    node.wait()
+                    node.kill()
     if failed:
         sys.exit(f"FAILED: {', '.join(failed)}")
 

@@ -32,9 +32,8 @@ start_again() {
 }
 fail() { echo "FAILED: $*" >&2; tail -n 20 "$work/log" >&2; exit 1; }
 
-for tool in losetup mkfs.ext4 mount mountpoint fallocate strace; do
-  command -v "$tool" >/dev/null || { apt-get update -qq && apt-get install -y -qq e2fsprogs util-linux mount strace; break; }
-done
+source "$(dirname "$0")/install.sh"
+need root
 
 # 64 MiB of it are the node's reserve for a full disk.
 truncate -s 256M "$work/image"

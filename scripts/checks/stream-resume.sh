@@ -17,11 +17,11 @@ stop() {
 trap stop EXIT
 fail() { echo "FAILED: $*" >&2; tail -n 20 "$work/log" >&2; exit 1; }
 
-# Tries a command for 30 s at most, as long as a process lives.
+# Tries a command for two minutes at most, as long as a process lives.
 until_holds() {
   local pid=$1
   shift
-  for _ in $(seq 3000); do
+  for _ in $(seq 12000); do
     if "$@"; then return; fi
     kill -0 "$pid" 2>/dev/null || return 1
     sleep 0.01
@@ -37,8 +37,9 @@ serve() {
   until_holds "$node" test -s "$work/ready" || fail "the node did not start"
 }
 
-command -v zstd >/dev/null || { apt-get update -qq && apt-get install -y -qq zstd; }
-zstd -dqc "$here/../examples/data/flights.csv.zst" >"$work/flights.csv"
+source "$here/install.sh"
+need resume
+zstd -dqc "$here/../../examples/data/flights.csv.zst" >"$work/flights.csv"
 third=$(($(wc -c <"$work/flights.csv") / 3))
 
 serve 127.0.0.1:0

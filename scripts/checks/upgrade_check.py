@@ -11,72 +11,19 @@ was acknowledged, an event is missing or doubled, or a node ends by itself.
 import argparse
 import os
 import random
-import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from collections import Counter
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Cluster
+
 KEYS_OF_WRITER = 20
-READY_SECONDS = 60
 BETWEEN_SECONDS = 5
 NOT_FOUND = 3
-
-
-def free_addresses(count: int) -> list[str]:
-    """Returns addresses of ports that were free a moment ago."""
-    own = f"127.{random.randrange(1, 255)}.{random.randrange(1, 255)}.2"
-    sockets = [socket.create_server((own, 0)) for _ in range(count)]
-    addresses = ["{}:{}".format(*one.getsockname()) for one in sockets]
-    for one in sockets:
-        one.close()
-    return addresses
-
-
-class Node:
-    """A node and its data directory; the binary changes with each start."""
-
-    def __init__(self, number: int, addresses: list[str], home: Path) -> None:
-        self.number = number
-        self.log = home / f"{number}.log"
-        peers = ",".join(f"{id}={at}" for id, at in enumerate(addresses, 1) if id != number)
-        self.args = ["serve", "--node-id", str(number), "--listen", addresses[number - 1]]
-        self.args += ["--peers", peers, "--http", "none", "--data-dir", str(home / str(number))]
-        self.process: subprocess.Popen[str] | None = None
-
-    def start(self, binary: str) -> None:
-        """Starts it without waiting for others."""
-        with self.log.open("a") as log:
-            command = [binary, *self.args]
-            self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
-
-    def wait_ready(self) -> None:
-        """Waits for the line that a node prints when it serves."""
-        assert self.process is not None and self.process.stdout is not None
-        late = threading.Timer(READY_SECONDS, self.process.kill)
-        late.start()
-        line = self.process.stdout.readline()
-        late.cancel()
-        if not line.startswith("prkdb ready"):
-            raise SystemExit(f"node {self.number} did not start:\n{self.log.read_text()[-2000:]}")
-
-    def stop(self) -> None:
-        """Stops it as an operator does; it must still have been running."""
-        assert self.process is not None
-        if self.process.poll() is not None:
-            raise SystemExit(f"node {self.number} ended by itself:\n{self.log.read_text()[-2000:]}")
-        self.process.terminate()
-        if code := self.process.wait():
-            raise SystemExit(f"node {self.number} ended with {code}:\n{self.log.read_text()[-2000:]}")
-
-    def kill(self) -> None:
-        """Ends it in any case."""
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
 
 
 class Writer(threading.Thread):
@@ -166,37 +113,27 @@ def main() -> None:
     parser.add_argument("--writers", type=int, default=4)
     args = parser.parse_args()
     old, new = os.path.realpath(args.old), os.path.realpath(args.new)
-    addresses = free_addresses(3)
-    servers = ",".join(addresses)
-    with tempfile.TemporaryDirectory() as home:
-        nodes = [Node(number, addresses, Path(home)) for number in (1, 2, 3)]
+    with Cluster(old, 3) as cluster:
+        servers = ",".join(cluster.addresses)
         writers = [Writer(f"w{number}", (old, new)[number % 2], servers) for number in range(args.writers)]
+        cluster.run("collection create events")
         try:
-            for node in nodes:
-                node.start(old)
-            for node in nodes:
-                node.wait_ready()
-            subprocess.run([old, "--server", servers, "collection", "create", "events"], check=True, capture_output=True)
             for writer in writers:
                 writer.start()
-            for node in nodes:
+            for node in cluster.nodes:
                 time.sleep(BETWEEN_SECONDS)
                 node.stop()
-                node.start(new)
-                node.wait_ready()
+                node.binary = new
+                node.start().ready()
             time.sleep(BETWEEN_SECONDS)
-            for writer in writers:
-                writer.is_over = True
-            for writer in writers:
-                writer.join()
-            wrong = judge(writers, new, servers)
-            for node in nodes:
-                node.stop()
         finally:
             for writer in writers:
                 writer.is_over = True
-            for node in nodes:
-                node.kill()
+        for writer in writers:
+            writer.join()
+        wrong = judge(writers, new, servers)
+        for node in cluster.nodes:
+            node.stop()
     calls, unknown = sum(writer.calls for writer in writers), sum(writer.unknown for writer in writers)
     print(f"{calls} calls, {unknown} without an answer, {len(wrong)} wrong")
     if wrong:

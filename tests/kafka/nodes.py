@@ -2,13 +2,16 @@
 
 import json
 import os
-import random
-import socket
 import subprocess
+import sys
 import time
+from pathlib import Path
 
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node, free_addresses
 
 PRKDB = os.environ["PRKDB"]
 PATIENCE = 120
@@ -36,21 +39,10 @@ def result(futures):
     return future.result(PATIENCE)
 
 
-def free_addresses():
-    """Yields ports below the ephemeral range, which no client takes while their node restarts."""
-    for port in random.sample(range(20000, 32000), 1000):
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        yield f"127.0.0.1:{port}"
-
-
 class Cluster:
     def __init__(self, home, count, options):
-        free = free_addresses()
-        self.home, self.options, self.processes, self.consumers = home, options, {}, []
+        free = iter(free_addresses(2 * count))
+        self.home, self.options, self.nodes, self.consumers = home, options, {}, []
         self.grpc = {node: next(free) for node in range(1, count + 1)}
         self.kafka = {node: next(free) for node in self.grpc}
         self.bootstrap = ",".join(self.kafka.values())
@@ -61,18 +53,15 @@ class Cluster:
     def start(self, *nodes, kafka=True):
         for node in nodes:
             peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
-            (self.home / f"ready{node}").unlink(missing_ok=True)
-            command = [PRKDB, "serve", f"--node-id={node}", f"--listen={self.grpc[node]}", "--http=none", *self.options]
-            command += [f"--peers={peers}", f"--data-dir=node{node}", f"--ready-file=ready{node}"]
-            command += [f"--kafka={self.kafka[node]}"] if kafka else []
-            self.processes[node] = subprocess.Popen([*command, "--log-level=error,prkdb::kafka=warn"], cwd=self.home)
+            options = [f"--node-id={node}", f"--peers={peers}", "--log-level=error,prkdb::kafka=warn", *self.options]
+            options += [f"--kafka={self.kafka[node]}"] if kafka else []
+            self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()
         for node in nodes:
-            until(f"node {node} is ready", (self.home / f"ready{node}").exists)
+            self.nodes[node].ready()
 
     def kill(self, *nodes):
         for node in nodes:
-            self.processes[node].kill()
-            self.processes.pop(node).wait()
+            self.nodes[node].kill()
 
     def stop(self):
         try:
@@ -80,7 +69,9 @@ class Cluster:
                 consumer.close()
         finally:
             self._admin = None
-            self.kill(*self.processes)
+            self.kill(*self.nodes)
+            for node in self.nodes.values():
+                print(node.log_end(), file=sys.stderr)
 
     def prkdb(self, line, **options):
         return run(PRKDB, *line.split(), "--timeout=60s", env=self.environment, cwd=self.home, **options)
