@@ -3,10 +3,10 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 ARG PRKDB_COMMIT=""
-RUN cargo build --release --locked --bin prkdb
+RUN cargo build --profile dist --locked --bin prkdb
 
 FROM debian:bookworm-slim
-COPY --from=build /source/target/release/prkdb /usr/local/bin/prkdb
+COPY --from=build /source/target/dist/prkdb /usr/local/bin/prkdb
 RUN groupadd --gid 10001 prkdb \
     && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin prkdb \
     && install -d -m 700 -o 10001 -g 10001 /data

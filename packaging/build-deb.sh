@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Makes a Debian package of a binary, and prints its path. Needs dpkg-dev.
-# usage: packaging/build-deb.sh [BINARY [DIRECTORY [REVISION]]]     default: target/release/prkdb target/debian 1
+# usage: packaging/build-deb.sh [BINARY [DIRECTORY [REVISION]]]     default: target/dist/prkdb target/debian 1
 set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
-binary=$(realpath -m "${1:-$here/../target/release/prkdb}")
-[ -x "$binary" ] || { echo "there is no $binary: run cargo build --release" >&2; exit 2; }
+binary=$(realpath -m "${1:-$here/../target/dist/prkdb}")
+[ -x "$binary" ] || { echo "there is no $binary: run cargo build --profile dist" >&2; exit 2; }
 out=$(realpath -m "${2:-$here/../target/debian}")
 version=$("$binary" --version | awk '{ print $2; exit }')-${3:-1}
 
