@@ -1,5 +1,5 @@
 # promtool test rules alerts.test.yml
-# In each case the alert fires for the instance "bad", and does not fire for "good".
+# In each case the alert fires for the instance or the cluster "bad", and does not fire for "good".
 rule_files: [alerts.yml]
 tests:
   - interval: 1m
@@ -15,21 +15,23 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: critical}
             exp_annotations:
               summary: bad does not answer
+              description: Start the node, or check the network and its http address.
               runbook: prkdb status
 
   - interval: 1m
     input_series:
-      - series: prkdb_problem{job="prkdb",instance="bad",code="no_quorum",severity="critical"}
+      - series: prkdb_problem{job="prkdb",instance="bad",code="damaged",severity="critical"}
         values: 1+0x5
-      - series: prkdb_problem{job="prkdb",instance="good",code="no_quorum",severity="critical"}
+      - series: prkdb_problem{job="prkdb",instance="good",code="damaged",severity="critical"}
         values: 0+0x5
     alert_rule_test:
       - alertname: PrkdbCritical
         eval_time: 5m
         exp_alerts:
-          - exp_labels: {job: prkdb, instance: bad, severity: critical, code: no_quorum}
+          - exp_labels: {job: prkdb, instance: bad, severity: critical, code: damaged}
             exp_annotations:
-              summary: bad reports no_quorum, and requests fail
+              summary: bad reports damaged, and requests fail
+              description: Do what the status says for this reason. Without a majority, start the nodes that are down.
               runbook: prkdb status
 
   - interval: 1m
@@ -45,25 +47,27 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning, code: drained}
             exp_annotations:
               summary: bad reports drained
+              description: Do what the status says for this reason, before a second fault stops the cluster.
               runbook: prkdb status
 
   - interval: 1m
     input_series:
-      - series: prkdb_rpc_requests_total{job="prkdb",instance="bad",method="Kv/Put",code="ok"}
+      - series: prkdb_rpc_requests_total{job="bad",instance="a",method="Kv/Put",code="ok"}
         values: 0+1000x15
-      - series: prkdb_rpc_requests_total{job="prkdb",instance="bad",method="Stream/Produce",code="no_leader"}
+      - series: prkdb_rpc_requests_total{job="bad",instance="a",method="Stream/Produce",code="no_leader"}
         values: 0+20x15
-      - series: prkdb_rpc_requests_total{job="prkdb",instance="good",method="Kv/Put",code="ok"}
+      - series: prkdb_rpc_requests_total{job="good",instance="a",method="Kv/Put",code="ok"}
         values: 0+1000x15
-      - series: prkdb_rpc_requests_total{job="prkdb",instance="good",method="Stream/Produce",code="no_leader"}
+      - series: prkdb_rpc_requests_total{job="good",instance="a",method="Stream/Produce",code="no_leader"}
         values: 0+5x15
     alert_rule_test:
       - alertname: PrkdbWritesFail
         eval_time: 15m
         exp_alerts:
-          - exp_labels: {job: prkdb, instance: bad, severity: critical}
+          - exp_labels: {job: bad, severity: critical}
             exp_annotations:
               summary: More than 1 % of the writes to bad fail
+              description: Find the code that rises. Free space for disk_full, and start the nodes that are down for no_leader.
               runbook: prkdb metrics --match rpc_requests --watch
 
   - interval: 1m
@@ -83,6 +87,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning}
             exp_annotations:
               summary: The disk of bad will be full within 24 hours
+              description: Shorten the retention of the largest collections, or enlarge the disk.
               runbook: prkdb collection list
 
   - interval: 1m
@@ -106,51 +111,55 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning}
             exp_annotations:
               summary: More than 1 % of the syncs of bad take over 100 ms
+              description: Move other work off the disk, or use a faster one.
               runbook: prkdb doctor
 
   - interval: 1m
     input_series:
-      - series: prkdb_term{job="prkdb",instance="bad",shard="1"}
+      - series: prkdb_term{job="bad",instance="a",shard="1"}
         values: 1+1x5
-      - series: prkdb_term{job="prkdb",instance="good",shard="1"}
+      - series: prkdb_term{job="good",instance="a",shard="1"}
         values: 1 2 3 4 4 4
     alert_rule_test:
       - alertname: PrkdbElections
         eval_time: 5m
         exp_alerts:
-          - exp_labels: {job: prkdb, instance: bad, severity: warning}
+          - exp_labels: {job: bad, severity: warning}
             exp_annotations:
               summary: A shard of bad had more than 3 elections in 15 minutes
+              description: Look for lost packets, slow syncs and restarts, or raise serve --election-timeout.
               runbook: prkdb shard list
 
   - interval: 1m
     input_series:
-      - series: prkdb_replica_lag{job="prkdb",instance="bad",shard="1",node="3"}
+      - series: prkdb_replica_lag{job="bad",instance="a",shard="1",node="3"}
         values: 200000+0x20
-      - series: prkdb_replica_lag{job="prkdb",instance="good",shard="1",node="3"}
+      - series: prkdb_replica_lag{job="good",instance="a",shard="1",node="3"}
         values: 200000-100x20
     alert_rule_test:
       - alertname: PrkdbReplicaBehind
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {job: prkdb, instance: bad, severity: warning, node: 3, shard: 1}
+          - exp_labels: {job: bad, severity: warning, node: 3, shard: 1}
             exp_annotations:
-              summary: Node 3 does not catch up with bad in shard 1
+              summary: Node 3 of bad does not catch up in shard 1
+              description: Check the disk and the network of that node.
               runbook: prkdb member list
 
   - interval: 1m
     input_series:
-      - series: prkdb_group_lag_seconds{job="prkdb",instance="bad",group="billing"}
+      - series: prkdb_group_lag_seconds{job="bad",instance="a",group="billing"}
         values: 700+60x20
-      - series: prkdb_group_lag_seconds{job="prkdb",instance="good",group="billing"}
+      - series: prkdb_group_lag_seconds{job="good",instance="a",group="billing"}
         values: 7000-60x20
     alert_rule_test:
       - alertname: PrkdbGroupBehind
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {job: prkdb, instance: bad, severity: warning, group: billing}
+          - exp_labels: {job: bad, severity: warning, group: billing}
             exp_annotations:
-              summary: Group billing on bad is over 10 minutes behind, and falls further
+              summary: Group billing of bad is over 10 minutes behind, and falls further
+              description: Start the consumers of the group, or add members.
               runbook: prkdb consumer lag
 
   - interval: 1m
@@ -166,6 +175,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning}
             exp_annotations:
               summary: bad restarted more than twice in 30 minutes
+              description: Read why it ended in its log, and look for kills for lack of memory.
               runbook: prkdb doctor
 
   - interval: 1m
@@ -185,6 +195,7 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning}
             exp_annotations:
               summary: bad uses more than 80 % of its file descriptors
+              description: Raise LimitNOFILE, or close idle connections.
               runbook: prkdb metrics --match 'fds|connections|segment_count'
 
   - interval: 1m
@@ -200,4 +211,71 @@ tests:
           - exp_labels: {job: prkdb, instance: bad, severity: warning, certificate: file}
             exp_annotations:
               summary: The file certificate of bad expires within 14 days
+              description: Renew the certificate, and reload the node.
               runbook: prkdb status
+
+  - name: every way to write counts
+    interval: 1m
+    input_series:
+      - series: prkdb_rpc_requests_total{job="prkdb-0",instance="a",method="Kafka/Produce",code="disk_full"}
+        values: 0+600x20
+      - series: prkdb_rpc_requests_total{job="prkdb-1",instance="a",method="Kafka/OffsetCommit",code="disk_full"}
+        values: 0+600x20
+      - series: prkdb_rpc_requests_total{job="prkdb-2",instance="a",method="Txn/Commit",code="disk_full"}
+        values: 0+600x20
+      - series: prkdb_rpc_requests_total{job="prkdb-3",instance="a",method="Kv/Exchange.Delete",code="disk_full"}
+        values: 0+600x20
+      - series: prkdb_rpc_requests_total{job="prkdb-4",instance="a",method="Groups/CommitOffsets",code="disk_full"}
+        values: 0+600x20
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PrkdbWritesFail",alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: "{}", value: 5}]
+
+  - name: a group stays behind while another node takes over
+    interval: 1m
+    input_series:
+      - series: prkdb_group_lag_seconds{job="prkdb",instance="a",group="g"}
+        values: 700+60x19 stale
+      - series: prkdb_group_lag_seconds{job="prkdb",instance="b",group="g"}
+        values: _x21 1960+60x20
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PrkdbGroupBehind",alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{labels: "{}", value: 1}]
+
+  - name: a replica stays behind while another node takes over
+    interval: 1m
+    input_series:
+      - series: prkdb_replica_lag{job="prkdb",instance="a",shard="1",node="3"}
+        values: 200000+0x19 stale
+      - series: prkdb_replica_lag{job="prkdb",instance="b",shard="1",node="3"}
+        values: _x21 200000+0x20
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PrkdbReplicaBehind",alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{labels: "{}", value: 1}]
+
+  - name: a node stays down while another node takes over
+    interval: 1m
+    input_series:
+      - series: prkdb_problem{job="prkdb",instance="a",code="node_down",severity="degraded"}
+        values: 1+0x19 0+0x20
+      - series: prkdb_problem{job="prkdb",instance="b",code="node_down",severity="degraded"}
+        values: 0+0x19 1+0x20
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PrkdbDegraded",alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{labels: "{}", value: 1}]
+
+  - name: a majority stays lost while another node takes over
+    interval: 1m
+    input_series:
+      - series: prkdb_problem{job="prkdb",instance="a",code="no_quorum",severity="critical"}
+        values: 1+0x22 0+0x20
+      - series: prkdb_problem{job="prkdb",instance="b",code="no_quorum",severity="critical"}
+        values: 0+0x22 1+0x20
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="PrkdbCritical",alertstate="firing"})
+        eval_time: 23m
+        exp_samples: [{labels: "{}", value: 1}]

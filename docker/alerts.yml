@@ -1,6 +1,7 @@
-# Rules for Prometheus 2.42 and later. The runbook of each alert is the command to begin with.
+# Rules for Prometheus 2.42 and later. The description of an alert says what to do, and its runbook is the command to begin with.
+# An alert about the cluster has no label `instance`, so that it keeps firing when another node leads.
 groups:
-  - name: prkdb-latencies
+  - name: prkdb-records
     rules:
       # A single operation is a call of its own, or travels in the stream Kv/Exchange.
       - record: prkdb:put_seconds:p99
@@ -11,6 +12,15 @@ groups:
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (
             rate(prkdb_rpc_seconds_bucket{method=~"Kv/Get|Kv/Exchange.Get"}[5m]))) >= 0
+      # Only a leader reports these. The last value counts for two minutes, which bridges an election.
+      - record: prkdb:group_lag_seconds
+        expr: max by (job, group) (last_over_time(prkdb_group_lag_seconds[2m]))
+      - record: prkdb:replica_lag
+        expr: max by (job, shard, node) (last_over_time(prkdb_replica_lag[2m]))
+      # Every call that writes, by gRPC or by Kafka's protocol. The HTTP API makes gRPC calls.
+      - record: prkdb:writes:rate5m
+        expr: |
+          sum by (job, code) (rate(prkdb_rpc_requests_total{method=~".*(Put|Delete|Expire|Produce|Commit|CommitOffsets)"}[5m]))
 
   - name: prkdb
     rules:
@@ -20,34 +30,40 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
+          description: Start the node, or check the network and its http address.
           runbook: prkdb status
 
       - alert: PrkdbCritical
-        expr: prkdb_problem{severity="critical"} > 0
+        expr: |
+          prkdb_problem{severity="critical",code!~"no_quorum|leaderless_shard"} > 0
+          or max by (job, code) (max_over_time(prkdb_problem{code=~"no_quorum|leaderless_shard"}[30s])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} reports {{ $labels.code }}, and requests fail"
+          summary: "{{ or $labels.instance $labels.job }} reports {{ $labels.code }}, and requests fail"
+          description: Do what the status says for this reason. Without a majority, start the nodes that are down.
           runbook: prkdb status
 
       - alert: PrkdbDegraded
-        expr: prkdb_problem{severity="degraded"} > 0
+        expr: |
+          prkdb_problem{severity="degraded",code!~"node_down"} > 0
+          or max by (job, code) (max_over_time(prkdb_problem{code=~"node_down"}[30s])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} reports {{ $labels.code }}"
+          summary: "{{ or $labels.instance $labels.job }} reports {{ $labels.code }}"
+          description: Do what the status says for this reason, before a second fault stops the cluster.
           runbook: prkdb status
 
       - alert: PrkdbWritesFail
         expr: |
-          sum by (job, instance) (rate(prkdb_rpc_requests_total{method=~"Kv/Put|Kv/Exchange.Put|Kv/BatchPut|Stream/Produce",
-            code=~"internal|disk_full|unknown_outcome|no_leader"}[5m]))
-          / sum by (job, instance) (rate(prkdb_rpc_requests_total{method=~"Kv/Put|Kv/Exchange.Put|Kv/BatchPut|Stream/Produce"}[5m]))
-          > 0.01
+          sum by (job) (prkdb:writes:rate5m{code=~"internal|disk_full|index_memory|unknown_outcome|no_leader"})
+          / sum by (job) (prkdb:writes:rate5m) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "More than 1 % of the writes to {{ $labels.instance }} fail"
+          summary: "More than 1 % of the writes to {{ $labels.job }} fail"
+          description: Find the code that rises. Free space for disk_full, and start the nodes that are down for no_leader.
           runbook: prkdb metrics --match rpc_requests --watch
 
       - alert: PrkdbDiskFills
@@ -58,6 +74,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within 24 hours"
+          description: Shorten the retention of the largest collections, or enlarge the disk.
           runbook: prkdb collection list
 
       - alert: PrkdbSyncSlow
@@ -66,29 +83,33 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 1 % of the syncs of {{ $labels.instance }} take over 100 ms"
+          description: Move other work off the disk, or use a faster one.
           runbook: prkdb doctor
 
       - alert: PrkdbElections
-        expr: max by (job, instance) (prkdb_term - min_over_time(prkdb_term[15m])) > 3
+        expr: max by (job) (prkdb_term - min_over_time(prkdb_term[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "A shard of {{ $labels.instance }} had more than 3 elections in 15 minutes"
+          summary: "A shard of {{ $labels.job }} had more than 3 elections in 15 minutes"
+          description: Look for lost packets, slow syncs and restarts, or raise serve --election-timeout.
           runbook: prkdb shard list
 
       - alert: PrkdbReplicaBehind
-        expr: prkdb_replica_lag > 100000 and delta(prkdb_replica_lag[5m]) >= 0
+        expr: prkdb:replica_lag > 100000 and delta(prkdb:replica_lag[5m]) >= 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} does not catch up with {{ $labels.instance }} in shard {{ $labels.shard }}"
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} does not catch up in shard {{ $labels.shard }}"
+          description: Check the disk and the network of that node.
           runbook: prkdb member list
 
       - alert: PrkdbGroupBehind
-        expr: prkdb_group_lag_seconds > 600 and delta(prkdb_group_lag_seconds[5m]) > 0
+        expr: prkdb:group_lag_seconds > 600 and delta(prkdb:group_lag_seconds[5m]) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.group }} on {{ $labels.instance }} is over 10 minutes behind, and falls further"
+          summary: "Group {{ $labels.group }} of {{ $labels.job }} is over 10 minutes behind, and falls further"
+          description: Start the consumers of the group, or add members.
           runbook: prkdb consumer lag
 
       - alert: PrkdbRestarts
@@ -96,6 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} restarted more than twice in 30 minutes"
+          description: Read why it ended in its log, and look for kills for lack of memory.
           runbook: prkdb doctor
 
       - alert: PrkdbFilesRunOut
@@ -104,6 +126,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors"
+          description: Raise LimitNOFILE, or close idle connections.
           runbook: prkdb metrics --match 'fds|connections|segment_count'
 
       - alert: PrkdbCertificateExpires
@@ -111,4 +134,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          description: Renew the certificate, and reload the node.
           runbook: prkdb status

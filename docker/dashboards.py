@@ -8,8 +8,9 @@ import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
-PUT = '{method=~"Kv/Put|Kv/Exchange.Put"}'
-GET = '{method=~"Kv/Get|Kv/Exchange.Get"}'
+PUT = 'method=~"Kv/Put|Kv/Exchange.Put"'
+GET = 'method=~"Kv/Get|Kv/Exchange.Get"'
+WRITE = 'method=~".*(Put|Delete|Expire|Produce|Commit|CommitOffsets)"'
 NODE, COLLECTION = "{{instance}}", "{{collection}}"
 SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 
@@ -34,6 +35,16 @@ def quantiles(buckets: str, by: str = "instance") -> dict[str, str]:
     return {f"{{{{{by}}}}} p{p}": f"histogram_quantile({p / 100}, {rate(buckets, by + ', le')}) >= 0" for p in (50, 99)}
 
 
+def successes(methods: str, by: str = "instance") -> dict[str, str]:
+    """Returns the rate of the requests that succeeded."""
+    return {f"{{{{{by}}}}}": rate(f'prkdb_rpc_requests_total{{{methods},code="ok"}}', by)}
+
+
+def latency(methods: str, by: str = "instance") -> dict[str, str]:
+    """Returns the quantiles of the time to answer."""
+    return quantiles(f"prkdb_rpc_seconds_bucket{{{methods}}}", by)
+
+
 def busiest(counter: str) -> dict[str, str]:
     """Returns the rates of the ten busiest collections."""
     return {COLLECTION: f"topk(10, {rate(counter, 'collection')})"}
@@ -55,10 +66,13 @@ CLUSTER = [
           {NODE: rate("prkdb_collection_records_total")}),
     Panel("Bytes in and out", "binBps", "Batches that were appended, and batches that were sent to consumers.",
           {"in": rate("prkdb_collection_append_bytes_total", "job"), "out": rate("prkdb_fetch_bytes_total", "job")}),
-    Panel("Puts", "reqps", "Puts of single keys.", {NODE: rate("prkdb_rpc_requests_total" + PUT)}),
-    Panel("Gets", "reqps", "Gets of single keys.", {NODE: rate("prkdb_rpc_requests_total" + GET)}),
-    Panel("Put latency", "s", "From request to answer, inside the node.", quantiles("prkdb_rpc_seconds_bucket" + PUT)),
-    Panel("Get latency", "s", "From request to answer, inside the node.", quantiles("prkdb_rpc_seconds_bucket" + GET)),
+    Panel("Puts", "reqps", "Puts of single keys that succeeded.", successes(PUT)),
+    Panel("Gets", "reqps", "Gets of single keys that succeeded.", successes(GET)),
+    Panel("Put latency", "s", "From request to answer, inside the node.", latency(PUT)),
+    Panel("Get latency", "s", "From request to answer, inside the node.", latency(GET)),
+    Panel("Writes by method", "reqps", "Requests that wrote, by every protocol. A batch is one request.",
+          successes(WRITE, "method")),
+    Panel("Write latency by method", "s", "From request to answer, inside the node.", latency(WRITE, "method")),
     Panel("Shards led", "short", "prkdb rebalance spreads the leaderships.", {NODE: "sum by (instance) (prkdb_leads)"}),
     Panel("Elections", "short", "By how much the term of each shard rose in the last 15 minutes.",
           {"shard {{shard}}": "max by (shard) (prkdb_term - min_over_time(prkdb_term[15m]))"}),
@@ -96,7 +110,8 @@ NODES = [
     Panel("Disk used", "percentunit", "The disk of the data directory.", {NODE: "1 - prkdb_disk_free_bytes / prkdb_disk_bytes"}),
     Panel("Log size", "bytes", "Bytes of all logs of a node.", {NODE: "sum by (instance) (prkdb_log_bytes)"}),
     Panel("File descriptors", "percentunit", "Open descriptors, of the limit.", {NODE: "process_open_fds / process_max_fds"}),
-    Panel("Connections", "short", "Open gRPC connections.", {NODE: "prkdb_open_connections"}),
+    Panel("Connections", "short", "Open gRPC and Kafka connections together, and those of Kafka clients.",
+          {NODE + " all": "prkdb_open_connections", NODE + " Kafka": "prkdb_kafka_connections"}),
     Panel("Checkpoints", "binBps", "Bytes of checkpoints written.", {NODE: rate("prkdb_checkpoint_bytes_total")}),
     Panel("Cleaning", "binBps", "Bytes of segments that were cleaned, and the part that was kept.",
           {NODE + " read": rate("prkdb_cleaned_bytes_total"), NODE + " kept": rate("prkdb_clean_written_bytes_total")}),
