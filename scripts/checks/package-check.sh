@@ -48,6 +48,7 @@ check_package() {
   [ -z "$(find "$root/etc/systemd" -name prkdb.service)$(ls "$root/var/lib/prkdb")" ] || fail "the service was enabled or started"
   inside prkdb demo > "$work/log" 2>&1 || fail "the demo failed: $(tail "$work/log")"
   systemd-analyze verify --man=no --recursive-errors=no --root="$root" prkdb.service
+  systemd-analyze security --offline=true --threshold=30 "$unit" | tail -n 1
   read -ra serve < <(sed -n 's/^ExecStart=//p' "$unit")
   start "${clean[@]}" chroot --userspec=prkdb:prkdb "$root" "${serve[@]}"
   inside prkdb put greeting hello
@@ -74,6 +75,7 @@ check_image() {
   local environment command health run volume
   install "$binary" "$root$(instruction COPY | awk '{ print $NF }')"
   inside sh -c "$(instruction RUN)"
+  inside sh -c "prkdb auth init /cluster.key && $(sed -n 's/^\$ \(sudo chown .*\)/\1/p' docs/guide/install.md | sed 's/sudo //g')"
   volume=$root$(instruction VOLUME)
   mount --bind "$volume" "$volume"
   mount -o remount,bind,ro "$root"
@@ -87,6 +89,11 @@ check_image() {
   start "${run[@]}" env PRKDB_ALLOW_INSECURE=true "${command[@]}"
   "${run[@]}" "${health[@]}"
   inside prkdb put greeting hello
+  stop
+  # With the key as the guide prepares it.
+  clean+=(PRKDB_CLUSTER_KEY=/cluster.key)
+  start "${run[@]}" env PRKDB_CLUSTER_KEY=/cluster.key "${command[@]}"
+  "${run[@]}" env PRKDB_CLUSTER_KEY=/cluster.key "${health[@]}"
   stop
   echo "image: served as user $(stat -c %u "$volume/node") with a read-only root, and stopped on SIGTERM"
 }
