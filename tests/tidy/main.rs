@@ -128,7 +128,7 @@ fn programs_of_the_guide_need_few_crates() {
 #[test]
 fn tests_sleep_only_in_wait_until() {
     let sleep = concat!("thread::", "sleep");
-    let sleepers: Vec<String> = ["tests", "crates/prkdb-testkit"]
+    let sleepers: Vec<String> = ["tests", "src/storage/tests", "crates/prkdb-testkit"]
         .into_iter()
         .flat_map(rust_files)
         .filter(|path| fs::read_to_string(path).unwrap().contains(sleep))

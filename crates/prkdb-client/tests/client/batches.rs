@@ -8,10 +8,11 @@ use prkdb_client::{
     WriterOptions,
 };
 use prkdb_proto::v1;
+use prkdb_testkit::fake::{Step, refusal};
 use prkdb_types::{BatchBuilder, Compression};
 use tokio::time::{Duration, timeout};
 
-use crate::server::{Fake, MESSAGE_BYTES_MAX, Step, refusal};
+use crate::server::{Fake, MESSAGE_BYTES_MAX};
 
 fn encode(slot: &Slot, records: u32) -> Bytes {
     let mut builder = BatchBuilder::new(slot.stamp(), Compression::None);

@@ -54,18 +54,18 @@ async fn a_time_to_live_of_nothing_is_refused_and_not_sent_as_one_without_end() 
     };
     assert_eq!(alter(Ttl::Ms(0)).await, ErrorCode::InvalidArgument);
     // What the server answers.
-    assert_eq!(alter(Ttl::Ms(1)).await, ErrorCode::Unsupported);
-    assert_eq!(alter(Ttl::Never).await, ErrorCode::Unsupported);
+    assert_eq!(alter(Ttl::Ms(1)).await, ErrorCode::CollectionNotFound);
+    assert_eq!(alter(Ttl::Never).await, ErrorCode::CollectionNotFound);
 }
 
 #[tokio::test]
 async fn calls_of_administration_reach_the_server() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    assert_eq!(client.metrics().await.unwrap(), "# EOF\n");
+    assert!(client.metrics().await.unwrap().ends_with(" 7\n# EOF\n"));
     let metadata = client.metadata(&["default"]).await.unwrap();
     assert_eq!(metadata.collections.len(), 1);
-    let error = client.version().await.unwrap_err();
+    let error = client.fetch_offsets("g", "default").await.unwrap_err();
     assert_eq!((error.code(), error.exit_code()), (ErrorCode::Unsupported, 14));
 }
 

@@ -8,9 +8,8 @@ use tokio::net::TcpListener;
 use crate::server::Fake;
 
 /// Returns an address where nothing listens.
-async fn closed() -> Endpoint {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap()
+fn closed() -> Endpoint {
+    Endpoint::parse(&prkdb_testkit::free_addresses(1).remove(0).to_string()).unwrap()
 }
 
 /// Returns an address that takes connections and says nothing.
@@ -22,7 +21,7 @@ async fn silent() -> (Endpoint, TcpListener) {
 #[tokio::test]
 async fn every_address_is_named_with_its_reason() {
     let (silent, _listener) = silent().await;
-    let closed = closed().await;
+    let closed = closed();
     let servers = vec![closed.clone(), silent.clone()];
     let connect_timeout = Duration::from_millis(200);
     let options = ClientOptions { servers, connect_timeout, ..ClientOptions::default() };
@@ -43,7 +42,7 @@ async fn every_address_is_named_with_its_reason() {
 async fn the_next_server_is_taken_where_one_is_gone() {
     let fake = Fake::start().await;
     let mut options = fake.options();
-    options.servers.insert(0, closed().await);
+    options.servers.insert(0, closed());
     let client = Client::connect(options).await.unwrap();
     assert_eq!(client.server(), fake.address);
     client.get(Get::new("default", "a")).await.unwrap();

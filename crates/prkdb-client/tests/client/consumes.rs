@@ -10,19 +10,16 @@ use prkdb_client::{
     ErrorKind, Get, Put, StartAt,
 };
 use prkdb_proto::v1::{self, position::Place};
-use prkdb_types::{Batch, BatchBuilder, Compression, ProducerStamp};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout},
+use prkdb_testkit::{
+    TIME_LIMIT,
+    fake::{COLLECTION_ID, FetchStep, Layout, refusal, status_with},
 };
+use prkdb_types::{Batch, BatchBuilder, Compression, ProducerStamp};
+use tokio::{task::JoinSet, time::timeout};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 
-use crate::{
-    errors::status_with,
-    server::{Fake, refusal},
-    server_stream::{COLLECTION_ID, FetchStep, Layout},
-};
+use crate::server::Fake;
 
 /// Encodes records whose value is their offset and whose timestamp ten times that.
 fn batch(base_offset: u64, records: u64, compression: Compression) -> Batch {
@@ -123,7 +120,7 @@ async fn partitions_that_are_added_are_read_from_their_first_record() {
         append(&fake, 0, batch(5, 5, Compression::None));
         let mut read: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
         for _ in 0..if is_read { 10 } else { 5 } {
-            let record = timeout(Duration::from_secs(30), consumer.next()).await.unwrap();
+            let record = timeout(TIME_LIMIT, consumer.next()).await.unwrap();
             let record = record.unwrap().unwrap();
             read.entry(record.partition).or_default().push(record.offset);
         }
@@ -247,8 +244,7 @@ async fn a_consumer_that_is_not_read_holds_up_nobody_else() {
         read += 1;
         // As much comes in meanwhile as the windows let in.
         for _ in 0..20 {
-            let within = Some(Instant::now() + Duration::from_secs(5));
-            client.with_deadline(within).put(Put::new("default", "a", "1")).await.unwrap();
+            client.put(Put::new("default", "a", "1")).await.unwrap();
         }
     }
     assert_eq!(read, 40);

@@ -1,25 +1,9 @@
 //! Every status becomes an error with the right name and exit code.
 
 use prkdb_client::{ClientError, ErrorCode, Outcome};
-use prkdb_proto::{
-    RpcStatus,
-    v1::{self, ErrorDetail},
-};
-use prost::Message as _;
+use prkdb_proto::v1;
+use prkdb_testkit::fake::{refusal, status_with};
 use tonic::{Code, Status};
-
-use crate::server::refusal;
-
-/// Makes a status as a server sends it.
-pub(crate) fn status_with(code: Code, detail: &ErrorDetail) -> Status {
-    let any = prost_types::Any {
-        type_url: "type.googleapis.com/prkdb.v1.ErrorDetail".to_owned(),
-        value: detail.encode_to_vec(),
-    };
-    let message = "the status's own words".to_owned();
-    let status = RpcStatus { code: code.into(), message: message.clone(), details: vec![any] };
-    Status::with_details(code, message, status.encode_to_vec().into())
-}
 
 #[test]
 fn a_bare_grpc_code_decides_the_exit_code() {

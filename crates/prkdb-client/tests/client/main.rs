@@ -3,10 +3,6 @@
 
 mod proxy;
 mod server;
-mod server_admin;
-mod server_batches;
-mod server_collections;
-mod server_stream;
 
 mod batches;
 mod blocks;

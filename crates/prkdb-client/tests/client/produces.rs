@@ -7,10 +7,11 @@ use prkdb_client::{
     ProducerCounts, ProducerOptions, Record,
 };
 use prkdb_proto::v1;
+use prkdb_testkit::fake::{Step, refusal};
 use prkdb_types::{DecompressLimit, PartitionTable, Partitioner, SharedRecord};
 use tokio::time::timeout;
 
-use crate::server::{Fake, MESSAGE_BYTES_MAX, Step, refusal};
+use crate::server::{Fake, MESSAGE_BYTES_MAX};
 
 const HOUR: Duration = Duration::from_hours(1);
 

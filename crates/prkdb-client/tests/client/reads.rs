@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode, Get, MultiGet, Put, Scan};
+use prkdb_testkit::fake::Step;
 use tokio::time::Instant;
 
-use crate::{
-    proxy::Proxy,
-    server::{Fake, Step},
-};
+use crate::{proxy::Proxy, server::Fake};
 
 #[tokio::test]
 async fn a_key_that_was_put_is_read_and_one_that_was_not_is_no_error() {
@@ -17,7 +15,7 @@ async fn a_key_that_was_put_is_read_and_one_that_was_not_is_no_error() {
     let client = fake.client().await;
     client.put(Put::new("default", "a", "1")).await.unwrap();
     let read = client.get(Get::new("default", "a")).await.unwrap().value.unwrap();
-    assert_eq!((read.value.as_ref(), read.version), (&b"1"[..], 1));
+    assert_eq!((read.value.as_ref(), read.version), (&b"1"[..], 0));
     assert_eq!(client.get(Get::new("default", "b")).await.unwrap().value, None);
     let keys = ["b", "a"].map(Bytes::from_static_str).to_vec();
     let reads = client.multi_get(MultiGet::new("default", keys)).await.unwrap();
@@ -66,6 +64,8 @@ async fn a_read_past_its_deadline_is_a_timeout() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     fake.script([Step::Hold]);
+    // The clock now jumps to the deadline as soon as the client waits.
+    tokio::time::pause();
     let deadline = Instant::now() + Duration::from_millis(300);
     let error =
         client.with_deadline(Some(deadline)).get(Get::new("default", "a")).await.unwrap_err();
@@ -84,11 +84,20 @@ async fn a_deadline_of_the_caller_replaces_the_timeout() {
     assert_eq!(error.code(), ErrorCode::Deadline);
 }
 
+/// Starts a server that has the keys `a`, `b` and `c`.
+async fn with_three_keys() -> Fake {
+    let fake = Fake::start().await;
+    for key in [b"a", b"b", b"c"] {
+        fake.state().put(key, Some(b"1"));
+    }
+    fake
+}
+
 #[tokio::test]
 async fn a_scan_gives_its_rows_in_order_and_then_its_count() {
-    let fake = Fake::start().await;
+    let fake = with_three_keys().await;
     let client = fake.client().await;
-    let mut scan = client.scan(Scan::new("default").prefix("x")).await.unwrap();
+    let mut scan = client.scan(Scan::new("default")).await.unwrap();
     assert_eq!(scan.revisions().len(), 1);
     let mut keys = Vec::new();
     while let Some(row) = scan.next_row().await.unwrap() {
@@ -101,7 +110,7 @@ async fn a_scan_gives_its_rows_in_order_and_then_its_count() {
 
 #[tokio::test]
 async fn a_scan_that_was_cut_short_is_an_error() {
-    let fake = Fake::start().await;
+    let fake = with_three_keys().await;
     let client = fake.client().await;
     fake.script([Step::Cut]);
     let mut scan = client.scan(Scan::new("default")).await.unwrap();
@@ -112,8 +121,10 @@ async fn a_scan_that_was_cut_short_is_an_error() {
 
 #[tokio::test]
 async fn a_scan_whose_reader_waits_holds_up_nothing_else() {
-    let fake = Fake::start().await;
-    fake.state().large_pages = 40;
+    let fake = with_three_keys().await;
+    for key in 0..40 {
+        fake.state().put(&[key], Some(&vec![1; 1 << 20]));
+    }
     let client = fake.client().await;
     let mut scan = client.scan(Scan::new("default")).await.unwrap();
     let mut rows = 0;
@@ -137,7 +148,7 @@ async fn a_scan_whose_reader_waits_holds_up_nothing_else() {
 
 #[tokio::test]
 async fn a_connection_serves_one_scan_after_the_other_if_each_is_read_to_its_end() {
-    let fake = Fake::start().await;
+    let fake = with_three_keys().await;
     let client = fake.client().await;
     for _ in 0..3 {
         client.scan(Scan::new("default")).await.unwrap().finish().await.unwrap();
@@ -155,7 +166,7 @@ async fn a_connection_serves_one_scan_after_the_other_if_each_is_read_to_its_end
 
 #[tokio::test]
 async fn a_connection_that_was_cut_while_nobody_used_it_costs_a_scan_nothing() {
-    let fake = Fake::start().await;
+    let fake = with_three_keys().await;
     let proxy = Proxy::start(&fake.address).await;
     let options = ClientOptions { servers: vec![proxy.endpoint.clone()], ..fake.options() };
     let client = Client::connect(options).await.unwrap();

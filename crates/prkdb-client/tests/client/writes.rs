@@ -6,12 +6,10 @@ use prkdb_client::{
     Client, ClientError, ClientOptions, Delete, ErrorCode, Get, Outcome, Put, Transport,
 };
 use prkdb_proto::v1::{self, exchange_request::Operation};
+use prkdb_testkit::fake::{Step, refusal};
 use tokio::time::Instant;
 
-use crate::{
-    proxy::Proxy,
-    server::{Fake, Step, refusal},
-};
+use crate::{proxy::Proxy, server::Fake};
 
 fn put(key: &'static str) -> Put {
     Put::new("default", key, "value")
@@ -35,7 +33,7 @@ async fn a_write_whose_answer_was_lost_is_sent_again_as_it_was() {
     fake.script([Step::ApplyAndCut]);
     let written = client.put(put("k")).await.unwrap();
     assert!(written.duplicate);
-    assert_eq!(written.offset, 1);
+    assert_eq!(written.offset, 0);
     let writes = fake.state().writes.clone();
     assert_repeated(&writes);
 }
@@ -108,8 +106,15 @@ async fn a_write_past_its_deadline_has_an_unknown_outcome_and_its_lane_is_retire
     let client = fake.client().await;
     client.put(put("k")).await.unwrap();
     fake.script([Step::Hold]);
-    let deadline = Instant::now() + Duration::from_millis(500);
-    let error = client.with_deadline(Some(deadline)).put(put("k")).await.unwrap_err();
+    let hurried = client.with_deadline(Some(Instant::now() + Duration::from_secs(30)));
+    let pass_the_deadline = async {
+        fake.received(2).await;
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(30)).await;
+        tokio::time::resume();
+    };
+    let (written, ()) = tokio::join!(hurried.put(put("k")), pass_the_deadline);
+    let error = written.unwrap_err();
     assert_eq!((error.code(), error.exit_code()), (ErrorCode::UnknownOutcome, 5));
     assert_eq!(error.outcome(), Some(Outcome::Unknown));
     client.put(put("k")).await.unwrap();
@@ -117,8 +122,8 @@ async fn a_write_past_its_deadline_has_an_unknown_outcome_and_its_lane_is_retire
     assert_eq!(producers[0].id, producers[1].id);
     assert_ne!(producers[1].id, producers[2].id);
     let timeouts_ms = fake.state().timeouts_ms.clone();
-    assert!((1..=500).contains(&timeouts_ms[1]), "{timeouts_ms:?}");
-    assert!((501..=20_000).contains(&timeouts_ms[0]), "{timeouts_ms:?}");
+    assert!((1..=30_000).contains(&timeouts_ms[1]), "{timeouts_ms:?}");
+    assert!((30_001..=120_000).contains(&timeouts_ms[0]), "{timeouts_ms:?}");
 }
 
 #[tokio::test]
@@ -238,7 +243,7 @@ async fn three_hundred_callers_share_256_lanes_and_each_record_is_written_once()
         ended.unwrap().unwrap();
     }
     let last = client.put(put("last")).await.unwrap();
-    assert_eq!(last.offset, 1501);
+    assert_eq!(last.offset, 1500);
     let mut ids: Vec<u64> = fake.producers().iter().map(|producer| producer.id).collect();
     ids.sort_unstable();
     ids.dedup();

@@ -80,11 +80,10 @@ fn every_reader_sees_what_was_acknowledged_before_it_read() {
                     });
                     assert_eq!(keys, usize::from(seen > 0 || keys > 0));
                     reads += 1;
-                    while acknowledged.load(Ordering::Acquire) < before + pause
-                        && !is_over.load(Ordering::Acquire)
-                    {
-                        thread::yield_now();
-                    }
+                    prkdb_testkit::wait_until("the writer has continued", || {
+                        acknowledged.load(Ordering::Acquire) >= before + pause
+                            || is_over.load(Ordering::Acquire)
+                    });
                 }
                 reads
             })
