@@ -129,8 +129,8 @@ fn a_newest_segment_that_was_cut_is_refused() {
         .unwrap();
     let whole = fs::read(&newest).unwrap();
     // src/storage/tests/crash cuts such files at many more lengths.
-    for cut in 1..=200 {
-        let len = end * cut / 200;
+    for cut in 1..=40 {
+        let len = end * cut / 40;
         fs::write(&newest, &whole[..len]).unwrap();
         let refused = home.run("serve --check --data-dir d");
         assert_eq!(refused.code, 12, "cut to {len} of {end}: {}", refused.text());

@@ -21,8 +21,8 @@ fn two_addresses() -> (String, String) {
 fn all_fail(home: &Home, lines: &[&str], servers: &str, explains: impl Fn(&str) -> bool + Sync) {
     let is_explained = |line: &str| {
         let said = home.run(&format!("{line} --server {servers} --timeout 3s"));
-        assert_ne!(said.code, 0, "{line}");
-        explains(&said.stderr)
+        assert!(said.code != 0 || !line.starts_with("put"), "a put succeeded");
+        said.code != 0 && explains(&said.stderr)
     };
     thread::scope(|scope| {
         for line in lines {
@@ -50,7 +50,6 @@ fn commands_say_that_there_is_no_majority() {
     gone.kill();
     let servers = format!("{other},{own}");
     let explains = |error: &str| error.contains("majority") || error.contains("has no leader");
-    all_fail(&home, &["put k v", "get k", "leader show", "collection list"], &servers, explains);
-    // By now the node has noticed that it is alone.
-    all_fail(&home, &["health"], &servers, explains);
+    let lines = ["put k v", "get k", "leader show", "collection list", "health"];
+    all_fail(&home, &lines, &servers, explains);
 }

@@ -20,10 +20,14 @@ const ENTRIES_MAX: usize = 30;
 /// All corpora together; the repository is no place for more.
 const BYTES_MAX: u64 = 2 << 20;
 
-/// Returns how many mutations a target gets: fewer where a run opens a directory or calls a node.
+/// Returns how many mutations a target gets: fewer where one run costs more, so that each takes about as long.
 fn mutations(target: &Target) -> usize {
     match target.name {
-        _ => 100,
+        "shard_operations" | "arguments" => 150,
+        "recovery" | "log_operations" | "service_kv" => 400,
+        "segments" | "manifest" | "checkpoint" | "sidecar" | "archive" => 800,
+        "service_stream" | "service_control" | "lines" | "table" | "json" => 1000,
+        _ => 3000,
     }
 }
 
@@ -106,9 +110,5 @@ pub(crate) fn mutate(target: &Target, count: usize) {
 
 #[test]
 fn mutations_of_every_corpus_do_no_harm() {
-    each(|target| {
-        let t = std::time::Instant::now();
-        mutate(target, mutations(target));
-        eprintln!("TIME {} {:?}", target.name, t.elapsed());
-    });
+    each(|target| mutate(target, mutations(target)));
 }

@@ -177,7 +177,7 @@ async fn groups_commit_where_the_key_index_takes_no_more_keys() {
     let rig = with_records(64 << 10).await;
     let mut number = 0;
     let full = loop {
-        match rig.kv().put(put(&format!("key-{number:06}"), "v")).await {
+        match rig.kv().put(put(&format!("key-{number:0100}"), "v")).await {
             Ok(_) => number += 1,
             Err(status) => break status,
         }

@@ -84,9 +84,11 @@ async fn a_deadline_that_has_passed_is_no_write() {
 async fn an_index_without_memory_takes_no_new_keys_and_all_else_goes_on() {
     let rig = Rig::with(|settings| settings.index_memory = 64 << 10).await;
     let mut kv = rig.kv();
+    // Long keys fill the index with fewer puts.
+    let key = |number: u32| format!("key-{number:0100}");
     let mut taken = 0;
     let error = loop {
-        match kv.put(put(&format!("key-{taken:06}"), "v")).await {
+        match kv.put(put(&key(taken), "v")).await {
             Ok(_) => taken += 1,
             Err(status) => break status,
         }
@@ -94,9 +96,9 @@ async fn an_index_without_memory_takes_no_new_keys_and_all_else_goes_on() {
     };
     refused(&error, Code::ResourceExhausted, "index_memory");
     assert!(taken > 10);
-    let known = kv.put(put("key-000000", "w")).await.unwrap().into_inner();
+    let known = kv.put(put(&key(0), "w")).await.unwrap().into_inner();
     assert!(known.existed, "a key that is there takes no memory");
-    let found = kv.get(get("key-000000")).await.unwrap().into_inner().found.unwrap();
+    let found = kv.get(get(&key(0))).await.unwrap().into_inner().found.unwrap();
     assert_eq!(&found.value[..], b"w");
     rig.stop().await;
 }
