@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Tests the crates of this workspace. Starts PostgreSQL, MariaDB and a node, and fails if one is missing.
+# Tests the crates of this workspace. Starts PostgreSQL, PgBouncer, MariaDB and a node, and fails if one is missing.
 #
-#   edge/test.sh [PRKDB-BINARY [PART...]]     PART: lints, guide, storages, sqlite, postgres, mysql; default: all
+#   edge/test.sh [PRKDB-BINARY [PART...]]     PART: lints, guide, storages, sqlite, postgres, pgbouncer, mysql; default: all
 #
 # PRKDB_KILLS sets how often programs and servers are killed.
 set -euo pipefail
@@ -10,7 +10,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 binary=$(realpath -m "${1:-${CARGO_TARGET_DIR:-$here/../target}/debug/prkdb}")
 [ -x "$binary" ] || { echo "there is no $binary: run cargo build, or name the binary" >&2; exit 2; }
 parts=("${@:2}")
-[ ${#parts[@]} -gt 0 ] || parts=(lints guide storages sqlite postgres mysql)
+[ ${#parts[@]} -gt 0 ] || parts=(lints guide storages sqlite postgres pgbouncer mysql)
 [ -z "${CARGO_TARGET_DIR:-}" ] || CARGO_TARGET_DIR=$(realpath -m "$CARGO_TARGET_DIR/edge")
 cd "$here"
 
@@ -20,7 +20,7 @@ chmod 755 "$work"
 node=$!
 clean_up() {
   { kill "$node" && wait "$node"; } || true
-  for server in postgres mysql; do ./servers.sh stop "$work" "$server"; done
+  for server in pgbouncer postgres mysql; do ./servers.sh stop "$work" "$server"; done
   rm -rf "$work"
 }
 trap clean_up EXIT
@@ -41,6 +41,11 @@ for part in "${parts[@]}"; do
       ;;
     guide) cargo test "${all[@]}" --doc ;;
     storages) cargo test "${all[@]}" --test storages ;;
+    pgbouncer)
+      PRKDB_SQL_URL=$(./servers.sh start "$work" postgres)
+      pooler=$(./servers.sh start "$work" pgbouncer)
+      PRKDB_SQL_POOLER_URL=$pooler cargo test "${all[@]}" --test sql -- --test-threads 4
+      ;;
     *)
       PRKDB_SQL_URL=sqlite:
       [ "$part" = sqlite ] || PRKDB_SQL_URL=$(./servers.sh start "$work" "$part")

@@ -16,6 +16,7 @@ pub type Result<T, E = SqlError> = std::result::Result<T, E>;
 /// | `reference_violation` | A foreign key would refer to no row. |
 /// | `table_mismatch` | A table or column is missing, or has a value that its field cannot hold. |
 /// | `conflict_detected` | The transaction conflicts with another one: run it again. |
+/// | `permission_denied` | The user lacks a right, or the server is read-only. |
 /// | `unreachable` | The server did not answer, and nothing was stored. |
 /// | `unknown_outcome` | The connection failed during a commit, which may be stored or not. |
 #[derive(Clone, Debug)]
@@ -24,12 +25,14 @@ pub struct SqlError {
     message: String,
     /// Whether waiting cannot help, whatever the code says.
     pub(crate) is_final: bool,
+    /// Whether the server takes no writes, as while a primary is switched with its standby.
+    pub(crate) is_read_only: bool,
 }
 
 impl SqlError {
     /// Makes an error, for example to roll back the closure of a transaction.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), is_final: false }
+        Self { code, message: message.into(), is_final: false, is_read_only: false }
     }
 
     /// Returns the row of PrkDB's table of errors.
@@ -48,6 +51,10 @@ impl SqlError {
 
     pub(crate) fn mismatch(message: impl fmt::Display) -> Self {
         Self::new(ErrorCode::TableMismatch, message.to_string())
+    }
+
+    pub(crate) fn read_only(message: &str) -> Self {
+        Self { is_read_only: true, ..Self::new(ErrorCode::PermissionDenied, message) }
     }
 
     /// Puts the name of the affected thing before the message.

@@ -40,8 +40,8 @@ impl Outage {
     /// Pauses before the next attempt. Returns the error if waiting cannot help, or has lasted for `limit`.
     pub(crate) async fn pause(&mut self, error: SqlError, limit: Duration) -> Result<()> {
         let code = error.code();
-        let is_away =
-            matches!(code, ErrorCode::Unreachable | ErrorCode::Deadline | ErrorCode::Locked);
+        let is_away = error.is_read_only
+            || matches!(code, ErrorCode::Unreachable | ErrorCode::Deadline | ErrorCode::Locked);
         if error.is_final || (!is_away && !error.is_conflict() && code.retry() == Retry::No) {
             return Err(error);
         }

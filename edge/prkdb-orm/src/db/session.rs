@@ -47,6 +47,8 @@ pub(super) struct Lease {
     server: Arc<Server>,
     connection: Option<Box<dyn Connection>>,
     is_awaiting_answer: bool,
+    /// Whether the server has refused a write as read-only. A new connection may reach the next primary.
+    is_read_only: bool,
 }
 
 impl Lease {
@@ -58,6 +60,7 @@ impl Lease {
             server: Arc::clone(server),
             connection: Some(connection),
             is_awaiting_answer: false,
+            is_read_only: false,
         })
     }
 
@@ -89,11 +92,12 @@ impl Lease {
             (answer, _) => answer.map_err(named),
         };
         self.is_awaiting_answer = false;
+        self.is_read_only |= answer.as_ref().is_err_and(|error| error.is_read_only);
         answer
     }
 
     pub(super) fn release(&mut self) {
-        if self.is_awaiting_answer {
+        if self.is_awaiting_answer || self.is_read_only {
             self.abandon();
         }
         self.connection = None;

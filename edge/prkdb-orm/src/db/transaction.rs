@@ -62,8 +62,9 @@ impl Open {
         })
     }
 
-    pub(super) async fn run(&mut self, statement: Statement, mode: Mode) -> Result<Output> {
+    pub(super) async fn run(&mut self, mut statement: Statement, mode: Mode) -> Result<Output> {
         self.check()?;
+        statement.is_in_transaction = true;
         self.lease
             .run(statement, mode)
             .await
@@ -150,6 +151,12 @@ impl SqlTransaction {
     /// Returns another handle of the transaction. A closure that owns its handle can be spawned whatever it borrows.
     pub(crate) fn handle(&self) -> Self {
         Self { session: self.session.clone(), published: Arc::clone(&self.published) }
+    }
+
+    /// Rolls back, and begins another transaction.
+    pub(crate) async fn start_over(&self) -> Result<Self> {
+        self.handle().rollback().await?;
+        self.begin_at(Level::ReadCommitted).await
     }
 
     async fn open(&self) -> tokio::sync::MutexGuard<'_, Open> {

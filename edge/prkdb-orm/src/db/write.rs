@@ -21,6 +21,9 @@ use crate::{
     },
 };
 
+/// How many taken keys `insert_new` passes over.
+const TAKEN_KEYS_MAX: usize = 8;
+
 impl Session {
     /// Stores a row whose key is free. Fails with `already_exists` or `unique_violation`.
     pub async fn insert<T: Table>(&self, row: &T) -> Result<()> {
@@ -39,11 +42,26 @@ impl Session {
 
     /// Stores a row under a key that the database chooses, and sets the key in `row`. The key needs `#[column(auto)]`.
     pub async fn insert_new<T: Table>(&self, row: &mut T) -> Result<()> {
-        let insert = rows::insert_new(self.dialect(), T::table_info(), row.encode_row()?)?;
+        let table = T::table_info();
+        let Some(column) = table.auto_key() else {
+            return Err(
+                SqlError::invalid("insert_new needs a key with #[column(auto)]").about(table)
+            );
+        };
         let mode = if self.dialect() == Dialect::MySql { Mode::Write } else { Mode::Returning };
-        let key = self.run(insert, mode).await?.rows.pop().unwrap_or_default();
-        row.set_row_key(T::decode_key(key)?);
-        Ok(())
+        for _ in 0..TAKEN_KEYS_MAX {
+            let insert = rows::insert_new(self.dialect(), table, row.encode_row()?)?;
+            if let Some(key) = self.run(insert, mode).await?.rows.pop() {
+                row.set_row_key(T::decode_key(key)?);
+                return Ok(());
+            }
+            // Another program has inserted rows with keys of its own, which PostgreSQL's sequence does not see.
+            self.run(rows::raise_sequence_to_end(table, column), Mode::Read).await?;
+        }
+        let message = format!(
+            "{table}: the sequence of {column} gives keys that are taken: move it with setval, or grant USAGE and UPDATE on it"
+        );
+        Err(SqlError::new(ErrorCode::AlreadyExists, message))
     }
 
     /// Stores a row in place of the one with the same key. Columns that the struct does not have keep their values.

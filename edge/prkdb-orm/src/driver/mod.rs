@@ -6,6 +6,8 @@ mod mysql;
 mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod tls;
 
 use std::time::Duration;
 
@@ -127,16 +129,13 @@ async fn open<D: Database>(
     pool: PoolOptions<D>,
     server: <D::Connection as sqlx::Connection>::Options,
     options: SqlOptions,
-) -> sqlx::Result<Box<dyn Pool>>
-where
-    PoolConnection<D>: Connection,
-{
+) -> sqlx::Result<sqlx::Pool<D>> {
     // A pool repeats a refused connection until its time is up, and then hides the reason.
     server.connect().await?.close().await?;
     let pool = pool
         .max_connections(options.max_connections.max(1))
         .acquire_timeout(options.connect_timeout);
-    Ok(Box::new(pool.connect_lazy_with(server)))
+    Ok(pool.connect_lazy_with(server))
 }
 
 pub(crate) fn classify(error: &sqlx::Error) -> SqlError {

@@ -21,7 +21,7 @@ pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<
     let pool = PoolOptions::<MySql>::new().after_connect(|connection, _| {
         Box::pin(async { connection.execute(SET_UP).await.map(drop) })
     });
-    open(pool, url.parse()?, options).await
+    Ok(Box::new(open(pool, super::tls::mysql(url)?, options).await?))
 }
 
 impl Connection for PoolConnection<MySql> {
@@ -104,6 +104,9 @@ pub(super) fn classify(error: &MySqlDatabaseError) -> SqlError {
                 format!("another row has the same value in a unique index (MySQL: {message})");
             return SqlError::new(ErrorCode::UniqueViolation, message);
         }
+        // 1290 names the option that forbids the statement.
+        1290 if message.contains("read-only") => return SqlError::read_only(message),
+        1836 => return SqlError::read_only(message),
         1216 | 1217 | 1451 | 1452 => ErrorCode::ReferenceViolation,
         1048 | 1054 | 1146 | 1364 => ErrorCode::TableMismatch,
         1020 | 1213 => ErrorCode::ConflictDetected,

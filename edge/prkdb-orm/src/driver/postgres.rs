@@ -1,13 +1,23 @@
 //! The driver for PostgreSQL.
+//!
+//! sqlx prepares a statement in one round trip and runs it in the next. Between two transactions, a pooler such as
+//! `PgBouncer` may give the connection another session, where the name of the statement means another program's. Behind
+//! a pooler, statements therefore have no names, and both round trips are in one transaction.
 
-use std::fmt::Write as _;
+use std::{
+    fmt::Write as _,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use chrono::{DateTime, NaiveDate, Utc};
 use prkdb_types::{ErrorCode, adapter::BoxFuture};
 use sqlx::{
     Executor as _, Postgres, Row as _, TypeInfo as _, ValueRef as _,
     pool::{PoolConnection, PoolOptions},
-    postgres::{PgArguments, PgDatabaseError, PgRow, PgTypeKind},
+    postgres::{PgArguments, PgConnection, PgDatabaseError, PgRow, PgTypeKind},
 };
 
 use super::{Connection, Mode, Output, Pool, SqlOptions, decimal, open, signed, unreadable};
@@ -19,37 +29,95 @@ const EPOCH_MICROS: i64 = 946_684_800_000_000;
 
 type Query = sqlx::query::Query<'static, Postgres, PgArguments>;
 
-pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<dyn Pool>> {
-    open(PoolOptions::<Postgres>::new(), url.parse()?, options).await
+/// The name of a connection in `pg_stat_activity`, unless the URL sets one.
+const APPLICATION_NAME: &str = "prkdb-orm";
+
+/// Returns the application's name if the session has all four settings of sqlx from its start. A pooler starts sessions
+/// with settings of its own, and sets those of each client afterwards.
+const STARTED_BY: &str = "
+    SELECT current_setting('application_name') FROM pg_settings
+    WHERE name IN ('application_name', 'client_encoding', 'DateStyle', 'TimeZone') AND source = 'client'
+    HAVING count(*) = 4";
+
+struct Server {
+    pool: sqlx::Pool<Postgres>,
+    has_pooler: Arc<AtomicBool>,
 }
 
-impl Connection for PoolConnection<Postgres> {
+struct Link {
+    connection: PoolConnection<Postgres>,
+    has_pooler: bool,
+}
+
+pub(super) async fn connect(url: &str, options: SqlOptions) -> sqlx::Result<Box<dyn Pool>> {
+    let server = super::tls::postgres(url)?;
+    let name = server.get_application_name().unwrap_or(APPLICATION_NAME).to_owned();
+    // PgBouncer refuses this setting, and floats travel in binary.
+    let server = server.application_name(&name).extra_float_digits(None);
+    let has_pooler = Arc::new(AtomicBool::new(url.contains("statement-cache-capacity=0")));
+    let found = Arc::clone(&has_pooler);
+    // Each connection is checked: a pooler may take over the server's address while the program runs.
+    let pool = PoolOptions::<Postgres>::new().after_connect(move |connection, _| {
+        let (name, found) = (name.clone(), Arc::clone(&found));
+        Box::pin(async move {
+            let row = connection.fetch_optional(sqlx::raw_sql(STARTED_BY)).await?;
+            let started_by = row.map(|row| row.try_get::<String, _>(0)).transpose()?;
+            found.fetch_or(started_by != Some(name), Ordering::AcqRel);
+            Ok(())
+        })
+    });
+    Ok(Box::new(Server { pool: open(pool, server, options).await?, has_pooler }))
+}
+
+impl Pool for Server {
+    fn connection(&self) -> BoxFuture<'_, sqlx::Result<Box<dyn Connection>>> {
+        Box::pin(async {
+            let connection = self.pool.acquire().await?;
+            let has_pooler = self.has_pooler.load(Ordering::Acquire);
+            Ok(Box::new(Link { connection, has_pooler }) as Box<dyn Connection>)
+        })
+    }
+}
+
+impl Connection for Link {
     fn run(&mut self, mut statement: Statement, mode: Mode) -> BoxFuture<'_, sqlx::Result<Output>> {
         Box::pin(async move {
+            let connection = &mut *self.connection;
             if let Some(data) = statement.copy_data.take() {
-                let mut copy = self.copy_in_raw(statement.text()).await?;
+                let mut copy = connection.copy_in_raw(statement.text()).await?;
                 copy.send(data.into_bytes()).await?;
                 return Ok(Output::affected(copy.finish().await?));
             }
-            let is_cached = statement.is_cached;
+            let is_cached = statement.is_cached && !self.has_pooler;
+            let needs_transaction = self.has_pooler && !statement.is_in_transaction;
             let (text, values) = statement.into_parts();
             if mode == Mode::Write && values.is_empty() {
-                return Ok(Output::affected(
-                    self.execute(sqlx::raw_sql(text)).await?.rows_affected(),
-                ));
+                let done = connection.execute(sqlx::raw_sql(text)).await?;
+                return Ok(Output::affected(done.rows_affected()));
             }
             let query =
                 values.into_iter().try_fold(sqlx::query(text).persistent(is_cached), bind)?;
-            if mode == Mode::Write {
-                return Ok(Output::affected(self.execute(query).await?.rows_affected()));
+            if !needs_transaction {
+                return send(connection, query, mode).await;
             }
-            Output::of(self.fetch_all(query).await?, decode)
+            connection.execute(sqlx::raw_sql("BEGIN")).await?;
+            let output = send(connection, query, mode).await;
+            let end = if output.is_ok() { "COMMIT" } else { "ROLLBACK" };
+            connection.execute(sqlx::raw_sql(end)).await?;
+            output
         })
     }
 
     fn abandon(self: Box<Self>) {
-        drop(self.detach());
+        drop(self.connection.detach());
     }
+}
+
+async fn send(connection: &mut PgConnection, query: Query, mode: Mode) -> sqlx::Result<Output> {
+    if mode == Mode::Write {
+        return Ok(Output::affected(connection.execute(query).await?.rows_affected()));
+    }
+    Output::of(connection.fetch_all(query).await?, decode)
 }
 
 fn bind(query: Query, value: Value) -> sqlx::Result<Query> {
@@ -138,7 +206,8 @@ pub(super) fn classify(error: &PgDatabaseError) -> SqlError {
         "40001" | "40P01" => ErrorCode::ConflictDetected,
         "55P03" => ErrorCode::Locked,
         "57014" => ErrorCode::Deadline,
-        "25006" | "42501" => ErrorCode::PermissionDenied,
+        "25006" => return SqlError::read_only(error.message()),
+        "42501" => ErrorCode::PermissionDenied,
         "28000" | "28P01" => ErrorCode::Unauthenticated,
         "53100" => ErrorCode::DiskFull,
         state if state.starts_with("53") => ErrorCode::Overloaded,

@@ -32,7 +32,7 @@ pub(super) async fn connect(url: &str, mut options: SqlOptions) -> sqlx::Result<
             Err(error) if super::classify(&error).code() == ErrorCode::Locked => {
                 tokio::time::sleep(crate::retry::POLL_INTERVAL).await;
             }
-            opened => return opened,
+            opened => return Ok(Box::new(opened?)),
         }
     }
 }

@@ -87,6 +87,10 @@ impl TableInfo {
         self.columns.iter().map(|column| column.name)
     }
 
+    pub(crate) fn auto_key(&self) -> Option<&'static ColumnInfo> {
+        self.columns.iter().find(|column| column.is_auto)
+    }
+
     pub(crate) fn key_of(&self, row: &[Value]) -> Row {
         self.key.iter().filter_map(|position| row.get(*position).cloned()).collect()
     }

@@ -7,11 +7,12 @@ use std::collections::{HashMap, HashSet};
 
 use prkdb::{Collection, Key as _, PrkDb, db::Reply, typed::RecordTransaction};
 use prkdb_types::{ErrorCode, adapter::BoxFuture};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use super::{
     Outbox,
+    receipt::Receipt,
     target::{Courier, Target, next_group},
 };
 use crate::{
@@ -53,15 +54,6 @@ struct Write {
     add: Box<dyn FnOnce(&mut RecordTransaction) -> Result<(), prkdb::db::DbError>>,
 }
 
-/// The rows that are delivered and may still be in SQL.
-#[derive(Collection, Serialize, Deserialize)]
-#[collection(name = "prkdb_outbox_receipts")]
-struct Receipt {
-    /// The identity of the outbox.
-    id: i64,
-    rows: Vec<i64>,
-}
-
 fn decode<T: Collection<Id: DeserializeOwned>>(change: &Published) -> serde_json::Result<Write> {
     let name = T::DESCRIPTOR.name;
     if let Some(json) = &change.put {
@@ -93,20 +85,16 @@ impl Courier for Embedded {
             let mut limit = usize::MAX;
             loop {
                 let mut transaction = self.db.transaction();
-                let delivered =
-                    transaction.get::<Receipt>(&identity)?.map_or_else(Vec::new, |it| it.rows);
-                if !delivered.is_empty() {
-                    // With relaxed durability, SQL has the only safe copy until the sync.
-                    self.db.sync().await?;
-                    sql.delete_keys::<OutboxTable>(&delivered).await?;
-                }
+                let receipt = transaction.get::<Receipt>(&identity)?;
+                let settled = Receipt::settle(receipt.as_ref(), &self.db, sql).await?;
                 let mut rows = next_group(sql, last).await?;
-                if rows.is_empty() && delivered.is_empty() {
+                // An unchecked receipt is replaced even without rows, so that its ids cannot hit new ones.
+                if rows.is_empty() && !receipt.is_some_and(|it| it.is_unchecked()) {
                     return Ok(None);
                 }
                 rows.truncate(limit);
-                // Without rows this empties the receipt, so that its ids cannot hit the rows of a new table.
-                match (self.commit(transaction, identity, &rows).await, rows.as_slice()) {
+                let next = Receipt::after(identity, settled);
+                match (self.commit(transaction, next, &rows).await, rows.as_slice()) {
                     (Ok(count), _) => return Ok(Some(count)),
                     (Err(error), _) if error.is_conflict() => return Ok(Some(0)),
                     (Err(error), []) => return Err(error),
@@ -125,11 +113,10 @@ impl Embedded {
     async fn commit(
         &self,
         mut transaction: RecordTransaction,
-        identity: i64,
+        mut receipt: Receipt,
         rows: &[OutboxTable],
     ) -> Result<usize> {
-        let (mut receipt, mut written) =
-            (Receipt { id: identity, rows: Vec::new() }, HashSet::new());
+        let (mut count, mut written) = (0, HashSet::new());
         for row in rows {
             let writes = row
                 .parse()?
@@ -143,11 +130,12 @@ impl Embedded {
                 add(&mut transaction)?;
                 written.insert(record);
             }
-            receipt.rows.push(row.id);
+            receipt.add(row);
+            count += 1;
         }
         transaction.put(&receipt)?;
         transaction.commit().await?;
-        Ok(receipt.rows.len())
+        Ok(count)
     }
 
     fn decode(&self, change: &Published) -> Result<Write> {

@@ -6,6 +6,8 @@
 mod embedded;
 #[cfg(feature = "client")]
 mod node;
+#[cfg(feature = "engine")]
+mod receipt;
 mod target;
 
 use std::time::Duration;
@@ -81,7 +83,12 @@ impl<T: Target> Outbox<T> {
             return Ok(identity);
         }
         self.sql.migrate::<(OutboxTable, OutboxState)>().await?;
-        let new = OutboxState { id: OutboxState::ONLY, identity: random_id(), sending: None };
+        let new = OutboxState {
+            id: OutboxState::ONLY,
+            identity: random_id(),
+            sending: None,
+            settled: None,
+        };
         Ok(*self.identity.insert(self.sql.get_or_insert(new).await?.identity))
     }
 }

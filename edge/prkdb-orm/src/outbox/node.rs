@@ -16,7 +16,7 @@ use serde_json::Value as Json;
 
 use super::target::{Courier, OutboxState, Target, next_group};
 use crate::{
-    OutboxTable, SqlDb, SqlTransaction,
+    OutboxTable, SqlDb,
     db::Published,
     error::{Result, SqlError},
     retry::random_id,
@@ -94,15 +94,6 @@ fn records(row: &OutboxTable) -> Result<Vec<Record>> {
     row.parse()?.into_iter().map(Record::of).collect()
 }
 
-async fn lock_state(sql: &SqlDb) -> Result<(SqlTransaction, OutboxState)> {
-    let transaction = sql.begin().await?;
-    let state = transaction.lock(&OutboxState::ONLY).await?;
-    Ok((
-        transaction,
-        state.ok_or_else(|| SqlError::mismatch("the row of prkdb_outbox_state was deleted"))?,
-    ))
-}
-
 impl Courier for Node {
     fn step<'a>(
         &'a self,
@@ -114,7 +105,7 @@ impl Courier for Node {
             if last.is_none() {
                 return Ok(None);
             }
-            let (transaction, mut state) = lock_state(sql).await?;
+            let (transaction, mut state) = OutboxState::lock(sql).await?;
             if state.sending.is_none() {
                 let rows = next_group(&transaction, last).await?;
                 if rows.is_empty() {
@@ -131,7 +122,7 @@ impl Courier for Node {
 
             self.send(&group, rows.into_iter().flatten().collect()).await?;
 
-            let (transaction, now) = lock_state(sql).await?;
+            let (transaction, now) = OutboxState::lock(sql).await?;
             let mut delivered = 0;
             if now.sending == state.sending {
                 delivered = transaction.delete_keys::<OutboxTable>(&group.rows).await?;

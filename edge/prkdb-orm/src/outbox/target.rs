@@ -3,7 +3,7 @@
 use prkdb_types::adapter::BoxFuture;
 
 use crate::{
-    OutboxTable, Session, SqlDb, SqlQuery as _, Table,
+    OutboxTable, Session, SqlDb, SqlQuery as _, SqlTransaction, Table,
     db::Published,
     error::{Result, SqlError},
 };
@@ -40,11 +40,21 @@ pub(super) struct OutboxState {
     pub(super) identity: i64,
     /// The group that is on its way to a node, as JSON.
     pub(super) sending: Option<String>,
+    /// The number of the last receipt of an embedded database whose rows were deleted.
+    pub(super) settled: Option<i64>,
 }
 
 impl OutboxState {
     /// The key of the table's one row.
     pub(super) const ONLY: i32 = 1;
+
+    /// Begins a transaction that has locked the row.
+    pub(super) async fn lock(sql: &SqlDb) -> Result<(SqlTransaction, Self)> {
+        let transaction = sql.begin().await?;
+        let state = transaction.lock(&Self::ONLY).await?;
+        let deleted = || SqlError::mismatch("the row of prkdb_outbox_state was deleted");
+        Ok((transaction, state.ok_or_else(deleted)?))
+    }
 }
 
 /// Reads the oldest rows up to the id `last`.

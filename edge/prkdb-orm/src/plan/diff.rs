@@ -129,7 +129,7 @@ impl Diff<'_> {
         for (position, column) in table.columns.iter().enumerate() {
             self.define(sql.push(if position == 0 { " (\n  " } else { ",\n  " }), column, false)?;
         }
-        if dialect != Dialect::Sqlite || !table.columns.iter().any(|column| column.is_auto) {
+        if dialect != Dialect::Sqlite || table.auto_key().is_none() {
             sql.push(",\n  PRIMARY KEY (").names(table.names(table.key)).push(")");
         }
         sql.push("\n)").push_if(dialect == Dialect::MySql, " ENGINE = InnoDB");

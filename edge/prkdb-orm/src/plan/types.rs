@@ -24,7 +24,7 @@ pub(super) fn write<'s>(
         }
         _ => sql.push(mysql(kind)).push_if(matches!(kind, Kind::Unsigned(_)), " UNSIGNED"),
     };
-    if kind == Kind::Text {
+    if matches!(kind, Kind::Text | Kind::Json) {
         sql.push(" CHARACTER SET utf8mb4 COLLATE ").push(collation);
     }
     sql
@@ -70,7 +70,8 @@ fn mysql(kind: Kind) -> &'static str {
         Kind::Float64 => "DOUBLE",
         Kind::Text => "LONGTEXT",
         Kind::Bytes => "LONGBLOB",
-        Kind::Json => "JSON",
+        // MySQL's `JSON` changes the last digit of floats, and a sort needs room for its whole value.
+        Kind::Json => "LONGTEXT",
         Kind::Date => "DATE",
         Kind::Timestamp => "DATETIME(6)",
         Kind::Uuid => "BINARY(16)",

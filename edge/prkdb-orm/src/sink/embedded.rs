@@ -26,7 +26,7 @@ use crate::{
     Kind, SqlTransaction, Table, Value,
     error::{Result, SqlError},
     model::TableInfo,
-    sql::{Dialect, rows},
+    sql::Dialect,
 };
 
 /// A transaction of a sink that lags behind writes so many parts, and reads each while the server stores the last.
@@ -230,7 +230,7 @@ impl Embedded {
             while let Some(reading) = next {
                 let (writes, scan) = joined(reading).await?;
                 next = (writes.rows > 0).then(|| read(scan));
-                rows += writes.run(sql).await?;
+                rows += writes.run_or_name_row(sql).await?;
             }
         }
         Ok((snapshot.revision(), rows))
@@ -250,7 +250,7 @@ impl Embedded {
                 rows.push(row);
             }
         }
-        Ok(Writes { rows: rows.len(), statements: rows::load(dialect, followed.table, rows)? })
+        Writes::of(dialect, followed.table, rows)
     }
 }
 

@@ -22,6 +22,9 @@ use crate::{
     retry::{Outage, RECONNECT_TIMEOUT},
 };
 
+/// How often an idle sink compares its position with the one in SQL.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Keeps tables equal to the collections of a `PrkDb`, or fills them from the collections of a `Client`.
 ///
 /// The tables belong to the sink: it creates them without foreign keys, and its first run deletes their rows. Its calls
@@ -97,7 +100,11 @@ impl<S: Source> Sink<S> {
         let mut outage = Outage::default();
         loop {
             match self.follow(&mut outage).await.map_err(|error| self.named(error)) {
-                Ok(_) => self.follower.changed().await.map_err(|error| self.named(error))?,
+                Ok(_) => {
+                    let changed =
+                        tokio::time::timeout(IDLE_CHECK_INTERVAL, self.follower.changed());
+                    changed.await.unwrap_or(Ok(())).map_err(|error| self.named(error))?;
+                }
                 Err(error) if self.role == Role::Replaced => return Err(error),
                 Err(error) => outage.pause(error, self.reconnect_timeout).await?,
             }
@@ -119,8 +126,13 @@ impl<S: Source> Sink<S> {
             self.take_over().await?;
         }
         self.follower.set_goal().await?;
+        if self.is_done() {
+            // A promoted replica or a restored backup may lack the last steps.
+            let stored = self.sql.get::<SinkRow>(&self.name).await?.map(|row| row.position);
+            self.position.take_if(|known| Some(&*known) != stored.as_ref());
+        }
         let mut rows = 0;
-        while !self.position.as_ref().is_some_and(|position| self.follower.is_done(position)) {
+        while !self.is_done() {
             self.position = None;
             let transaction = self.sql.begin().await?;
             let mut row = self.lock_row(&transaction).await?;
@@ -134,6 +146,10 @@ impl<S: Source> Sink<S> {
         }
         outage.end();
         Ok(CaughtUp { rows })
+    }
+
+    fn is_done(&self) -> bool {
+        self.position.as_ref().is_some_and(|position| self.follower.is_done(position))
     }
 
     /// The lock also waits for a commit whose answer was lost, so the position is the true one.

@@ -147,7 +147,7 @@ impl Follower for Node {
             }
             Ok(Step {
                 position: serde_json::json!(position).to_string(),
-                rows: writes.run(sql).await?,
+                rows: writes.run_or_name_row(sql).await?,
             })
         })
     }

@@ -7,7 +7,7 @@ use prkdb_types::ErrorCode;
 use super::{Dialect, Statement};
 use crate::{
     error::{Result, SqlError},
-    model::{Row, TableInfo, Value},
+    model::{ColumnInfo, Row, TableInfo, Value},
 };
 
 /// Below 1,000 keys, from which MariaDB turns a list into a subquery and may scan the table.
@@ -67,8 +67,36 @@ pub(crate) fn insert(
         }
         sql.push(" (").names(table.all_names()).push(") VALUES ").join(",", rows, Statement::tuple);
         on_conflict(&mut sql, table, if_taken);
+        if let (Dialect::Postgres, Some(key)) = (dialect, table.auto_key()) {
+            raise_sequence(sql.push(" RETURNING "), table, key);
+        }
         sql
     }))
+}
+
+/// Appends an expression that moves the sequence of an `auto` key past the current row, as SQLite and MySQL do by
+/// themselves. It does nothing if the user lacks the rights for the sequence.
+fn raise_sequence(sql: &mut Statement, table: &TableInfo, key: &ColumnInfo) {
+    let text = |name: &str| Value::Text(name.to_owned());
+    sql.push(
+        "(SELECT CASE WHEN has_sequence_privilege(seq, 'UPDATE') AND has_sequence_privilege(seq, 'SELECT, USAGE') \
+        THEN CASE WHEN given > coalesce(pg_sequence_last_value(seq), nextval(seq)) THEN setval(seq, given) END END \
+        FROM (SELECT pg_get_serial_sequence(quote_ident(",
+    );
+    sql.literal(&text(table.name))
+        .push("), ")
+        .literal(&text(key.name))
+        .push(")::regclass AS seq, ");
+    sql.name(table.name).push(".").name(key.name).push(" AS given) AS prkdb_sequence)");
+}
+
+/// Moves PostgreSQL's sequence past the greatest key of a table.
+pub(crate) fn raise_sequence_to_end(table: &'static TableInfo, key: &ColumnInfo) -> Statement {
+    let mut sql = Statement::new(Dialect::Postgres, "SELECT ");
+    raise_sequence(&mut sql, table, key);
+    sql.push(" FROM (SELECT max(").name(key.name).push(") AS ").name(key.name).push(" FROM ");
+    sql.name(table.name).push(") AS ").name(table.name).table = Some(table);
+    sql
 }
 
 fn on_conflict(sql: &mut Statement, table: &TableInfo, if_taken: IfTaken) {
@@ -99,15 +127,15 @@ fn on_conflict(sql: &mut Statement, table: &TableInfo, if_taken: IfTaken) {
 pub(crate) fn load(
     dialect: Dialect,
     table: &'static TableInfo,
-    rows: Vec<Row>,
+    rows: &[Row],
 ) -> Result<Vec<Statement>> {
     if dialect != Dialect::Postgres || rows.len() < 2 {
-        return insert(dialect, table, rows, IfTaken::Refuse);
+        return insert(dialect, table, rows.to_vec(), IfTaken::Refuse);
     }
     let mut data = String::new();
     for row in rows {
-        dialect.check_row(table, &row)?;
-        for value in &row {
+        dialect.check_row(table, row)?;
+        for value in row {
             let written = match value {
                 Value::Null(_) => data.write_str("\\N"),
                 Value::Bytes(_) => write!(data, "\\{value}"),
@@ -135,15 +163,13 @@ fn escape_for_copy(text: &str, out: &mut String) -> std::fmt::Result {
     })
 }
 
-/// Inserts a row without its key, and returns the key that the database chooses.
+/// Inserts a row without its key, and returns the key that the database chooses. PostgreSQL returns none if that key
+/// is taken.
 pub(crate) fn insert_new(
     dialect: Dialect,
     table: &'static TableInfo,
     row: Row,
 ) -> Result<Statement> {
-    if !table.columns.iter().any(|column| column.is_auto) {
-        return Err(SqlError::invalid("insert_new needs a key with #[column(auto)]").about(table));
-    }
     dialect.check_row(table, &row)?;
     let mut sql = Statement::on(dialect, "INSERT INTO ", table);
     sql.push(" (").names(table.all_names()).push(") VALUES (");
@@ -153,6 +179,9 @@ pub(crate) fn insert_new(
         Dialect::Sqlite | Dialect::MySql => sql.push("NULL"),
     });
     sql.push(")");
+    if dialect == Dialect::Postgres {
+        on_conflict(&mut sql, table, IfTaken::Refuse);
+    }
     if dialect != Dialect::MySql {
         sql.push(" RETURNING ").names(table.names(table.key));
     }

@@ -19,6 +19,8 @@ pub(crate) struct Statement {
     pub(crate) at_least: Option<(usize, SqlError)>,
     /// Whether the connection keeps the statement prepared.
     pub(crate) is_cached: bool,
+    /// Whether the connection has an open transaction.
+    pub(crate) is_in_transaction: bool,
     /// Whether the statement timeout is off.
     pub(crate) may_take_long: bool,
     /// The input of PostgreSQL's `COPY`.
@@ -34,6 +36,7 @@ impl Statement {
             table: None,
             at_least: None,
             is_cached: true,
+            is_in_transaction: false,
             may_take_long: false,
             copy_data: None,
         }

@@ -9,4 +9,5 @@
 
 mod in_step;
 mod rows;
+mod servers;
 mod shop;

@@ -86,7 +86,9 @@ pub fn written(db: &PrkDb, collection: &str) -> anyhow::Result<usize> {
 
 /// An empty SQL database, and a way into it that does not lead through PrkDB.
 pub struct Place {
+    /// Leads through the pooler that `PRKDB_SQL_POOLER_URL` names, if there is one.
     pub url: String,
+    pub direct_url: String,
     _dir: tempfile::TempDir,
 }
 
@@ -96,7 +98,8 @@ pub async fn fresh() -> anyhow::Result<Place> {
     let server = std::env::var("PRKDB_SQL_URL").unwrap_or_else(|_| "sqlite:".into());
     let dir = tempfile::tempdir()?;
     if server.starts_with("sqlite:") {
-        return Ok(Place { url: format!("sqlite:{}/shop.db", dir.path().display()), _dir: dir });
+        let url = format!("sqlite:{}/shop.db", dir.path().display());
+        return Ok(Place { direct_url: url.clone(), url, _dir: dir });
     }
     let unique = dir.path().file_name().unwrap().to_string_lossy();
     let name = format!("t_{}", unique.trim_start_matches('.').to_lowercase());
@@ -104,18 +107,44 @@ pub async fn fresh() -> anyhow::Result<Place> {
     sqlx::raw_sql(AssertSqlSafe(format!("CREATE DATABASE {name}")))
         .execute(&mut connection)
         .await?;
-    let (host, _) = server.rsplit_once('/').expect("a URL ends with the name of a database");
-    Ok(Place { url: format!("{host}/{name}"), _dir: dir })
+    let url_at = |server: &str| {
+        let (host, _) = server.rsplit_once('/').expect("a URL ends with the name of a database");
+        format!("{host}/{name}")
+    };
+    let url = url_at(std::env::var("PRKDB_SQL_POOLER_URL").as_ref().unwrap_or(&server));
+    Ok(Place { url, direct_url: url_at(&server), _dir: dir })
+}
+
+/// Waits until a condition holds.
+pub async fn until(
+    what: &str,
+    mut holds: impl AsyncFnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let begun = tokio::time::Instant::now();
+    while !holds().await? {
+        anyhow::ensure!(begun.elapsed().as_secs() < 120, "waited in vain until {what}");
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    Ok(())
 }
 
 impl Place {
     async fn connection(&self) -> anyhow::Result<AnyConnection> {
         let create = if self.is_sqlite() { "?mode=rwc" } else { "" };
-        Ok(AnyConnection::connect(&format!("{}{create}", self.url)).await?)
+        Ok(AnyConnection::connect(&format!("{}{create}", self.direct_url)).await?)
     }
 
     pub fn is_sqlite(&self) -> bool {
         self.url.starts_with("sqlite:")
+    }
+
+    pub fn is_postgres(&self) -> bool {
+        self.url.starts_with("postgres:")
+    }
+
+    /// Returns the name of the database.
+    pub fn name(&self) -> &str {
+        self.url.rsplit('/').next().unwrap()
     }
 
     /// Runs statements as somebody else would.
