@@ -262,32 +262,41 @@ impl Shard {
         known.applied.map(|applied| (applied, known.bytes))
     }
 
-    /// Maps the sidecars of segments that were not read, and rebuilds missing ones.
+    /// Maps the sidecars of segments that were not read, and rebuilds missing and outdated ones.
     pub(super) fn restore_streams(&self) -> Result<(), StorageError> {
         let missing = self.stream().map_sidecars();
-        for number in missing {
-            if is_history(number) {
-                self.restore_history(number)?;
-                continue;
+        missing.into_iter().try_for_each(|number| self.restore_segment(number))?;
+        let outdated = self.stream().outdated();
+        for number in outdated {
+            match self.restore_segment(number) {
+                // The old tracks still find the undamaged batches.
+                Err(StorageError::Corrupt { .. }) => {}
+                restored => restored?,
             }
-            let stretches = self.log().stretches_in(number);
-            let mut entries = Vec::new();
-            for stretch in stretches {
-                let positions = positions(&self.segments, stretch)?;
-                for (index, position) in (stretch.first..=stretch.last).zip(positions.iter()) {
-                    let place = LogPosition { segment: stretch.segment, position: *position };
-                    entries.push((read_placed(Some(place), &self.segments, index)?, place));
-                }
-            }
-            let placed = entries.iter().map(|(entry, place)| (entry, *place));
-            self.stream().restore(number, placed);
-            self.write_sidecars();
         }
         Ok(())
     }
-}
 
-impl Shard {
+    /// Rebuilds the tracks of a segment.
+    fn restore_segment(&self, number: u64) -> Result<(), StorageError> {
+        if is_history(number) {
+            return self.restore_history(number);
+        }
+        let stretches = self.log().stretches_in(number);
+        let mut entries = Vec::new();
+        for stretch in stretches {
+            let positions = positions(&self.segments, stretch)?;
+            for (index, position) in (stretch.first..=stretch.last).zip(positions.iter()) {
+                let place = LogPosition { segment: stretch.segment, position: *position };
+                entries.push((read_placed(Some(place), &self.segments, index)?, place));
+            }
+        }
+        let placed = entries.iter().map(|(entry, place)| (entry, *place));
+        self.stream().restore(number, placed);
+        self.write_sidecars();
+        Ok(())
+    }
+
     /// Rebuilds the tracks of a history segment.
     fn restore_history(&self, number: u64) -> Result<(), StorageError> {
         let Some(segment) = self.segments.get(number) else { return Ok(()) };

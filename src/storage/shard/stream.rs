@@ -151,9 +151,9 @@ impl Shard {
         for frame in &frames.frames {
             let head = segment.read(frame.position.into(), HEADER_LEN)?;
             check_head(&segment, frame, &head)?;
-            // Field "largest timestamp" of the batch.
-            let reaches = |head: &[u8]| i64::from_be_bytes(array_at(head, 35)) >= time_ms;
-            if head.len() == HEADER_LEN && reaches(&head) {
+            // The fields "base timestamp" and "largest timestamp". The records decide if the second is not filled in.
+            let [base, largest] = [27, 35].map(|at| i64::from_be_bytes(array_at(&head, at)));
+            if largest >= time_ms || largest < base {
                 let batch = segment.read_batch(frame.position.into())?;
                 if let Some(found) = first_at_time(&batch, time_ms, from) {
                     return Ok(Some(found));
@@ -275,7 +275,7 @@ fn check_head(segment: &Segment, frame: &FrameRef, bytes: &[u8]) -> Result<(), S
 /// start: the consumer then gets the error.
 fn first_at_time(batch: &Batch, time_ms: i64, from: u64) -> Option<(u64, i64)> {
     let header = batch.header();
-    let whole = Some((batch.base_offset().max(from), header.max_timestamp));
+    let whole = Some((batch.base_offset().max(from), header.max_timestamp.max(header.base_timestamp)));
     let limit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
     let Ok(records) = batch.records(limit) else { return whole };
     for record in &records {

@@ -145,8 +145,7 @@ impl StreamIndex {
                 // An entry is far below 4 GiB.
                 bytes: u32::try_from(frame.batch.len()).unwrap_or(u32::MAX),
             };
-            let max_timestamp_ms = frame.batch.header().max_timestamp;
-            tracks.entry(frame.partition).or_default().push(&found, max_timestamp_ms);
+            tracks.entry(frame.partition).or_default().push(&found, frame.batch.max_timestamp());
         }
     }
 

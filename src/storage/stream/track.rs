@@ -56,6 +56,10 @@ pub(super) struct Summary {
     pub(super) max_timestamp_ms: i64,
 }
 
+/// The time before the first frame of a track. Older versions wrote `i64::MIN`, and took the largest timestamp of a
+/// batch from its header even where that lacks it.
+const NO_TIME: i64 = i64::MIN + 1;
+
 /// A track that grows.
 #[derive(Clone, Debug)]
 pub(crate) struct Track {
@@ -71,7 +75,7 @@ pub(crate) struct Track {
 impl Default for Track {
     fn default() -> Self {
         let summary =
-            Summary { frames: 0, first_offset: 0, next_offset: 0, max_timestamp_ms: i64::MIN };
+            Summary { frames: 0, first_offset: 0, next_offset: 0, max_timestamp_ms: NO_TIME };
         Self { summary, points: Vec::new(), steps: Vec::new(), run: 0, end: 0 }
     }
 }
@@ -113,6 +117,11 @@ impl Track {
         self.summary.next_offset
     }
 
+    /// Returns where its last batch ends.
+    pub(super) fn end(&self) -> u32 {
+        self.end
+    }
+
     /// Returns a read-only view of the track.
     pub(super) fn view(&self) -> View<'_> {
         View { summary: self.summary, points: &self.points, steps: &self.steps }
@@ -133,6 +142,11 @@ pub(super) struct View<'a> {
 }
 
 impl<'a> View<'a> {
+    /// Returns whether an older version has made the track. Its times may be too early.
+    pub(super) fn is_outdated(self) -> bool {
+        self.point(0).is_some_and(|first| first.timestamp_before_ms < NO_TIME)
+    }
+
     /// Returns the frames from the one with `offset` on, or from the first after it.
     pub(super) fn starting_at(self, offset: u64) -> impl Iterator<Item = FrameRef> + 'a {
         let run = self.last_point(|point| point.base_offset <= offset);

@@ -102,7 +102,7 @@ pub enum Keyless {
     Allowed,
 }
 
-/// A batch that can be stored: its checksum is right, and every record can be read.
+/// A batch that can be stored: its checksum and its largest timestamp are right, and every record can be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedBatch {
     batch: Batch,
@@ -112,7 +112,8 @@ pub struct CheckedBatch {
 }
 
 impl CheckedBatch {
-    /// Checks a batch as a producer sent it. `keys` are the rules of a collection with a key index.
+    /// Checks a batch as a producer sent it. `keys` are the rules of a collection with a key index. A wrong largest
+    /// timestamp is corrected, as Kafka's broker does: Sarama before 1.45.1 sends -1.
     ///
     /// # Errors
     /// An [`InputError`] that names the record, if one is wrong.
@@ -134,8 +135,8 @@ impl CheckedBatch {
         keys: Option<&KeyRules<'_>>,
         is_from_kafka: bool,
     ) -> Result<Self, InputError> {
-        let batch = Batch::parse(bytes)?;
-        let header = batch.header();
+        let mut batch = Batch::parse(bytes)?;
+        let mut header = batch.header();
         batch.verify_crc()?;
         header.check_produced()?;
         if let Some(rules) = keys {
@@ -143,9 +144,11 @@ impl CheckedBatch {
         }
         let limit = keys.map_or(MAX_DECOMPRESSED_BATCH, |rules| rules.decompressed_bytes_max);
         let records = batch.records(DecompressLimit::new(limit))?;
+        let mut max_timestamp = i64::MIN;
         if let Some(rules) = keys {
             for (number, record) in records.iter().enumerate() {
                 let record = record?;
+                max_timestamp = max_timestamp.max(record.timestamp_ms);
                 let in_record = |error: InputError| error.in_record(number);
                 let key = record.key.filter(|key| !(is_from_kafka && key.is_empty()));
                 rules.check_record(key, record.value).map_err(in_record)?;
@@ -154,7 +157,13 @@ impl CheckedBatch {
                 })?;
             }
         } else {
-            records.check()?;
+            max_timestamp = records.check()?;
+        }
+        if max_timestamp != header.max_timestamp {
+            let mut whole = Vec::from(batch.to_bytes());
+            Batch::seal(&BatchHeader { max_timestamp, ..header }, &mut whole);
+            batch = Batch::parse(whole.into())?;
+            header = batch.header();
         }
         Ok(Self { batch, header, is_from_kafka, has_keys_of_any_partition: false })
     }
@@ -188,6 +197,18 @@ impl CheckedBatch {
     /// Returns the batch's producer, if it has one: repeats of it are then recognised.
     pub fn producer(&self) -> Option<i64> {
         self.header.has_producer().then_some(self.header.producer_id)
+    }
+}
+
+impl Batch {
+    /// Returns the largest timestamp of the records. Older versions stored batches whose header lacks it.
+    pub fn max_timestamp(&self) -> i64 {
+        let header = self.header();
+        if header.max_timestamp >= header.base_timestamp {
+            return header.max_timestamp;
+        }
+        let records = self.records(DecompressLimit::new(MAX_DECOMPRESSED_BATCH));
+        records.and_then(|records| records.check()).unwrap_or(header.base_timestamp)
     }
 }
 
@@ -243,6 +264,37 @@ mod tests {
         let crc = crc32c(&bytes[21..]);
         bytes[17..21].copy_from_slice(&crc.to_be_bytes());
         CheckedBatch::check(bytes.into(), None)
+    }
+
+    #[test]
+    fn the_largest_timestamp_comes_from_the_records() {
+        let rules = KeyRules {
+            bytes_max: 9,
+            value_bytes_max: 9,
+            records_max: 9,
+            decompressed_bytes_max: 999,
+            number: 0,
+            partition_of: &|_| 0,
+            keyless: Keyless::Allowed,
+        };
+        for codec in [Compression::None, Compression::Gzip] {
+            let mut builder = BatchBuilder::new(ProducerStamp::NONE, codec);
+            for time in [5000, 9000, 7000] {
+                builder.push(time, None, Some(b"value"), &[]).unwrap();
+            }
+            let right = builder.finish().unwrap();
+            for max_timestamp in [-1, 0, 7000, 9000, i64::MAX] {
+                let mut sent = right.to_bytes().to_vec();
+                Batch::seal(&BatchHeader { max_timestamp, ..right.header() }, &mut sent);
+                for keys in [None, Some(&rules)] {
+                    let checked = CheckedBatch::check(sent.clone().into(), keys).unwrap();
+                    assert_eq!((checked.batch(), checked.header()), (&right, &right.header()));
+                }
+                if max_timestamp <= 0 {
+                    assert_eq!(Batch::parse(sent.into()).unwrap().max_timestamp(), 9000);
+                }
+            }
+        }
     }
 
     #[test]

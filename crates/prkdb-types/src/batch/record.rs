@@ -104,14 +104,13 @@ impl Records {
         RecordIter { records: self, walk: Walk::default() }
     }
 
-    /// Returns the error that [`Records::iter`] would end with, in less time.
-    pub(super) fn check(&self) -> Result<(), BatchError> {
-        let mut walk = Walk::default();
+    /// Returns the largest timestamp, or the error that [`Records::iter`] would end with, in less time.
+    pub(super) fn check(&self) -> Result<i64, BatchError> {
+        let (mut walk, mut latest) = (Walk::default(), i64::MIN);
         loop {
-            walk.skip_simple(self);
-            if walk.step(self)?.is_none() {
-                return Ok(());
-            }
+            latest = latest.max(walk.skip_simple(self));
+            let Some(record) = walk.step(self)? else { return Ok(latest) };
+            latest = latest.max(record.timestamp_ms);
         }
     }
 
@@ -251,17 +250,20 @@ impl Walk {
         step
     }
 
-    /// Moves past the valid records that [`simple::skip`] accepts.
-    fn skip_simple(&mut self, records: &Records) {
+    /// Moves past the valid records that [`simple::skip`] accepts, and returns their largest timestamp.
+    fn skip_simple(&mut self, records: &Records) -> i64 {
         let mut rest = records.payload.get(self.position..).unwrap_or_default();
+        let mut latest = i64::MIN;
         while self.index < records.count
-            && let Some((offset_delta, after)) = simple::skip(rest)
-            && (self.offset_delta_min..=records.base.last_offset_delta).contains(&offset_delta)
+            && let Some((deltas, after)) = simple::skip(rest)
+            && (self.offset_delta_min..=records.base.last_offset_delta).contains(&deltas.offset)
         {
-            (rest, self.offset_delta_min) = (after, offset_delta + 1);
+            (rest, self.offset_delta_min) = (after, deltas.offset + 1);
+            latest = latest.max(records.base.timestamp.wrapping_add(deltas.timestamp));
             self.index += 1;
         }
         self.position = records.payload.len() - rest.len();
+        latest
     }
 
     #[expect(clippy::inline_always, reason = "`Records::check` then builds no views")]

@@ -37,7 +37,10 @@ impl StreamIndex {
 
     /// Adds the tracks of a segment that is read; those of the one that apply was in are known.
     pub(crate) fn restored(&mut self, number: u64, tracks: BTreeMap<u32, Track>) {
-        if number == self.current || tracks.is_empty() {
+        if number == self.current {
+            return self.renew_current(tracks);
+        }
+        if tracks.is_empty() {
             return;
         }
         self.finished.insert(number, Arc::new(SegmentTracks::Memory(tracks)));

@@ -1,7 +1,7 @@
 //! The index of streams in a checkpoint: bounds, which segments a partition is in, and the tracks of the segment that
 //! apply is in. Those of the segments before are in their sidecars; a missing sidecar is rebuilt from its segment.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::{BTreeMap, BTreeSet}, path::Path, sync::Arc};
 
 use super::{
     super::{
@@ -120,17 +120,47 @@ impl StreamIndex {
         finished
     }
 
-    /// Rebuilds the tracks of a finished segment from its entries and their positions.
+    /// Returns the segments with tracks that an older version has made.
+    pub(crate) fn outdated(&self) -> BTreeSet<u64> {
+        let all = self.partitions.iter().flat_map(|(number, partition)| {
+            partition.segments.iter().map(move |(segment, _)| (*segment, *number))
+        });
+        let is_outdated = |(segment, partition): &(u64, u32)| {
+            self.view(*segment, *partition, |view| view.is_outdated()).unwrap_or(false)
+        };
+        all.filter(is_outdated).map(|(segment, _)| segment).collect()
+    }
+
+    /// Rebuilds the tracks of a segment from its entries and their positions.
     pub(crate) fn restore<'a>(
         &mut self,
         segment: u64,
         entries: impl Iterator<Item = (&'a Entry, LogPosition)>,
     ) {
         let mut tracks = BTreeMap::new();
+        let is_current = segment == self.current;
+        let applied_end = self.tracks.values().map(Track::end).max().unwrap_or_default();
         for (entry, place) in entries {
-            Self::track(&mut tracks, entry, place);
+            if !is_current || place.position < applied_end {
+                Self::track(&mut tracks, entry, place);
+            }
+        }
+        if is_current {
+            return self.renew_current(tracks);
         }
         self.finished.insert(segment, Arc::new(SegmentTracks::Memory(tracks)));
         self.waiting.push_back(segment);
+    }
+
+    /// Replaces the outdated tracks of the segment that apply is in by new ones of the same frames.
+    pub(super) fn renew_current(&mut self, tracks: BTreeMap<u32, Track>) {
+        for (partition, new) in tracks {
+            if let Some(old) = self.tracks.get_mut(&partition)
+                && old.view().is_outdated()
+                && old.end() == new.end()
+            {
+                *old = new;
+            }
+        }
     }
 }
