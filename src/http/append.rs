@@ -31,7 +31,7 @@ use prkdb_types::{
 use super::{
     Call, Result,
     limits::CALLS_MAX,
-    reply::{NDJSON, invalid},
+    reply::invalid,
 };
 
 /// Records of one request: they may all belong into one batch.
@@ -111,7 +111,7 @@ fn read(call: &Call) -> Result<Vec<Line>> {
         record.partition = record.partition.or(partition);
         Line { number, record, partition: 0 }
     };
-    if !call.has_type(CONTENT_TYPE, NDJSON) {
+    if !call.has_json_lines(CONTENT_TYPE) {
         return Ok(vec![line(1, Record::event(call.body.to_vec()))]);
     }
     let mut lines = Vec::new();

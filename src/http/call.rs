@@ -43,14 +43,25 @@ impl Call {
         self.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
     }
 
-    /// Returns whether a header has this media type and no other. Libraries accept JSON and `*/*` by default.
-    pub(super) fn has_type(&self, header: HeaderName, kind: &str) -> bool {
+    /// Returns the first media type of a header, in lower case.
+    fn media_type(&self, header: HeaderName) -> String {
         let value = self.header(header).and_then(|value| value.split(';').next());
-        value.is_some_and(|value| value.trim().eq_ignore_ascii_case(kind))
+        value.unwrap_or_default().trim().to_ascii_lowercase()
     }
 
+    /// Returns whether a header names JSON lines, which have no registered media type.
+    pub(super) fn has_json_lines(&self, header: HeaderName) -> bool {
+        let kind = self.media_type(header);
+        let name = kind.strip_prefix("application/").or(kind.strip_prefix("text/"));
+        matches!(
+            name.unwrap_or_default().trim_start_matches("x-"),
+            "ndjson" | "jsonl" | "jsonlines" | "json-lines" | "ldjson" | "stream+json"
+        )
+    }
+
+    /// Returns whether the caller accepts this media type and no other. Libraries accept JSON and `*/*` by default.
     pub(super) fn accepts(&self, kind: &str) -> bool {
-        self.has_type(ACCEPT, kind)
+        self.media_type(ACCEPT) == kind
     }
 
     /// Returns where a read continues. A browser that reconnects repeats its query, so the header wins.
@@ -158,7 +169,7 @@ impl Page<'_> {
     pub(super) fn finish(self, next: Option<String>) -> Result {
         let lines = String::from_utf8_lossy(&self.lines);
         let head = format!("{{\"schema\":\"{}\",", self.schema);
-        let (kind, text) = if self.call.accepts(NDJSON) {
+        let (kind, text) = if self.call.has_json_lines(ACCEPT) {
             (
                 NDJSON,
                 lines

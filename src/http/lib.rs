@@ -13,6 +13,7 @@
 )]
 
 mod append;
+mod body;
 mod call;
 mod clients;
 mod cluster;
@@ -156,6 +157,7 @@ impl Api {
         let name = format!("{} {}", route.method, route.path);
         let caller = Users::identify(&self.node, origin, credential, &name).await?;
         let (body, _room) = self.limits.read(&head.headers, body).await?;
+        body::check(&head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
         let call = Call {
             api: Arc::clone(self),

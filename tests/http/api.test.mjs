@@ -104,6 +104,27 @@ test("a bad line appends nothing, and a collection that was made again takes rec
   assert.equal((await node.json("collections/c/records")).items.length, 20);
 });
 
+test("a header that changes the meaning of a body is followed or refused", async (t) => {
+  const node = await start(t);
+  await node.prkdb("put k whole");
+  for (const [headers, status] of [
+    [{ "Content-Range": "bytes 3-4/5" }, 400],
+    [{ "Content-Encoding": "gzip" }, 415],
+    [{ "Content-Encoding": "identity, ZSTD" }, 415],
+  ]) {
+    for (const [method, path] of [["PUT", "default/keys/k"], ["POST", "default/records?key=k"], ["PUT", "new"]]) {
+      assert.equal((await node.api(`collections/${path}`, { method, headers, body: "{}" })).status, status, path);
+    }
+  }
+  assert.equal(await node.prkdb("get k"), "whole");
+  const names = ["application/ndjson", "application/jsonl; charset=utf-8", "Application/X-JSONLines", "application/jsonlines"];
+  for (const type of names) {
+    const headers = { "Content-Type": type, "Content-Encoding": "identity" };
+    const { items } = await node.json("collections/c/records?create=1", { method: "POST", headers, body: '{"value":"a"}\n{"value":"b"}\n' });
+    assert.equal(items.length, 2, type);
+  }
+});
+
 test("limits are named, and silent connections end no stream", async (t) => {
   const node = await start(t);
   const open = () => node.api("collections/default/records", { headers: EVENTS });
