@@ -21,6 +21,7 @@ use super::{
     records::Records,
 };
 use crate::support::{
+    input,
     output::{Object, readable_size},
     session::Session,
 };
@@ -97,8 +98,10 @@ impl Read for Stoppable {
 /// Runs the work on another thread. Dropping the future stops the work, which then removes its files.
 pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     session.output.refuse_special_formats()?;
-    if args.file.as_os_str() == "-" {
-        let failure = Failure::usage("backup restore: standard input cannot be read twice");
+    let is_stdin = args.file.as_os_str() == "-";
+    if is_stdin || input::is_pipe(&args.file) {
+        let name = if is_stdin { "standard input" } else { "a pipe" };
+        let failure = Failure::usage(format!("backup restore: {name} cannot be read twice"));
         return Err(failure.hint("save it to a FILE first").into());
     }
     if let Some(name) = &args.collection {

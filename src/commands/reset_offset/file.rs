@@ -39,12 +39,14 @@ pub(super) struct Wanted {
 pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
     let mut text = String::new();
     let read = if path.as_os_str() == "-" {
-        io::stdin().lock().take(BYTES_MAX).read_to_string(&mut text)
+        io::stdin().lock().take(BYTES_MAX + 1).read_to_string(&mut text)
     } else {
-        std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_string(&mut text))
+        std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut text))
     };
     read.map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
-    let parsed = if text.trim_start().starts_with('{') {
+    let parsed = if text.len() as u64 > BYTES_MAX {
+        Err(format!("a file of offsets has at most {} MiB", BYTES_MAX >> 20))
+    } else if text.trim_start().starts_with('{') {
         printed(&text, group)
     } else {
         lines(&text, group)
@@ -119,10 +121,16 @@ struct Columns {
 impl Columns {
     /// Finds the columns by a header row; `None` if the row is none.
     fn named(row: &[&str]) -> Option<Self> {
-        let find = |name: &str| row.iter().position(|field| field.eq_ignore_ascii_case(name));
-        let offset = find("offset").or_else(|| find("new")).or_else(|| find("current"))?;
-        let (collection, partition) = (find("collection")?, find("partition")?);
-        Some(Self { group: find("group"), collection, partition, offset })
+        let row: Vec<_> =
+            row.iter().map(|field| field.to_ascii_lowercase().replace(['-', '_', ' '], "")).collect();
+        // The first name that the row has counts. Kafka's tools say "topic", "NEW-OFFSET" and "CURRENT-OFFSET".
+        let find = |names: &[&str]| names.iter().find_map(|name| row.iter().position(|it| it == name));
+        Some(Self {
+            group: find(&["group", "groupid", "consumergroup"]),
+            collection: find(&["collection", "topic", "topicname"])?,
+            partition: find(&["partition", "partitionid"])?,
+            offset: find(&["offset", "new", "newoffset", "current", "currentoffset", "committedoffset"])?,
+        })
     }
 
     /// Returns the columns of a file without a header row.
@@ -139,7 +147,13 @@ impl Columns {
 /// them. With a header row, there can be other columns, as in the output of commands.
 fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     let mut found: BTreeMap<(String, u32), (u64, Option<u64>)> = BTreeMap::new();
-    let has_tabs = text.lines().next().is_some_and(|line| line.contains('\t'));
+    let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
+    let has_tabs = first.contains('\t');
+    // Kafka's tools align their columns with spaces.
+    let aligned = Columns::named(&first.split_whitespace().collect::<Vec<_>>())
+        .filter(|_| !has_tabs && !first.contains(','))
+        .map(|_| text.lines().map(with_commas).collect::<String>());
+    let text = aligned.as_deref().unwrap_or(text);
     let mut rows = csv::ReaderBuilder::new();
     rows.has_headers(false).flexible(true).trim(csv::Trim::All);
     let mut rows = rows.delimiter(if has_tabs { b'\t' } else { b',' }).from_reader(text.as_bytes());
@@ -192,6 +206,10 @@ fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     }
     let target = |((collection, partition), (_, offset))| Target { collection, partition, offset };
     Ok(Wanted { targets: found.into_iter().map(target).collect(), currents: BTreeMap::new() })
+}
+
+fn with_commas(line: &str) -> String {
+    line.split_whitespace().collect::<Vec<_>>().join(",") + "\n"
 }
 
 /// Returns offsets as lines of a file.
@@ -262,6 +280,19 @@ mod tests {
             ("\n", "no offset"),
         ] {
             assert!(targets(text).unwrap_err().contains(why), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_header_may_have_the_words_of_kafka() {
+        let wanted = lines("in,0,5\n", "g").unwrap();
+        for text in [
+            "topic,partition,offset\nin,0,5\n",
+            "\u{feff}Group ID,Topic_Name,Partition,Current-Offset\r\ng,in,0,5\r\n",
+            "\nGROUP  TOPIC  PARTITION  CURRENT-OFFSET  LOG-END-OFFSET  LAG\ng      in     0          5               9               4\n",
+            "GROUP TOPIC PARTITION CURRENT-OFFSET NEW-OFFSET\ng in 0 2 5\n",
+        ] {
+            assert_eq!(lines(text, "g").as_ref(), Ok(&wanted), "{text}");
         }
     }
 }

@@ -173,6 +173,11 @@ fn bounded(reader: impl Read, what: &str, limit: u64) -> Result<Vec<u8>> {
     }
 }
 
+/// Returns whether a path names a pipe or a device, which can be read only once. Does not open it.
+pub(crate) fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

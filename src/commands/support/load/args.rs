@@ -11,6 +11,7 @@ use std::{
 use prkdb_documents::values;
 
 use super::read::JsonLayout;
+use crate::support::input;
 
 /// Largest number of records in a batch for a collection with a key index.
 pub(crate) const BATCH_RECORDS_MAX: u32 = prkdb_types::limits::MAX_KEYED_BATCH_RECORDS;
@@ -106,6 +107,11 @@ impl InputArgs {
         self.file.as_os_str() == "-"
     }
 
+    /// Returns whether the input can be read only once. A named pipe loses its records if it is opened to find out.
+    pub(crate) fn is_pipe(&self) -> bool {
+        self.is_stdin() || input::is_pipe(&self.file)
+    }
+
     /// Returns the name of the input for messages.
     pub(crate) fn name(&self) -> String {
         if self.is_stdin() { "stdin".to_owned() } else { self.file.display().to_string() }
@@ -130,14 +136,11 @@ impl InputArgs {
     /// Returns whether the file contains JSON lines, whatever its name is. `None` for a pipe, which can only be read
     /// once, and if an option describes the lines.
     pub(crate) fn has_json_lines(&self) -> Option<JsonLines> {
-        if self.is_stdin() || self.null || self.separator.is_some() || self.escape != Escape::None {
+        if self.is_pipe() || self.null || self.separator.is_some() || self.escape != Escape::None {
             return None;
         }
         // If the file cannot be read, the run reports it.
         let file = File::open(&self.file).ok()?;
-        if !file.metadata().ok()?.is_file() {
-            return None;
-        }
         let mut begin = Vec::new();
         file.take(SNIFFED).read_to_end(&mut begin).ok()?;
         match JsonLayout::of(&begin)? {

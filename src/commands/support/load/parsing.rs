@@ -92,8 +92,9 @@ impl InputArgs {
     /// # Errors
     /// Exit 2.
     pub(crate) fn check(&self, run: &RunArgs, command: &str) -> Result {
-        if self.is_stdin() && run.checkpoint.is_some() {
-            let failure = Failure::usage("--checkpoint: standard input cannot be read again");
+        if self.is_pipe() && run.checkpoint.is_some() {
+            let name = if self.is_stdin() { "standard input" } else { "a pipe" };
+            let failure = Failure::usage(format!("--checkpoint: {name} cannot be read again"));
             return Err(failure.hint("name a FILE, or skip records with --skip").into());
         }
         if self.is_stdin() {

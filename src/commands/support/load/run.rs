@@ -46,8 +46,10 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     };
     let state = noted.as_ref().filter(|_| job.run.resume);
     let place = state.map_or_else(InputPosition::default, State::place);
-    let from = if job.input.is_stdin() { From::Stdin } else { From::File(&job.input.file) };
-    let mut source = Source::start(&from, job, place)?;
+    let mut source = tokio::select! {
+        source = Source::start_beside(job, place) => source?,
+        code = signals.next() => return Err(Stop::Quiet(code)),
+    };
     if let Some(warning) = source.warning.take() {
         session.stderr.warning(warning.message);
         session.stderr.hint(warning.hint);

@@ -12,11 +12,11 @@ use std::{
 };
 
 use prkdb_documents::failure::{Failure, Result, Stop};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{
     inspect::{Warning, inspect},
-    job::Job,
+    job::{Job, Kind},
     parsing::Parsing,
     read::{Input, InputPosition, Item, Reader, Scanner, Shape, Table, TableOptions},
 };
@@ -57,6 +57,25 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Starts to read the input of a job in another thread: a pipe makes it wait for its writer and its first row, and
+    /// signals must end that.
+    ///
+    /// # Errors
+    /// As [`Source::start`].
+    pub(crate) async fn start_beside(job: &Job<'_>, place: InputPosition) -> Result<Self> {
+        let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
+        let (shape, collection) = (job.shape.clone(), job.collection.clone());
+        let Job { is_guessed, sending, kind, .. } = *job;
+        let (sender, started) = oneshot::channel();
+        spawn(kind, move || {
+            let (input, run) = (&input, &run);
+            let job = Job { input, run, parsing, is_guessed, shape, collection, sending, kind };
+            let from = if input.is_stdin() { From::Stdin } else { From::File(&input.file) };
+            let _interrupted = sender.send(Self::start(&from, &job, place));
+        })?;
+        started.await.map_err(|ended| Failure::io("read the input", &io::Error::other(ended)))?
+    }
+
     /// Starts to read at a position.
     ///
     /// # Errors
@@ -98,13 +117,15 @@ impl Source {
             skipped: Arc::clone(&skipped),
             is_live,
         };
-        // It is never joined: a thread that waits for standard input ends with the process.
-        std::thread::Builder::new()
-            .name(format!("{} read", job.kind.command()))
-            .spawn(move || ahead.run())
-            .map_err(|error| Failure::io("start the reading thread", &error))?;
+        spawn(job.kind, move || ahead.run())?;
         Ok(Self { chunks, skipped, header_row, warning, size, is_live })
     }
+}
+
+/// Starts a thread that is never joined: one that waits for a pipe ends with the process.
+fn spawn(kind: Kind, read: impl FnOnce() + Send + 'static) -> Result {
+    let thread = std::thread::Builder::new().name(format!("{} read", kind.command())).spawn(read);
+    thread.map(drop).map_err(|error| Failure::io("start the reading thread", &error).into())
 }
 
 fn open(from: &From<'_>, offset: u64) -> io::Result<(Input, Option<u64>)> {
