@@ -43,6 +43,12 @@ fn own_name(context: &Context) -> Option<&str> {
     context.principal().login().map(|login| login.name.as_str())
 }
 
+/// Returns when the caller's credential ends, unless the caller is an admin. Nothing that it makes may last longer.
+fn own_end_ms(context: &Context) -> Option<i64> {
+    let expires_ms = context.principal().login()?.expires_ms;
+    expires_ms.filter(|_| !context.may(Action::Administer, Resource::Cluster))
+}
+
 fn not_found(name: &str) -> Failure {
     Failure::new(ErrorCode::UserNotFound, format!("user '{name}' does not exist"))
         .with_hint("prkdb user list")
@@ -115,7 +121,8 @@ fn add_token(
             break token;
         }
     };
-    let expires_ms = lifetime_ms.map(|ms| created_ms.saturating_add_unsigned(ms));
+    let wanted_ms = lifetime_ms.map(|ms| created_ms.saturating_add_unsigned(ms));
+    let expires_ms = wanted_ms.into_iter().chain(own_end_ms(context)).min();
     let stored = TokenRow { hash: token.hash(), created_ms, expires_ms, note: note.clone() };
     let info = Some(describe_token(user, token.id(), &stored));
     row.tokens.insert(token.id().to_owned(), stored);
@@ -193,6 +200,11 @@ pub(super) async fn alter(
     let password = match password.as_deref().inspect(|_| context.changes("password")) {
         None => None,
         Some("") => Some(None),
+        Some(_) if own_end_ms(context).is_some() => {
+            let message = "a credential that expires cannot set a password, which does not expire";
+            return Err(Failure::new(ErrorCode::PermissionDenied, message)
+                .with_hint(format!("an admin can set it: prkdb user password {name}")));
+        }
         Some(long) if long.len() > PASSWORD_BYTES_MAX => {
             return Err(invalid(format!("a password has at most {PASSWORD_BYTES_MAX} bytes")));
         }

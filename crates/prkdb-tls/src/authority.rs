@@ -38,8 +38,9 @@ pub enum Holder {
 impl Holder {
     /// Reads a verified certificate. Other authorities than the cluster's can only vouch for users.
     pub(crate) fn of(certificate: &[u8], is_of_cluster: bool) -> Self {
+        // A subject runs from the general to the specific: Active Directory issues `CN=Users, CN=ann`.
         let name = parse_x509_certificate(certificate).ok().and_then(|(_, parsed)| {
-            parsed.subject().iter_common_name().next()?.as_str().ok().map(str::to_owned)
+            parsed.subject().iter_common_name().last()?.as_str().ok().map(str::to_owned)
         });
         match name.as_deref() {
             Some(NODE) if is_of_cluster => Self::Node,

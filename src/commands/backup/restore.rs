@@ -110,6 +110,10 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     let (archive, new) =
         restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
+    session.stderr.notice(
+        "users, roles, passwords and tokens are those of the backup's time: what was revoked since is valid again. \
+         If the cluster has users, check them with: prkdb user list; prkdb token list",
+    );
     report(session, args, &archive, new, bytes)
 }
 
