@@ -90,7 +90,8 @@ pub(super) async fn describe(
         let answer =
             DescribedGroup::default().with_group_id(name).with_error_code(call.code(&group));
         let group = group.unwrap_or_default();
-        let roster = &group.roster;
+        let visible = groups::visible_part(&call.context, group.clone()).roster;
+        let (roster, is_whole) = (&visible, visible == group.roster);
         response.groups.push(
             answer
                 .with_group_state(state(&group).into())
@@ -99,19 +100,23 @@ pub(super) async fn describe(
                     roster.classic.as_ref().map_or("", |classic| &classic.protocol),
                 ))
                 .with_members(
-                    roster.members.iter().map(|(id, one)| member(call, roster, id, one)).collect(),
+                    roster.members.iter().map(|(id, one)| member(call, roster, id, one, is_whole)).collect(),
                 ),
         );
     }
     response
 }
 
-fn member(call: &Call, roster: &Roster, id: &str, member: &Member) -> DescribedGroupMember {
+/// Describes a member. The bytes of Kafka clients name topics, so they are passed on only if the roster `is_whole`.
+fn member(call: &Call, roster: &Roster, id: &str, member: &Member, is_whole: bool) -> DescribedGroupMember {
     let described = DescribedGroupMember::default()
         .with_member_id(text(id))
         .with_group_instance_id((!member.instance.is_empty()).then(|| text(&member.instance)))
         .with_client_id(text(&member.client));
     match roster.classic.as_ref().and_then(|group| Some((group, group.members.get(id)?))) {
+        Some((_, member)) if !is_whole => described
+            .with_client_host(text(&member.host))
+            .with_member_assignment(assignment(call, roster, id)),
         Some((group, member)) => described
             .with_client_host(text(&member.host))
             .with_member_metadata(member.metadata(&group.protocol).cloned().unwrap_or_default())
@@ -120,7 +125,7 @@ fn member(call: &Call, roster: &Roster, id: &str, member: &Member) -> DescribedG
     }
 }
 
-/// Encodes the partitions of one of PrkDB's own members as a `ConsumerProtocolAssignment`.
+/// Encodes the partitions of a member as a `ConsumerProtocolAssignment`.
 fn assignment(call: &Call, roster: &Roster, id: &str) -> Bytes {
     let catalog = call.node().catalog();
     let owned: Vec<&CommitKey> =

@@ -176,7 +176,7 @@ pub async fn commit(
     }
 }
 
-/// Deletes a group without members, and its commits.
+/// Deletes a group without members, and its commits. The caller must be allowed to read their collections.
 ///
 /// # Errors
 /// [`ErrorCode::PermissionDenied`], [`ErrorCode::GroupNotFound`], [`ErrorCode::GroupActive`].
@@ -186,6 +186,17 @@ pub async fn delete(context: &Context, name: &str) -> Result<v1::DeleteGroupRepl
     let group = read(node, name).await?;
     if group.version.is_none() {
         return Err(not_found(name));
+    }
+    let is_readable = |route: &Arc<Route>| {
+        context.may(Action::Read, Resource::Collection(route.collection.name.as_str()))
+    };
+    if !committed_to(node, &group)?.iter().all(is_readable) {
+        // The message leaves out the collection, whose name the caller may not see.
+        let message = format!(
+            "group '{name}' also has offsets in a collection that you may not read; nothing was changed"
+        );
+        return Err(Failure::new(ErrorCode::PermissionDenied, message)
+            .with_hint("ask an admin, or delete your own offsets: prkdb consumer delete-offsets"));
     }
     check_inactive(name, &group)?;
     let commits = group.commits.keys().map(|key| Change { key: *key, offset: None }).collect();

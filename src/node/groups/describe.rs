@@ -10,7 +10,7 @@ use super::{
     collections_of,
     commits::{catch_up, committed_to, not_found, read},
     join::sets,
-    lag, store,
+    lag, store, visible_part,
 };
 use crate::{
     Node,
@@ -60,7 +60,7 @@ pub async fn describe_all(
         }
         let group = read(node, &name).await?;
         match (group.version, is_all) {
-            (Some(_), _) => described.push(describe(node, name, &group).await?),
+            (Some(_), _) => described.push(describe(context, name, group).await?),
             // The group was deleted while the others were read.
             (None, true) => {}
             (None, false) => return Err(not_found(&name)),
@@ -74,10 +74,13 @@ pub async fn describe_all(
 /// # Errors
 /// The errors of reading the ends of its partitions.
 async fn describe(
-    node: &Node,
+    context: &Context,
     name: String,
-    group: &Group,
+    group: Group,
 ) -> Result<v1::GroupDescription, Failure> {
+    let node = &context.node;
+    let state = state(node, &group).to_owned();
+    let group = &visible_part(context, group);
     let catalog = node.catalog();
     let idle_times = node.coordinator().idle_times(&name);
     let member = |(id, member): (&String, &Member)| v1::GroupMember {
@@ -124,7 +127,7 @@ async fn describe(
     let summary = v1::Group {
         coordinator: node.coordinator_of(&name).unwrap_or_default(),
         name,
-        state: state(node, group).to_owned(),
+        state,
         members: u32::try_from(members.len()).unwrap_or(u32::MAX),
         collections,
         lag: partitions.iter().filter_map(|partition| partition.lag).sum(),

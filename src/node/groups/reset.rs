@@ -13,8 +13,9 @@ use super::{
     Change, CommitKey, Edit, Group, ResetOffset, ResetRow, Roster, RowEdit,
     commits::{admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write},
     describe::state,
+    is_visible,
     plan::{OutOfRange, Wanted, plan},
-    store,
+    store, visible_part,
 };
 use crate::{
     Node,
@@ -64,6 +65,7 @@ pub async fn plan_reset(
     }
     let out_of_range = if request.strict { OutOfRange::Refuse } else { OutOfRange::Clamp };
     let created_ms = group.created_ms;
+    let group = visible_part(context, group);
     let mut planner = Planner { node, group, out_of_range, offsets: BTreeMap::new() };
     let destination = request.destination.ok_or_else(|| invalid("a destination is missing"))?;
     let timestamp_ms = match &destination {
@@ -329,8 +331,12 @@ pub async fn list_resets(context: &Context, name: &str) -> Result<v1::ListResets
         reason: row.reason,
         offsets: row.offsets.into_iter().map(offset).collect(),
     };
-    let resets = store::resets(node, name).await?.into_iter().map(reset).collect();
-    Ok(v1::ListResetsReply { resets })
+    let mut rows = store::resets(node, name).await?;
+    rows.retain_mut(|row| {
+        row.offsets.retain(|of| is_visible(context, of.collection));
+        !row.offsets.is_empty()
+    });
+    Ok(v1::ListResetsReply { resets: rows.into_iter().map(reset).collect() })
 }
 
 fn moved(message: &str) -> Failure {
