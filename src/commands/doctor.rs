@@ -21,7 +21,7 @@ use prkdb_storage::{
     dir::{self, BALLAST_BYTES, DataDir, OfflineDir, Use},
     disk::{Disk as _, ReadOnlyDisk, RealDisk},
 };
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, shell::quoted};
 use rustix::process::{Resource, geteuid, getrlimit};
 
 use crate::{
@@ -315,14 +315,14 @@ fn permissions(dir: &Path, metadata: &fs::Metadata) -> Check {
             Status::Fail,
             format!("{found}, this is user {}", geteuid().as_raw()),
         )
-        .hint(format!("run it as the owner, or chown {}", dir.display()));
+        .hint(format!("run it as the owner, or chown {}", quoted(dir.as_os_str())));
     }
     if mode & 0o700 != 0o700 {
-        return Check::new(NAME, Status::Fail, found).hint(format!("chmod 700 {}", dir.display()));
+        return Check::new(NAME, Status::Fail, found).hint(format!("chmod 700 {}", quoted(dir.as_os_str())));
     }
     if mode & 0o077 != 0 {
         return Check::new(NAME, Status::Warn, format!("{found}: open to others"))
-            .hint(format!("chmod 700 {}; the next start does it too", dir.display()));
+            .hint(format!("chmod 700 {}; the next start does it too", quoted(dir.as_os_str())));
     }
     Check::new(NAME, Status::Ok, found)
 }

@@ -137,7 +137,8 @@ plain       tab-separated lines with a header; the default elsewhere. Integers w
             written as \\t \\n \\r \\\\ \\xNN (read back with --encoding escape); an empty cell is -.
 json        one document: {\"schema\": \"prkdb.<command>/1\", ...}, lists under \"items\".
 ndjson      one object on each line; the first member is \"schema\".
-csv         RFC 4180 with LF at the end of lines, bytes as they are stored.
+csv         RFC 4180 with LF at the end of lines, bytes as they are stored. A name or a note that
+            begins like a formula (= + - @) gets a ' before it; keys and values do not.
 raw         get: the exact bytes of one value, without a line break.
 prometheus  metrics: the text that /metrics serves.
 

@@ -53,7 +53,7 @@ impl FileError {
     /// Returns the command that helps.
     pub fn hint(&self) -> Option<String> {
         let Self::Exposed(path, _) = self else { return None };
-        Some(format!("chmod 600 {}", path.display()))
+        Some(format!("chmod 600 {}", prkdb_types::shell::quoted(path.as_os_str())))
     }
 }
 

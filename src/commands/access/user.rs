@@ -231,8 +231,8 @@ fn certificate(session: &mut Session, args: CertificateArgs) -> Result {
     let CertificateArgs { name, expires, file, cluster_key } = args;
     let file = file.unwrap_or_else(|| format!("{name}.pem").into());
     files::create(&file, &issue(&cluster_key, &Holder::User(name.clone()), expires)?)?;
-    let file = file.display().to_string();
-    let done = format!("wrote {file}: use it with --tls-cert {file}");
+    let (word, file) = (prkdb_types::shell::quoted(file.as_os_str()), file.display().to_string());
+    let done = format!("wrote {file}: use it with --tls-cert {word}");
     let mut document = Object::document("prkdb.user-certificate/1");
     session.output.done(document.add("user", name).add("file", file), &done)
 }

@@ -15,6 +15,7 @@ use prkdb_documents::{
 use serde::Deserialize;
 
 use super::show::SCHEMA;
+use crate::support::output::formula;
 
 /// Largest file that is read.
 const BYTES_MAX: u64 = 16 << 20;
@@ -181,7 +182,7 @@ fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
                 &unnamed
             }
         };
-        let field = |at: usize| fields.get(at).copied().unwrap_or_default();
+        let field = |at: usize| formula::original(fields.get(at).copied().unwrap_or_default());
         check_group(columns.group.map(field), group).map_err(|why| wrong(&why))?;
         let partition = field(columns.partition);
         let partition = partition.parse().map_err(|_| wrong("the partition is no number"))?;

@@ -71,17 +71,19 @@ impl Confirmation {
     /// # Errors
     /// Exit 9 if the name is different, or without a terminal and `--confirm`.
     pub fn severe(&self, what: &str, name: &str, given: Option<&str>) -> Result {
+        let separator = if name.starts_with('-') { '=' } else { ' ' };
+        let flag = format!("--confirm{separator}{}", prkdb_types::shell::quoted(name.as_ref()));
         if let Some(given) = given {
             if given == name {
                 return Ok(());
             }
             let message = format!("refusing to {what}: --confirm says '{given}'");
             return Err(Failure::not_confirmed(message)
-                .hint(format!("pass --confirm {name}"))
+                .hint(format!("pass {flag}"))
                 .into());
         }
         if !self.can_ask() {
-            return Err(self.refusal(what, &format!("--confirm {name}")).into());
+            return Err(self.refusal(what, &flag).into());
         }
         let answer: dialoguer::Result<String> = Input::new()
             .with_prompt(self.prompt(&format!("{what}: type its name to confirm")))

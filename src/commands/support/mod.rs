@@ -16,7 +16,6 @@ pub mod panic;
 pub(crate) mod repeat;
 pub mod runtime;
 pub mod session;
-pub mod shell;
 pub mod stderr;
 pub(crate) mod usage;
 pub(crate) mod zone;

@@ -91,7 +91,7 @@ fn report_failures(session: &Session, place: &OpenDirectory, mut failures: Vec<F
     if !is_damage(&ending) {
         return Err(ending.into());
     }
-    let path = place.dir().path().display();
+    let path = prkdb_types::shell::quoted(place.dir().path().as_os_str());
     Err(ending
         .hint(format!(
             "restore a copy of the file, or cut the log there: prkdb wal repair --data-dir {path} --to DIR"

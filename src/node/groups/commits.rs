@@ -6,7 +6,7 @@ use std::{
 };
 
 use prkdb_proto::v1;
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, shell};
 use tokio::time::Instant;
 
 use super::{
@@ -91,7 +91,8 @@ pub(super) fn check_inactive(name: &str, group: &Group) -> Result<(), Failure> {
     let members = if count == 1 { "an active member" } else { "active members" };
     let message = format!("group '{name}' has {members}; nothing was changed");
     Err(Failure::new(ErrorCode::GroupActive, message).with_hint(format!(
-        "stop the consumers, and wait: prkdb consumer wait {name} --state empty"
+        "stop the consumers, and wait: prkdb consumer wait {}",
+        shell::name_with(name, "--state empty")
     )))
 }
 

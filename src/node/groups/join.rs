@@ -103,7 +103,7 @@ pub async fn remove(
     let member = removed.ok_or_else(|| {
         let message = format!("group '{group}' has no member '{member}'");
         Failure::new(ErrorCode::MemberNotFound, message)
-            .with_hint(format!("prkdb consumer members {group}"))
+            .with_hint(format!("prkdb consumer members {}", prkdb_types::shell::name_with(group, "")))
     })?;
     Ok(v1::RemoveGroupMemberReply { member })
 }

@@ -101,9 +101,6 @@ pub(super) fn denied(principal: &Principal, action: Action, resource: Resource<'
         return failure;
     };
     // The caller chose the name in the role, and an admin will paste it into a shell.
-    let mut role = role.to_string();
-    if !role.chars().all(|c| c.is_ascii_alphanumeric() || ":._-".contains(c)) {
-        role = format!("'{}'", role.replace('\'', r"'\''"));
-    }
+    let role = prkdb_types::shell::quoted(role.to_string().as_ref());
     failure.with_hint(format!("an admin can allow it: prkdb user grant {name} {role}"))
 }

@@ -5,7 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
-use prkdb_commands::{collection::PartitionerArg, serve::Args, support::shell::quoted};
+use prkdb_commands::{collection::PartitionerArg, serve::Args};
+use prkdb_types::shell::quoted;
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, without_numbers},

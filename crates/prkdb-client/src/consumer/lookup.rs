@@ -121,8 +121,8 @@ impl Asker {
             "group '{group}' {is} offset {offset} of {collection}/{partition}: there are {log_start} to \
              {log_end}"
         );
-        let hint =
-            format!("prkdb reset-offset {group} --topic {collection}:{partition} --to-earliest");
+        let options = format!("--topic {collection}:{partition} --to-earliest");
+        let hint = format!("prkdb reset-offset {}", prkdb_types::shell::name_with(group, &options));
         Err(ClientError::Refused(Box::new(Refusal {
             code: ErrorCode::OffsetOutOfRange,
             message,

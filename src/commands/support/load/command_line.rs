@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use super::job::Job;
-use crate::support::shell::quoted;
+use prkdb_types::shell::quoted;
 
 /// Returns the command line of this process with `--resume`, quoted for a shell.
 pub(crate) fn resume_command(job: &Job<'_>) -> String {

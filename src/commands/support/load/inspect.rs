@@ -15,7 +15,7 @@ use super::{
     },
     source::From,
 };
-use crate::support::shell::quoted;
+use prkdb_types::shell::quoted;
 
 const WHOLE_ARRAY: Foreign = Foreign { what: "it is a JSON array", convert: Some("jq -c '.[]'") };
 const WHOLE_OBJECT: Foreign =

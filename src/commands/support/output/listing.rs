@@ -7,8 +7,8 @@ use prkdb_documents::{
 use serde::Serialize;
 
 use super::{
-    cell::{Cell, Column},
-    json,
+    cell::{Cell, Column, Kind},
+    formula, json,
     object::Object,
     table::{self, TableStyle},
     writer::{Format, Output},
@@ -134,7 +134,13 @@ impl Rows {
             Format::Csv => {
                 self.header(output)?;
                 let time = output.options.time;
-                let fields: Vec<_> = row.iter().map(|cell| cell.csv(time)).collect();
+                // Records stay as they are stored.
+                let has_records = self.listing.columns.iter().any(|it| it.kind == Kind::Bytes);
+                let field = |cell: &Cell| match cell {
+                    Cell::Text(_) | Cell::List(_) if !has_records => formula::as_text(cell.csv(time)),
+                    _ => cell.csv(time),
+                };
+                let fields: Vec<_> = row.iter().map(field).collect();
                 csv_line(output, &fields)
             }
             Format::Plain | Format::Raw | Format::Prometheus => {

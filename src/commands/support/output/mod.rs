@@ -7,6 +7,7 @@
 //!
 //! Commands describe their rows as [`Cell`]s of [`Column`]s.
 
+pub(crate) mod formula;
 mod listing;
 pub(crate) mod table;
 mod writer;

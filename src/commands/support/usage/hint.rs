@@ -7,7 +7,9 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use crate::{support::shell::quoted, tree::cli};
+use prkdb_types::shell::quoted;
+
+use crate::tree::cli;
 
 /// Names of commands in other tools, and their names here.
 const OTHER_NAMES: [(&str, &str); 24] = [

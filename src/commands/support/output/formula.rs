@@ -1,0 +1,18 @@
+//! Keeps a spreadsheet from running a cell of a CSV file as a formula. Other users choose names and notes.
+
+fn is_formula(cell: &[u8]) -> bool {
+    matches!(cell.trim_ascii_start(), [b'=' | b'+' | b'-' | b'@', _, ..])
+}
+
+/// Puts an apostrophe before a cell that begins like a formula.
+pub(super) fn as_text(mut cell: Vec<u8>) -> Vec<u8> {
+    if is_formula(&cell) {
+        cell.insert(0, b'\'');
+    }
+    cell
+}
+
+/// Removes the apostrophe of [`as_text`].
+pub(crate) fn original(cell: &str) -> &str {
+    cell.strip_prefix('\'').filter(|rest| is_formula(rest.as_bytes())).unwrap_or(cell)
+}
