@@ -15,9 +15,9 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Api, Query, Result,
     clients::Connected,
-    limits::ANSWER_BYTES_MAX,
+    page::Page,
     query,
-    reply::{self, JSON, NDJSON, invalid},
+    reply::{self, JSON, invalid},
 };
 
 pub(super) struct Call {
@@ -109,12 +109,7 @@ impl Call {
     }
 
     pub(super) fn page(&self, listing: Listing) -> Result<Page<'_>> {
-        Ok(Page {
-            call: self,
-            schema: listing.schema,
-            left: self.query.limit()?,
-            lines: Vec::new(),
-        })
+        Page::new(self, listing)
     }
 
     /// Answers with a page of things that have names, in the order of these.
@@ -140,54 +135,5 @@ impl Call {
             last = name(one);
         }
         page.finish(None)
-    }
-}
-
-/// The rows of a list, up to the limits of an answer.
-pub(super) struct Page<'a> {
-    call: &'a Call,
-    schema: &'static str,
-    left: usize,
-    lines: Vec<u8>,
-}
-
-impl Page<'_> {
-    pub(super) fn add(&mut self, item: &impl Serialize) {
-        reply::add_line(&mut self.lines, item, self.call.has_int_strings);
-        self.left = self.left.saturating_sub(1);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.lines.is_empty()
-    }
-
-    pub(super) fn is_full(&self) -> bool {
-        self.left == 0 || self.lines.len() >= ANSWER_BYTES_MAX
-    }
-
-    /// Answers with one document, or with one for each row. `next` is also a header, since rows have no place for it.
-    pub(super) fn finish(self, next: Option<String>) -> Result {
-        let lines = String::from_utf8_lossy(&self.lines);
-        let head = format!("{{\"schema\":\"{}\",", self.schema);
-        let (kind, text) = if self.call.has_json_lines(ACCEPT) {
-            (
-                NDJSON,
-                lines
-                    .lines()
-                    .flat_map(|line| [&head, line.get(1..).unwrap_or_default(), "\n"])
-                    .collect(),
-            )
-        } else {
-            let next =
-                next.as_ref().map(|next| format!(",\"next\":\"{next}\"")).unwrap_or_default();
-            (JSON, format!("{head}\"items\":[{}]{next}}}\n", lines.trim_end().replace('\n', ",\n")))
-        };
-        let response = reply::bytes(kind, self.call.api.limits.hold(text.into())?);
-        Ok(match next {
-            Some(next) => {
-                reply::with_header(response, HeaderName::from_static("prkdb-next"), &next)
-            }
-            None => response,
-        })
     }
 }

@@ -8,14 +8,15 @@ use std::{
 };
 
 use hyper::header::HeaderValue;
-use prkdb_client::{Client, ClientOptions, Credentials};
+use prkdb_client::{Client, ClientError, ClientOptions, Credentials, ErrorCode};
+use prkdb_documents::failure::Failure;
 use prkdb_node::{
     Node,
     security::{Caller, Keys, Principal},
 };
-use tokio::time::Instant;
+use tokio::{sync::OnceCell, time::Instant};
 
-use super::{Result, append::Writers};
+use super::{Error, Result, append::Writers, limits::WINDOW_BYTES, reply::TRY_AGAIN};
 
 const CLIENTS_MAX: usize = 256;
 pub(super) const IDLE_MAX: Duration = Duration::from_mins(2);
@@ -24,12 +25,18 @@ pub(super) struct Connected {
     pub(super) client: Client,
     pub(super) options: ClientOptions,
     pub(super) writers: Writers,
-    /// The keys whose certificate the client shows.
-    keys: Option<Arc<Keys>>,
 }
 
-/// Clients and the times of their last use, by the header that names their caller.
-type ByCaller = HashMap<Option<HeaderValue>, (Arc<Connected>, Instant)>;
+/// The client of one caller. The first request connects it, and others wait for that.
+struct Slot {
+    connected: Arc<OnceCell<Arc<Connected>>>,
+    /// The keys whose certificate the client shows.
+    keys: Option<Arc<Keys>>,
+    used: Instant,
+}
+
+/// Slots by the header that names their caller.
+type ByCaller = HashMap<Option<HeaderValue>, Slot>;
 
 pub(super) struct Clients {
     grpc: SocketAddr,
@@ -55,29 +62,49 @@ impl Clients {
     /// Returns a client that has exactly the rights of a caller.
     pub(super) async fn get(&self, node: &Node, caller: &Caller) -> Result<Arc<Connected>> {
         let keys = node.security().keys().filter(|_| caller.principal != Principal::Anonymous);
-        let header = keys.as_ref().map(|_| caller.forwarded());
-        if let Some((known, used)) = self.known().get_mut(&header)
-            && known.keys.as_ref().map(Arc::as_ptr) == keys.as_ref().map(Arc::as_ptr)
+        let slot = self.slot(keys.as_ref().map(|_| caller.forwarded()), keys.as_ref());
+        let connect = async || {
+            let credentials =
+                keys.map(|keys| Credentials::forwarded(keys.connector.clone(), caller.forwarded()));
+            let options = ClientOptions::at(&self.grpc.to_string())?;
+            let options = options.with_credentials(credentials).with_window(WINDOW_BYTES);
+            let client = Client::connect(options.clone()).await.map_err(not_connected)?;
+            Result::Ok(Arc::new(Connected { client, options, writers: Writers::default() }))
+        };
+        slot.get_or_try_init(connect).await.cloned()
+    }
+
+    fn slot(
+        &self,
+        header: Option<HeaderValue>,
+        keys: Option<&Arc<Keys>>,
+    ) -> Arc<OnceCell<Arc<Connected>>> {
+        let (mut known, used) = (self.known(), Instant::now());
+        if let Some(slot) = known.get_mut(&header)
+            && slot.keys.as_ref().map(Arc::as_ptr) == keys.map(Arc::as_ptr)
         {
-            *used = Instant::now();
-            return Ok(Arc::clone(known));
+            slot.used = used;
+            return Arc::clone(&slot.connected);
         }
-        let credentials = keys
-            .as_ref()
-            .map(|keys| Credentials::forwarded(keys.connector.clone(), caller.forwarded()));
-        let options = ClientOptions::at(&self.grpc.to_string())?.with_credentials(credentials);
-        let client = Client::connect(options.clone()).await?;
-        let connected = Arc::new(Connected { client, options, writers: Writers::default(), keys });
-        let mut known = self.known();
         if known.len() >= CLIENTS_MAX {
-            let oldest = known.values().map(|(_, used)| *used).min();
-            known.retain(|_, (_, used)| Some(*used) > oldest);
+            let oldest = known.values().map(|slot| slot.used).min();
+            known.retain(|_, slot| Some(slot.used) > oldest);
         }
-        known.insert(header, (Arc::clone(&connected), Instant::now()));
-        Ok(connected)
+        let connected = Arc::default();
+        known.insert(header, Slot { connected: Arc::clone(&connected), keys: keys.cloned(), used });
+        connected
     }
 
     pub(super) fn close_idle(&self, idle: Duration) {
-        self.known().retain(|_, (_, used)| used.elapsed() < idle);
+        self.known().retain(|_, slot| slot.used.elapsed() < idle);
     }
+}
+
+/// The node that did not answer in time is this one, so it is busy and not away.
+fn not_connected(error: ClientError) -> Error {
+    if !matches!(error.code(), ErrorCode::Unreachable | ErrorCode::Deadline) {
+        return error.into();
+    }
+    let failure = Failure::of(ErrorCode::Overloaded, format!("the node is busy: {error}"));
+    failure.hint(TRY_AGAIN).into()
 }

@@ -114,9 +114,10 @@ pub(super) async fn list(call: Call) -> Result {
     let (keys_only, bytes_max) = (query.flag("keys_only")?, query.preview()?);
     let (listing, scan) =
         if keys_only { (keys::KEYS, scan.keys_only()) } else { (keys::ROWS, scan) };
+    let (mut page, mut last) = (call.page(listing)?, None);
+    page.reserve().await?;
     // One row more shows whether the list continues.
     let mut rows = call.client().scan(scan.limit(query.limit()? as u64 + 1)).await?;
-    let (mut page, mut last) = (call.page(listing)?, None);
     while let Some(mut row) = rows.next_row().await? {
         if page.is_full() {
             return page.finish(last.as_deref().map(query::cursor));

@@ -25,6 +25,7 @@ mod guard;
 mod history;
 mod keys;
 mod limits;
+mod page;
 mod query;
 mod records;
 mod reply;

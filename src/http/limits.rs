@@ -15,9 +15,9 @@ use prkdb_node::{
     limits::{HTTP_CONNECTIONS_MAX, names},
 };
 use prkdb_types::ErrorCode;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{sync::{OwnedSemaphorePermit, Semaphore}, time::timeout};
 
-use super::{Result, reply::invalid};
+use super::{Error, Result, reply::{TRY_AGAIN, invalid}};
 
 pub(super) const CALL_TIME_MAX: Duration = Duration::from_mins(1);
 /// An answer ends with the row that reaches one of these two.
@@ -26,8 +26,15 @@ pub(super) const ANSWER_BYTES_MAX: usize = 8 << 20;
 const STREAMS_MAX: usize = 64;
 /// The remaining connections are for probes, and for refusals.
 pub(super) const CALLS_MAX: usize = HTTP_CONNECTIONS_MAX - STREAMS_MAX - 32;
-/// Bodies of requests, and answers that clients have not read yet.
+/// Pages that are being read, bodies of requests, and answers that clients have not read yet.
 const BYTES_MAX: usize = 256 << 20;
+/// The room that is reserved before a page is read: for its rows, and for those that are on their way to it.
+const PAGE_BYTES: usize = ANSWER_BYTES_MAX + (8 << 20);
+/// Pages have a part of the limit to themselves, so that a queue of reads does not keep out writes.
+const PAGES_MAX: usize = 8;
+const PAGE_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How far a node sends records ahead of the page or the event stream that takes them.
+pub(super) const WINDOW_BYTES: u32 = 512 << 10;
 /// A smaller answer is never refused: it may be that of a write.
 const LARGE_ANSWER_BYTES: usize = 64 << 10;
 
@@ -35,6 +42,7 @@ pub(super) struct Limits {
     node: Arc<Node>,
     calls: Arc<Semaphore>,
     streams: Arc<Semaphore>,
+    pages: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
 
@@ -52,9 +60,10 @@ impl AsRef<[u8]> for Held {
 
 impl Limits {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        let [calls, streams, bytes] =
-            [CALLS_MAX, STREAMS_MAX, BYTES_MAX].map(|count| Arc::new(Semaphore::new(count)));
-        Self { node, calls, streams, bytes }
+        let [calls, streams, pages, bytes] =
+            [CALLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX - PAGES_MAX * PAGE_BYTES]
+                .map(|count| Arc::new(Semaphore::new(count)));
+        Self { node, calls, streams, pages, bytes }
     }
 
     pub(super) fn call(&self) -> Result<OwnedSemaphorePermit> {
@@ -65,6 +74,18 @@ impl Limits {
         self.take(&self.streams, 1, (STREAMS_MAX, "event streams", names::HTTP_STREAMS))
     }
 
+    /// Waits for the room to read a page.
+    pub(super) async fn page(&self) -> Result<OwnedSemaphorePermit> {
+        let waited = timeout(PAGE_WAIT_MAX, Arc::clone(&self.pages).acquire_owned()).await;
+        let limit = (PAGES_MAX, "pages", names::HTTP_BYTES);
+        waited.ok().and_then(std::result::Result::ok).ok_or_else(|| self.refusal(limit))
+    }
+
+    /// Returns the room to read a page if it is free now.
+    pub(super) fn free_page(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.pages).try_acquire_owned().ok()
+    }
+
     fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
         self.take(&self.bytes, bytes, (BYTES_MAX, "bytes", names::HTTP_BYTES))
     }
@@ -73,17 +94,16 @@ impl Limits {
         &self,
         from: &Arc<Semaphore>,
         count: usize,
-        (limit, unit, name): (usize, &str, &'static str),
+        limit: (usize, &str, &'static str),
     ) -> Result<OwnedSemaphorePermit> {
-        Arc::clone(from).try_acquire_many_owned(u32::try_from(count).unwrap_or(u32::MAX)).map_err(
-            |_| {
-                self.node.metrics().limit(name);
-                let message = format!("the node serves at most {limit} {unit} at a time ({name})");
-                Failure::of(ErrorCode::Overloaded, message)
-                    .hint("try again, or ask another node")
-                    .into()
-            },
-        )
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        Arc::clone(from).try_acquire_many_owned(count).map_err(|_| self.refusal(limit))
+    }
+
+    fn refusal(&self, (limit, unit, name): (usize, &str, &'static str)) -> Error {
+        self.node.metrics().limit(name);
+        let message = format!("the node serves at most {limit} {unit} at a time ({name})");
+        Failure::of(ErrorCode::Overloaded, message).hint(TRY_AGAIN).into()
     }
 
     /// Counts the answer to a read until the client has taken it.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use prkdb_client::{
-    Consumer, ConsumerOptions, ErrorCode, StartAt,
+    Consumer, ConsumerOptions, ErrorCode, FetchedBatch, StartAt,
     wire::{self, position::Place},
 };
 use prkdb_documents::{
@@ -16,8 +16,8 @@ use tokio::time::timeout;
 
 use super::{
     Call, Result,
-    call::Page,
     events::{self, Events},
+    page::Page,
     reply::{EVENTS, invalid},
 };
 
@@ -143,41 +143,68 @@ pub(super) async fn read(call: Call) -> Result {
         }
         return events::stream(&call, |events| follow(consumer, position, preview, events));
     }
-    if position.0 != ends {
-        let mut consumer = position.open(&call, ends).await?;
-        while add_batch(&mut consumer, &mut position, preview, &mut page).await? {}
-    }
+    fill(&call, &mut position, ends, preview, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
+        page.release();
         let mut consumer = position.open(&call, BTreeMap::new()).await?;
-        let first = add_batch(&mut consumer, &mut position, preview, &mut page);
-        timeout(wait.min(WAIT_MAX), first).await.ok().transpose()?;
+        let first = timeout(wait.min(WAIT_MAX), consumer.next_batch()).await;
+        if let Some(batch) = first.ok().transpose()?.flatten() {
+            if page.try_reserve() {
+                add_batch(&batch, &mut position, preview, &mut page)?;
+            } else {
+                // One batch wakes all readers. Those that must queue do so without it, and read it again.
+                let mut ends = position.0.clone();
+                ends.extend(consumer.position(batch.partition).map(|end| (batch.partition, end)));
+                drop((batch, consumer));
+                fill(&call, &mut position, ends, preview, &mut page).await?;
+            }
+        }
     }
     page.finish(Some(position.to_string()))
 }
 
-/// Adds the next batch to a page. Returns false when the page is full, or the consumer is at its end.
-async fn add_batch(
-    consumer: &mut Consumer,
+/// Adds the records before some offsets to a page, until it is full.
+async fn fill(
+    call: &Call,
+    position: &mut Position,
+    ends: BTreeMap<u32, u64>,
+    preview: usize,
+    page: &mut Page<'_>,
+) -> Result<()> {
+    if position.0 == ends {
+        return Ok(());
+    }
+    page.reserve().await?;
+    let mut consumer = position.open(call, ends).await?;
+    while let Some(batch) = consumer.next_batch().await? {
+        add_batch(&batch, position, preview, page)?;
+        if page.is_full() {
+            return Ok(());
+        }
+    }
+    // Compaction may have removed the last records.
+    for (partition, next) in &mut position.0 {
+        *next = consumer.position(*partition).unwrap_or(*next);
+    }
+    Ok(())
+}
+
+/// Adds the records of a batch to a page, until it is full.
+fn add_batch(
+    batch: &FetchedBatch,
     position: &mut Position,
     preview: usize,
     page: &mut Page<'_>,
-) -> Result<bool> {
-    let Some(batch) = consumer.next_batch().await? else {
-        // Compaction may have removed the last records.
-        for (partition, next) in &mut position.0 {
-            *next = consumer.position(*partition).unwrap_or(*next);
-        }
-        return Ok(false);
-    };
+) -> Result<()> {
     for record in batch.records() {
         let record = record?;
-        page.add(&AsObject::new(None, &batch, &record, preview));
+        page.add(&AsObject::new(None, batch, &record, preview));
         position.0.insert(batch.partition, record.offset + 1);
         if page.is_full() {
-            return Ok(false);
+            break;
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 async fn follow(

@@ -18,6 +18,8 @@ pub(super) const JSON: &str = "application/json";
 pub(super) const NDJSON: &str = "application/x-ndjson";
 pub(super) const EVENTS: &str = "text/event-stream";
 
+pub(super) const TRY_AGAIN: &str = "try again, or ask another node";
+
 pub(super) type Result<T = HttpResponse> = std::result::Result<T, Error>;
 
 /// A failure and its HTTP status.
@@ -41,7 +43,9 @@ impl From<Failure> for Error {
 
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
-        documents::client_error::failure(&error).into()
+        let failure = documents::client_error::failure(&error);
+        // The usual hint is for a person who has not started a node.
+        if error.code() == ErrorCode::Unreachable { failure.hint(TRY_AGAIN) } else { failure }.into()
     }
 }
 

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { connect } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -138,6 +139,47 @@ test("limits are named, and silent connections end no stream", async (t) => {
   await node.prkdb("put k v");
   assert.equal((await events(streams[0], 1))[0].value, "v");
   assert.equal(await node.stop("SIGTERM"), 0);
+});
+
+/** Returns the memory of a node in MiB, without the files that it has mapped. */
+const memory = (node) => /RssAnon:\s+(\d+)/.exec(readFileSync(`/proc/${node.pid}/status`, "utf8"))[1] / 1024;
+
+test("many readers of large pages stay within http-bytes", async (t) => {
+  const node = await start(t);
+  await node.prkdb("collection create c --partitions 1");
+  await node.prkdb("batch-put -c c", Array.from({ length: 120 }, (_, n) => `k${n},${"x".repeat(100_000)}\n`).join(""));
+  const idle = memory(node);
+  let peak = idle;
+  const sampling = setInterval(() => (peak = Math.max(peak, memory(node))), 10);
+  t.after(() => clearInterval(sampling));
+  // Nobody reads an answer until all have come, so each one that is not refused stays in the node.
+  const responses = await Promise.all(Array.from({ length: 48 }, (_, n) => node.api(`collections/c/${n % 2 ? "keys" : "records"}`)));
+  clearInterval(sampling);
+  t.diagnostic(`${Math.round(peak - idle)} MiB`);
+  assert.ok(peak - idle < 256, `${peak - idle} MiB`);
+  for (const response of responses) {
+    const { items, error } = await response.json();
+    if (response.status === 200) assert.equal(items.length, 84);
+    else assert.match(`${response.status} ${error.message}`, /^429 .*\(http-bytes\)/);
+  }
+  assert.equal((await node.api("collections/c/keys")).status, 200);
+});
+
+test("one record reaches all readers that wait for it", async (t) => {
+  const node = await start(t);
+  await node.prkdb("collection create c --partitions 2");
+  const waiting = Array.from({ length: 40 }, () => node.json("collections/c/records?after=0:0,1:0&wait=50s"));
+  await node.api("collections/c/records?partition=1", { method: "POST", body: "x".repeat(500_000) });
+  for (const { items, next } of await Promise.all(waiting)) assert.deepEqual([items.length, next], [1, "0:0,1:1"]);
+});
+
+test("the first requests of a user share one inner connection", async (t) => {
+  const node = await start(t, { secured: true, args: ["--max-connections", "16"] });
+  await node.prkdb("put k v");
+  const headers = { Authorization: `Bearer ${await node.prkdb("user create app --role reader:default")}` };
+  const responses = await Promise.all(Array.from({ length: 150 }, () => node.api("collections/default/keys/k", { headers })));
+  assert.deepEqual(new Set(responses.map((response) => response.status)), new Set([200]));
+  assert.doesNotMatch(await node.prkdb("metrics -o prometheus"), /max-connections"\} [1-9]/);
 });
 
 test("each caller has their own rights, in open streams too", async (t) => {

@@ -35,6 +35,8 @@ pub struct Endpoint {
     port: u16,
     scheme: Option<Scheme>,
     credentials: Option<Credentials>,
+    /// The HTTP/2 window of a stream, if it is not the usual one.
+    pub(crate) window_bytes: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +70,7 @@ impl Endpoint {
             None => DEFAULT_PORT,
             Some(digits) => parse_port(digits).map_err(refuse)?,
         };
-        Ok(Self { host: host.to_owned(), port, scheme, credentials: None })
+        Ok(Self { host: host.to_owned(), port, scheme, credentials: None, window_bytes: None })
     }
 
     /// Returns the host without brackets.
@@ -151,7 +153,7 @@ impl Hash for Endpoint {
 impl Default for Endpoint {
     /// The server of this machine, `127.0.0.1:9090`.
     fn default() -> Self {
-        Self { host: "127.0.0.1".to_owned(), port: DEFAULT_PORT, scheme: None, credentials: None }
+        Self { host: "127.0.0.1".to_owned(), port: DEFAULT_PORT, scheme: None, credentials: None, window_bytes: None }
     }
 }
 

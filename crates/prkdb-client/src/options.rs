@@ -82,16 +82,26 @@ impl ClientOptions {
         Self { servers: self.servers.into_iter().map(carry).collect(), ..self }
     }
 
+    /// Limits how far a server sends ahead of the reader of a stream. Set `servers` first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_window(mut self, bytes: u32) -> Self {
+        self.servers.iter_mut().for_each(|server| server.window_bytes = Some(bytes));
+        self
+    }
+
     /// Returns the same settings and credentials for one node of the cluster.
     #[must_use]
     pub fn for_server(&self, server: &Endpoint) -> Self {
         Self { servers: vec![self.complete(server)], ..self.clone() }
     }
 
-    /// Adds the credentials to an address that a server has named.
+    /// Adds the credentials and the window to an address that a server has named.
     pub(crate) fn complete(&self, server: &Endpoint) -> Endpoint {
         let named = self.servers.iter().find(|named| *named == server).unwrap_or(server);
-        named.clone().with_credentials(self.servers.iter().find_map(Endpoint::credentials).cloned())
+        let mut named = named.clone();
+        named.window_bytes = self.servers.iter().find_map(|server| server.window_bytes);
+        named.with_credentials(self.servers.iter().find_map(Endpoint::credentials).cloned())
     }
 
     fn at_variable(servers: Option<OsString>) -> Result<Self, ClientError> {

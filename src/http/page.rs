@@ -1,0 +1,113 @@
+//! The rows of a list, up to the limits of an answer. They are written once, into the buffer that is sent.
+
+use hyper::header::{ACCEPT, HeaderName};
+use prkdb_documents::Listing;
+use serde::Serialize;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{
+    Call, Result,
+    limits::ANSWER_BYTES_MAX,
+    reply::{self, JSON, NDJSON},
+};
+
+/// A page beyond this size gets its whole buffer at once. Doubling would copy it, and take twice the limit.
+const SMALL_BYTES: usize = 128 << 10;
+/// Room for the row that reaches the limit.
+const LAST_ROW_BYTES: usize = 2 << 20;
+
+pub(super) struct Page<'a> {
+    call: &'a Call,
+    /// The beginning of the document, or of each line.
+    head: String,
+    has_lines: bool,
+    left: usize,
+    text: Vec<u8>,
+    /// Pages of records and keys reserve their memory before they are read.
+    room: Option<OwnedSemaphorePermit>,
+}
+
+impl<'a> Page<'a> {
+    pub(super) fn new(call: &'a Call, listing: Listing) -> Result<Self> {
+        Ok(Self {
+            call,
+            head: format!("{{\"schema\":\"{}\",", listing.schema),
+            has_lines: call.has_json_lines(ACCEPT),
+            left: call.query.limit()?,
+            text: Vec::new(),
+            room: None,
+        })
+    }
+
+    /// Waits until the node has memory for a whole page.
+    pub(super) async fn reserve(&mut self) -> Result<()> {
+        self.room = Some(self.call.api.limits.page().await?);
+        Ok(())
+    }
+
+    /// Reserves the memory if it is free now, and returns whether it was.
+    pub(super) fn try_reserve(&mut self) -> bool {
+        self.room = self.call.api.limits.free_page();
+        self.room.is_some()
+    }
+
+    /// Gives the memory back while the page is empty and waits for records.
+    pub(super) fn release(&mut self) {
+        self.room = None;
+    }
+
+    pub(super) fn add(&mut self, item: &impl Serialize) {
+        if self.text.len() >= SMALL_BYTES {
+            let whole = ANSWER_BYTES_MAX + LAST_ROW_BYTES;
+            self.text.reserve_exact(whole.saturating_sub(self.text.len()));
+        }
+        if self.has_lines {
+            // The row's opening brace becomes the comma after the schema.
+            self.text.extend(self.head.trim_end_matches(',').as_bytes());
+        } else if self.is_empty() {
+            self.begin_document();
+        } else {
+            self.text.pop();
+            self.text.extend(b",\n");
+        }
+        let start = self.text.len();
+        reply::add_line(&mut self.text, item, self.call.has_int_strings);
+        if let Some(brace) = self.text.get_mut(start).filter(|_| self.has_lines) {
+            *brace = b',';
+        }
+        self.left = self.left.saturating_sub(1);
+    }
+
+    fn begin_document(&mut self) {
+        self.text.extend(self.head.as_bytes());
+        self.text.extend(b"\"items\":[");
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.text.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.left == 0 || self.text.len() >= ANSWER_BYTES_MAX
+    }
+
+    /// Answers with one document, or with one for each row. `next` is also a header, since rows have no place for it.
+    pub(super) fn finish(mut self, next: Option<String>) -> Result {
+        if !self.has_lines {
+            if self.text.pop().is_none() {
+                self.begin_document();
+            }
+            let next = next.as_ref().map(|next| format!(",\"next\":\"{next}\""));
+            self.text.extend(format!("]{}}}\n", next.unwrap_or_default()).as_bytes());
+        }
+        self.text.shrink_to_fit();
+        let kind = if self.has_lines { NDJSON } else { JSON };
+        let response = reply::bytes(kind, self.call.api.limits.hold(self.text.into())?);
+        Ok(match next {
+            Some(next) => {
+                reply::with_header(response, HeaderName::from_static("prkdb-next"), &next)
+            }
+            None => response,
+        })
+    }
+}
