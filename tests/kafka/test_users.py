@@ -1,8 +1,8 @@
 """Logins and roles on a secured node."""
 
 import pytest
-from confluent_kafka import KafkaError
-from nodes import PATIENCE, PRKDB, read, run
+from confluent_kafka import KafkaError, KafkaException
+from nodes import PATIENCE, PRKDB, read, result, run
 from test_wire import exchange, request
 
 
@@ -27,6 +27,23 @@ def test_a_user_has_their_roles_and_no_more(node):
     assert node.member("t", {"group.id": "other"}).poll(PATIENCE).error().code() == KafkaError.GROUP_AUTHORIZATION_FAILED
     node.prkdb("user revoke shop writer:t")
     assert node.consumers[0].poll(PATIENCE).error().code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_a_group_does_not_show_or_lose_the_topics_of_others(node):
+    assert not node.produce("t", [{"value": "x"}])
+    member = node.member("t")
+    member.commit(read(member, 1)[0], asynchronous=False)
+
+    def topics():
+        (described,) = result(node.admin.describe_consumer_groups(["g"])).members
+        return [owned.topic for owned in described.assignment.topic_partitions]
+
+    assert topics() == ["t"]
+    node.prkdb("user grant shop owner:g")
+    node.prkdb("user revoke shop writer:t")
+    assert topics() == []
+    with pytest.raises(KafkaException, match="AUTHORIZATION_FAILED"):
+        result(node.admin.delete_consumer_groups(["g"]))
 
 
 def test_nothing_is_answered_without_a_login(node):
