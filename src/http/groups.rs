@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Call, Result,
+    identity::CollectionId,
     records::{Position, place},
     reply::invalid,
 };
@@ -89,12 +90,18 @@ pub(super) async fn describe(call: Call) -> Result {
 
 pub(super) async fn commit(call: Call) -> Result {
     let (group, Commit { collection, after }) = (name(&call)?, call.json_body()?);
-    let offsets = Position::parse(&after)?.0.into_iter();
+    let (position, of_event) = Position::parse(&after)?;
+    let mut collection_id = 0;
+    for id in of_event.into_iter().chain(CollectionId::sent(&call.headers)?) {
+        id.expect(CollectionId::current(call.client(), &collection).await?, &collection)?;
+        collection_id = id.number;
+    }
+    let offsets = position.0.into_iter();
     let offsets =
         offsets.map(|(partition, offset)| wire::CommittedOffset { partition, offset }).collect();
     let mut document = Object::document("prkdb.consumer-commit/1");
     document.add("group", &*group).add("collection", &*collection).add("next", after);
-    let request = wire::CommitOffsetsRequest { group, collection, offsets, ..Default::default() };
+    let request = wire::CommitOffsetsRequest { group, collection, collection_id, offsets, ..Default::default() };
     call.client().commit_offsets(request).await?;
     Ok(call.done(&document))
 }

@@ -23,6 +23,7 @@ mod files;
 mod groups;
 mod guard;
 mod history;
+mod identity;
 mod keys;
 mod limits;
 mod page;
@@ -52,6 +53,7 @@ use self::{
     call::Call,
     clients::Clients,
     history::History,
+    identity::CollectionId,
     limits::{CALL_TIME_MAX, Limits},
     query::Query,
     reply::{Error, Result},
@@ -171,6 +173,30 @@ impl Api {
             headers: head.headers,
             body,
         };
-        (route.handler)(call).await
+        if route.path.contains("{collection}") {
+            self.call_on_collection(route, call).await
+        } else {
+            (route.handler)(call).await
+        }
+    }
+
+    /// Checks the id of the collection if the request has one, and adds it to the answer.
+    async fn call_on_collection(&self, route: &Route, call: Call) -> Result {
+        let (name, sent) = (call.name.clone(), CollectionId::sent(&call.headers)?);
+        let (client, is_read) = (call.client().clone(), route.method == "GET");
+        if let Some(sent) = sent {
+            sent.expect(CollectionId::current(&client, &name).await?, &name)?;
+        }
+        // Taken before the call, so that the numbers of an old collection never get the id of a new one.
+        let before = sent.or_else(|| CollectionId::known(&self.node, &name));
+        let response = (route.handler)(call).await?;
+        let after = CollectionId::known(&self.node, &name);
+        if let Some(sent) = sent.filter(|_| is_read && after != before) {
+            sent.expect(CollectionId::current(&client, &name).await?, &name)?;
+        }
+        Ok(match before.or(after) {
+            Some(id) => id.add_to(response),
+            None => response,
+        })
     }
 }

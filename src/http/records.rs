@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::{
     Call, Result,
     events::{self, Events},
+    identity::{CollectionId, MARK},
     page::Page,
     reply::{EVENTS, invalid},
 };
@@ -31,7 +32,9 @@ const WAIT_MAX: Duration = Duration::from_secs(55);
 pub(super) struct Position(pub(super) BTreeMap<u32, u64>);
 
 impl Position {
-    pub(super) fn parse(text: &str) -> Result<Self> {
+    /// Reads a position, or the id of an event, which also names its collection.
+    pub(super) fn parse(text: &str) -> Result<(Self, Option<CollectionId>)> {
+        let (text, id) = text.split_once(MARK).map_or((text, None), |(text, id)| (text, Some(id)));
         let mut position = Self::default();
         for pair in text.split(',') {
             let pair = pair
@@ -45,7 +48,7 @@ impl Position {
                 .into());
             }
         }
-        Ok(position)
+        Ok((position, id.map(CollectionId::parse).transpose()?))
     }
 
     async fn open(&self, call: &Call, until: BTreeMap<u32, u64>) -> Result<Consumer> {
@@ -82,7 +85,13 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
     let known = match (call.after()?, call.query.get::<String>("group")?) {
-        (Some(after), _) => Position::parse(&after)?.0,
+        (Some(after), _) => {
+            let (position, id) = Position::parse(&after)?;
+            if let Some(id) = id {
+                id.expect(CollectionId::current(client, &call.name).await?, &call.name)?;
+            }
+            position.0
+        }
         (None, Some(group)) => {
             let committed = client.fetch_offsets(&group, &call.name).await?.offsets;
             committed.into_iter().map(|commit| (commit.partition, commit.offset)).collect()
@@ -134,15 +143,18 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
 pub(super) async fn read(call: Call) -> Result {
     let (preview, mut page) = (call.query.preview()?, call.page(RECORDS)?);
     let wait = call.query.read("wait", values::duration)?;
-    let (mut position, ends) = bounds(&call).await?;
     if call.accepts(EVENTS) {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;
+        let id = CollectionId::current(call.client(), &call.name).await?;
+        let (position, _) = bounds(&call).await?;
         let mut consumer = position.open(&call, BTreeMap::new()).await?;
         if call.query.bytes("partition").is_none() {
             consumer = consumer.with_added_partitions();
         }
-        return events::stream(&call, |events| follow(consumer, position, preview, events));
+        id.expect(CollectionId::current(call.client(), &call.name).await?, &call.name)?;
+        return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
+    let (mut position, ends) = bounds(&call).await?;
     fill(&call, &mut position, ends, preview, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
         page.release();
@@ -209,11 +221,12 @@ fn add_batch(
 
 async fn follow(
     mut consumer: Consumer,
-    mut position: Position,
+    (mut position, id): (Position, CollectionId),
     preview: usize,
     mut events: Events,
 ) -> Result<()> {
-    events.progress(&position);
+    let suffix = format!("{MARK}{id}");
+    events.progress(format_args!("{position}{suffix}"));
     events.flush().await;
     while let Some(batch) = consumer.next_batch().await? {
         for record in batch.records() {
@@ -221,7 +234,7 @@ async fn follow(
             position.0.insert(batch.partition, record.offset + 1);
             events.add(
                 None,
-                &position,
+                format_args!("{position}{suffix}"),
                 &AsObject::new(Some(RECORDS.schema), &batch, &record, preview),
             );
             events.flush_if_full().await;

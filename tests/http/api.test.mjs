@@ -105,6 +105,38 @@ test("a bad line appends nothing, and a collection that was made again takes rec
   assert.equal((await node.json("collections/c/records")).items.length, 20);
 });
 
+test("numbers of a collection that was made again are refused with its id", async (t) => {
+  const [node, other] = [await start(t), await start(t)];
+  const fill = (at) => at.append("c/records?create=1", numbered(3));
+  const id = (await fill(node)).headers.get("Prkdb-Collection-Id");
+  const headers = { "Prkdb-Collection-Id": id };
+  const [event] = await events(await node.api("collections/c/records", { headers: EVENTS }), 1);
+  assert.equal(event.id, `0:1@${id}`);
+  const commit = (after) => ({ method: "POST", body: JSON.stringify({ collection: "c", after }) });
+  const requests = [
+    ["collections/c/records?after=0:1", { headers }],
+    ["collections/c/records", { headers: { ...EVENTS, "Last-Event-ID": event.id } }],
+    [`collections/c/records?after=${event.id}`, {}],
+    ["collections/c/keys?after=azA=", { headers }],
+    ["collections/c/keys/k1", { method: "PUT", headers: { ...headers, "If-Match": '"1"' }, body: "new" }],
+    ["collections/c/keys/k2", { method: "DELETE", headers }],
+    ["groups/g/offsets", { ...commit("0:1"), headers }],
+    ["groups/g/offsets", commit(event.id)],
+    ["collections/c?confirm=c", { method: "DELETE", headers }],
+  ];
+  for (const [path, options] of requests) {
+    const response = await node.api(path, options);
+    assert.equal(response.status, 200, path);
+    await response.body.cancel();
+  }
+  for (const at of [node, other]) {
+    assert.notEqual((await fill(at)).headers.get("Prkdb-Collection-Id"), id);
+    for (const [path, options] of requests) assert.equal((await at.api(path, options)).status, 412, path);
+    assert.equal(await at.prkdb("scan -c c --count"), "3");
+    assert.equal((await at.api("collections/c/records?after=0:1")).status, 200);
+  }
+});
+
 test("a header that changes the meaning of a body is followed or refused", async (t) => {
   const node = await start(t);
   await node.prkdb("put k whole");
