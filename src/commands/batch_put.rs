@@ -12,7 +12,7 @@ use crate::support::{
         self, Format, InputArgs, Job, Kind, Parsing, RunArgs, Sending, Tally,
         args::BATCH_RECORDS_MAX,
         column,
-        read::{ColumnName, Shape},
+        read::{ColumnName, ObjectFields, Shape},
     },
     session::Session,
 };
@@ -42,6 +42,9 @@ pub struct Args {
     /// Column of the value [default: 2; with a named key column, the row as a JSON object]
     #[arg(long, value_name = "C")]
     value_column: Option<String>,
+    /// jsonl: the line is the value, and this field of it is the key; a.b is a field inside a field
+    #[arg(long, value_name = "F")]
+    key_field: Option<String>,
     /// Time to live of the values, such as 30s or 1h [default: that of the collection]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     ttl: Option<Duration>,
@@ -110,6 +113,7 @@ impl Args {
             run: &self.run,
             parsing: self.parsing()?,
             is_guessed: self.format == FormatArg::Auto && self.input.is_plain(),
+            picks_columns: self.value_column.is_some(),
             shape: Shape { ttl: self.ttl.map(Ttl::of), ..Shape::default() },
             collection,
             sending: Sending {
@@ -125,7 +129,10 @@ impl Args {
     fn format(&self) -> Format {
         match self.format {
             FormatArg::Auto if self.input.has_json_lines().is_some() => Format::Jsonl,
-            FormatArg::Auto => self.input.format_by_extension().unwrap_or(Format::Delimited),
+            FormatArg::Auto => {
+                let unnamed = if self.key_field.is_some() { Format::Jsonl } else { Format::Delimited };
+                self.input.format_by_extension().unwrap_or(unnamed)
+            }
             FormatArg::Delimited => Format::Delimited,
             FormatArg::Csv => Format::Csv,
             FormatArg::Tsv => Format::Tsv,
@@ -137,11 +144,15 @@ impl Args {
     fn parsing(&self) -> Result<Parsing> {
         let format = self.format();
         let has_value_column = self.value_column.is_some();
-        let foreign = [("--value-column", has_value_column && !format.is_table())];
+        let foreign = [("--value-column", has_value_column && !format.is_table()), ("--key-field", self.key_field.is_some() && format != Format::Jsonl)];
         self.input.refuse_foreign_flags(format, &foreign)?;
         match format {
             Format::Lines | Format::Delimited => self.input.delimited(),
             Format::Csv | Format::Tsv => self.table(format),
+            Format::Jsonl if self.key_field.is_some() => {
+                let fields = ObjectFields { key: self.key_field.clone(), ..ObjectFields::default() };
+                Ok(Parsing::Objects { comment: self.input.comment(), fields })
+            }
             Format::Jsonl => Ok(Parsing::Jsonl { comment: self.input.comment() }),
             Format::Frames => Ok(Parsing::Frames),
         }

@@ -27,7 +27,7 @@ Examples:
 
 Duplicates are kept, and a key is optional. A run that is resumed with --checkpoint appends no record twice.";
 
-const KEY_FIELD: &str = "jsonl: the line is the value, and this field of it is the key. Without it, lines are \
+const KEY_FIELD: &str = "jsonl: the line is the value, and this field of it is the key; a.b is a field inside a field. Without it, lines are \
     {\"key\",\"value\",\"headers\":[[\"k\",\"v\"]],\"timestamp\",\"partition\"}, with key_b64, value_b64, \
     headers_b64 for bytes";
 
@@ -177,6 +177,7 @@ impl Args {
             run: &self.run,
             parsing: self.parsing()?,
             is_guessed: self.format == FormatArg::Auto && self.input.is_plain(),
+            picks_columns: self.value_column.is_some(),
             shape: self.shape()?,
             collection: self.collection.clone(),
             sending: Sending {

@@ -19,6 +19,7 @@ pub mod exit;
 pub mod failure;
 pub mod groups;
 pub mod json;
+pub mod json_lines;
 pub mod json_value;
 pub mod keys;
 pub mod lenient;

@@ -17,8 +17,9 @@ use prkdb_client::{
 };
 use prkdb_documents::{
     client_error,
-    envelope::{self, Record},
+    envelope::Record,
     failure::{Failure, Outcome},
+    json_lines::{LineFormat, ObjectFields},
     records::{OFFSETS, offset_row},
     timestamp::TimestampFormat,
 };
@@ -112,8 +113,15 @@ fn read(call: &Call) -> Result<Vec<Line>> {
         Line { number, record, partition: 0 }
     };
     if !call.has_json_lines(CONTENT_TYPE) {
+        call.query.only(&["key", "partition", "create"], "a body that is not application/x-ndjson")?;
         return Ok(vec![line(1, Record::event(call.body.to_vec()))]);
     }
+    let (key_field, timestamp) = (call.query.get("key_field")?, call.query.get("timestamp_field")?);
+    let format = match (key_field, timestamp) {
+        (None, None) => LineFormat::Events(TimestampFormat::Auto),
+        (key, timestamp) => LineFormat::Objects(ObjectFields { key, timestamp, ..Default::default() }),
+    };
+    let hint = "; with ?key_field=F each line is a value, under the key in its field F";
     let mut lines = Vec::new();
     for (number, text) in (1..).zip(call.text_body().split(|byte| *byte == b'\n')) {
         if text.trim_ascii().is_empty() {
@@ -123,7 +131,7 @@ fn read(call: &Call) -> Result<Vec<Line>> {
             let message = format!("a request appends at most {RECORDS_MAX} records (http-records)");
             return Err(Failure::of(ErrorCode::MessageTooLarge, message).into());
         }
-        let record = envelope::parse(text, &TimestampFormat::Auto).map_err(|why| {
+        let record = format.parse(text, hint).map_err(|why| {
             invalid(format!("line {number}: {why}; nothing was appended"))
                 .hint("each line is {\"key\": …, \"value\": …}; curl keeps line breaks with --data-binary")
         })?;

@@ -42,7 +42,7 @@ const ROUTES: &[Route] = routes! {
     PUT "/v1/collections/{collection}/keys/{key}" "ttl" keys::put;
     DELETE "/v1/collections/{collection}/keys/{key}" "" keys::delete;
     GET "/v1/collections/{collection}/records" "from after group partition limit wait preview" records::read;
-    POST "/v1/collections/{collection}/records" "key partition create" append::append;
+    POST "/v1/collections/{collection}/records" "key partition create key_field timestamp_field" append::append;
     GET "/v1/groups" "search limit after" groups::list;
     GET "/v1/groups/{group}" "name" groups::describe;
     POST "/v1/groups/{group}/offsets" "name" groups::commit;

@@ -11,7 +11,7 @@ use crate::{
 
 impl Node {
     /// Produces a file into a collection of its own; returns what was said and the values that are there then.
-    fn produced(&self, name: &str, bytes: &[u8], flags: &[&str]) -> (Said, String) {
+    pub(crate) fn produced(&self, name: &str, bytes: &[u8], flags: &[&str]) -> (Said, String) {
         self.write(name, bytes);
         self.run("collection drop in --confirm in");
         self.done("collection create in --partitions 1 --no-index");
@@ -21,14 +21,14 @@ impl Node {
     }
 
     /// Expects a file to be refused, and nothing of it to be stored.
-    fn refuses(&self, name: &str, bytes: &[u8], (code, why): (i32, &str)) {
+    pub(crate) fn refuses(&self, name: &str, bytes: &[u8], (code, why): (i32, &str)) {
         let (said, values) = self.produced(name, bytes, &[]);
         assert_eq!((said.code, values.as_str()), (code, ""), "{name}: {}", said.stderr);
         assert!(said.stderr.contains(why), "{name}: {}", said.stderr);
     }
 
     /// Expects these values of a file.
-    fn stores(&self, name: &str, bytes: &[u8], flags: &[&str], expected: &str) {
+    pub(crate) fn stores(&self, name: &str, bytes: &[u8], flags: &[&str], expected: &str) {
         let (said, values) = self.produced(name, bytes, flags);
         assert_eq!((said.code, values.as_str()), (0, expected), "{name}: {}", said.stderr);
     }
@@ -74,10 +74,9 @@ fn row_3_extension_in_capitals() {
 #[test]
 fn row_4_compressed() {
     let node = Node::start();
-    let hint = "zcat notes.csv.gz | prkdb produce in --format csv";
-    node.refuses("notes.csv.gz", b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbL\xd1\xc9\xcb/I", (2, hint));
-    node.refuses("notes.zst", b"\x28\xb5\x2f\xfd\x04", (2, "zstdcat notes.zst | prkdb produce in"));
-    let said = node.run("batch-put notes.csv.gz");
+    let hint = "xzcat notes.csv.xz | prkdb produce in --format csv";
+    node.refuses("notes.csv.xz", b"\xfd7zXZ\0\0\x04", (2, hint));
+    let said = node.run("batch-put notes.csv.xz");
     assert!(said.stderr.contains("| prkdb batch-put -c default --format csv"), "{}", said.stderr);
 }
 
@@ -85,7 +84,7 @@ fn row_4_compressed() {
 fn row_5_semicolon() {
     let node = Node::start();
     let hint = "--separator ';' would give 2";
-    node.refuses("semicolon.csv", b"ship;number\nAURORA;2101\nBELLA;2102\n", (2, hint));
+    node.refuses("two-fit.csv", b"ship;number|port\nAURORA;2101|Kiel\n", (2, hint));
     let expected = "{\"ship\":\"AURORA\",\"number\":\"2101\"}\n";
     node.stores("semicolon.csv", b"ship;number\nAURORA;2101\n", &["--separator", ";"], expected);
     node.stores("one-column.csv", b"ship\nAURORA\n", &[], "{\"ship\":\"AURORA\"}\n");
@@ -137,10 +136,9 @@ fn row_9_names_of_time_zones() {
 #[test]
 fn row_10_utf_16() {
     let node = Node::start();
-    let hint = "iconv -f UTF-16 -t UTF-8 utf16.txt | prkdb produce in";
-    node.refuses("utf16.txt", b"\xff\xfef\0i\0r\0s\0t\0\n\0", (2, hint));
-    let hint = "iconv -f UTF-16 -t UTF-8 utf16.csv | prkdb produce in --format csv";
-    node.refuses("utf16.csv", b"\xff\xfei\0d\0\n\x001\0\n\0", (2, hint));
+    node.stores("utf16.txt", b"\xff\xfef\0i\0r\0s\0t\0\n\0", &[], "first\n");
+    node.stores("utf16.csv", b"\xff\xfei\0d\0\n\x001\0\n\0", &[], "{\"id\":\"1\"}\n");
+    node.refuses("utf32.txt", b"\xff\xfe\0\0a\0\0\0", (2, "iconv -f UTF-32"));
 }
 
 #[test]

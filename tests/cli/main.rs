@@ -18,6 +18,7 @@ mod data;
 mod directory;
 mod doctor;
 mod examples;
+mod exports;
 mod fake;
 mod flights;
 mod formats;

@@ -105,6 +105,17 @@ test("a bad line appends nothing, and a collection that was made again takes rec
   assert.equal((await node.json("collections/c/records")).items.length, 20);
 });
 
+test("JSON lines load as they do on the command line", async (t) => {
+  const node = await start(t);
+  const own = { _id: { $oid: "0001" }, name: "Cafe" };
+  assert.match((await (await node.append("c/records?create=1", [own])).json()).error.message, /key_field/);
+  assert.equal((await node.append("c/records?create=1&key_field=_id.$oid", [own])).status, 200);
+  const rows = async (query) => (await node.json(`collections/c/keys${query}`, { headers: { Accept: "application/x-ndjson" } }));
+  assert.equal((await node.append("copy/records?create=1", [await rows("")])).status, 200);
+  assert.deepEqual(JSON.parse(await node.prkdb("get -c copy 0001")), own);
+  assert.equal((await node.append("copy/records", [await rows("?preview=4")])).status, 400);
+});
+
 test("numbers of a collection that was made again are refused with its id", async (t) => {
   const [node, other] = [await start(t), await start(t)];
   const fill = (at) => at.append("c/records?create=1", numbered(3));

@@ -24,6 +24,9 @@ const FILES_MAX: usize = 1 << 20;
 /// Files in a tar archive are padded to blocks of this size.
 const BLOCK: usize = 512;
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 0x08];
+const OTHER_PACKERS: [(&[u8], &str); 4] =
+    [(b"BZh", "bzip2"), (b"\xfd7zXZ\0", "xz"), (b"PK\x03\x04", "zip"), (b"\x04\x22\x4d\x18", "lz4")];
 
 /// Description of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,8 +82,8 @@ pub(super) enum Fault {
 impl From<io::Error> for Fault {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // The readers of tar and zstd return these errors for invalid data.
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::Other
+            // The readers of tar, gzip and zstd return these errors for invalid data.
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput | io::ErrorKind::Other
                 if error.raw_os_error().is_none() =>
             {
                 Self::Damaged(error.to_string())
@@ -186,9 +189,25 @@ pub(super) fn read(
     mut each: impl FnMut(u32, &str, &mut dyn Read) -> Result<(), Fault>,
 ) -> Result<Archive, Fault> {
     let mut input = BufReader::with_capacity(1 << 20, input);
-    let magic = io::BufRead::fill_buf(&mut input)?.first_chunk().copied();
-    if magic == Some(ZSTD_MAGIC) {
+    // A pipe may deliver the first block in parts.
+    let mut begin = Vec::new();
+    input.by_ref().take(BLOCK as u64).read_to_end(&mut begin)?;
+    let input = begin.as_slice().chain(input);
+    if begin.starts_with(&ZSTD_MAGIC) {
         read_tar(zstd::stream::read::Decoder::with_buffer(input)?, &mut each)
+    } else if begin.starts_with(&GZIP_MAGIC) {
+        // `gzip` may have packed a backup that was compressed already.
+        let mut unpacked = flate2::bufread::MultiGzDecoder::new(input);
+        let mut inner = Vec::new();
+        unpacked.by_ref().take(ZSTD_MAGIC.len() as u64).read_to_end(&mut inner)?;
+        let unpacked = inner.as_slice().chain(unpacked);
+        if inner == ZSTD_MAGIC {
+            read_tar(zstd::stream::read::Decoder::new(unpacked)?, &mut each)
+        } else {
+            read_tar(unpacked, &mut each)
+        }
+    } else if let Some((_, packer)) = OTHER_PACKERS.iter().find(|it| begin.starts_with(it.0)) {
+        Err(damaged(format!("it is packed with {packer}: unpack it first")))
     } else {
         read_tar(input, &mut each)
     }
@@ -203,7 +222,11 @@ fn read_tar(
     let mut names = BTreeSet::new();
     // Read raw entries: a backup has no extended headers, and the library would read those into memory as a whole.
     for entry in tar.entries()?.raw(true) {
-        let entry = entry?;
+        let entry = entry.map_err(|error| match Fault::from(error) {
+            // The library's message has raw bytes of the file.
+            Fault::Damaged(_) if about.is_none() => damaged("no backup: it is not a tar archive"),
+            fault => fault,
+        })?;
         if found.len() >= FILES_MAX {
             return Err(damaged("more files than a backup can have"));
         }

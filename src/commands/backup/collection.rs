@@ -45,9 +45,15 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
     restored(session, args, &dir.path().join("data")).await?;
     let node = Node::start(dir.path())?;
     let backup = node.connect(session).await?;
-    let partitions = backup.partitions(name).await.map_err(|error| {
-        failed(error).context("the backup").hint("prkdb backup inspect lists its content")
-    })?;
+    let partitions = match backup.partitions(name).await {
+        Ok(partitions) => partitions,
+        Err(error) => {
+            let all = backup.metadata(&[]).await.map_err(failed)?.collections;
+            let names = all.iter().map(|it| it.name.as_str()).filter(|it| !it.starts_with("__"));
+            let hint = format!("it has: {}", names.collect::<Vec<_>>().join(", "));
+            return Err(failed(error).context("the backup").hint(hint).into());
+        }
+    };
     let settings = partitions.collection().settings.unwrap_or_default();
     // Copying a large backup took a while.
     let cluster = cluster.with_deadline(session.deadline());

@@ -1,7 +1,7 @@
 //! JSON lines: keys and values, envelopes of events, whole objects as values.
 
 use prkdb::commands::support::load::read::{
-    Envelopes, JsonLines, ObjectFields, Objects, Scanner, TimestampFormat,
+    JsonLines, LineFormat, ObjectFields, Scanner, TimestampFormat,
 };
 
 use super::{
@@ -21,11 +21,11 @@ pub fn run(data: &[u8]) {
     let format = TimestampFormat::Auto;
     match form & 3 {
         0 => readers::check(content, buffer, resume, &|input, place| {
-            Ok(Box::new(JsonLines::new(Scanner::new(input, place)?, comment.clone())))
+            Ok(Box::new(JsonLines::new(Scanner::new(input, place)?, comment.clone(), LineFormat::Keys)))
         }),
         1 => readers::check(content, buffer, resume, &|input, place| {
             let scanner = Scanner::new(input, place)?;
-            Ok(Box::new(Envelopes::new(scanner, comment.clone(), format.clone())))
+            Ok(Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Events(format.clone()))))
         }),
         _ => readers::check(content, buffer, resume, &|input, place| {
             let scanner = Scanner::new(input, place)?;
@@ -34,7 +34,7 @@ pub fn run(data: &[u8]) {
                 timestamp: timestamp.clone(),
                 format: format.clone(),
             };
-            Ok(Box::new(Objects::new(scanner, comment.clone(), fields)))
+            Ok(Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Objects(fields))))
         }),
     }
 }

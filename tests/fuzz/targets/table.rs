@@ -67,7 +67,7 @@ fn begin(
     let first: Box<dyn io::Read + Send> = Box::new(io::Cursor::new(content.to_vec()));
     let first = Scanner::new(io::BufReader::new(first), InputPosition::default())?;
     let table = Table::new(first, options.clone())?;
-    Ok(Box::new(table.at(Scanner::new(input, place)?)))
+    Ok(Box::new(table.at(Scanner::new(input, place)?)?))
 }
 
 /// Quotes, line breaks in quotes, names, times.

@@ -10,7 +10,7 @@ use std::{
 
 use prkdb_documents::values;
 
-use super::read::JsonLayout;
+use super::read::{JsonLayout, buffered, decoded, skip_lines};
 use crate::support::input;
 
 /// Largest number of records in a batch for a collection with a key index.
@@ -25,7 +25,7 @@ pub struct InputArgs {
     /// File; '-' is standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
-    /// Separator between key and value, or between fields; can contain \t \0 \n \\ \xNN [default: ',', of tsv a tab]
+    /// Separator between key and value, or between fields; can contain \t \0 \n \\ \xNN [default: ',', of tsv a tab; of csv also ; | or a tab, if only that fits]
     #[arg(long, value_name = "STR", allow_hyphen_values = true)]
     pub separator: Option<OsString>,
     /// Records end with NUL instead of a line break
@@ -37,6 +37,9 @@ pub struct InputArgs {
     /// Skip lines that begin with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub comment: Option<OsString>,
+    /// Skip the first N lines, such as a title above a table
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub skip_lines: u64,
     /// The first row contains the names of the columns; implied by a column that is given by name
     #[arg(long)]
     pub header_row: bool,
@@ -119,12 +122,19 @@ impl InputArgs {
 
     /// Returns the format that the file's extension means.
     pub(crate) fn format_by_extension(&self) -> Option<Format> {
-        Format::of_extension(&self.file)
+        Format::of_extension(&self.unpacked_name())
     }
 
     /// Returns whether the extension means JSON, which may be one document or JSON lines.
     pub(crate) fn is_json(&self) -> bool {
-        self.file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"))
+        self.unpacked_name().extension().is_some_and(|it| it.eq_ignore_ascii_case("json"))
+    }
+
+    /// Returns the file's name without the extension of gzip or zstd.
+    fn unpacked_name(&self) -> PathBuf {
+        let extension = self.file.extension().unwrap_or_default();
+        let is_packed = ["gz", "gzip", "zst", "zstd"].iter().any(|it| extension.eq_ignore_ascii_case(it));
+        if is_packed { self.file.with_extension("") } else { self.file.clone() }
     }
 
     /// Returns whether neither the file's extension nor an option says how its lines are read.
@@ -140,7 +150,8 @@ impl InputArgs {
             return None;
         }
         // If the file cannot be read, the run reports it.
-        let file = File::open(&self.file).ok()?;
+        let (mut file, _) = decoded(buffered(File::open(&self.file).ok()?)).ok()?;
+        skip_lines(&mut file, self.skip_lines).ok()?;
         let mut begin = Vec::new();
         file.take(SNIFFED).read_to_end(&mut begin).ok()?;
         match JsonLayout::of(&begin)? {

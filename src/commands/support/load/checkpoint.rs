@@ -16,7 +16,7 @@ use prkdb_types::crc32c;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{read::InputPosition, sticky::Sticky};
+use super::{read::{InputPosition, buffered, decoded}, sticky::Sticky};
 
 const SCHEMA: &str = "prkdb.batch-checkpoint/1";
 /// Size of the samples at the start and the end of the processed input that are compared.
@@ -244,6 +244,9 @@ impl Input {
     pub(crate) fn fingerprint(&self, end: u64) -> Result<String> {
         let sample = || -> io::Result<String> {
             let mut file = File::open(&self.path)?;
+            // The offsets in the text of a packed file say nothing of its bytes.
+            let is_decoded = decoded(buffered(file.try_clone()?))?.1;
+            let end = if is_decoded { self.size } else { end };
             let first = checksum(&mut file, 0, end.min(SAMPLE_BYTES))?;
             let last =
                 checksum(&mut file, end.saturating_sub(SAMPLE_BYTES), end.min(SAMPLE_BYTES))?;

@@ -1,7 +1,7 @@
 //! Inspects the first bytes of an input. Refuses input that would be stored as something else, and warns if that is
 //! uncertain.
 
-use std::io::{self, BufRead as _};
+use std::{borrow::Cow, io::{self, BufRead as _}};
 
 use prkdb_documents::failure::{Failure, Result};
 
@@ -10,7 +10,7 @@ use super::{
     job::{Job, Kind},
     parsing::Parsing,
     read::{
-        ColumnName, FirstRow, Foreign, Input, JsonLayout, Names, TableOptions, first_row, foreign,
+        ColumnName, FirstRow, Foreign, Input, JsonLayout, Names, Sample, TableOptions, other_separator, first_row, foreign,
         looks_like_names, names_of, starts_with_value,
     },
     source::From,
@@ -25,9 +25,15 @@ const WHOLE_OBJECT: Foreign =
 #[derive(Debug)]
 pub(crate) struct Warning {
     /// Describes how the input is stored.
-    pub(crate) message: &'static str,
-    /// The remedy, if that is not intended.
+    pub(crate) message: Cow<'static, str>,
+    /// The remedy, if that is not intended; may be empty.
     pub(crate) hint: &'static str,
+}
+
+/// How an input is read, after a look at its first rows.
+pub(crate) struct Inspected {
+    pub(crate) parsing: Parsing,
+    pub(crate) warnings: Vec<Warning>,
 }
 
 /// Inspects the beginning of an input.
@@ -38,7 +44,7 @@ pub(crate) fn inspect(
     (name, from): (&str, &From<'_>),
     input: &mut Input,
     job: &Job<'_>,
-) -> Result<Option<Warning>> {
+) -> Result<Inspected> {
     let failed = |error: &io::Error| Failure::io(format_args!("read {name}"), error);
     if job.parsing.terminator() == Some(b'\n')
         && let Some(kind) = foreign(input).map_err(|error| failed(&error))?
@@ -46,17 +52,48 @@ pub(crate) fn inspect(
         return Err(refused(name, from, job, kind).into());
     }
     let begin = input.fill_buf().map_err(|error| failed(&error))?;
-    match &job.parsing {
+    let (mut parsing, mut warnings) = (job.parsing.clone(), Vec::new());
+    match &mut parsing {
         Parsing::Table(options) => match JsonLayout::of(begin) {
             Some(JsonLayout::Array | JsonLayout::ArrayOnOneLine) => {
-                Err(refused(name, from, job, WHOLE_ARRAY).into())
+                return Err(refused(name, from, job, WHOLE_ARRAY).into());
             }
-            Some(JsonLayout::Object) => Err(refused(name, from, job, WHOLE_OBJECT).into()),
-            Some(JsonLayout::Lines { .. }) | None => table(name, begin, options, job.input),
+            Some(JsonLayout::Object) => return Err(refused(name, from, job, WHOLE_OBJECT).into()),
+            Some(JsonLayout::Lines { .. }) | None => {
+                warnings.extend(choose_separator(begin, options, job.input));
+                refuse_title(name, begin, options, job.input)?;
+                warnings.extend(table(name, begin, options, job.input)?);
+            }
         },
-        Parsing::Delimited { .. } if job.is_guessed => json((name, from), begin, job),
-        _ => Ok(None),
+        Parsing::Delimited { .. } if job.is_guessed => warnings.extend(json((name, from), begin, job)?),
+        _ => {}
     }
+    Ok(Inspected { parsing, warnings })
+}
+
+/// Replaces the comma by the only separator that fits, unless an option has named one.
+fn choose_separator(begin: &[u8], options: &mut TableOptions, input: &InputArgs) -> Option<Warning> {
+    if input.separator.is_some() || options.separator != b',' {
+        return None;
+    }
+    options.separator = other_separator(begin, &options.comment, options.has_header)?;
+    let shown = options.separator.escape_ascii();
+    Some(Warning {
+        message: format!("the fields are split at '{shown}', since no comma separates them").into(),
+        hint: "--separator names the separator",
+    })
+}
+
+/// Refuses a table whose header is below a title: the title would become the names of the columns.
+fn refuse_title(name: &str, begin: &[u8], options: &TableOptions, input: &InputArgs) -> Result {
+    let sample = Sample::of(begin, options.separator, &options.comment);
+    let Some(line) = sample.header_below_title().filter(|_| !input.header_row) else {
+        return Ok(());
+    };
+    let line = input.skip_lines + line;
+    let message = format!("{name}: line {line} looks like the header, and the lines above it like a title");
+    let hint = format!("pass --skip-lines {} to start there, or --header-row if the first row has the names", line - 1);
+    Err(Failure::usage(message).hint(hint).into())
 }
 
 /// Inspects a table whose first row may be a record or a header.
@@ -68,7 +105,7 @@ fn table(
 ) -> Result<Option<Warning>> {
     if !options.has_header {
         let warning = Warning {
-            message: "the first row looks like the names of the columns, and is taken for a record",
+            message: "the first row looks like the names of the columns, and is taken for a record".into(),
             hint: "pass --header-row, or name the column of the key: --key-column",
         };
         return Ok(looks_like_names(begin, options.separator).then_some(warning));
@@ -85,7 +122,7 @@ fn table(
     match first_row(begin, options.separator, &options.comment) {
         FirstRow::Names => Ok(None),
         FirstRow::Unclear => Ok(Some(Warning {
-            message: "the first row is taken for the names of the columns, not for a record",
+            message: "the first row is taken for the names of the columns, not for a record".into(),
             hint: "pass --header-row if it has the names; if it is a record, name the column of the value by its \
                    number: --value-column",
         })),
@@ -107,11 +144,11 @@ fn table(
 fn doubtful_names(begin: &[u8], separator: u8, comment: &[u8]) -> Option<Warning> {
     match names_of(begin, separator, comment)? {
         Names::Title => Some(Warning {
-            message: "the first row has a single name, as a title has, and is taken for the names of the columns",
-            hint: "remove the rows above the names",
+            message: "the first row has a single name, as a title has, and is taken for the names of the columns".into(),
+            hint: "--skip-lines N skips the lines above the names",
         }),
         Names::Quoted if separator == b'\t' => Some(Warning {
-            message: "the fields are in quotes, which belong to the text of a TSV file",
+            message: "the fields are in quotes, which belong to the text of a TSV file".into(),
             hint: "pass --format csv --separator '\\t' to read them without the quotes",
         }),
         Names::Quoted | Names::Plain => None,
@@ -134,7 +171,7 @@ fn json((name, from): (&str, &From<'_>), begin: &[u8], job: &Job<'_>) -> Result<
     let kind = match layout {
         Some(JsonLayout::Lines { is_consumed: false }) if is_event && is_other_encoding => {
             return Ok(Some(Warning {
-                message: "the lines look like JSON but are not UTF-8, and are stored unchanged",
+                message: "the lines look like JSON but are not UTF-8, and are stored unchanged".into(),
                 hint: "iconv -f WINDOWS-1252 -t UTF-8 converts a file of an older Windows program",
             }));
         }
@@ -142,7 +179,7 @@ fn json((name, from): (&str, &From<'_>), begin: &[u8], job: &Job<'_>) -> Result<
         None => return Ok(None),
         Some(JsonLayout::Lines { .. }) if is_event => {
             return Ok(Some(Warning {
-                message: "the lines are records as consume prints them, and each is stored as a value",
+                message: "the lines are records as consume prints them, and each is stored as a value".into(),
                 hint: "pass --format jsonl to store the records themselves",
             }));
         }
@@ -152,7 +189,7 @@ fn json((name, from): (&str, &From<'_>), begin: &[u8], job: &Job<'_>) -> Result<
         }
         Some(JsonLayout::ArrayOnOneLine) if is_event && !is_file => {
             return Ok(Some(Warning {
-                message: "the input is one JSON array, and is stored as one record",
+                message: "the input is one JSON array, and is stored as one record".into(),
                 hint: "jq -c '.[]' makes a line, and so a record, of each element",
             }));
         }

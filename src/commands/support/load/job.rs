@@ -21,6 +21,8 @@ pub(crate) struct Job<'a> {
     pub parsing: Parsing,
     /// Neither an option nor the file's extension gives the format.
     pub is_guessed: bool,
+    /// An option names the column of the value, so a table without a header may have further columns.
+    pub picks_columns: bool,
     /// Properties that the options add to every record.
     pub shape: Shape,
     /// Target collection.
@@ -89,6 +91,10 @@ impl Job<'_> {
             .add("batch_size", self.sending.batch_records)
             .add("batch_bytes", self.run.batch_bytes)
             .add("compression", self.sending.compression.name());
+        // Checkpoints of older versions lack it.
+        if self.input.skip_lines > 0 {
+            object.add("skip_lines", self.input.skip_lines);
+        }
         object
     }
 }

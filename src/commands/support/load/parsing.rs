@@ -7,7 +7,7 @@ use prkdb_documents::failure::{Failure, Result};
 use super::{
     args::{Escape, Format, InputArgs, OnError, RunArgs},
     read::{
-        ColumnName, Delimited, Envelopes, Frames, JsonLines, ObjectFields, Objects, Reader,
+        ColumnName, Delimited, Frames, JsonLines, LineFormat, ObjectFields, Reader,
         Scanner, Table, TableOptions, TimestampFormat,
     },
 };
@@ -74,12 +74,12 @@ impl Parsing {
                     .comment(comment.clone()),
             ),
             Self::Table(options) => Box::new(Table::new(scanner, options.clone())?),
-            Self::Jsonl { comment } => Box::new(JsonLines::new(scanner, comment.clone())),
+            Self::Jsonl { comment } => Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Keys)),
             Self::Envelopes { comment, format } => {
-                Box::new(Envelopes::new(scanner, comment.clone(), format.clone()))
+                Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Events(format.clone())))
             }
             Self::Objects { comment, fields } => {
-                Box::new(Objects::new(scanner, comment.clone(), fields.clone()))
+                Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Objects(fields.clone())))
             }
             Self::Frames => Box::new(Frames::new(scanner)),
         })
@@ -123,6 +123,7 @@ impl InputArgs {
             ("--null", self.null && !format.is_plain()),
             ("--escape", self.escape != Escape::None && !format.is_plain()),
             ("--header-row, --key-column", has_columns && !format.is_table()),
+            ("--skip-lines", self.skip_lines > 0 && (self.null || format == Format::Frames)),
             ("--comment", self.comment.is_some() && format == Format::Frames),
         ];
         match wrong.iter().chain(foreign).find(|(_, is_wrong)| *is_wrong) {

@@ -10,11 +10,10 @@ use super::{
     job::{Job, Kind},
     link::Link,
     offsets::Offsets,
-    parsing::Parsing,
     pipeline::Pipeline,
     prepare::{Prepared, limit, open_writer, options, prepare, purpose},
     progress::Progress,
-    read::{InputPosition, spaced_name},
+    read::InputPosition,
     rejects::{self, Rejects},
     report::Tally,
     resume::{restore, snapshot},
@@ -50,15 +49,11 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         source = Source::start_beside(job, place) => source?,
         code = signals.next() => return Err(Stop::Quiet(code)),
     };
-    if let Some(warning) = source.warning.take() {
-        session.stderr.warning(warning.message);
-        session.stderr.hint(warning.hint);
-    }
-    if let (Parsing::Table(options), Some(row)) = (&job.parsing, &source.header_row)
-        && let Some(name) = spaced_name(row, options.separator)
-    {
-        let what = format!("column '{name}': the space is part of its name");
-        session.stderr.warning(&what);
+    for warning in &source.warnings {
+        session.stderr.warning(&warning.message);
+        if !warning.hint.is_empty() {
+            session.stderr.hint(warning.hint);
+        }
     }
     let progress = Progress::new(session.stderr.has_progress, source.size);
     let mut pipeline = Pipeline::new(link, options, progress);

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufReader, Cursor, Read, Seek as _, SeekFrom},
+    io::{self, Cursor, Read, Seek as _, SeekFrom},
     os::fd::AsFd as _,
     path::Path,
     sync::{
@@ -15,17 +15,16 @@ use prkdb_documents::failure::{Failure, Result, Stop};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    inspect::{Warning, inspect},
+    inspect::{Inspected, Warning, inspect},
     job::{Job, Kind},
     parsing::Parsing,
-    read::{Input, InputPosition, Item, Reader, Scanner, Shape, Table, TableOptions},
+    read::{Input, InputPosition, Item, Reader, Scanner, Shape, Table, buffered, decoded, skip_lines, spaced_name},
 };
 
 /// Size of the records that are passed on at once.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Length of the queue, in chunks.
 const CHUNKS: usize = 4;
-const BUFFER_BYTES: usize = 256 << 10;
 
 /// Source of records.
 pub(crate) enum From<'a> {
@@ -48,8 +47,8 @@ pub(crate) struct Source {
     pub skipped: Arc<AtomicU64>,
     /// The header row, if there is one.
     pub header_row: Option<Vec<u8>>,
-    /// A warning about the input.
-    pub warning: Option<Warning>,
+    /// Warnings about the input.
+    pub warnings: Vec<Warning>,
     /// Size of the input, if it is known.
     pub size: Option<u64>,
     /// Records can arrive at any time, as from a pipe.
@@ -65,11 +64,11 @@ impl Source {
     pub(crate) async fn start_beside(job: &Job<'_>, place: InputPosition) -> Result<Self> {
         let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
         let (shape, collection) = (job.shape.clone(), job.collection.clone());
-        let Job { is_guessed, sending, kind, .. } = *job;
+        let Job { is_guessed, picks_columns, sending, kind, .. } = *job;
         let (sender, started) = oneshot::channel();
         spawn(kind, move || {
             let (input, run) = (&input, &run);
-            let job = Job { input, run, parsing, is_guessed, shape, collection, sending, kind };
+            let job = Job { input, run, parsing, is_guessed, picks_columns, shape, collection, sending, kind };
             let from = if input.is_stdin() { From::Stdin } else { From::File(&input.file) };
             let _interrupted = sender.send(Self::start(&from, &job, place));
         })?;
@@ -92,33 +91,37 @@ impl Source {
             }
             Failure::io(format_args!("{what} {name}"), error).into()
         };
-        let (mut input, size) = open(from, place.offset).map_err(|error| failed("open", &error))?;
-        let warning = match place.offset {
-            0 => inspect((&name, from), &mut input, job)?,
-            _ => None,
-        };
-        let scan =
-            |input, place| Ok(Scanner::new(input, place)?.stops_at_limit(job.stops_at_error()));
-        let (reader, header_row) = match &job.parsing {
-            Parsing::Table(options) => table(from, input, options, place, scan),
-            other => scan(input, place)
-                .and_then(|scanner| other.reader(scanner))
-                .map(|reader| (reader, None)),
+        let open_at = |offset| open(from, job, offset).map_err(|error| failed("open", &error));
+        // The first rows say how to read the others, also if the run continues elsewhere.
+        let Opened { mut input, size, is_live } = open_at(0)?;
+        let first = skip_lines(&mut input, job.input.skip_lines).map_err(|it| failed("read", &it))?;
+        let Inspected { parsing, mut warnings } = inspect((&name, from), &mut input, job)?;
+        let later = (place.offset > 0).then(|| open_at(place.offset)).transpose()?;
+        let later = later.map(|opened| (opened.input, place));
+        let (reader, header_row) =
+            reader(job, &parsing, (input, first), later).map_err(|error| failed("read", &error))?;
+        if place.offset > 0 {
+            warnings.clear();
         }
-        .map_err(|error| failed("read", &error))?;
+        if let (Parsing::Table(options), Some(row)) = (&parsing, &header_row)
+            && let Some(name) = spaced_name(row, options.separator)
+        {
+            let message = format!("column '{name}': the space is part of its name");
+            warnings.push(Warning { message: message.into(), hint: "" });
+        }
         let (sender, chunks) = mpsc::channel(CHUNKS);
         let skipped = Arc::new(AtomicU64::new(0));
-        let is_live = size.is_none();
         let ahead = Ahead {
             reader,
             // The thread can outlive `job`.
             shape: job.shape.clone(),
+            needs_key: matches!(job.kind, Kind::Puts { .. }),
             sender,
             skipped: Arc::clone(&skipped),
             is_live,
         };
         spawn(job.kind, move || ahead.run())?;
-        Ok(Self { chunks, skipped, header_row, warning, size, is_live })
+        Ok(Self { chunks, skipped, header_row, warnings, size, is_live })
     }
 }
 
@@ -128,7 +131,29 @@ fn spawn(kind: Kind, read: impl FnOnce() + Send + 'static) -> Result {
     thread.map(drop).map_err(|error| Failure::io("start the reading thread", &error).into())
 }
 
-fn open(from: &From<'_>, offset: u64) -> io::Result<(Input, Option<u64>)> {
+/// An input whose bytes are unpacked text, if its format has lines.
+struct Opened {
+    input: Input,
+    /// The number of its bytes, if it is known.
+    size: Option<u64>,
+    is_live: bool,
+}
+
+/// Opens an input at an offset of its text.
+fn open(from: &From<'_>, job: &Job<'_>, offset: u64) -> io::Result<Opened> {
+    let (input, size) = open_bytes(from, 0)?;
+    let is_live = size.is_none();
+    let has_lines = job.parsing.terminator() == Some(b'\n');
+    let (mut input, is_decoded) = if has_lines { decoded(input)? } else { (input, false) };
+    if is_decoded {
+        io::copy(&mut input.by_ref().take(offset), &mut io::sink())?;
+    } else if offset > 0 {
+        input = open_bytes(from, offset)?.0;
+    }
+    Ok(Opened { input, size: size.filter(|_| !is_decoded), is_live })
+}
+
+fn open_bytes(from: &From<'_>, offset: u64) -> io::Result<(Input, Option<u64>)> {
     match from {
         From::Stdin => Ok((buffered(io::stdin()), stdin_size())),
         From::File(path) => {
@@ -152,10 +177,6 @@ fn open(from: &From<'_>, offset: u64) -> io::Result<(Input, Option<u64>)> {
     }
 }
 
-fn buffered(input: impl Read + Send + 'static) -> Input {
-    BufReader::with_capacity(BUFFER_BYTES, Box::new(input))
-}
-
 /// Returns the size of standard input if it is a file.
 fn stdin_size() -> Option<u64> {
     let file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
@@ -165,20 +186,21 @@ fn stdin_size() -> Option<u64> {
 /// A reader, and the header row if there is one.
 type WithHeader = (Box<dyn Reader>, Option<Vec<u8>>);
 
-/// Opens a table. Its header row is read at the start of the input, even if reading continues elsewhere.
-fn table(
-    from: &From<'_>,
-    input: Input,
-    options: &TableOptions,
-    place: InputPosition,
-    scan: impl Fn(Input, InputPosition) -> io::Result<Scanner>,
+/// Makes the reader of an input. It reads the first rows of a table from `first`, even if it continues at `later`.
+fn reader(
+    job: &Job<'_>,
+    parsing: &Parsing,
+    first: (Input, InputPosition),
+    later: Option<(Input, InputPosition)>,
 ) -> io::Result<WithHeader> {
-    let (first, later) =
-        if place.offset > 0 { (open(from, 0)?.0, Some(input)) } else { (input, None) };
-    let table = Table::new(scan(first, InputPosition::default())?, options.clone())?;
+    let scan = |(input, place)| Scanner::new(input, place).map(|it| it.stops_at_limit(job.stops_at_error()));
+    let Parsing::Table(options) = parsing else {
+        return Ok((parsing.reader(scan(later.unwrap_or(first))?)?, None));
+    };
+    let table = Table::new(scan(first)?, options.clone())?.with_further_columns(job.picks_columns);
     let header_row = table.header_row().map(<[u8]>::to_vec);
     let table = match later {
-        Some(input) => table.at(scan(input, place)?),
+        Some(later) => table.at(scan(later)?)?,
         None => table,
     };
     Ok((Box::new(table), header_row))
@@ -188,6 +210,7 @@ fn table(
 struct Ahead {
     reader: Box<dyn Reader>,
     shape: Shape,
+    needs_key: bool,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     is_live: bool,
@@ -228,7 +251,10 @@ impl Ahead {
         loop {
             match self.reader.next() {
                 Ok(Some(mut item)) => {
-                    item.content = item.content.and_then(|record| self.shape.apply(record));
+                    item.content = item.content.and_then(|record| match record.key {
+                        None if self.needs_key => Err("the record has no key".to_owned()),
+                        _ => self.shape.apply(record),
+                    });
                     bytes += item.raw.len() + size_of::<Item>();
                     chunk.push(item);
                     if bytes >= CHUNK_BYTES || (self.is_live && self.reader.may_wait()) {

@@ -12,7 +12,7 @@ fn one(reader: impl Reader) -> Result<Record, String> {
 }
 
 fn envelope(line: &str) -> Result<Record, String> {
-    one(Envelopes::new(scanner(line.as_bytes()), Vec::new(), TimestampFormat::Auto))
+    one(JsonLines::new(scanner(line.as_bytes()), Vec::new(), LineFormat::Events(TimestampFormat::Auto)))
 }
 
 fn object(line: &str, key: Option<&str>, timestamp: Option<&str>) -> Result<Record, String> {
@@ -21,7 +21,7 @@ fn object(line: &str, key: Option<&str>, timestamp: Option<&str>) -> Result<Reco
         timestamp: timestamp.map(str::to_owned),
         format: TimestampFormat::Auto,
     };
-    one(Objects::new(scanner(line.as_bytes()), Vec::new(), fields))
+    one(JsonLines::new(scanner(line.as_bytes()), Vec::new(), LineFormat::Objects(fields)))
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Detects files that would be stored as something else: compressed files, UTF-16, and lines that end with CR alone.
+//! Detects files that would be stored as something else: other packings and encodings, and lines that end with CR alone.
 
 use std::io::{self, BufRead as _};
 
@@ -21,10 +21,10 @@ const KINDS: [(&[u8], Foreign); 8] = [
     (b"\xfd7zXZ\0", compressed("xzcat")),
     (b"PK\x03\x04", Foreign { what: "it is an archive or a spreadsheet", convert: None }),
     (b"PAR1\x15", Foreign { what: "it is Parquet", convert: None }),
-    (b"\xff\xfe", UTF_16),
-    (b"\xfe\xff", UTF_16),
+    (b"\xff\xfe\0\0", UTF_32),
+    (b"\0\0\xfe\xff", UTF_32),
 ];
-const UTF_16: Foreign = Foreign { what: "it is UTF-16", convert: Some("iconv -f UTF-16 -t UTF-8") };
+const UTF_32: Foreign = Foreign { what: "it is UTF-32", convert: Some("iconv -f UTF-32 -t UTF-8") };
 const RETURNS: Foreign =
     Foreign { what: "its lines end with CR alone", convert: Some("tr '\\r' '\\n' <") };
 

@@ -5,14 +5,13 @@
 //! [`RECORD_BYTES_MAX`] is skipped and rejected. A [`Shape`] adds what the options say about every record, such as a
 //! common key.
 
+mod decode;
 mod delimited;
-mod envelope;
 mod frames;
 mod jsonl;
 mod kind;
+mod layout;
 mod names;
-mod objects;
-mod printed;
 mod scanner;
 mod shape;
 mod sniff;
@@ -23,21 +22,22 @@ mod event_tests;
 #[cfg(test)]
 mod tests;
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead as _, BufReader, Read};
 
 use prkdb_documents::{json_value as json, timestamp};
 
 pub use delimited::Delimited;
-pub use envelope::Envelopes;
 pub use frames::Frames;
 pub use jsonl::JsonLines;
-pub use objects::{ObjectFields, Objects};
+pub use prkdb_documents::json_lines::{LineFormat, ObjectFields};
 pub use scanner::Scanner;
 pub use shape::Shape;
 pub use table::{ColumnName, Table, TableOptions};
 pub use timestamp::TimestampFormat;
 
+pub(crate) use decode::decoded;
 pub(crate) use kind::{Foreign, foreign};
+pub(crate) use layout::{Sample, other_separator};
 pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
 pub(crate) use sniff::{JsonLayout, starts_with_value};
 
@@ -87,3 +87,20 @@ pub trait Reader: Send {
 
 /// The input of a reader.
 pub type Input = BufReader<Box<dyn Read + Send>>;
+
+/// Makes an input of any reader.
+pub(crate) fn buffered(input: impl Read + Send + 'static) -> Input {
+    BufReader::with_capacity(256 << 10, Box::new(input))
+}
+
+/// Skips the first lines of an input, and returns the position after them.
+pub(crate) fn skip_lines(input: &mut Input, count: u64) -> io::Result<InputPosition> {
+    let mut place = InputPosition::default();
+    while place.line < count {
+        match input.skip_until(b'\n')? {
+            0 => break,
+            bytes => (place.offset, place.line) = (place.offset + bytes as u64, place.line + 1),
+        }
+    }
+    Ok(place)
+}

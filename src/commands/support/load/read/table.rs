@@ -54,6 +54,8 @@ pub struct Table {
     value: Option<usize>,
     timestamp: Option<usize>,
     columns: usize,
+    /// The first row may have more than `columns`, and then sets their number.
+    is_open: bool,
     fields: Fields,
     skipped: u64,
 }
@@ -123,6 +125,7 @@ impl Table {
             value: None,
             timestamp: None,
             columns: 0,
+            is_open: false,
             fields: Fields::default(),
             skipped: 0,
             options,
@@ -144,11 +147,19 @@ impl Table {
         Ok(table)
     }
 
-    /// Continues at a later position of the same input.
+    /// Lets the first row of a table without a header set the number of columns.
     #[must_use]
-    pub fn at(mut self, scanner: Scanner) -> Self {
-        self.scanner = scanner;
-        self
+    pub fn with_further_columns(self, is_allowed: bool) -> Self {
+        Self { is_open: is_allowed && self.header.is_none(), ..self }
+    }
+
+    /// Continues at a later position of the same input.
+    ///
+    /// # Errors
+    /// Errors of the input.
+    pub fn at(mut self, scanner: Scanner) -> io::Result<Self> {
+        while self.is_open && self.next()?.is_some() {}
+        Ok(Self { scanner, skipped: 0, ..self })
     }
 
     /// Returns the bytes of the header row; call it before reading another row.
@@ -275,6 +286,9 @@ impl Table {
         }
         self.read_fields()?;
         let fields = &self.fields;
+        if self.is_open && fields.ends.len() >= self.columns {
+            (self.columns, self.is_open) = (fields.ends.len(), false);
+        }
         if fields.ends.len() != self.columns {
             return Err(format!("{} columns, expected {}", fields.ends.len(), self.columns));
         }

@@ -204,7 +204,7 @@ fn json_lines_take_text_bytes_values_and_deletes() {
     let lines = b"{\"key\":\"a\",\"value\":\"x\"}\n{\"key_b64\":\"AP8K\",\"value_b64\":\"AA==\"}\n\
         {\"key\":\"c\",\"value\":{ \"b\": 1.0, \"a\": \"x  y\" }}\n{\"key\":\"d\",\"op\":\"delete\"}\n\
         {\"schema\":\"prkdb.scan/1\",\"key\":\"e\",\"value\":null,\"version\":1,\"partition\":0}\n";
-    let found = records(read(JsonLines::new(scanner(lines), Vec::new())));
+    let found = records(read(JsonLines::new(scanner(lines), Vec::new(), LineFormat::Keys)));
     let expected: Vec<(Vec<u8>, Option<Vec<u8>>)> = vec![
         (b"a".to_vec(), Some(b"x".to_vec())),
         (vec![0, 0xff, 10], Some(vec![0])),
@@ -227,7 +227,7 @@ fn wrong_json_lines_say_why() {
         ("{\"key\":\"a\",\"value\":1,\"op\":\"delete\"}", "takes no value"),
         ("nonsense", "at column"),
     ] {
-        let items = read(JsonLines::new(scanner(line.as_bytes()), Vec::new()));
+        let items = read(JsonLines::new(scanner(line.as_bytes()), Vec::new(), LineFormat::Keys));
         let error = items[0].content.clone().unwrap_err();
         assert!(error.contains(reason), "{line}: {error}");
     }
@@ -306,7 +306,7 @@ proptest! {
             text.extend_from_slice(&serde_json::to_vec(&object).unwrap());
             text.push(b'\n');
         }
-        let reader = JsonLines::new(scanner(&text), Vec::new());
+        let reader = JsonLines::new(scanner(&text), Vec::new(), LineFormat::Keys);
         prop_assert_eq!(records(read(reader)), expected(&pairs));
     }
 
@@ -334,7 +334,7 @@ proptest! {
         let input: Box<dyn Read + Send> = Box::new(io::Cursor::new(rest));
         let input = BufReader::new(input);
         let (key, value) = columns();
-        let later = table(b"", false, &[key], Some(value)).at(Scanner::new(input, start).unwrap());
+        let later = table(b"", false, &[key], Some(value)).at(Scanner::new(input, start).unwrap()).unwrap();
         prop_assert_eq!(read(later), all[at..].to_vec());
     }
 }

@@ -1,13 +1,14 @@
-//! Reads the JSON lines that `get`, `scan`, `watch` and `consume` print, so that `batch-put` and `produce` take them all.
+//! Reads the JSON lines that `get`, `scan`, `watch` and `consume` print, and the same rows of the HTTP API.
 
-use prkdb_documents::{envelope, lenient::Integer};
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
-use super::{
-    Record, TimestampFormat,
-    json::{self, present},
-    jsonl::ttl_header,
+use super::keys::ttl_header;
+use crate::{
+    envelope::{self, Record},
+    json_value::{self as json, present},
+    lenient::Integer,
+    timestamp::TimestampFormat,
 };
 
 /// The fields that a record needs. The schema says what the others are, so they can be ignored.
@@ -23,6 +24,8 @@ struct Printed<'a> {
     value: Option<&'a RawValue>,
     value_b64: Option<String>,
     ttl_ms: Option<Integer<u64>>,
+    /// The size of a value that a preview has cut.
+    value_bytes: Option<IgnoredAny>,
 }
 
 /// Handles a line that a format has refused for the reason `why`: returns its record if a command printed it. Any other
@@ -45,6 +48,9 @@ pub(super) fn or_printed(line: &[u8], why: String, hint: &str) -> Result<Record,
 
 impl Printed<'_> {
     fn record(self) -> Result<Record, String> {
+        if self.value_bytes.is_some() {
+            return Err("the value is only a preview: read it again without 'preview'".to_owned());
+        }
         let value = match (self.event_type.as_deref(), self.found) {
             (_, Some(false)) => return Err("the key was not found, and has no value".to_owned()),
             (None | Some("put"), _) => json::value(self.value, self.value_b64)?,

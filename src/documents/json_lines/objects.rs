@@ -1,15 +1,14 @@
 //! Reads JSON objects from lines. The line is the value, and two of its fields can be the key and the timestamp.
 
-use std::{fmt, io};
+use std::{collections::BTreeMap, fmt};
 
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::{
-    Item, Reader, Record, Scanner, TimestampFormat,
-    envelope::timestamp,
-    json::{value_bytes, wrong},
-    jsonl::Lines,
+use crate::{
+    envelope::{Record, timestamp},
+    json_value::{value_bytes, wrong},
+    timestamp::TimestampFormat,
 };
 
 /// Fields to read.
@@ -23,41 +22,13 @@ pub struct ObjectFields {
     pub format: TimestampFormat,
 }
 
-/// Reader of such lines.
-pub struct Objects {
-    lines: Lines,
-    fields: ObjectFields,
-}
-
-impl Objects {
-    /// Reads lines, and skips those with the prefix `comment`, unless it is empty.
-    pub fn new(scanner: Scanner, comment: Vec<u8>, fields: ObjectFields) -> Self {
-        Self { lines: Lines::new(scanner, comment), fields }
-    }
-}
-
-impl Reader for Objects {
-    fn next(&mut self) -> io::Result<Option<Item>> {
-        let fields = &self.fields;
-        self.lines.next(|line| parse(line, fields))
-    }
-
-    fn skipped(&self) -> u64 {
-        self.lines.skipped
-    }
-
-    fn may_wait(&self) -> bool {
-        self.lines.may_wait()
-    }
-}
-
-fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String> {
+pub(super) fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String> {
     let mut json = serde_json::Deserializer::from_slice(line);
     let found = Wanted(fields).deserialize(&mut json).map_err(|error| wrong(line, &error))?;
     json.end().map_err(|error| wrong(line, &error))?;
     let missing = |name: &str| format!("no field '{name}'");
     let key = match &fields.key {
-        Some(name) => match found.key.ok_or_else(|| missing(name))? {
+        Some(name) => match found.key.or_else(|| nested(line, name)).ok_or_else(|| missing(name))? {
             value if value.get() == "null" => None,
             value => Some(value_bytes(value)?),
         },
@@ -65,13 +36,20 @@ fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String> {
     };
     let timestamp_ms = match &fields.timestamp {
         Some(name) => {
-            let value = found.timestamp.ok_or_else(|| missing(name))?;
+            let value = found.timestamp.or_else(|| nested(line, name)).ok_or_else(|| missing(name))?;
             Some(timestamp(value, &fields.format)?)
         }
         None => None,
     };
     let value = Some(line.trim_ascii().to_vec());
     Ok(Record { key, value, timestamp_ms, ..Record::default() })
+}
+
+/// Finds a field inside of other fields, by a path such as `_id.$oid`.
+fn nested<'a>(line: &'a [u8], path: &str) -> Option<&'a RawValue> {
+    path.split('.').try_fold(serde_json::from_slice::<&RawValue>(line).ok()?, |object, name| {
+        serde_json::from_str::<BTreeMap<String, &RawValue>>(object.get()).ok()?.remove(name)
+    })
 }
 
 /// Fields that were found.

@@ -1,0 +1,183 @@
+//! Unpacks gzip and zstd, and converts UTF-16 to UTF-8. Their first bytes leave no doubt.
+
+use std::io::{self, BufRead as _, Read};
+
+use flate2::bufread::MultiGzDecoder;
+
+use super::{Input, buffered};
+
+const GZIP: &[u8] = b"\x1f\x8b\x08";
+const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
+/// `pzstd` begins with a frame that decoders skip.
+const ZSTD_SKIPPED: &[u8] = b"\x50\x2a\x4d\x18";
+const UTF_16_LITTLE: &[u8] = b"\xff\xfe";
+const UTF_16_BIG: &[u8] = b"\xfe\xff";
+const UTF_32_LITTLE: &[u8] = b"\xff\xfe\0\0";
+
+/// Unpacking needs at most 2^27 bytes of memory, which is 128 MiB, however large the result is.
+const UNPACK_WINDOW_LOG_MAX: u32 = 27;
+
+/// Returns the text of an input, and whether its bytes differ from those of the input.
+///
+/// # Errors
+/// Errors of the input.
+pub(crate) fn decoded(input: Input) -> io::Result<(Input, bool)> {
+    let (input, packing) = starting(input, &[GZIP, ZSTD, ZSTD_SKIPPED])?;
+    let input = match packing {
+        Some(GZIP) => buffered(Unpacked("gzip", MultiGzDecoder::new(input))),
+        Some(_) => {
+            let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
+            decoder.window_log_max(UNPACK_WINDOW_LOG_MAX)?;
+            buffered(Unpacked("zstd", decoder))
+        }
+        None => input,
+    };
+    let (mut input, mark) = starting(input, &[UTF_32_LITTLE, UTF_16_LITTLE, UTF_16_BIG])?;
+    let unit = match mark {
+        Some(UTF_16_LITTLE) => u16::from_le_bytes,
+        Some(UTF_16_BIG) => u16::from_be_bytes,
+        _ => return Ok((input, packing.is_some())),
+    };
+    input.consume(UTF_16_BIG.len());
+    Ok((buffered(Utf16 { input, unit, rest: Vec::new(), text: io::Cursor::default() }), true))
+}
+
+/// Returns the first of some marks that the input begins with. Waits for a pipe only while one could still match.
+fn starting(
+    mut input: Input,
+    marks: &[&'static [u8]],
+) -> io::Result<(Input, Option<&'static [u8]>)> {
+    let is_open = |begin: &[u8]| marks.iter().any(|it| it.len() > begin.len() && it.starts_with(begin));
+    let begin = input.fill_buf()?;
+    if !begin.is_empty() && is_open(begin) {
+        let mut begin = Vec::new();
+        while is_open(&begin) && input.by_ref().take(1).read_to_end(&mut begin)? > 0 {}
+        input = buffered(io::Cursor::new(begin).chain(input));
+    }
+    let begin = input.fill_buf()?;
+    let found = marks.iter().copied().find(|mark| begin.starts_with(mark));
+    Ok((input, found))
+}
+
+/// Names the packing in the errors of its decoder.
+struct Unpacked<R>(&'static str, R);
+
+impl<R: Read> Read for Unpacked<R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.1.read(bytes).map_err(|error| {
+            let message = match error.to_string() {
+                _ if error.raw_os_error().is_some() => return error,
+                said if said.contains("too much memory") => format!(
+                    "unpacking needs more than {} MiB (unpack-window); use zstd -dc --long=31",
+                    1 << (UNPACK_WINDOW_LOG_MAX - 20)
+                ),
+                said => format!("its {} data is damaged or cut short: {said}", self.0),
+            };
+            io::Error::new(io::ErrorKind::InvalidData, message)
+        })
+    }
+}
+
+/// Converts UTF-16 to UTF-8. Invalid text is an error: a replacement character would be stored without a word.
+struct Utf16 {
+    input: Input,
+    unit: fn([u8; 2]) -> u16,
+    /// The bytes of a character that is not complete yet.
+    rest: Vec<u8>,
+    text: io::Cursor<Vec<u8>>,
+}
+
+impl Utf16 {
+    /// Converts the next bytes. Returns false at the end of the input.
+    fn convert(&mut self) -> io::Result<bool> {
+        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("its UTF-16 {why}"));
+        let bytes = self.input.fill_buf()?;
+        let count = bytes.len();
+        self.rest.extend_from_slice(bytes);
+        self.input.consume(count);
+        let units = self.rest.as_chunks().0.iter().map(|pair| (self.unit)(*pair));
+        let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
+        self.rest.drain(..2 * text.encode_utf16().count());
+        // The text before an error is passed on first.
+        if text.is_empty() && self.rest.len() >= 4 {
+            return Err(invalid("has half of a surrogate pair"));
+        }
+        if text.is_empty() && count == 0 {
+            return if self.rest.is_empty() { Ok(false) } else { Err(invalid("ends inside a character")) };
+        }
+        self.text = io::Cursor::new(text.into_bytes());
+        Ok(true)
+    }
+}
+
+impl Read for Utf16 {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        while self.text.fill_buf()?.is_empty() && self.convert()? {}
+        self.text.read(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    /// A pipe that delivers one byte at a time.
+    struct Drops(io::Cursor<Vec<u8>>);
+
+    impl Read for Drops {
+        fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+            self.0.by_ref().take(1).read(bytes)
+        }
+    }
+
+    fn text(bytes: &[u8]) -> Result<Vec<u8>, String> {
+        let read = |input| {
+            let mut text = Vec::new();
+            decoded(input).and_then(|(mut input, _)| input.read_to_end(&mut text)).map(|_| text)
+        };
+        let whole = io::Cursor::new(bytes.to_vec());
+        let [at_once, in_drops] = [buffered(whole.clone()), buffered(Drops(whole))]
+            .map(|input| read(input).map_err(|error| error.to_string()));
+        assert_eq!(at_once, in_drops);
+        at_once
+    }
+
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(bytes).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    #[test]
+    fn every_form_gives_the_same_text_in_any_pieces() {
+        let plain = "id,name\n1,Zo\u{eb} \u{1f980}\n";
+        let marked = format!("\u{feff}{plain}");
+        let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        let two_members = [gzip(b"id,"), gzip(&plain.as_bytes()[3..])].concat();
+        let zstd = zstd::encode_all(plain.as_bytes(), 1).unwrap();
+        for form in [plain.into(), gzip(&little), little, big, two_members, zstd] {
+            assert_eq!(text(&form), Ok(plain.into()));
+        }
+        for other in [&b""[..], b"(", b"(a)\n", b"P*", b"\xff", b"\xff\xfe\0\0a\0\0\0"] {
+            assert_eq!(text(other), Ok(other.into()));
+        }
+    }
+
+    #[test]
+    fn damage_and_a_large_window_are_errors() {
+        let (gzip, zstd) = (gzip(b"a,1\n"), zstd::encode_all(&b"a,1\n"[..], 1).unwrap());
+        for (bytes, why) in [
+            (&gzip[..gzip.len() - 1], "gzip data is damaged or cut short"),
+            (&zstd[..zstd.len() - 1], "zstd data is damaged or cut short"),
+            (b"\x28\xb5\x2f\xfd\0\xa0\x01\0\0", "(unpack-window)"),
+            (b"\xff\xfea\0b", "ends inside a character"),
+            (b"\xff\xfea\0\x3e\xd8b\0", "half of a surrogate pair"),
+        ] {
+            let error = text(bytes).unwrap_err();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+}

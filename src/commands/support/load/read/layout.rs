@@ -1,0 +1,134 @@
+//! Finds the separator of a table, and its header below a title, by the first rows.
+
+use super::names::{FirstRow, first_row};
+
+/// How many rows are compared.
+const SAMPLE_ROWS: usize = 24;
+/// The separators that are tried if the comma does not fit.
+const OTHER_SEPARATORS: [u8; 3] = [b';', b'\t', b'|'];
+
+struct Row {
+    /// The number of its first line, from 1.
+    line: u64,
+    /// The number of its fields.
+    fields: usize,
+    /// The number of its fields without the empty ones at its end.
+    width: usize,
+    /// The fields, without quotes and with tabs between them.
+    text: Vec<u8>,
+}
+
+/// The first rows of a table, without comments and empty rows.
+pub(crate) struct Sample(Vec<Row>);
+
+impl Sample {
+    /// Splits the first bytes of a table. Returns no rows if the table names its separator.
+    pub(crate) fn of(begin: &[u8], separator: u8, comment: &[u8]) -> Self {
+        let begin = begin.strip_prefix(b"\xef\xbb\xbf").unwrap_or(begin);
+        if begin.starts_with(b"sep=") {
+            return Self(Vec::new());
+        }
+        let mut reader = csv::ReaderBuilder::new();
+        reader.has_headers(false).flexible(true).delimiter(separator).quoting(separator != b'\t');
+        let (mut reader, mut record) = (reader.from_reader(begin), csv::ByteRecord::new());
+        let mut rows = Vec::new();
+        while rows.len() < SAMPLE_ROWS && reader.read_byte_record(&mut record).unwrap_or(false) {
+            let start = record.position().map_or(0, csv::Position::byte);
+            let (before, rest) = begin.split_at(usize::try_from(start).unwrap_or(0).min(begin.len()));
+            // The reader counts the empty lines before a row as a part of it.
+            let blank = rest.iter().take_while(|byte| matches!(byte, b'\r' | b'\n'));
+            let line = 1 + before.iter().chain(blank).filter(|byte| **byte == b'\n').count() as u64;
+            let fields: Vec<&[u8]> = record.iter().collect();
+            let width = fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1);
+            let text = fields.join(&b'\t');
+            if width > 0 && (comment.is_empty() || !text.starts_with(comment)) {
+                rows.push(Row { line, fields: fields.len(), width, text });
+            }
+        }
+        // The last row may go on after these bytes.
+        if rows.len() > 2 && reader.is_done() && !begin.ends_with(b"\n") {
+            rows.pop();
+        }
+        Self(rows)
+    }
+
+    /// Returns the line of the row that looks like the header, if narrower rows are above it.
+    pub(crate) fn header_below_title(&self) -> Option<u64> {
+        let widest = self.0.iter().map(|row| row.width).max()?;
+        let at = self.0.iter().position(|row| row.width == widest)?;
+        let (title @ [first, ..], table @ [header, next, ..]) = self.0.split_at(at) else {
+            return None;
+        };
+        let is_even = table.iter().all(|row| row.fields == header.fields);
+        // A header whose last names are empty, above records that fill those columns, is no title.
+        let is_header = first.fields == header.fields && 2 * first.width > widest;
+        let is_set_off = title.iter().all(|row| row.width == 1)
+            || title.last().is_some_and(|last| last.line + 1 < header.line);
+        let has_names = match first_row(&[&*header.text, &*next.text].join(&b'\n'), b'\t', b"") {
+            FirstRow::Names => true,
+            FirstRow::Unclear => is_set_off,
+            FirstRow::Record => false,
+        };
+        (is_even && !is_header && has_names).then_some(header.line)
+    }
+
+    /// Returns whether the rows, without a title, all have the same number of fields, and more than one.
+    fn is_table(&self) -> bool {
+        let start = self.header_below_title().unwrap_or(0);
+        let mut counts = self.0.iter().filter(|row| row.line >= start).map(|row| row.fields);
+        counts.next().is_some_and(|first| first > 1 && counts.all(|count| count == first))
+    }
+}
+
+/// Returns the one separator that fits the first rows, if the comma does not.
+pub(crate) fn other_separator(begin: &[u8], comment: &[u8], has_header: bool) -> Option<u8> {
+    let with_commas = Sample::of(begin, b',', comment);
+    // Without names, a comma in the first row is more likely the separator than a part of a field.
+    let has_comma = with_commas.0.first().is_some_and(|row| row.fields > 1);
+    if with_commas.is_table() || (has_comma && !has_header) {
+        return None;
+    }
+    let mut fitting =
+        OTHER_SEPARATORS.into_iter().filter(|it| Sample::of(begin, *it, comment).is_table());
+    fitting.next().filter(|_| fitting.next().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_separator_is_taken_only_if_no_other_fits() {
+        for (text, separator) in [
+            ("\"id\";\"job\"\n1;\"baker\"\n", Some(b';')),
+            ("id;price\r\n1;2,50\r\n2;3\r\n", Some(b';')),
+            ("id;name, first\n1;Ann\n", Some(b';')),
+            ("id\tname\n1\t5\" pipe\n", Some(b'\t')),
+            ("Report\n\nid|name\n1|Ann\n", Some(b'|')),
+            ("id,tags\n1,a;b\n2,c;d\n", None),
+            ("a;b|c\n1;2|3\n", None),
+            ("\"a;b\"\n1\n", None),
+            ("note\na;b\n", None),
+            ("sep=|\na;b|c\n", None),
+        ] {
+            assert_eq!(other_separator(text.as_bytes(), b"", true), separator, "{text}");
+        }
+        assert_eq!(other_separator(b"k1,a|b\nk2,c|d,e\n", b"", false), None);
+    }
+
+    #[test]
+    fn a_header_is_found_below_titles_and_notes() {
+        for (text, line) in [
+            ("Report\nid,name\n1,Ann\n", Some(2)),
+            ("Report,,\r\n,,\r\nid,name,age\r\n1,Ann,\r\n", Some(3)),
+            ("Source,Us,\r\n\r\nMade,today,\r\n\r\nLand,Code,2022,2023,\r\nA,AA,1,2,\r\n", Some(5)),
+            ("id,name\n1,Ann\n", None),
+            ("# made\nid,name\n1,Ann\n", None),
+            ("id,name\n1,Ann,7\n2,Bob,8\n", None),
+            ("id,name,\nann,Ann,x\n2,Bob,y\n", None),
+        ] {
+            let found = Sample::of(text.as_bytes(), b',', b"#").header_below_title();
+            assert_eq!(found, line, "{text}");
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Reads a record from a line of JSON, for `batch-put`, `produce` and HTTP alike.
+
+mod keys;
+mod objects;
+mod printed;
+
+pub use self::objects::ObjectFields;
+use self::printed::or_printed;
+use crate::{
+    envelope::{self, Record},
+    json_value::FROM_WINDOWS,
+    timestamp::TimestampFormat,
+};
+
+/// What the lines are.
+#[derive(Clone, Debug)]
+pub enum LineFormat {
+    /// Keys with their values, or whatever a command prints.
+    Keys,
+    /// Events with their fields, or whatever a command prints.
+    Events(TimestampFormat),
+    /// Objects with fields of the user's own. The whole line is the value.
+    Objects(ObjectFields),
+}
+
+impl LineFormat {
+    /// Reads one line. If its fields are the user's own and should not be, the error ends with `hint`.
+    pub fn parse(&self, line: &[u8], hint: &str) -> Result<Record, String> {
+        // JSON must be UTF-8, but the parser does not check strings that it skips.
+        if let Err(error) = std::str::from_utf8(line) {
+            return Err(format!("not UTF-8 at column {}{FROM_WINDOWS}", error.valid_up_to() + 1));
+        }
+        match self {
+            Self::Keys => keys::parse(line).or_else(|why| or_printed(line, why, hint)),
+            Self::Events(times) => {
+                envelope::parse(line, times).or_else(|why| or_printed(line, why, hint))
+            }
+            Self::Objects(fields) => objects::parse(line, fields),
+        }
+    }
+}
