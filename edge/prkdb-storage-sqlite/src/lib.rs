@@ -2,6 +2,7 @@
 //!
 //! Keys and values are rows of the table `prkdb_keys`. Other tables of the file are left alone.
 
+mod log;
 mod snapshot;
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -16,15 +17,17 @@ use prkdb_types::{
 };
 use rusqlite::Connection;
 
-use self::snapshot::Readers;
+use self::{log::Log, snapshot::Readers};
 
 const INFO: AdapterInfo = prkdb_storage_common::info("SqliteStorage");
 
 /// How long a write waits for the write of another process.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
 const SET_UP: &str = "
-    PRAGMA journal_mode = WAL;
+    PRAGMA journal_size_limit = 4194304;
     PRAGMA synchronous = FULL;
     PRAGMA fullfsync = ON;
     BEGIN IMMEDIATE;
@@ -61,10 +64,12 @@ impl SqliteStorage {
         let path = std::path::absolute(path)?;
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
         let connection = connect(&path)?;
+        use_wal(&connection)?;
         connection.execute_batch(SET_UP)?;
         let revision = stored_revision(&connection)?;
-        let writer = Writer::start(INFO, SqliteEngine(connection), revision)?;
-        Ok(Self { readers: Arc::new(Readers::new(path)), writer })
+        let (log, readers) = (Log::of(&path)?, Arc::new(Readers::new(path)));
+        let engine = SqliteEngine { connection, log, readers: Arc::clone(&readers) };
+        Ok(Self { readers, writer: Writer::start(INFO, engine, revision)? })
     }
 }
 
@@ -101,17 +106,37 @@ fn connect(path: &Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
+/// Changes the file to WAL mode. Unlike other statements, this one does not wait for a lock by itself.
+fn use_wal(connection: &Connection) -> rusqlite::Result<()> {
+    let mut left = BUSY_TIMEOUT;
+    loop {
+        match connection.execute_batch("PRAGMA journal_mode = WAL") {
+            Err(error) if is_busy(&error) && !left.is_zero() => std::thread::sleep(BUSY_PAUSE),
+            done => return done,
+        }
+        left = left.saturating_sub(BUSY_PAUSE);
+    }
+}
+
+fn is_busy(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy)
+}
+
 fn stored_revision(connection: &Connection) -> rusqlite::Result<Revision> {
     let mut select = connection.prepare_cached("SELECT revision FROM prkdb_revision")?;
     select.query_row([], |row| row.get(0)).map(i64::cast_unsigned)
 }
 
-struct SqliteEngine(Connection);
+struct SqliteEngine {
+    connection: Connection,
+    log: Log,
+    readers: Arc<Readers>,
+}
 
 impl SqliteEngine {
     fn write(&self, group: &Group, revision: Revision) -> rusqlite::Result<()> {
-        let mut put = self.0.prepare_cached("INSERT OR REPLACE INTO prkdb_keys VALUES (?, ?)")?;
-        let mut delete = self.0.prepare_cached("DELETE FROM prkdb_keys WHERE key = ?")?;
+        let mut put = self.connection.prepare_cached("INSERT OR REPLACE INTO prkdb_keys VALUES (?, ?)")?;
+        let mut delete = self.connection.prepare_cached("DELETE FROM prkdb_keys WHERE key = ?")?;
         for (key, value) in group {
             match value {
                 Some(value) => put.execute([&**key, &**value])?,
@@ -119,14 +144,14 @@ impl SqliteEngine {
             };
         }
         let advance = "UPDATE prkdb_revision SET revision = ?1 WHERE revision <> ?1";
-        self.0.prepare_cached(advance)?.execute([revision.cast_signed()])?;
-        self.0.execute_batch("COMMIT")
+        self.connection.prepare_cached(advance)?.execute([revision.cast_signed()])?;
+        self.connection.execute_batch("COMMIT")
     }
 
     /// Releases the file's lock after an error.
     fn abort(&self, error: rusqlite::Error) -> AdapterError {
-        drop(self.0.execute_batch("ROLLBACK"));
-        if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy) {
+        drop(self.connection.execute_batch("ROLLBACK"));
+        if is_busy(&error) {
             let message =
                 format!("another process has locked the SQLite file for {BUSY_TIMEOUT:?}");
             return AdapterError::Refused { code: ErrorCode::Locked, message };
@@ -137,8 +162,9 @@ impl SqliteEngine {
 
 impl Engine for SqliteEngine {
     fn begin(&mut self) -> Result<Revision, AdapterError> {
-        let begun = self.0.execute_batch("BEGIN IMMEDIATE");
-        begun.and_then(|()| stored_revision(&self.0)).map_err(|error| self.abort(error))
+        let shortened = self.log.shorten(&self.connection, &self.readers);
+        let begun = shortened.and_then(|()| self.connection.execute_batch("BEGIN IMMEDIATE"));
+        begun.and_then(|()| stored_revision(&self.connection)).map_err(|error| self.abort(error))
     }
 
     fn commit(&mut self, group: Group, revision: Revision) -> Result<(), AdapterError> {

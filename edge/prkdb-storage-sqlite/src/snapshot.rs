@@ -31,10 +31,14 @@ struct Reading {
     connection: Option<Mutex<Connection>>,
     revision: Revision,
     readers: Arc<Readers>,
-    _hold: Hold,
 }
 
-pub(crate) struct SqliteSnapshot(Arc<Reading>);
+pub(crate) struct SqliteSnapshot {
+    /// `None` after the last read: SQLite cannot start its log again while a read transaction is open.
+    reading: Option<Arc<Reading>>,
+    revision: Revision,
+    _hold: Hold,
+}
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -51,13 +55,24 @@ impl Readers {
         connection.prepare_cached("BEGIN")?.execute([])?;
         let revision = stored_revision(&connection)?;
         let connection = Some(Mutex::new(connection));
-        let new = Reading { connection, revision, readers: Arc::clone(self), _hold: hold };
-        // Every waiting write has a snapshot: a connection for each would use up the file descriptors.
+        let new = Reading { connection, revision, readers: Arc::clone(self) };
+        // Every open transaction has a snapshot: a connection for each would use up the file descriptors.
         let mut latest = lock(&self.latest);
         let shared = latest.upgrade().filter(|open| open.revision == revision);
         let reading = shared.unwrap_or_else(|| Arc::new(new));
         *latest = Arc::downgrade(&reading);
-        Ok(SqliteSnapshot(reading))
+        Ok(SqliteSnapshot { reading: Some(reading), revision, _hold: hold })
+    }
+
+    /// Gives the next snapshot a transaction of its own, so that overlapping snapshots do not keep the last one open.
+    pub(crate) fn stop_sharing(&self) {
+        *lock(&self.latest) = Weak::new();
+    }
+}
+
+impl SqliteSnapshot {
+    fn reading(&self) -> Result<&Reading, AdapterError> {
+        self.reading.as_deref().ok_or(AdapterError::SnapshotGone { revision: self.revision })
     }
 }
 
@@ -114,16 +129,20 @@ impl Drop for Reading {
 
 impl Snapshot for SqliteSnapshot {
     fn revision(&self) -> Revision {
-        self.0.revision
+        self.revision
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, AdapterError> {
-        self.0.get(key).map_err(failed)
+        self.reading()?.get(key).map_err(failed)
     }
 
     fn scan(&self, range: KeyRange, order: Order) -> Rows<'_> {
         scan_in_pages(range, order, move |range, limit| {
-            self.0.page(range, order, limit).map_err(failed)
+            self.reading()?.page(range, order, limit).map_err(failed)
         })
+    }
+
+    fn end_reads(&mut self) {
+        self.reading = None;
     }
 }

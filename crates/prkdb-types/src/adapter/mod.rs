@@ -340,6 +340,10 @@ pub trait Snapshot: Send + Sync {
 
     /// Reads keys of a range in order of their bytes; none if its bounds are the wrong way round.
     fn scan(&self, range: KeyRange, order: Order) -> Rows<'_>;
+
+    /// Says that the caller reads no more, and keeps the snapshot only for a [`ReadSet`] of its revision. An adapter may
+    /// then free what reads need, and refuse them.
+    fn end_reads(&mut self) {}
 }
 
 /// Returns whether a range has a key.

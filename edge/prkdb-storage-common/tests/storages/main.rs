@@ -8,4 +8,5 @@ mod killed;
 mod readers;
 mod reopen;
 mod snapshots;
+mod sqlite_file;
 mod unique_race;
