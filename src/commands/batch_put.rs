@@ -130,7 +130,8 @@ impl Args {
         match self.format {
             FormatArg::Auto if self.input.has_json_lines().is_some() => Format::Jsonl,
             FormatArg::Auto => {
-                let unnamed = if self.key_field.is_some() { Format::Jsonl } else { Format::Delimited };
+                let unnamed =
+                    if self.key_field.is_some() { Format::Jsonl } else { Format::Delimited };
                 self.input.format_by_extension().unwrap_or(unnamed)
             }
             FormatArg::Delimited => Format::Delimited,
@@ -144,13 +145,17 @@ impl Args {
     fn parsing(&self) -> Result<Parsing> {
         let format = self.format();
         let has_value_column = self.value_column.is_some();
-        let foreign = [("--value-column", has_value_column && !format.is_table()), ("--key-field", self.key_field.is_some() && format != Format::Jsonl)];
+        let foreign = [
+            ("--value-column", has_value_column && !format.is_table()),
+            ("--key-field", self.key_field.is_some() && format != Format::Jsonl),
+        ];
         self.input.refuse_foreign_flags(format, &foreign)?;
         match format {
             Format::Lines | Format::Delimited => self.input.delimited(),
             Format::Csv | Format::Tsv => self.table(format),
             Format::Jsonl if self.key_field.is_some() => {
-                let fields = ObjectFields { key: self.key_field.clone(), ..ObjectFields::default() };
+                let fields =
+                    ObjectFields { key: self.key_field.clone(), ..ObjectFields::default() };
                 Ok(Parsing::Objects { comment: self.input.comment(), fields })
             }
             Format::Jsonl => Ok(Parsing::Jsonl { comment: self.input.comment() }),

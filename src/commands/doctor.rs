@@ -318,7 +318,8 @@ fn permissions(dir: &Path, metadata: &fs::Metadata) -> Check {
         .hint(format!("run it as the owner, or chown {}", quoted(dir.as_os_str())));
     }
     if mode & 0o700 != 0o700 {
-        return Check::new(NAME, Status::Fail, found).hint(format!("chmod 700 {}", quoted(dir.as_os_str())));
+        return Check::new(NAME, Status::Fail, found)
+            .hint(format!("chmod 700 {}", quoted(dir.as_os_str())));
     }
     if mode & 0o077 != 0 {
         return Check::new(NAME, Status::Warn, format!("{found}: open to others"))

@@ -29,11 +29,7 @@ use prkdb_types::{
     limits::MAX_KEYED_BATCH_RECORDS,
 };
 
-use super::{
-    Call, Result,
-    limits::CALLS_MAX,
-    reply::invalid,
-};
+use super::{Call, Result, limits::CALLS_MAX, reply::invalid};
 
 /// Records of one request: they may all belong into one batch.
 const RECORDS_MAX: usize = MAX_KEYED_BATCH_RECORDS as usize;
@@ -113,13 +109,16 @@ fn read(call: &Call) -> Result<Vec<Line>> {
         Line { number, record, partition: 0 }
     };
     if !call.has_json_lines(CONTENT_TYPE) {
-        call.query.only(&["key", "partition", "create"], "a body that is not application/x-ndjson")?;
+        call.query
+            .only(&["key", "partition", "create"], "a body that is not application/x-ndjson")?;
         return Ok(vec![line(1, Record::event(call.body.to_vec()))]);
     }
     let (key_field, timestamp) = (call.query.get("key_field")?, call.query.get("timestamp_field")?);
     let format = match (key_field, timestamp) {
         (None, None) => LineFormat::Events(TimestampFormat::Auto),
-        (key, timestamp) => LineFormat::Objects(ObjectFields { key, timestamp, ..Default::default() }),
+        (key, timestamp) => {
+            LineFormat::Objects(ObjectFields { key, timestamp, ..Default::default() })
+        }
     };
     let hint = "; with ?key_field=F each line is a value, under the key in its field F";
     let mut lines = Vec::new();

@@ -101,7 +101,13 @@ pub(super) async fn commit(call: Call) -> Result {
         offsets.map(|(partition, offset)| wire::CommittedOffset { partition, offset }).collect();
     let mut document = Object::document("prkdb.consumer-commit/1");
     document.add("group", &*group).add("collection", &*collection).add("next", after);
-    let request = wire::CommitOffsetsRequest { group, collection, collection_id, offsets, ..Default::default() };
+    let request = wire::CommitOffsetsRequest {
+        group,
+        collection,
+        collection_id,
+        offsets,
+        ..Default::default()
+    };
     call.client().commit_offsets(request).await?;
     Ok(call.done(&document))
 }

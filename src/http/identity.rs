@@ -35,7 +35,10 @@ impl fmt::Display for CollectionId {
 impl CollectionId {
     pub(super) fn parse(text: &str) -> Result<Self> {
         let parsed = text.trim().split_once('-').and_then(|(cluster, number)| {
-            Some(Self { cluster: hex::decode(cluster).ok()?.try_into().ok()?, number: number.parse().ok()? })
+            Some(Self {
+                cluster: hex::decode(cluster).ok()?.try_into().ok()?,
+                number: number.parse().ok()?,
+            })
         });
         let failure = || invalid(format!("'{text:.60}' is not the id of a collection"));
         Ok(parsed.ok_or_else(|| failure().hint("send Prkdb-Collection-Id as an answer had it"))?)
@@ -66,9 +69,12 @@ impl CollectionId {
             return Ok(());
         }
         let other = if self.cluster == current.cluster { "collection" } else { "cluster" };
-        let message = format!("the request is meant for another {other}: '{name}' has the id {current}, not {self}");
-        let failure = Failure::of(ErrorCode::IdentityMismatch, message)
-            .hint("read it again from the start: its offsets and versions are not those that you know");
+        let message = format!(
+            "the request is meant for another {other}: '{name}' has the id {current}, not {self}"
+        );
+        let failure = Failure::of(ErrorCode::IdentityMismatch, message).hint(
+            "read it again from the start: its offsets and versions are not those that you know",
+        );
         Err(Error::from(failure).with_status(StatusCode::PRECONDITION_FAILED))
     }
 

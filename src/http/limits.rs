@@ -15,9 +15,15 @@ use prkdb_node::{
     limits::{HTTP_CONNECTIONS_MAX, names},
 };
 use prkdb_types::ErrorCode;
-use tokio::{sync::{OwnedSemaphorePermit, Semaphore}, time::timeout};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
-use super::{Error, Result, reply::{TRY_AGAIN, invalid}};
+use super::{
+    Error, Result,
+    reply::{TRY_AGAIN, invalid},
+};
 
 pub(super) const CALL_TIME_MAX: Duration = Duration::from_mins(1);
 /// An answer ends with the row that reaches one of these two.

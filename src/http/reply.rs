@@ -45,7 +45,8 @@ impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
         let failure = documents::client_error::failure(&error);
         // The usual hint is for a person who has not started a node.
-        if error.code() == ErrorCode::Unreachable { failure.hint(TRY_AGAIN) } else { failure }.into()
+        if error.code() == ErrorCode::Unreachable { failure.hint(TRY_AGAIN) } else { failure }
+            .into()
     }
 }
 

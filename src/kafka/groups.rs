@@ -100,7 +100,11 @@ pub(super) async fn describe(
                     roster.classic.as_ref().map_or("", |classic| &classic.protocol),
                 ))
                 .with_members(
-                    roster.members.iter().map(|(id, one)| member(call, roster, id, one, is_whole)).collect(),
+                    roster
+                        .members
+                        .iter()
+                        .map(|(id, one)| member(call, roster, id, one, is_whole))
+                        .collect(),
                 ),
         );
     }
@@ -108,7 +112,13 @@ pub(super) async fn describe(
 }
 
 /// Describes a member. The bytes of Kafka clients name topics, so they are passed on only if the roster `is_whole`.
-fn member(call: &Call, roster: &Roster, id: &str, member: &Member, is_whole: bool) -> DescribedGroupMember {
+fn member(
+    call: &Call,
+    roster: &Roster,
+    id: &str,
+    member: &Member,
+    is_whole: bool,
+) -> DescribedGroupMember {
     let described = DescribedGroupMember::default()
         .with_member_id(text(id))
         .with_group_instance_id((!member.instance.is_empty()).then(|| text(&member.instance)))

@@ -50,7 +50,8 @@ fn a_packed_file_is_read_by_its_inner_name_and_resumed() {
     let rows = lines(3000, |n| if n == 2500 { "broken".to_owned() } else { format!("{n};v{n}") });
     node.write("rows.csv", format!("id;value\n{rows}"));
     shell(&node, "gzip rows.csv");
-    let load = "produce in rows.csv.gz --create=1 --key-column id --batch-size 100 --checkpoint c.json";
+    let load =
+        "produce in rows.csv.gz --create=1 --key-column id --batch-size 100 --checkpoint c.json";
     assert_eq!(node.run(load).code, 8);
     assert_eq!(node.run(&format!("{load} --resume --on-error continue")).code, 8);
     let keys = node.done("consume in --exit-at-end -f %k\\n");

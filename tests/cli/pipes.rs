@@ -15,7 +15,8 @@ fn pipe(node: &Node, name: &str) -> PathBuf {
 #[test]
 fn a_named_pipe_gives_all_its_records() {
     let node = Node::start();
-    for (name, line) in [("events", "produce events events --create=1"), ("keys", "batch-put keys")] {
+    for (name, line) in [("events", "produce events events --create=1"), ("keys", "batch-put keys")]
+    {
         let path = pipe(&node, name);
         // This writer is gone as soon as the pipe was opened, so a second opening would wait for ever.
         let writer = thread::spawn(move || fs::write(path, "a,1\nb,2\nc,3\n"));
@@ -52,6 +53,10 @@ fn what_reads_its_input_twice_refuses_a_pipe() {
     pipe(&node, "pipe");
     for line in ["batch-put pipe --checkpoint c.json", "backup restore pipe --data-dir new"] {
         let refused = node.run(line);
-        assert!(refused.code == 2 && refused.stderr.contains("a pipe cannot"), "{}", refused.stderr);
+        assert!(
+            refused.code == 2 && refused.stderr.contains("a pipe cannot"),
+            "{}",
+            refused.stderr
+        );
     }
 }

@@ -153,7 +153,13 @@ impl Hash for Endpoint {
 impl Default for Endpoint {
     /// The server of this machine, `127.0.0.1:9090`.
     fn default() -> Self {
-        Self { host: "127.0.0.1".to_owned(), port: DEFAULT_PORT, scheme: None, credentials: None, window_bytes: None }
+        Self {
+            host: "127.0.0.1".to_owned(),
+            port: DEFAULT_PORT,
+            scheme: None,
+            credentials: None,
+            window_bytes: None,
+        }
     }
 }
 

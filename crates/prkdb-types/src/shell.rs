@@ -17,8 +17,11 @@ pub fn quoted(word: &OsStr) -> String {
 /// Returns the arguments of a command that takes a name and options. A name that looks like an option comes after `--`.
 pub fn name_with(name: &str, options: &str) -> String {
     let word = quoted(name.as_ref());
-    let line =
-        if name.starts_with('-') { format!("{options} -- {word}") } else { format!("{word} {options}") };
+    let line = if name.starts_with('-') {
+        format!("{options} -- {word}")
+    } else {
+        format!("{word} {options}")
+    };
     line.trim().to_owned()
 }
 

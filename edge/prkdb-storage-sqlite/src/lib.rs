@@ -135,7 +135,8 @@ struct SqliteEngine {
 
 impl SqliteEngine {
     fn write(&self, group: &Group, revision: Revision) -> rusqlite::Result<()> {
-        let mut put = self.connection.prepare_cached("INSERT OR REPLACE INTO prkdb_keys VALUES (?, ?)")?;
+        let mut put =
+            self.connection.prepare_cached("INSERT OR REPLACE INTO prkdb_keys VALUES (?, ?)")?;
         let mut delete = self.connection.prepare_cached("DELETE FROM prkdb_keys WHERE key = ?")?;
         for (key, value) in group {
             match value {

@@ -33,7 +33,11 @@ impl Log {
     }
 
     /// Empties the log if it is too large. Call it outside a transaction.
-    pub(crate) fn shorten(&mut self, writer: &Connection, readers: &Readers) -> rusqlite::Result<()> {
+    pub(crate) fn shorten(
+        &mut self,
+        writer: &Connection,
+        readers: &Readers,
+    ) -> rusqlite::Result<()> {
         let bytes = self.path.metadata().map_or(0, |file| file.len());
         if bytes <= LOG_BYTES_MAX {
             self.due_bytes = LOG_BYTES_MAX;
@@ -50,7 +54,8 @@ impl Log {
 
 fn empty(writer: &Connection, readers: &Readers) -> rusqlite::Result<()> {
     for _ in 0..PAUSES_MAX {
-        let is_busy: bool = writer.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+        let is_busy: bool =
+            writer.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
         if !is_busy {
             break;
         }

@@ -184,7 +184,9 @@ impl Profiles {
     fn create(&mut self, session: &Session, global: &Global, name: &str) -> Result {
         if self.file.profiles.contains_key(name) {
             let failure = Failure::of(ErrorCode::AlreadyExists, format!("profile '{name}' exists"));
-            return Err(failure.hint(format!("prkdb profile delete {}", prkdb_types::shell::name_with(name, ""))).into());
+            return Err(failure
+                .hint(format!("prkdb profile delete {}", prkdb_types::shell::name_with(name, "")))
+                .into());
         }
         if let Some(dir) = self.path.parent() {
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);

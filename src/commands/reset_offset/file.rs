@@ -42,7 +42,8 @@ pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
     let read = if path.as_os_str() == "-" {
         io::stdin().lock().take(BYTES_MAX + 1).read_to_string(&mut text)
     } else {
-        std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut text))
+        std::fs::File::open(path)
+            .and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut text))
     };
     read.map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
     let parsed = if text.len() as u64 > BYTES_MAX {
@@ -122,15 +123,25 @@ struct Columns {
 impl Columns {
     /// Finds the columns by a header row; `None` if the row is none.
     fn named(row: &[&str]) -> Option<Self> {
-        let row: Vec<_> =
-            row.iter().map(|field| field.to_ascii_lowercase().replace(['-', '_', ' '], "")).collect();
+        let row: Vec<_> = row
+            .iter()
+            .map(|field| field.to_ascii_lowercase().replace(['-', '_', ' '], ""))
+            .collect();
         // The first name that the row has counts. Kafka's tools say "topic", "NEW-OFFSET" and "CURRENT-OFFSET".
-        let find = |names: &[&str]| names.iter().find_map(|name| row.iter().position(|it| it == name));
+        let find =
+            |names: &[&str]| names.iter().find_map(|name| row.iter().position(|it| it == name));
         Some(Self {
             group: find(&["group", "groupid", "consumergroup"]),
             collection: find(&["collection", "topic", "topicname"])?,
             partition: find(&["partition", "partitionid"])?,
-            offset: find(&["offset", "new", "newoffset", "current", "currentoffset", "committedoffset"])?,
+            offset: find(&[
+                "offset",
+                "new",
+                "newoffset",
+                "current",
+                "currentoffset",
+                "committedoffset",
+            ])?,
         })
     }
 

@@ -78,9 +78,7 @@ impl Confirmation {
                 return Ok(());
             }
             let message = format!("refusing to {what}: --confirm says '{given}'");
-            return Err(Failure::not_confirmed(message)
-                .hint(format!("pass {flag}"))
-                .into());
+            return Err(Failure::not_confirmed(message).hint(format!("pass {flag}")).into());
         }
         if !self.can_ask() {
             return Err(self.refusal(what, &flag).into());

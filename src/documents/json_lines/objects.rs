@@ -28,15 +28,18 @@ pub(super) fn parse(line: &[u8], fields: &ObjectFields) -> Result<Record, String
     json.end().map_err(|error| wrong(line, &error))?;
     let missing = |name: &str| format!("no field '{name}'");
     let key = match &fields.key {
-        Some(name) => match found.key.or_else(|| nested(line, name)).ok_or_else(|| missing(name))? {
-            value if value.get() == "null" => None,
-            value => Some(value_bytes(value)?),
-        },
+        Some(name) => {
+            match found.key.or_else(|| nested(line, name)).ok_or_else(|| missing(name))? {
+                value if value.get() == "null" => None,
+                value => Some(value_bytes(value)?),
+            }
+        }
         None => None,
     };
     let timestamp_ms = match &fields.timestamp {
         Some(name) => {
-            let value = found.timestamp.or_else(|| nested(line, name)).ok_or_else(|| missing(name))?;
+            let value =
+                found.timestamp.or_else(|| nested(line, name)).ok_or_else(|| missing(name))?;
             Some(timestamp(value, &fields.format)?)
         }
         None => None,

@@ -102,8 +102,10 @@ pub async fn remove(
     let removed = Box::pin(node.coordinator().remove(node, group, member)).await?;
     let member = removed.ok_or_else(|| {
         let message = format!("group '{group}' has no member '{member}'");
-        Failure::new(ErrorCode::MemberNotFound, message)
-            .with_hint(format!("prkdb consumer members {}", prkdb_types::shell::name_with(group, "")))
+        Failure::new(ErrorCode::MemberNotFound, message).with_hint(format!(
+            "prkdb consumer members {}",
+            prkdb_types::shell::name_with(group, "")
+        ))
     })?;
     Ok(v1::RemoveGroupMemberReply { member })
 }

@@ -17,8 +17,7 @@ pub fn is_visible(context: &Context, collection: u32) -> bool {
 pub fn visible_part(context: &Context, mut group: Group) -> Group {
     let read = group.roster.members.values().flat_map(|member| member.collections.iter().copied());
     let keys = group.commits.keys().chain(group.roster.owners.keys());
-    let mut hidden: BTreeSet<u32> =
-        keys.map(|key| key.collection).chain(read).collect();
+    let mut hidden: BTreeSet<u32> = keys.map(|key| key.collection).chain(read).collect();
     hidden.retain(|collection| !is_visible(context, *collection));
     group.commits.retain(|key, _| !hidden.contains(&key.collection));
     group.roster.owners.retain(|key, _| !hidden.contains(&key.collection));

@@ -6,7 +6,6 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
 use prkdb_commands::{collection::PartitionerArg, serve::Args};
-use prkdb_types::shell::quoted;
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, without_numbers},
@@ -14,6 +13,7 @@ use prkdb_documents::{
 };
 use prkdb_node::{Config, NodeError, config::HttpListen, owner};
 use prkdb_types::Partitioner;
+use prkdb_types::shell::quoted;
 
 use super::{memory, security};
 

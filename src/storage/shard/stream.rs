@@ -275,7 +275,8 @@ fn check_head(segment: &Segment, frame: &FrameRef, bytes: &[u8]) -> Result<(), S
 /// start: the consumer then gets the error.
 fn first_at_time(batch: &Batch, time_ms: i64, from: u64) -> Option<(u64, i64)> {
     let header = batch.header();
-    let whole = Some((batch.base_offset().max(from), header.max_timestamp.max(header.base_timestamp)));
+    let whole =
+        Some((batch.base_offset().max(from), header.max_timestamp.max(header.base_timestamp)));
     let limit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
     let Ok(records) = batch.records(limit) else { return whole };
     for record in &records {

@@ -12,11 +12,15 @@ use crate::nodes::Cluster;
 fn a_group_hides_and_keeps_the_offsets_of_other_collections() {
     let cluster = Cluster::secured(1);
     for collection in ["orders.eu", "billing"] {
-        assert_eq!(cluster.run(ADMIN, &format!("produce {collection} --create=1"), "1\n2\n3\n").0, 0);
+        assert_eq!(
+            cluster.run(ADMIN, &format!("produce {collection} --create=1"), "1\n2\n3\n").0,
+            0
+        );
         cluster.ok(ADMIN, &format!("consume {collection} --group orders.app -n 2"));
     }
     cluster.ok(ADMIN, "reset-offset orders.app --all-topics --shift-by -1 --yes");
-    cluster.ok(ADMIN, "reset-offset orders.app --topic billing --to-earliest --reason billing --yes");
+    cluster
+        .ok(ADMIN, "reset-offset orders.app --topic billing --to-earliest --reason billing --yes");
     let token = cluster.user("shop", "owner:orders.*");
     let shop = holder(&token);
     let lists_billing = |lines: &[&str]| {
@@ -58,11 +62,16 @@ async fn a_credential_that_ends_makes_nothing_that_lasts_longer() {
         let token = cluster.ok(ADMIN, &format!("user create {name} --role {role} --expires 1h"));
         let client = cluster.connect(Some(&token)).await;
         let own_end = client.who_am_i().await.unwrap().expires_ms.unwrap();
-        for (lifetime_ms, is_longer) in [(None, true), (Some(7_200_000), true), (Some(9000), false)] {
+        for (lifetime_ms, is_longer) in [(None, true), (Some(7_200_000), true), (Some(9000), false)]
+        {
             let request =
                 wire::CreateTokenRequest { user: String::new(), note: String::new(), lifetime_ms };
             let end = client.create_token(request).await.unwrap().info.unwrap().expires_ms;
-            assert_eq!(end == Some(own_end), is_longer && name == "guest", "{name} {lifetime_ms:?}");
+            assert_eq!(
+                end == Some(own_end),
+                is_longer && name == "guest",
+                "{name} {lifetime_ms:?}"
+            );
         }
         let code = cluster.run(&holder(&token), &format!("user password {name}"), "secret\n").0;
         assert_eq!(code, if name == "guest" { 6 } else { 0 });

@@ -21,11 +21,19 @@ pub fn run(data: &[u8]) {
     let format = TimestampFormat::Auto;
     match form & 3 {
         0 => readers::check(content, buffer, resume, &|input, place| {
-            Ok(Box::new(JsonLines::new(Scanner::new(input, place)?, comment.clone(), LineFormat::Keys)))
+            Ok(Box::new(JsonLines::new(
+                Scanner::new(input, place)?,
+                comment.clone(),
+                LineFormat::Keys,
+            )))
         }),
         1 => readers::check(content, buffer, resume, &|input, place| {
             let scanner = Scanner::new(input, place)?;
-            Ok(Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Events(format.clone()))))
+            Ok(Box::new(JsonLines::new(
+                scanner,
+                comment.clone(),
+                LineFormat::Events(format.clone()),
+            )))
         }),
         _ => readers::check(content, buffer, resume, &|input, place| {
             let scanner = Scanner::new(input, place)?;

@@ -24,7 +24,8 @@ pub(super) fn skip(bytes: &[u8]) -> Option<(Deltas, &[u8])> {
     let timestamp = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
     let (offset, fields) = not_negative(fields)?;
     let [0, end @ ..] = after_nullable(after_nullable(fields)?)? else { return None };
-    (end.len() == after.len()).then_some((Deltas { offset: offset.cast_signed(), timestamp }, after))
+    (end.len() == after.len())
+        .then_some((Deltas { offset: offset.cast_signed(), timestamp }, after))
 }
 
 /// Reads a number of at most eight bytes.
@@ -80,7 +81,9 @@ mod tests {
 
     #[test]
     fn a_timestamp_of_any_length_is_read() {
-        for timestamp in (0..55).flat_map(|bits| [(1 << bits) - 1, -(0x5a5a_5a5a_5a5a_5a5a >> (62 - bits))]) {
+        for timestamp in
+            (0..55).flat_map(|bits| [(1 << bits) - 1, -(0x5a5a_5a5a_5a5a_5a5a >> (62 - bits))])
+        {
             let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
             builder.push(0, None, Some(b"first"), &[]).unwrap();
             builder.push(timestamp, None, Some(b"second"), &[]).unwrap();

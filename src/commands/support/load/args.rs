@@ -133,7 +133,8 @@ impl InputArgs {
     /// Returns the file's name without the extension of gzip or zstd.
     fn unpacked_name(&self) -> PathBuf {
         let extension = self.file.extension().unwrap_or_default();
-        let is_packed = ["gz", "gzip", "zst", "zstd"].iter().any(|it| extension.eq_ignore_ascii_case(it));
+        let is_packed =
+            ["gz", "gzip", "zst", "zstd"].iter().any(|it| extension.eq_ignore_ascii_case(it));
         if is_packed { self.file.with_extension("") } else { self.file.clone() }
     }
 

@@ -16,7 +16,10 @@ use prkdb_types::crc32c;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{read::{InputPosition, buffered, decoded}, sticky::Sticky};
+use super::{
+    read::{InputPosition, buffered, decoded},
+    sticky::Sticky,
+};
 
 const SCHEMA: &str = "prkdb.batch-checkpoint/1";
 /// Size of the samples at the start and the end of the processed input that are compared.

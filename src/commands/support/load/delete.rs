@@ -93,8 +93,14 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     let (sender, chunks) = mpsc::channel(CHUNKS);
     let reading = tokio::spawn(read(rows, sender));
     let skipped = Arc::new(AtomicU64::new(0));
-    let mut source =
-        Source { chunks, skipped, header_row: None, warning: None, size: None, is_live: false };
+    let mut source = Source {
+        chunks,
+        skipped,
+        header_row: None,
+        warnings: Vec::new(),
+        size: None,
+        is_live: false,
+    };
     let ended = tokio::select! {
         ended = pipeline.run(&mut source) => ended,
         code = signals.next() => {

@@ -1,7 +1,10 @@
 //! Inspects the first bytes of an input. Refuses input that would be stored as something else, and warns if that is
 //! uncertain.
 
-use std::{borrow::Cow, io::{self, BufRead as _}};
+use std::{
+    borrow::Cow,
+    io::{self, BufRead as _},
+};
 
 use prkdb_documents::failure::{Failure, Result};
 
@@ -10,8 +13,8 @@ use super::{
     job::{Job, Kind},
     parsing::Parsing,
     read::{
-        ColumnName, FirstRow, Foreign, Input, JsonLayout, Names, Sample, TableOptions, other_separator, first_row, foreign,
-        looks_like_names, names_of, starts_with_value,
+        ColumnName, FirstRow, Foreign, Input, JsonLayout, Names, Sample, TableOptions, first_row,
+        foreign, looks_like_names, names_of, other_separator, starts_with_value,
     },
     source::From,
 };
@@ -65,14 +68,20 @@ pub(crate) fn inspect(
                 warnings.extend(table(name, begin, options, job.input)?);
             }
         },
-        Parsing::Delimited { .. } if job.is_guessed => warnings.extend(json((name, from), begin, job)?),
+        Parsing::Delimited { .. } if job.is_guessed => {
+            warnings.extend(json((name, from), begin, job)?)
+        }
         _ => {}
     }
     Ok(Inspected { parsing, warnings })
 }
 
 /// Replaces the comma by the only separator that fits, unless an option has named one.
-fn choose_separator(begin: &[u8], options: &mut TableOptions, input: &InputArgs) -> Option<Warning> {
+fn choose_separator(
+    begin: &[u8],
+    options: &mut TableOptions,
+    input: &InputArgs,
+) -> Option<Warning> {
     if input.separator.is_some() || options.separator != b',' {
         return None;
     }
@@ -91,8 +100,12 @@ fn refuse_title(name: &str, begin: &[u8], options: &TableOptions, input: &InputA
         return Ok(());
     };
     let line = input.skip_lines + line;
-    let message = format!("{name}: line {line} looks like the header, and the lines above it like a title");
-    let hint = format!("pass --skip-lines {} to start there, or --header-row if the first row has the names", line - 1);
+    let message =
+        format!("{name}: line {line} looks like the header, and the lines above it like a title");
+    let hint = format!(
+        "pass --skip-lines {} to start there, or --header-row if the first row has the names",
+        line - 1
+    );
     Err(Failure::usage(message).hint(hint).into())
 }
 
@@ -105,7 +118,8 @@ fn table(
 ) -> Result<Option<Warning>> {
     if !options.has_header {
         let warning = Warning {
-            message: "the first row looks like the names of the columns, and is taken for a record".into(),
+            message: "the first row looks like the names of the columns, and is taken for a record"
+                .into(),
             hint: "pass --header-row, or name the column of the key: --key-column",
         };
         return Ok(looks_like_names(begin, options.separator).then_some(warning));
@@ -171,7 +185,8 @@ fn json((name, from): (&str, &From<'_>), begin: &[u8], job: &Job<'_>) -> Result<
     let kind = match layout {
         Some(JsonLayout::Lines { is_consumed: false }) if is_event && is_other_encoding => {
             return Ok(Some(Warning {
-                message: "the lines look like JSON but are not UTF-8, and are stored unchanged".into(),
+                message: "the lines look like JSON but are not UTF-8, and are stored unchanged"
+                    .into(),
                 hint: "iconv -f WINDOWS-1252 -t UTF-8 converts a file of an older Windows program",
             }));
         }
@@ -179,7 +194,9 @@ fn json((name, from): (&str, &From<'_>), begin: &[u8], job: &Job<'_>) -> Result<
         None => return Ok(None),
         Some(JsonLayout::Lines { .. }) if is_event => {
             return Ok(Some(Warning {
-                message: "the lines are records as consume prints them, and each is stored as a value".into(),
+                message:
+                    "the lines are records as consume prints them, and each is stored as a value"
+                        .into(),
                 hint: "pass --format jsonl to store the records themselves",
             }));
         }

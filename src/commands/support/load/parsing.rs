@@ -7,8 +7,8 @@ use prkdb_documents::failure::{Failure, Result};
 use super::{
     args::{Escape, Format, InputArgs, OnError, RunArgs},
     read::{
-        ColumnName, Delimited, Frames, JsonLines, LineFormat, ObjectFields, Reader,
-        Scanner, Table, TableOptions, TimestampFormat,
+        ColumnName, Delimited, Frames, JsonLines, LineFormat, ObjectFields, Reader, Scanner, Table,
+        TableOptions, TimestampFormat,
     },
 };
 use crate::support::input;
@@ -74,13 +74,19 @@ impl Parsing {
                     .comment(comment.clone()),
             ),
             Self::Table(options) => Box::new(Table::new(scanner, options.clone())?),
-            Self::Jsonl { comment } => Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Keys)),
-            Self::Envelopes { comment, format } => {
-                Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Events(format.clone())))
+            Self::Jsonl { comment } => {
+                Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Keys))
             }
-            Self::Objects { comment, fields } => {
-                Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Objects(fields.clone())))
-            }
+            Self::Envelopes { comment, format } => Box::new(JsonLines::new(
+                scanner,
+                comment.clone(),
+                LineFormat::Events(format.clone()),
+            )),
+            Self::Objects { comment, fields } => Box::new(JsonLines::new(
+                scanner,
+                comment.clone(),
+                LineFormat::Objects(fields.clone()),
+            )),
             Self::Frames => Box::new(Frames::new(scanner)),
         })
     }

@@ -18,7 +18,10 @@ use super::{
     inspect::{Inspected, Warning, inspect},
     job::{Job, Kind},
     parsing::Parsing,
-    read::{Input, InputPosition, Item, Reader, Scanner, Shape, Table, buffered, decoded, skip_lines, spaced_name},
+    read::{
+        Input, InputPosition, Item, Reader, Scanner, Shape, Table, buffered, decoded, skip_lines,
+        spaced_name,
+    },
 };
 
 /// Size of the records that are passed on at once.
@@ -68,7 +71,17 @@ impl Source {
         let (sender, started) = oneshot::channel();
         spawn(kind, move || {
             let (input, run) = (&input, &run);
-            let job = Job { input, run, parsing, is_guessed, picks_columns, shape, collection, sending, kind };
+            let job = Job {
+                input,
+                run,
+                parsing,
+                is_guessed,
+                picks_columns,
+                shape,
+                collection,
+                sending,
+                kind,
+            };
             let from = if input.is_stdin() { From::Stdin } else { From::File(&input.file) };
             let _interrupted = sender.send(Self::start(&from, &job, place));
         })?;
@@ -94,7 +107,8 @@ impl Source {
         let open_at = |offset| open(from, job, offset).map_err(|error| failed("open", &error));
         // The first rows say how to read the others, also if the run continues elsewhere.
         let Opened { mut input, size, is_live } = open_at(0)?;
-        let first = skip_lines(&mut input, job.input.skip_lines).map_err(|it| failed("read", &it))?;
+        let first =
+            skip_lines(&mut input, job.input.skip_lines).map_err(|it| failed("read", &it))?;
         let Inspected { parsing, mut warnings } = inspect((&name, from), &mut input, job)?;
         let later = (place.offset > 0).then(|| open_at(place.offset)).transpose()?;
         let later = later.map(|opened| (opened.input, place));
@@ -193,7 +207,9 @@ fn reader(
     first: (Input, InputPosition),
     later: Option<(Input, InputPosition)>,
 ) -> io::Result<WithHeader> {
-    let scan = |(input, place)| Scanner::new(input, place).map(|it| it.stops_at_limit(job.stops_at_error()));
+    let scan = |(input, place)| {
+        Scanner::new(input, place).map(|it| it.stops_at_limit(job.stops_at_error()))
+    };
     let Parsing::Table(options) = parsing else {
         return Ok((parsing.reader(scan(later.unwrap_or(first))?)?, None));
     };

@@ -137,7 +137,9 @@ impl Rows {
                 // Records stay as they are stored.
                 let has_records = self.listing.columns.iter().any(|it| it.kind == Kind::Bytes);
                 let field = |cell: &Cell| match cell {
-                    Cell::Text(_) | Cell::List(_) if !has_records => formula::as_text(cell.csv(time)),
+                    Cell::Text(_) | Cell::List(_) if !has_records => {
+                        formula::as_text(cell.csv(time))
+                    }
                     _ => cell.csv(time),
                 };
                 let fields: Vec<_> = row.iter().map(field).collect();

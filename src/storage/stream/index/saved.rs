@@ -1,7 +1,11 @@
 //! The index of streams in a checkpoint: bounds, which segments a partition is in, and the tracks of the segment that
 //! apply is in. Those of the segments before are in their sidecars; a missing sidecar is rebuilt from its segment.
 
-use std::{collections::{BTreeMap, BTreeSet}, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 use super::{
     super::{
@@ -126,7 +130,9 @@ impl StreamIndex {
             partition.segments.iter().map(move |(segment, _)| (*segment, *number))
         });
         let is_outdated = |(segment, partition): &(u64, u32)| {
-            self.view(*segment, *partition, |view| view.is_outdated()).unwrap_or(false)
+            self.view(*segment, *partition, |view| view.is_outdated().then_some(()))
+                .flatten()
+                .is_some()
         };
         all.filter(is_outdated).map(|(segment, _)| segment).collect()
     }

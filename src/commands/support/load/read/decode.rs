@@ -47,7 +47,8 @@ fn starting(
     mut input: Input,
     marks: &[&'static [u8]],
 ) -> io::Result<(Input, Option<&'static [u8]>)> {
-    let is_open = |begin: &[u8]| marks.iter().any(|it| it.len() > begin.len() && it.starts_with(begin));
+    let is_open =
+        |begin: &[u8]| marks.iter().any(|it| it.len() > begin.len() && it.starts_with(begin));
     let begin = input.fill_buf()?;
     if !begin.is_empty() && is_open(begin) {
         let mut begin = Vec::new();
@@ -90,7 +91,8 @@ struct Utf16 {
 impl Utf16 {
     /// Converts the next bytes. Returns false at the end of the input.
     fn convert(&mut self) -> io::Result<bool> {
-        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("its UTF-16 {why}"));
+        let invalid =
+            |why: &str| io::Error::new(io::ErrorKind::InvalidData, format!("its UTF-16 {why}"));
         let bytes = self.input.fill_buf()?;
         let count = bytes.len();
         self.rest.extend_from_slice(bytes);
@@ -103,7 +105,11 @@ impl Utf16 {
             return Err(invalid("has half of a surrogate pair"));
         }
         if text.is_empty() && count == 0 {
-            return if self.rest.is_empty() { Ok(false) } else { Err(invalid("ends inside a character")) };
+            return if self.rest.is_empty() {
+                Ok(false)
+            } else {
+                Err(invalid("ends inside a character"))
+            };
         }
         self.text = io::Cursor::new(text.into_bytes());
         Ok(true)
@@ -128,7 +134,7 @@ mod tests {
 
     impl Read for Drops {
         fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-            self.0.by_ref().take(1).read(bytes)
+            (&mut self.0).take(1).read(bytes)
         }
     }
 

@@ -12,7 +12,11 @@ fn one(reader: impl Reader) -> Result<Record, String> {
 }
 
 fn envelope(line: &str) -> Result<Record, String> {
-    one(JsonLines::new(scanner(line.as_bytes()), Vec::new(), LineFormat::Events(TimestampFormat::Auto)))
+    one(JsonLines::new(
+        scanner(line.as_bytes()),
+        Vec::new(),
+        LineFormat::Events(TimestampFormat::Auto),
+    ))
 }
 
 fn object(line: &str, key: Option<&str>, timestamp: Option<&str>) -> Result<Record, String> {

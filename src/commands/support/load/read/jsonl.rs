@@ -25,7 +25,9 @@ impl JsonLines {
     fn hint(&self) -> &'static str {
         match self.format {
             LineFormat::Keys => "; --key-field F stores each line under the key in its field F",
-            _ => "; --format lines stores each line as it is, --key-field F also takes its key from it",
+            _ => {
+                "; --format lines stores each line as it is, --key-field F also takes its key from it"
+            }
         }
     }
 }

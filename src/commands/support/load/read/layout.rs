@@ -34,12 +34,14 @@ impl Sample {
         let mut rows = Vec::new();
         while rows.len() < SAMPLE_ROWS && reader.read_byte_record(&mut record).unwrap_or(false) {
             let start = record.position().map_or(0, csv::Position::byte);
-            let (before, rest) = begin.split_at(usize::try_from(start).unwrap_or(0).min(begin.len()));
+            let (before, rest) =
+                begin.split_at(usize::try_from(start).unwrap_or(0).min(begin.len()));
             // The reader counts the empty lines before a row as a part of it.
             let blank = rest.iter().take_while(|byte| matches!(byte, b'\r' | b'\n'));
             let line = 1 + before.iter().chain(blank).filter(|byte| **byte == b'\n').count() as u64;
             let fields: Vec<&[u8]> = record.iter().collect();
-            let width = fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1);
+            let width =
+                fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1);
             let text = fields.join(&b'\t');
             if width > 0 && (comment.is_empty() || !text.starts_with(comment)) {
                 rows.push(Row { line, fields: fields.len(), width, text });
