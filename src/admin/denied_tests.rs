@@ -84,6 +84,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Peer/Produce", &["replicate cluster", "write collection"]),
     ("Peer/ReadIndex", &["replicate cluster"]),
     ("Peer/Define", &["replicate cluster"]),
+    ("Peer/NoteRepeat", &["replicate cluster"]),
     ("Peer/Command", &["replicate cluster"]),
     ("Peer/InstallSnapshot", &["replicate cluster"]),
     ("Peer/SharedIndex", &["replicate cluster"]),

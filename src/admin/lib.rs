@@ -33,7 +33,7 @@ mod test_client;
 mod truncate;
 mod users;
 
-use std::{collections::BTreeSet, pin::Pin};
+use std::{collections::BTreeSet, pin::Pin, time::Duration};
 
 use futures_util::Stream;
 use prkdb_node::{
@@ -90,6 +90,14 @@ fn observe<T>(
     std::future::ready(seen.and_then(|()| read(&context.node)))
 }
 
+/// How long a description waits for the current catalogue, before it uses the one that this node has.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Returns whether the catalogue is current. A node without a leader still describes the collections that it knows.
+async fn catch_up_if_possible(node: &Node) -> bool {
+    matches!(tokio::time::timeout(CATCH_UP_TIME_MAX, node.catch_up_catalog()).await, Ok(Ok(())))
+}
+
 /// Largest number of partitions in one reply.
 const PARTITIONS_DESCRIBED_MAX: usize = 200_000;
 
@@ -133,7 +141,14 @@ impl Admin for AdminService {
                     let action = if is_for_write { Action::Write } else { Action::Read };
                     context.permits(action, Resource::Collection(name))?;
                 }
-                context.wait_for_collection(name).await;
+            }
+            if !names.is_empty() {
+                context.authorise(Action::Observe, Resource::Cluster)?;
+                let is_current = catch_up_if_possible(&context.node).await;
+                if !is_current && names.iter().any(|name| context.node.route(name).is_err()) {
+                    // Only the current catalogue can say that a collection does not exist.
+                    context.node.catch_up_catalog().await?;
+                }
             }
             observe(&context, |node| metadata(node, &names)).await
         };

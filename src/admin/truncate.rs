@@ -1,10 +1,13 @@
 //! `Collections.Truncate`: removes the oldest records of partitions.
 
 use prkdb_node::{
-    Node,
+    context::Context,
+    forward,
     outcome::{Failure, Outcome},
     read::{Position, resolve},
     router::Route,
+    security::Action,
+    service::check_same,
     trim,
 };
 use prkdb_proto::v1::{
@@ -14,60 +17,77 @@ use prkdb_types::command::PartitionPlace;
 
 use super::collections::invalid;
 
-/// Serves one request.
+/// Serves one request. All offsets are found first, so that records that are appended meanwhile stay.
 pub(super) async fn serve(
-    node: &Node,
+    context: &Context,
     request: &v1::TruncateCollectionRequest,
+    is_forwarded: bool,
 ) -> Result<v1::TruncateCollectionReply, Failure> {
-    let route = node.route(&request.name)?;
-    let before = request
-        .before
-        .as_ref()
-        .ok_or_else(|| invalid("the request names no position to truncate before"))?;
+    let route = context.current_route(Action::Manage, &request.name).await?;
+    check_same(&route, request.collection_id)?;
+    let position = match request.before {
+        Some(Before::Offset(offset)) => Position::Offset(offset),
+        Some(Before::TimestampMs(time_ms)) => Position::Time(time_ms),
+        None => return Err(invalid("the request names no position to truncate before")),
+    };
     let places = match request.partition {
         Some(number) => vec![route.place(number)?],
         None => route.collection.partitions.clone(),
     };
-    let mut partitions: Vec<reply::Partition> = Vec::with_capacity(places.len());
-    for place in places {
-        match truncate(node, &route, place, before).await {
-            Ok(done) => partitions.push(done),
+    for shard in
+        route.shards().into_iter().filter(|shard| places.iter().any(|place| place.shard == *shard))
+    {
+        context.node.shard(shard)?.read_barrier().await?;
+    }
+    let mut partitions = Vec::with_capacity(places.len());
+    for place in &places {
+        let found = resolve(&context.node, *place, position)?;
+        let (from, end) = (found.bounds.log_start, found.bounds.high_watermark);
+        let log_start = found.offset.clamp(from, end);
+        partitions.push(reply::Partition {
+            number: place.number,
+            log_start,
+            trimmed: log_start - from,
+        });
+    }
+    let mut done = Vec::new();
+    for (place, cut) in places.iter().zip(&partitions).filter(|(_, cut)| cut.trimmed > 0) {
+        match truncate(context, &route, *place, cut.log_start, is_forwarded).await {
+            Ok(()) => done.push(place.number.to_string()),
+            Err(failure) if done.is_empty() => return Err(failure),
             Err(failure) => {
-                let trimmed = partitions.iter().filter(|done| done.trimmed > 0);
-                let trimmed: Vec<String> = trimmed.map(|done| done.number.to_string()).collect();
-                return Err(if trimmed.is_empty() {
-                    failure
-                } else {
-                    let (number, done) = (place.number, trimmed.join(", "));
-                    let message =
-                        format!("partition {number}: {failure}; truncated: {done}").into();
-                    Failure { outcome: Outcome::Unknown, message, ..failure }
-                });
+                let (number, done) = (place.number, done.join(", "));
+                let message = format!("partition {number}: {failure}; truncated: {done}").into();
+                return Err(Failure { outcome: Outcome::Unknown, message, ..failure });
             }
         }
     }
     Ok(v1::TruncateCollectionReply { partitions })
 }
 
+/// Truncates one partition, here or at the leader of its shard.
 async fn truncate(
-    node: &Node,
+    context: &Context,
     route: &Route,
     place: PartitionPlace,
-    before: &Before,
-) -> Result<reply::Partition, Failure> {
-    let handle = node.shard(place.shard)?;
-    handle.read_barrier().await?;
-    let position = match before {
-        Before::Offset(offset) => Position::Offset(*offset),
-        Before::TimestampMs(time_ms) => Position::Time(*time_ms),
-    };
-    let found = resolve(node, place, position)?;
-    let (from, end) = (found.bounds.log_start, found.bounds.high_watermark);
-    let log_start = found.offset.clamp(from, end);
-    let trimmed = log_start - from;
-    let begun = handle.shard.log_start(place.partition);
-    if let Some(point) = handle.shard.trim_point(place.partition, log_start) {
-        trim(node, &handle, (place.partition, route.collection.id), (begun, point)).await?;
+    log_start: u64,
+    is_forwarded: bool,
+) -> Result<(), Failure> {
+    let (node, collection_id) = (&context.node, route.collection.id);
+    if let Some(leader) = node.leader_elsewhere(place.shard).filter(|_| !is_forwarded) {
+        let (name, before) = (route.collection.name.to_string(), Some(Before::Offset(log_start)));
+        let request = v1::TruncateCollectionRequest {
+            name,
+            partition: Some(place.number),
+            collection_id,
+            before,
+        };
+        return forward::catalog::truncate(context, &leader, request).await;
     }
-    Ok(reply::Partition { number: place.number, log_start, trimmed })
+    let handle = node.shard(place.shard)?;
+    let begun = handle.shard.log_start(place.partition);
+    match handle.shard.trim_point(place.partition, log_start) {
+        Some(point) => trim(node, &handle, (place.partition, collection_id), (begun, point)).await,
+        None => Ok(()),
+    }
 }

@@ -271,6 +271,10 @@ async fn rename(session: &mut Session, args: &RenameArgs) -> Result {
     let client = session.client().await?;
     let renamed = session.writing(client.rename_collection(name, new_name)).await;
     let collection = renamed.map_err(|error| session::failure(&error))?;
+    let status = client.latest().status().await.ok().and_then(|status| status.node);
+    if status.is_some_and(|node| !node.kafka_address.is_empty()) {
+        session.stderr.notice(&format!("a Kafka producer that still writes to '{name}' creates a new topic of that name, unless the nodes have --kafka-auto-create off"));
+    }
     let mut document = Object::document("prkdb.collection-rename/1");
     document.add("name", collection.name).add("id", collection.id).add("old_name", name.as_str());
     session.output.done(&document, &format!("renamed collection {name} to {new_name}"))

@@ -1,7 +1,7 @@
 //! One request: its context and version, and how it finds topics and partitions.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -54,11 +54,8 @@ impl Call {
 
     /// Waits, once for each request, until this node has the current catalogue. Returns whether it has.
     pub(super) async fn refresh_catalog(&self) -> bool {
-        let refresh = async || match self.node().shard(0) {
-            Ok(metadata) => {
-                matches!(timeout(CATALOG_TIME_MAX, metadata.read_barrier()).await, Ok(Ok(())))
-            }
-            Err(_) => false,
+        let refresh = async || {
+            matches!(timeout(CATALOG_TIME_MAX, self.node().catch_up_catalog()).await, Ok(Ok(())))
         };
         *self.catalog_is_current.get_or_init(refresh).await
     }
@@ -114,6 +111,10 @@ impl Call {
 
     /// Returns `None` only if the current catalogue lacks the item.
     async fn look_up<T>(&self, find: impl Fn() -> Option<T>) -> Result<Option<T>> {
+        if matches!(self.role, Role::Coordinator) && !self.refresh_catalog().await {
+            // No shard of the topic is asked, which would show that the name is outdated.
+            return Err(Failure::new(ErrorCode::NoLeader, "the catalogue has no leader").into());
+        }
         match find() {
             Some(found) => Ok(Some(found)),
             None if self.refresh_catalog().await => Ok(find()),
@@ -129,11 +130,11 @@ impl Call {
         visible.filter_map(|name| self.node().route(name).ok()).collect()
     }
 
-    /// Returns the id of a topic: 12 bytes of the cluster's id, and the collection's, which is never reused.
+    /// Returns the id of a topic: 12 bytes of the cluster's id, and the collection's, which is never reused. A rename
+    /// changes it, so that clients ask again which topic has the name.
     pub(super) fn topic_id(&self, route: &Route) -> Uuid {
-        Uuid::from_u128(
-            u128::from_be_bytes(self.node().cluster_id()) << 32 | u128::from(route.collection.id),
-        )
+        let cluster = u128::from_be_bytes(self.node().cluster_id()) ^ u128::from(route.renames);
+        Uuid::from_u128(cluster << 32 | u128::from(route.collection.id))
     }
 
     /// Returns a partition that this node leads. `epoch` is the leader epoch that the client knows, or negative.
@@ -157,12 +158,18 @@ impl Call {
 pub(super) struct Confirmed(BTreeMap<u32, Result<(), Failure>>);
 
 impl Confirmed {
-    pub(super) async fn confirm(&mut self, node: &Node, shard: u32) -> Result<(), Failure> {
-        if let Some(known) = self.0.get(&shard) {
-            return known.clone();
-        }
-        let result = node.shard(shard)?.read_barrier().await;
-        self.0.entry(shard).or_insert(result).clone()
+    /// Also refuses a route that the shard shows to be outdated.
+    pub(super) async fn confirm(
+        &mut self,
+        node: &Node,
+        route: &Route,
+        shard: u32,
+    ) -> Result<(), Failure> {
+        let confirmed = match self.0.entry(shard) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(node.shard(shard)?.read_barrier().await),
+        };
+        confirmed.clone().and_then(|()| node.check_route(route, shard))
     }
 }
 

@@ -111,7 +111,7 @@ async fn open(
     let bounds = call.node().shard(place.shard)?.shard.stream_bounds(place.partition);
     if asked.fetch_offset > bounds.high_watermark.cast_signed() {
         // The client may have read from a newer leader. "Out of range" would send it back to the beginning.
-        confirmed.confirm(call.node(), place.shard).await?;
+        confirmed.confirm(call.node(), &route, place.shard).await?;
     }
     Ok((route, place))
 }

@@ -82,8 +82,9 @@ async fn find(
     confirmed: &mut Confirmed,
 ) -> Result<(i64, i64)> {
     tokio::task::coop::consume_budget().await;
-    let place = call.led(&*route?, index, epoch)?;
-    confirmed.confirm(call.node(), place.shard).await?;
+    let route = route?;
+    let place = call.led(&route, index, epoch)?;
+    confirmed.confirm(call.node(), &route, place.shard).await?;
     let shard = &call.node().shard(place.shard)?.shard;
     let bounds = shard.stream_bounds(place.partition);
     let found = match timestamp {

@@ -23,6 +23,8 @@ pub async fn serve(port: Port) {
     let (admission, node) = (Admission::of_node(&node), &node);
     let mut connections = JoinSet::new();
     let accepting = async {
+        // Connections wait until then. Some clients take a closed one for a wrong setting, and give up.
+        let _serves = node.phases().wait_for(|phase| *phase != Phase::Replaying).await.map(drop);
         loop {
             let accepted = listener.accept().await;
             while connections.try_join_next().is_some() {}

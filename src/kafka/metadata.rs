@@ -77,7 +77,10 @@ fn cluster_id(node: &Node) -> StrBytes {
 
 pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
     let node = call.node();
-    call.refresh_catalog().await;
+    if !call.refresh_catalog().await && node.cluster().is_cut_off() {
+        // Clients keep asking a node that answers. Without its connection they try another one.
+        call.session.closing.cancel();
+    }
     let (mut routes, mut failed) = (Vec::new(), Vec::new());
     // Version 0 asks for all topics with an empty list.
     let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());

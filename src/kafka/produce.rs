@@ -55,7 +55,7 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
         for partition in topic.partition_data {
             let batch = partition.records.unwrap_or_default();
             let submitted =
-                async { submit_batch(call, &*route.clone()?, partition.index, batch).await };
+                async { submit_batch(call, &route.clone()?, partition.index, batch).await };
             partitions.push((partition.index, submitted.await));
         }
         let response =
@@ -66,7 +66,12 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
     Submitted { topics, deadline: Instant::now() + timeout.clamp(WRITE_TIME_MIN, REQUEST_TIME_MAX) }
 }
 
-async fn submit_batch(call: &Call, route: &Route, index: i32, batch: Bytes) -> Result<UnderWay> {
+async fn submit_batch(
+    call: &Call,
+    route: &Arc<Route>,
+    index: i32,
+    batch: Bytes,
+) -> Result<UnderWay> {
     let node = call.node();
     let place = call.led(route, index, -1)?;
     let (size, limit) = (batch.len(), settings::batch_bytes_max(node, route));
@@ -80,6 +85,7 @@ async fn submit_batch(call: &Call, route: &Route, index: i32, batch: Bytes) -> R
     let (answer, answered) = oneshot::channel();
     let write = Submission {
         request,
+        routes: vec![Arc::clone(route)],
         from: call.context.flow(),
         bytes: size as u64,
         term: None,

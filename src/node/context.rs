@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout};
 
@@ -22,12 +23,11 @@ use crate::{
     metrics::Method,
     outcome::{Failure, Outcome},
     proposer::queue::Flow,
+    repeats::Attempt,
     router::Route,
     security::{self, Action, Caller, Policy, Principal, Resource},
 };
 
-/// How long a request waits for the catalogue when it names an unknown collection.
-const COLLECTION_TIME_MAX: Duration = Duration::from_secs(1);
 /// An open stream checks its credential at least at this interval, in case the clock was set.
 const RECHECK_EVERY: Duration = Duration::from_mins(1);
 
@@ -49,6 +49,8 @@ pub struct Context {
     /// `None` on a node without a cluster key.
     audited: Option<Arc<Audited>>,
     connection: Option<Connection>,
+    /// Which attempt of which request this is, if the client says so.
+    pub(crate) attempt: Option<Attempt>,
     /// When the caller of a single request stops waiting.
     pub deadline: Instant,
 }
@@ -92,6 +94,7 @@ impl Admission {
             caller: caller.into(),
             audited: None,
             connection,
+            attempt: None,
             deadline: deadline_after(timeout),
         }
     }
@@ -142,7 +145,7 @@ impl Context {
         self.may(Action::Observe, resource) || self.may(Action::Monitor, Resource::Cluster)
     }
 
-    /// Waits until `check` fails, for a stream that stays open. It runs again when rights change, and when the
+    /// Waits until `check` fails, for a stream that stays open. It runs again when rights or names change, and when the
     /// caller's credential expires.
     pub async fn revoked(&self, check: impl Fn(&Self) -> Result<(), Failure>) -> Failure {
         let mut changes = self.node.security().rights_changes();
@@ -207,18 +210,54 @@ impl Context {
         Ok(())
     }
 
-    /// Waits until this node knows a collection that another one may have created a moment ago.
-    /// Without a leader, uses the local catalogue.
-    pub async fn wait_for_collection(&self, collection: &str) {
-        let is_unknown = |failure: &Failure| failure.code == ErrorCode::CollectionNotFound;
-        if self.node.route(collection).is_err_and(|failure| is_unknown(&failure))
-            && let Ok(metadata) = self.node.shard(0)
-        {
-            let _as_known = timeout(COLLECTION_TIME_MAX, metadata.read_barrier()).await;
+    /// As [`Context::route`], with every change of the catalogue that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// The same errors; [`ErrorCode::NoLeader`].
+    pub async fn current_route(
+        &self,
+        action: Action,
+        collection: &str,
+    ) -> Result<Arc<Route>, Failure> {
+        self.authorise(action, Resource::Collection(collection))?;
+        if !bug!(StaleCatalog) {
+            self.node.catch_up_catalog().await?;
+        }
+        self.route(action, collection)
+    }
+
+    /// As [`Context::route`], but says "not found" only of the current catalogue. For frequent requests, whose shard
+    /// then shows whether the route is outdated: see [`Route::check_current`].
+    ///
+    /// # Errors
+    /// As [`Context::current_route`].
+    pub async fn known_route(
+        &self,
+        action: Action,
+        collection: &str,
+    ) -> Result<Arc<Route>, Failure> {
+        match self.route(action, collection) {
+            Err(failure) if failure.code == ErrorCode::CollectionNotFound => {
+                Box::pin(self.current_route(action, collection)).await
+            }
+            found => found,
         }
     }
 
-    /// As [`Context::authorise`] on a collection, and returns its route.
+    /// Refuses to go on with an open stream whose caller may not read a collection any more, or which was renamed.
+    pub(crate) fn check_readable(&self, opened: &Route) -> Result<(), Failure> {
+        let name = &opened.collection.name;
+        self.permits(Action::Read, Resource::Collection(name.as_str()))?;
+        let catalog = self.node.catalog();
+        let row = catalog.collections.get(&opened.collection.id);
+        if row.is_none_or(|row| row.name.as_str().eq_ignore_ascii_case(name.as_str())) {
+            return Ok(());
+        }
+        let message = format!("collection '{name}' was renamed");
+        Err(Failure::new(ErrorCode::CollectionNotFound, message).with_hint("prkdb collection list"))
+    }
+
+    /// As [`Context::authorise`] on a collection, and returns its route as this node knows it.
     ///
     /// # Errors
     /// The same errors, and the errors of the route. [`ErrorCode::InvalidArgument`] for a write to

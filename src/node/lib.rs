@@ -26,7 +26,7 @@ pub mod context;
 pub mod core;
 mod error;
 mod fatal;
-mod forward;
+pub mod forward;
 #[doc(hidden)]
 pub mod fuzz;
 pub mod groups;
@@ -41,6 +41,7 @@ pub mod problems;
 mod proposer;
 mod raft;
 pub mod read;
+mod repeats;
 pub mod router;
 mod rows;
 pub mod scrub;

@@ -51,6 +51,7 @@ pub const PROBLEMS: &[Problem] = &[
     },
     degraded("disk_low", "Less than 10 % of the disk is free: free space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
+    degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
@@ -151,10 +152,34 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             report(v1::Severity::Degraded, "index_memory", shard, message, hint);
         }
     }
+    report_node(node, space, &mut report);
+    reasons
+}
+
+/// Reports the problems that belong to no single shard.
+fn report_node(
+    node: &Node,
+    space: Option<(u64, u64)>,
+    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
+) {
     if node.shards().local().any(|handle| handle.is_drained()) {
         let message = format!("node {} is drained: it leads nothing", node.node_id());
         let hint = format!("prkdb drain {} --undo", node.node_id());
         report(v1::Severity::Degraded, "drained", None, message, &hint);
+    }
+    if let Some((better, missed)) = node.cluster().better_connected() {
+        let missed = missed.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+        let message = format!(
+            "node {} does not reach node {missed}, which node {better} reaches",
+            node.node_id()
+        );
+        report(
+            v1::Severity::Degraded,
+            "link_down",
+            None,
+            message,
+            "check the network between the two",
+        );
     }
     if let Some((free, total)) = space.filter(is_low) {
         let message = format!("{free} of {total} bytes are free on the disk of the data directory");
@@ -164,7 +189,6 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
     for warning in node.security().warnings() {
         report(v1::Severity::Degraded, warning.code, None, warning.message, warning.hint);
     }
-    reasons
 }
 
 /// Returns whether so little of a disk is free that `status` reports it.

@@ -5,9 +5,13 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_storage::kv::{
-    catalog::{Catalog, CollectionEntry},
-    paged::PagedMap,
+use prkdb_storage::{
+    Shard,
+    bug::bug,
+    kv::{
+        catalog::{Catalog, CollectionEntry},
+        paged::PagedMap,
+    },
 };
 use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace};
 
@@ -15,6 +19,9 @@ use super::outcome::Failure;
 
 /// The property of a collection in which producers choose the partition of a key.
 pub(crate) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
+
+/// The property that counts the renames of a collection.
+pub(crate) const RENAMES: &str = "renames";
 
 /// A collection and how its keys are partitioned.
 #[derive(Debug)]
@@ -25,6 +32,10 @@ pub struct Route {
     pub table: Arc<PartitionTable>,
     /// Its named texts.
     pub properties: BTreeMap<String, String>,
+    /// How often it was renamed.
+    pub renames: u32,
+    /// Its first partition in each shard, by shard.
+    first_partitions: BTreeMap<u32, u32>,
     /// The shard, if one has all its partitions.
     only_shard: Option<u32>,
 }
@@ -33,12 +44,50 @@ impl Route {
     fn new(collection: CollectionEntry, catalog: &Catalog) -> Self {
         let settings = &collection.settings;
         let table = PartitionTable::shared(settings.partitioner, settings.partitions);
-        let properties = catalog.properties.get(&collection.id).cloned().unwrap_or_default();
+        let mut properties = catalog.properties.get(&collection.id).cloned().unwrap_or_default();
+        let renames = properties.remove(RENAMES).and_then(|count| count.parse().ok()).unwrap_or(0);
         let places = &collection.partitions;
         let is_complete = u32::try_from(places.len()) == Ok(table.partitions());
         let first = places.first().map(|place| place.shard).filter(|_| is_complete);
         let only_shard = first.filter(|shard| places.iter().all(|place| place.shard == *shard));
-        Self { collection, table, properties, only_shard }
+        let first_partitions =
+            places.iter().rev().map(|place| (place.shard, place.partition)).collect();
+        Self { collection, table, properties, renames, first_partitions, only_shard }
+    }
+
+    /// Returns the version of the collection's row that a shard has applied, if that is newer than this route.
+    ///
+    /// A change of a collection is acknowledged only after each of its shards has applied it. So a shard with every
+    /// acknowledged write shows whether this node's catalogue is behind, without a question to another node.
+    pub(crate) fn newer_version_in(&self, number: u32, shard: &Shard) -> Option<u64> {
+        let version = shard.catalog().partition_version(*self.first_partitions.get(&number)?);
+        (version > self.collection.version && !bug!(StaleCatalog)).then_some(version)
+    }
+
+    /// Refuses this route if a shard has applied a change of its name, or of where its keys belong. Clients repeat the
+    /// request, which then finds the new route.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NoLeader`].
+    pub fn check_current(
+        &self,
+        (number, shard): (u32, &Shard),
+        metadata: &Shard,
+    ) -> Result<(), Failure> {
+        let Some(version) = self.newer_version_in(number, shard) else { return Ok(()) };
+        let (own, catalog) = (&self.collection, metadata.catalog());
+        let is_same = catalog.collections.get(&own.id).is_some_and(|row| {
+            let places_keys_alike =
+                !self.is_keyed() || row.partitions.len() == own.partitions.len();
+            row.version >= version && !row.is_dropped && row.name == own.name && places_keys_alike
+        });
+        if is_same {
+            return Ok(());
+        }
+        Err(Failure::new(
+            ErrorCode::NoLeader,
+            format!("collection '{}' is being changed", own.name),
+        ))
     }
 
     /// Returns whether producers choose the partition of a key. The table then only places new keys.
@@ -97,9 +146,7 @@ impl Route {
 
     /// Returns the shards that host it, each once.
     pub fn shards(&self) -> Vec<u32> {
-        let shards: BTreeSet<u32> =
-            self.collection.partitions.iter().map(|place| place.shard).collect();
-        shards.into_iter().collect()
+        self.first_partitions.keys().copied().collect()
     }
 }
 

@@ -201,6 +201,7 @@ fn a_small_write_does_not_wait_behind_the_backlog_of_another_flow() {
             node.submit(
                 1,
                 Submission {
+                    routes: Vec::new(),
                     request,
                     from: flow,
                     bytes,

@@ -1,12 +1,14 @@
 //! Defects that a test can plant, to show that its checks detect them.
 //!
-//! A defect is planted for the calling thread, and only in builds with `debug_assertions`. Defects that a test can
+//! A defect is planted for the calling thread, or for a whole node by `PRKDB_PLANTED_BUG=NAME`, and only in builds with `debug_assertions`. Defects that a test can
 //! plant from outside, in a disk or a driver, need no switch here.
 
 /// A defect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bug {
+    /// A node uses its own copy of the catalogue, however old it is.
+    StaleCatalog,
     /// Checksums are computed and not compared.
     CrcNotChecked,
     /// Headers report one more entry as synced than really is.
@@ -93,7 +95,7 @@ pub enum Bug {
 
 #[cfg(debug_assertions)]
 mod planted {
-    use std::cell::Cell;
+    use std::{cell::Cell, sync::LazyLock};
 
     use super::Bug;
 
@@ -120,7 +122,10 @@ mod planted {
 
     /// Returns whether a defect is planted for this thread.
     pub fn is_planted(bug: Bug) -> bool {
+        static IN_PROCESS: LazyLock<Option<String>> =
+            LazyLock::new(|| std::env::var("PRKDB_PLANTED_BUG").ok());
         PLANTED.get() == Some(bug)
+            || IN_PROCESS.as_ref().is_some_and(|name| *name == format!("{bug:?}"))
     }
 }
 

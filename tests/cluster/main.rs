@@ -22,18 +22,23 @@ mod groups;
 mod history;
 mod joining;
 mod kills;
+mod late;
 #[expect(dead_code, reason = "the tests of one node use all of it")]
 #[path = "../kill/ledger.rs"]
 mod ledger;
+mod links;
 mod moved;
 #[path = "../kill/moves.rs"]
 mod moves;
+mod names;
 mod nodes;
 #[path = "../../src/admin/test_calls.rs"]
 mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;
+mod relay;
 mod security;
+mod shell;
 mod snapshots;
 mod start;
 mod watch;

@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     first_disk: Option<PathBuf>,
     /// What lies between the nodes; `None`: they reach each other at once.
     wires: Option<Wires>,
+    /// The name of a defect that every node has on purpose.
+    pub(crate) planted_bug: Option<&'static str>,
 }
 
 /// Runs a node that must refuse to start. Returns its exit code and its error.
@@ -45,6 +47,7 @@ impl Cluster {
             options: Vec::new(),
             first_disk: None,
             wires: None,
+            planted_bug: None,
         }
     }
 
@@ -62,11 +65,16 @@ impl Cluster {
 
     /// Starts nodes whose connections can be cut; waits until all are ready.
     pub(crate) async fn with_wires(count: usize) -> Self {
-        let mut cluster = Self::new(count);
-        cluster.wires = Some(Wires::between(&cluster.addresses).await);
+        Self::new(count).start_with_wires().await
+    }
+
+    /// As [`Cluster::with_wires`], for nodes that have options.
+    pub(crate) async fn start_with_wires(mut self) -> Self {
+        self.wires = Some(Wires::between(&self.addresses).await);
+        let all: Vec<usize> = (0..self.addresses.len()).collect();
         // The wires are served meanwhile.
-        tokio::task::block_in_place(|| cluster.start_again(&(0..count).collect::<Vec<_>>()));
-        cluster
+        tokio::task::block_in_place(|| self.start_again(&all));
+        self
     }
 
     /// Gives a node that does not run another address. The others are still told the old one.
@@ -128,6 +136,7 @@ impl Cluster {
         let binary = env!("CARGO_BIN_EXE_prkdb");
         let mut command = prkdb_testkit::serve(binary, self.home.path(), &self.log(node));
         command
+            .envs(self.planted_bug.map(|name| ("PRKDB_PLANTED_BUG", name)))
             .args(["--log-format", "json"])
             .args(if self.options.contains(&"--config") { &[][..] } else { &["--http", "none"] })
             .args(if self.options.is_empty() {

@@ -95,8 +95,12 @@ async fn a_truncated_partition_begins_later() {
         rig.kv().put(request).await.unwrap();
     }
     let truncate = async |partition, before| {
-        let request =
-            TruncateCollectionRequest { name: "c".to_owned(), partition, before: Some(before) };
+        let request = TruncateCollectionRequest {
+            name: "c".to_owned(),
+            partition,
+            collection_id: 0,
+            before: Some(before),
+        };
         rig.collections().truncate(request).await.map(|reply| reply.into_inner().partitions)
     };
     let done = truncate(Some(1), Before::Offset(5)).await.unwrap();

@@ -103,6 +103,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Peer/ReadIndex": ("be a node", "cluster", ""),
     "Peer/Command": ("be a node", "cluster", ""),
     "Peer/Define": ("be a node", "cluster", ""),
+    "Peer/NoteRepeat": ("be a node", "cluster", ""),
     "Peer/InstallSnapshot": ("be a node", "cluster", ""),
     "Peer/SharedIndex": ("be a node", "cluster", ""),
     "Access/WhoAmI": ("a user", "", ""),

@@ -64,7 +64,10 @@ impl Pauses {
 pub(crate) enum Effect {
     /// A read, or another operation that a repeat does not affect.
     None,
-    /// A write that is applied only once if it is repeated: it has a producer and sequence, or is idempotent.
+    /// A write that is applied only once if it is repeated, because it has a sequence or depends on a version.
+    Sequenced,
+    /// A change whose repeat has the same result. A late first attempt could undo later changes, so its attempts are
+    /// numbered, like those of [`Effect::Once`].
     Repeatable,
     /// A write whose repeat the server cannot distinguish from a second write.
     Once,
@@ -173,6 +176,10 @@ impl Attempts {
     pub(crate) fn among_several(mut self, has_others: bool) -> Self {
         self.has_others = has_others;
         self
+    }
+
+    pub(crate) fn effect(&self) -> Effect {
+        self.effect
     }
 
     /// Returns whether an attempt may have been applied without an answer.
@@ -331,7 +338,11 @@ impl Attempts {
             Outcome::Applied => self.in_doubt = false,
             // The server checks for an earlier attempt before it judges the request, so its verdict covers both. A
             // refusal to accept the request at all says nothing about an earlier attempt.
-            Outcome::NotApplied if is_judgement(refusal.code) => self.in_doubt = false,
+            Outcome::NotApplied
+                if self.effect == Effect::Sequenced && is_judgement(refusal.code) =>
+            {
+                self.in_doubt = false;
+            }
             Outcome::NotApplied => {}
         }
     }
@@ -388,7 +399,16 @@ pub(crate) fn outcome_of(refusal: &Refusal) -> Outcome {
 /// Returns whether a refusal is a verdict on the request. It is none if the server could not accept the request, or has
 /// forgotten the producer and so any earlier attempt.
 pub(crate) fn is_judgement(code: ErrorCode) -> bool {
-    code != ErrorCode::UnknownProducer
+    // These are found before the write is compared with its earlier attempts.
+    let is_found_first = matches!(
+        code,
+        ErrorCode::UnknownProducer
+            | ErrorCode::Unauthenticated
+            | ErrorCode::PermissionDenied
+            | ErrorCode::CollectionNotFound
+            | ErrorCode::PartitionNotFound
+    );
+    !is_found_first
         && matches!(code.kind(), ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Conflict)
 }
 
@@ -417,10 +437,29 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    async fn only_a_verdict_on_the_write_settles_an_attempt_without_an_answer() {
+        for (effect, refusal, outcome) in [
+            (Effect::Sequenced, ErrorCode::VersionMismatch, Outcome::NotApplied),
+            (Effect::Sequenced, ErrorCode::PermissionDenied, Outcome::Unknown),
+            (Effect::Sequenced, ErrorCode::Unauthenticated, Outcome::Unknown),
+            (Effect::Sequenced, ErrorCode::CollectionNotFound, Outcome::Unknown),
+            (Effect::Repeatable, ErrorCode::CollectionExists, Outcome::Unknown),
+        ] {
+            let mut attempts = Attempts::new("write", effect, None, 3);
+            let (address, status) = ("a:1".to_owned(), Arc::new(Status::unavailable("reset")));
+            attempts.next(Fault::Broken { address, status }).await.unwrap();
+            let mut refused = detail::of_status(&Status::invalid_argument("no"));
+            (refused.code, refused.outcome) = (refusal, Some(Outcome::NotApplied));
+            let error = attempts.next(Fault::Refused(Box::new(refused))).await.unwrap_err();
+            assert_eq!(error.outcome(), Some(outcome), "{refusal:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_deadline_while_connecting_again_keeps_the_reason() {
         for (sent, code) in [(false, "unreachable"), (true, "unknown_outcome")] {
             let deadline = Instant::now() + Duration::from_secs(1);
-            let mut attempts = Attempts::new("put", Effect::Repeatable, Some(deadline), 3);
+            let mut attempts = Attempts::new("put", Effect::Sequenced, Some(deadline), 3);
             let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
             attempts.next(Fault::Unreachable(vec![refused])).await.unwrap();
             let error = attempts.next(Fault::Expired { sent }).await.unwrap_err();

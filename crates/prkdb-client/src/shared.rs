@@ -12,6 +12,7 @@ use crate::{
     failing::FailingServers,
     lanes::Lanes,
     link::Link,
+    numbering::Numbering,
     options::ClientOptions,
     pool::Pool,
     routes::{Partitions, Routes},
@@ -66,7 +67,7 @@ impl Shared {
     pub(crate) async fn call_at<Ask, Answer, Call>(
         &self,
         mut attempts: Attempts,
-        mut address: String,
+        address: String,
         message: Ask,
         call: impl Fn(Arc<Link>, Request<Ask>) -> Call,
     ) -> Result<Answer, ClientError>
@@ -74,11 +75,38 @@ impl Shared {
         Ask: Clone,
         Call: Future<Output = Result<Response<Answer>, Status>>,
     {
+        let mut numbering = Numbering::of(attempts.effect());
+        let answer = self
+            .call_until_answered((&mut attempts, &mut numbering), address, &message, &call)
+            .await;
+        if let Some(numbering) = numbering.filter(|_| answer.is_err()) {
+            // Boxed, or every call would be as large.
+            Box::pin(numbering.withdraw(self, &attempts)).await;
+        }
+        answer
+    }
+
+    /// Sends attempts until one is answered, or no more may be made.
+    pub(crate) async fn call_until_answered<Ask, Answer, Call>(
+        &self,
+        (attempts, numbering): (&mut Attempts, &mut Option<Numbering>),
+        mut address: String,
+        message: &Ask,
+        call: &impl Fn(Arc<Link>, Request<Ask>) -> Call,
+    ) -> Result<Answer, ClientError>
+    where
+        Ask: Clone,
+        Call: Future<Output = Result<Response<Answer>, Status>>,
+    {
         loop {
-            let fault = match self.call_once(&attempts, &address, &message, &call).await {
+            let fault = match self.call_once((attempts, *numbering), &address, message, call).await
+            {
                 Ok(answer) => return Ok(answer),
                 Err(fault) => fault,
             };
+            if let Some(numbering) = numbering {
+                numbering.count(&fault);
+            }
             address = match attempts.next(fault).await? {
                 Next::Again => String::new(),
                 Next::Follow(leader) => leader,
@@ -88,7 +116,7 @@ impl Shared {
 
     async fn call_once<Ask, Answer, Call>(
         &self,
-        attempts: &Attempts,
+        (attempts, numbering): (&Attempts, Option<Numbering>),
         address: &str,
         message: &Ask,
         call: &impl Fn(Arc<Link>, Request<Ask>) -> Call,
@@ -98,7 +126,10 @@ impl Shared {
         Call: Future<Output = Result<Response<Answer>, Status>>,
     {
         let link = attempts.within(false, self.pool.at(address)).await?;
-        let request = attempts.request(message.clone());
+        let mut request = attempts.request(message.clone());
+        if let Some(numbering) = numbering {
+            numbering.mark(&mut request);
+        }
         let answer = pin!(async {
             match call(Arc::clone(&link), request).await {
                 Ok(response) => Ok(response.into_inner()),

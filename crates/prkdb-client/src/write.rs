@@ -190,7 +190,7 @@ impl Shared {
         attempts: &Attempts,
     ) -> Result<(Arc<Partitions>, u32), Fault> {
         let asked = attempts
-            .within(false, self.partitions_for(course.write.collection(), Effect::Repeatable))
+            .within(false, self.partitions_for(course.write.collection(), Effect::Sequenced))
             .await;
         let in_doubt = attempts.is_in_doubt();
         let partitions = match asked {

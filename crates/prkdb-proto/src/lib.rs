@@ -48,6 +48,11 @@ pub const READINESS_SERVICE: &str = "prkdb.ready";
 /// Metadata of a call of `Admin/Metadata` whose caller is about to write. It changes only the words of a refusal.
 pub const FOR_WRITE_HEADER: &str = "prkdb-for-write";
 
+/// Metadata of a call that changes something: `ID-N`. `ID` is a random number of up to 32 hexadecimal digits that all
+/// attempts of the call share, and `N` counts the earlier attempts that have no certain answer. A node refuses an
+/// attempt that arrives after a later one.
+pub const ATTEMPT_HEADER: &str = "prkdb-attempt";
+
 /// The `google.rpc.Status` that carries an [`v1::ErrorDetail`] in `grpc-status-details-bin`.
 ///
 /// Source: google/rpc/status.proto of the public googleapis definitions.

@@ -1,14 +1,21 @@
 //! Decides a change of a collection, and places new partitions. The caller has the catalogue's lock.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use prkdb_storage::kv::catalog::{CollectionEntry, NumbersGone};
+use prkdb_storage::kv::catalog::{Catalog, CollectionEntry, NumbersGone};
 use prkdb_types::{
     CollectionName, CollectionSettings, ErrorCode, Placement, command::PartitionPlace,
 };
 
 use super::{Change, Definition};
-use crate::{Node, outcome::Failure, router::Route, security};
+use crate::{
+    Node,
+    cluster::LEVEL_OF_PROPERTIES,
+    outcome::Failure,
+    repeats,
+    router::{RENAMES, Route},
+    security,
+};
 
 /// The result of an accepted change. Without a new row, the shards may still lack commands of an interrupted change.
 pub(super) enum Decision {
@@ -48,6 +55,7 @@ pub(super) fn decide(
             if settings == known.settings && properties.is_none() {
                 return Ok(Decision::Unchanged(known.clone()));
             }
+            let properties = properties.map(|properties| with_renames(properties, route.renames));
             Ok(Decision::Write(next_row(node, known, settings)?, properties))
         }
         Change::Define(Definition { replaces, settings, properties, .. }) => {
@@ -62,7 +70,10 @@ pub(super) fn decide(
                     return Err(Failure::new(ErrorCode::VersionMismatch, message));
                 }
             };
-            Ok(Decision::Write(row, Some(properties)))
+            Ok(Decision::Write(
+                row,
+                Some(with_renames(properties, route.map_or(0, |route| route.renames))),
+            ))
         }
         Change::Rename(new_name) => {
             let route = route?;
@@ -71,27 +82,48 @@ pub(super) fn decide(
             if catalog.by_name(&new_name).is_some_and(|other| other.id != row.id) {
                 return Err(exists(&new_name));
             }
-            Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, None))
+            // Kafka clients address a topic by an id, which must change with the name. The oldest release has no such clients.
+            let properties = node
+                .cluster()
+                .may_use_level(LEVEL_OF_PROPERTIES)
+                .then(|| with_renames(route.properties.clone(), route.renames.wrapping_add(1)));
+            Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, properties))
         }
-        Change::Drop => match route {
-            Ok(route) => {
-                let known = &route.collection;
-                let row = CollectionEntry {
-                    version: known.version + 1,
-                    is_dropped: true,
-                    ..known.clone()
-                };
-                Ok(Decision::Write(row, None))
-            }
-            Err(not_found) => {
-                let mut rows = catalog.collections.values();
-                match rows.rfind(|row| row.is_dropped && row.name.folded() == name.folded()) {
-                    Some(row) => Ok(Decision::AlreadyDropped(row.clone(), not_found)),
-                    None => Err(not_found),
-                }
-            }
-        },
+        Change::Drop => drop_row(&catalog, name, route),
     }
+}
+
+fn drop_row(
+    catalog: &Catalog,
+    name: &CollectionName,
+    route: Result<Arc<Route>, Failure>,
+) -> Result<Decision, Failure> {
+    match route {
+        Ok(route) => {
+            let known = &route.collection;
+            let row =
+                CollectionEntry { version: known.version + 1, is_dropped: true, ..known.clone() };
+            Ok(Decision::Write(row, None))
+        }
+        Err(not_found) => {
+            let mut rows = catalog.collections.values();
+            match rows.rfind(|row| row.is_dropped && row.name.folded() == name.folded()) {
+                Some(row) => Ok(Decision::AlreadyDropped(row.clone(), not_found)),
+                None => Err(not_found),
+            }
+        }
+    }
+}
+
+/// Adds the number of renames, which a route keeps apart from the properties that users set.
+fn with_renames(
+    mut properties: BTreeMap<String, String>,
+    renames: u32,
+) -> BTreeMap<String, String> {
+    if renames > 0 {
+        properties.insert(RENAMES.to_owned(), renames.to_string());
+    }
+    properties
 }
 
 fn exists(name: &CollectionName) -> Failure {
@@ -150,8 +182,8 @@ fn next_row(
         catalog.check_partitions_left(added.end - added.start).map_err(numbers_gone)?;
     }
     let shard = |number: u32| match settings.placement {
-        // Every node needs the users, and every node has the metadata shard.
-        _ if known.name.as_str() == security::COLLECTION => 0,
+        // Every node needs users and repeats, and every node has the metadata shard.
+        _ if [security::COLLECTION, repeats::COLLECTION].contains(&known.name.as_str()) => 0,
         Placement::Spread => 1 + number % node.shards().data_shards().max(1),
         Placement::Colocated => 1,
     };

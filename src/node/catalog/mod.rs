@@ -6,6 +6,8 @@
 
 mod decide;
 mod definition;
+#[cfg(test)]
+mod tests;
 mod turn;
 mod upkeep;
 
@@ -16,7 +18,7 @@ pub use definition::{Definition, define};
 use prkdb_storage::kv::catalog::CollectionEntry;
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
 pub(crate) use turn::Turn;
-pub(crate) use upkeep::keep;
+pub(crate) use upkeep::{announce_renames, keep};
 
 use self::decide::Decision;
 use crate::{Node, outcome::Failure};
@@ -61,11 +63,10 @@ pub async fn change(
 ) -> Result<(CollectionEntry, bool), Failure> {
     let node = Arc::clone(node);
     let changing = tokio::spawn(async move {
-        let turn = Turn::take(&node).await?;
+        let mut turn = Turn::take(&node).await?;
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
-                turn.write_row(&row, properties).await?;
-                turn.update_shards(&row).await?;
+                turn.write_change(&row, properties).await?;
                 Ok((row, true))
             }
             Decision::Unchanged(row) => {

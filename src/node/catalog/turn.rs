@@ -30,14 +30,15 @@ const COMMANDS_AT_ONCE: usize = 4096;
 pub(crate) struct Turn<'a> {
     node: &'a Node,
     term: u64,
-    _lock: MutexGuard<'a, ()>,
+    /// The term in which the shards were last known to match the catalogue.
+    finished_in: MutexGuard<'a, Option<u64>>,
 }
 
 impl<'a> Turn<'a> {
     /// Waits for the lock. Fails unless this node leads the metadata shard.
     pub(crate) async fn take(node: &'a Node) -> Result<Self, Failure> {
         let lock = node.catalog_lock().lock().await;
-        Ok(Self { node, term: node.check_leads(0)?, _lock: lock })
+        Ok(Self { node, term: node.check_leads(0)?, finished_in: lock })
     }
 
     /// Writes metadata records to the metadata shard, as one entry.
@@ -56,7 +57,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Writes the row of a collection, together with its properties if there are any.
-    pub(super) async fn write_row(
+    async fn write_row(
         &self,
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
@@ -77,6 +78,36 @@ impl<'a> Turn<'a> {
         self.write(records).await
     }
 
+    /// Writes a row and its commands. Before a name gets a new meaning, every shard must know that the old one has ended:
+    /// shards refuse requests by that knowledge.
+    pub(super) async fn write_change(
+        &mut self,
+        row: &CollectionEntry,
+        properties: Option<BTreeMap<String, String>>,
+    ) -> Result<(), Failure> {
+        let takes_name = !row.is_dropped && self.node.catalog().by_name(&row.name).is_none();
+        if takes_name && *self.finished_in != Some(self.term) {
+            // Nothing of this change is written yet.
+            self.finish_changes()
+                .await
+                .map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?;
+        }
+        let finished_in = self.finished_in.take();
+        self.write_row(row, properties).await?;
+        self.update_shards(row).await?;
+        *self.finished_in = finished_in;
+        Ok(())
+    }
+
+    /// Makes the shards match the catalogue, which finishes interrupted changes.
+    pub(super) async fn finish_changes(&mut self) -> Result<(), Failure> {
+        for row in self.node.catalog().collections.values() {
+            self.update_shards(row).await?;
+        }
+        *self.finished_in = Some(self.term);
+        Ok(())
+    }
+
     /// Sends the shards the commands for a row that they have not applied yet.
     pub(super) async fn update_shards(&self, row: &CollectionEntry) -> Result<(), Failure> {
         // The row is already written, and a retry or the upkeep finishes the change.
@@ -89,7 +120,6 @@ impl<'a> Turn<'a> {
                 .iter()
                 .filter(|place| place.shard == number)
                 .filter(|place| hosted.partition_version(place.partition) < row.version)
-                .filter(|place| !row.is_dropped || hosted.partitions.contains_key(&place.partition))
                 .map(|place| row.partition_command(place))
                 .collect();
             for some in commands.chunks(COMMANDS_AT_ONCE) {

@@ -1,12 +1,14 @@
-//! Creates the first collection of a cluster, and finishes interrupted changes.
+//! Creates the first collection of a cluster, finishes interrupted changes, and announces renames.
 
 use std::{sync::Arc, time::Duration};
 
+use prkdb_storage::kv::catalog::{CONTROL_PARTITION, CollectionEntry};
 use prkdb_types::{CollectionName, CollectionSettings};
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{Turn, create};
-use crate::{Node, outcome::Failure};
+use crate::{Node, append_notifier::Subscriber, outcome::Failure};
 
 /// Interval of checks of the catalogue.
 const CATALOG_EVERY: Duration = Duration::from_secs(10);
@@ -50,9 +52,24 @@ async fn reconcile(node: &Arc<Node>) -> Result<(), Failure> {
         settings.check().map_err(|error| Failure::new(error.code(), error.to_string()))?;
         create(node, CollectionName::default_name(), settings).await?;
     }
-    let turn = Turn::take(node).await?;
-    for row in node.catalog().collections.values() {
-        turn.update_shards(row).await?;
+    Turn::take(node).await?.finish_changes().await
+}
+
+/// Makes open streams check their collection after each rename, until `stop`.
+pub(crate) async fn announce_renames(node: Arc<Node>, stop: CancellationToken) {
+    let Ok(metadata) = node.shard(0) else { return };
+    let changes = Arc::new(Subscriber::default());
+    let _listener = metadata.append_notifier().listen(vec![CONTROL_PARTITION], &changes);
+    let mut known = node.catalog();
+    while stop.run_until_cancelled(changes.wait()).await.is_some() {
+        changes.take();
+        let catalog = node.catalog();
+        let is_renamed = |(id, row): &(u32, CollectionEntry)| {
+            known.collections.get(id).is_some_and(|before| before.name != row.name)
+        };
+        if catalog.collections.unshared(&known.collections).any(is_renamed) {
+            node.security().check_streams_again();
+        }
+        known = catalog;
     }
-    Ok(())
 }

@@ -62,7 +62,10 @@ impl<'a> Cluster<'a> {
             let mut members = self.members();
             members.retain(|member| ![0, self.node.node_id()].contains(&member.node_id));
             join_all(members.iter().map(|member| self.ask_broker(&member.address))).await;
-            self.brokers.others().retain(|_, (_, answered)| answered.elapsed() < SILENCE_MAX);
+            // A node that is cut off still names the others: its clients may reach them.
+            if !self.is_cut_off() {
+                self.brokers.others().retain(|_, (_, answered)| answered.elapsed() < SILENCE_MAX);
+            }
             sleep(ASK_INTERVAL).await;
         }
     }

@@ -71,15 +71,18 @@ impl<'a> Cluster<'a> {
         Ok(own)
     }
 
-    /// Waits for the lock that allows one membership change at a time.
-    async fn begin_change(self) -> Result<MutexGuard<'a, ()>, Failure> {
+    /// Waits for the lock that allows one membership change at a time. Unless this is a dry run, this node then leads
+    /// all shards.
+    async fn begin_change(self, is_dry_run: bool) -> Result<MutexGuard<'a, ()>, Failure> {
         self.node.check_leads(0)?;
         // The leader's own membership changes also take the lock, but only briefly.
         let turn = timeout(TURN_TIME_MAX, self.member_changes.lock()).await.map_err(|_| {
             refused("another change of the nodes is in progress".to_owned())
                 .with_hint("prkdb member list")
         })?;
-        self.lead_all().await?;
+        if !is_dry_run {
+            self.lead_all().await?;
+        }
         Ok(turn)
     }
 
@@ -141,7 +144,7 @@ impl<'a> Cluster<'a> {
         removal: Removal,
         is_dry_run: bool,
     ) -> Result<Voters, Failure> {
-        let turn = self.begin_change().await?;
+        let turn = self.begin_change(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         if removal == Removal::OfStandby && !known.iter().all(|replica| replica.member.is_standby) {
             return Err(refused(format!("node {node_id} is no standby"))
@@ -195,7 +198,7 @@ impl<'a> Cluster<'a> {
         self,
         asks: v1::AddMemberRequest,
     ) -> Result<(u64, Voters, bool), Failure> {
-        let turn = self.begin_change().await?;
+        let turn = self.begin_change(asks.dry_run).await?;
         let v1::AddMemberRequest { address, node, is_standby, dry_run } = asks;
         let met = self.introduce(&address).await;
         let from = met.map_err(|reason| {
@@ -299,7 +302,7 @@ impl<'a> Cluster<'a> {
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], [`ErrorCode::NodeUnreachable`];
     /// [`ErrorCode::MemberRefused`] for a node that lags, and at the limit of voters.
     pub async fn promote_member(self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
-        let _turn = self.begin_change().await?;
+        let _turn = self.begin_change(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         let before = self.voters()?;
         let votes = |handle: &crate::shards::ShardHandle| {
@@ -321,7 +324,10 @@ impl<'a> Cluster<'a> {
                     .with_hint("start it, and promote it then"));
             }
         }
-        for handle in self.node.shards().all()? {
+        // Only a shard's leader knows how far a replica is.
+        for handle in
+            self.node.shards().local().filter(|handle| !is_dry_run || handle.leads_group())
+        {
             let own = handle.replicas().into_iter().find(|own| own.member.node_id == node_id);
             if !own.as_ref().is_some_and(|own| handle.is_near(own)) {
                 let matched = own.and_then(|own| own.matched).unwrap_or(0);

@@ -43,6 +43,7 @@ impl Cluster<'_> {
             awaits_adoption: self.adoption.is_awaited(),
             level: LEVEL,
             kafka_address: self.kafka_address().to_owned(),
+            links: Some(v1::Links { down: self.down().into_iter().collect() }),
             ready_ms: self.ready_ms(),
         }
     }
@@ -74,6 +75,7 @@ impl Cluster<'_> {
             reply.from.as_ref().filter(|peer| *peer.cluster_id == self.node.cluster_id())
         {
             self.levels.note(peer);
+            self.note_links(peer);
         }
         Ok(reply)
     }

@@ -12,7 +12,9 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::{Cluster, admission::has_missing, bootstrap::ask_peers_for_time, changes::refused};
+use super::{
+    Cluster, admission::has_missing, bootstrap::ask_peers_for_time, changes::refused, let_lead,
+};
 use crate::{Node, catalog::Turn, outcome::Failure, shards::ShardHandle};
 
 /// Interval at which the leaders are checked.
@@ -46,7 +48,8 @@ struct Returns {
 }
 
 /// Transfers shards that this node leads to their intended leaders, until the node stops: the preferred leader, or else
-/// the node that leads the metadata shard. A node whose disk is full leads no shard if others can.
+/// the node that leads the metadata shard. A node whose disk is full leads no shard if others can, and neither
+/// does one with a broken link.
 pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
     let mut left_at: Option<Instant> = None;
     let mut returns = Returns::default();
@@ -60,12 +63,19 @@ pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
         returns.note_changes(node.catalog());
         returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
         let catalog = node.catalog();
-        let leader = node.leader_elsewhere(0);
+        let better = node.cluster().better_connected();
+        let leader = node
+            .leader_elsewhere(0)
+            .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
         for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-            if let Some(preferred) = catalog.leaders.get(&handle.number) {
+            if let Some((better, _)) = &better {
+                hand_over(&handle, *better).await;
+            } else if let Some(preferred) = catalog.leaders.get(&handle.number) {
                 returns.give_back(&node, &handle, *preferred).await;
             } else if let Some(leader) = &leader {
-                hand_over(&handle, leader.node_id).await;
+                // It may have become the leader of the metadata shard before it had a vote in this one.
+                let _late =
+                    timeout(TRANSFER_TIME_MAX, let_lead(&node, &handle, leader.node_id)).await;
             }
         }
         tokio::select! {
@@ -105,7 +115,7 @@ impl Returns {
         let Ok(_turn) = timeout(TURN_TIME_MAX, node.cluster().member_changes.lock()).await else {
             return;
         };
-        if has_missing(node) {
+        if has_missing(node) || node.cluster().is_worse_connected(preferred) {
             return;
         }
         let replicas = handle.replicas();

@@ -18,6 +18,7 @@ mod introduction;
 mod joining;
 mod leaders;
 mod levels;
+mod links;
 
 pub(super) use addresses::keep_addresses;
 pub(super) use admission::{VOTERS_MAX, admit_candidates};
@@ -40,6 +41,7 @@ pub(crate) struct ClusterState {
     member_changes: tokio::sync::Mutex<()>,
     brokers: Brokers,
     levels: Levels,
+    links: links::Links,
 }
 
 /// The cluster as one node sees it. Each file of this folder adds the operations of its subject.
@@ -52,11 +54,12 @@ pub struct Cluster<'a> {
     member_changes: &'a tokio::sync::Mutex<()>,
     brokers: &'a Brokers,
     levels: &'a Levels,
+    links: &'a links::Links,
 }
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self { candidates, adoption, member_changes, brokers, levels } = self;
-        Cluster { node, candidates, adoption, member_changes, brokers, levels }
+        let Self { candidates, adoption, member_changes, brokers, levels, links } = self;
+        Cluster { node, candidates, adoption, member_changes, brokers, levels, links }
     }
 }

@@ -1,6 +1,6 @@
 //! Passes writes to the proposer of their shard.
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::ErrorCode;
@@ -14,12 +14,15 @@ use crate::{
         no_leader,
         queue::{Flow, PushError, QUEUE_WRITES_MAX},
     },
+    router::Route,
 };
 
 /// A write on its way to a proposer.
 pub struct Submission {
     /// The write.
     pub request: WriteRequest,
+    /// The routes by which the names in the request were resolved. The write is refused if one is outdated.
+    pub routes: Vec<Arc<Route>>,
     /// The source of the write, for fair queueing.
     pub from: Flow,
     /// Its weight in the fair queue.
@@ -99,6 +102,7 @@ impl Node {
             shard,
             Submission {
                 request,
+                routes: Vec::new(),
                 from: Flow::Node,
                 bytes: 0,
                 term,

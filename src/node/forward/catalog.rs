@@ -1,13 +1,15 @@
-//! Changes of the catalogue that another node decides.
+//! Changes of collections and of the metadata shard that another node decides.
 
 use std::time::Duration;
 
-use prkdb_proto::v1;
+use prkdb_proto::v1::{self, collections_client::CollectionsClient};
 use prkdb_types::{ErrorCode, ShardCommand};
 use prost::Message as _;
+use tokio::time::Instant;
+use tonic::{Code, Request, Response};
 
-use super::{answer, connect, replica_address};
-use crate::{Node, outcome::Failure, placement::Leader, raft::of_peer};
+use super::{answer, connect, mark, replica_address};
+use crate::{Node, context::Context, outcome::Failure, placement::Leader, raft::of_peer};
 
 /// How long the leader of a data shard may take to write commands.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
@@ -42,4 +44,34 @@ pub(crate) async fn definition(
             reply.message,
         )),
     }
+}
+
+/// Lets the leader of the metadata shard note a repeat. An older release notes none.
+pub(crate) async fn repeat(
+    node: &Node,
+    leader: &Leader,
+    request: v1::NoteRepeatRequest,
+) -> Result<(), Failure> {
+    let mut client = of_peer(connect(node, leader)?);
+    let noted = async {
+        match client.note_repeat(request).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(Response::new(v1::NoteRepeatReply {}))
+            }
+            reply => reply,
+        }
+    };
+    answer(leader, COMMAND_TIME_MAX, noted).await.map(drop)
+}
+
+/// Lets the leader of a shard truncate one of its partitions, in the name of the caller.
+pub async fn truncate(
+    context: &Context,
+    leader: &Leader,
+    request: v1::TruncateCollectionRequest,
+) -> Result<(), Failure> {
+    let mut client = CollectionsClient::new(connect(&context.node, leader)?);
+    let request = mark(context.forwarded(Request::new(request)));
+    let time_max = context.deadline.duration_since(Instant::now());
+    answer(leader, time_max, client.truncate(request)).await.map(drop)
 }

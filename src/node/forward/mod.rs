@@ -3,16 +3,29 @@
 //! Everything here reaches the leader by [`connect`], and reports an answer that never came by [`lost`].
 
 pub(crate) mod batches;
-pub(crate) mod catalog;
+pub mod catalog;
 pub(crate) mod transactions;
 
 use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
 use crate::{Node, outcome::Failure, placement::Leader};
+
+/// The header of a client's call that a node has forwarded: it is not forwarded again.
+const FORWARDED: &str = "prkdb-handed-on";
+
+fn mark<T>(mut request: Request<T>) -> Request<T> {
+    request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
+    request
+}
+
+/// Returns whether another node has forwarded a call.
+pub fn is_forwarded<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(FORWARDED)
+}
 
 /// Returns a connection to a leader for forwarded work.
 fn connect(node: &Node, leader: &Leader) -> Result<Channel, Failure> {

@@ -8,9 +8,9 @@ use std::{
 
 use prkdb_proto::v1::{self, txn_client::TxnClient};
 use tokio::time::Instant;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, Response, Status, transport::Channel};
 
-use super::{connect, lost};
+use super::{connect, is_forwarded, lost, mark};
 use crate::{
     Node,
     context::{Context, of_a_read},
@@ -18,9 +18,6 @@ use crate::{
     placement::Leader,
     service::to_status,
 };
-
-/// Marks a call that a node has forwarded: it is not forwarded again.
-const FORWARDED: &str = "prkdb-handed-on";
 
 /// The nodes that keep snapshots for this node's clients.
 #[derive(Debug)]
@@ -32,14 +29,16 @@ pub(crate) struct RemoteSnapshots {
 
 #[derive(Debug)]
 struct Remote {
-    keeper: Leader,
+    shard: u32,
+    /// The replica that keeps it.
+    keeper: u64,
     owner: String,
     began: Instant,
 }
 
 /// Returns the leader of a shard, if that is another node and the call was not forwarded.
 pub(crate) fn leader_of<T>(node: &Node, shard: u32, request: &Request<T>) -> Option<Leader> {
-    node.leader_elsewhere(shard).filter(|_| !request.metadata().contains_key(FORWARDED))
+    node.leader_elsewhere(shard).filter(|_| !is_forwarded(request))
 }
 
 /// Forwards a call that changes nothing.
@@ -97,9 +96,9 @@ impl RemoteSnapshots {
         &self,
         context: &Context,
         keeper: Leader,
-        mut request: Request<v1::BeginTxnRequest>,
+        request: Request<v1::BeginTxnRequest>,
     ) -> Result<Response<v1::BeginTxnReply>, Status> {
-        request.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
+        let request = mark(request);
         let begun =
             read(&context.node, &keeper, async |mut client| client.begin(request).await).await?;
         let (mut known, now, (count_max, age_max)) = (self.known(), Instant::now(), self.limits);
@@ -107,13 +106,16 @@ impl RemoteSnapshots {
             known.retain(|_, remote| now.duration_since(remote.began) < age_max);
         }
         let owner = context.principal().name().to_owned();
-        known.insert(begun.get_ref().snapshot, Remote { keeper, owner, began: now });
+        let v1::BeginTxnReply { snapshot, shard, .. } = *begun.get_ref();
+        known.insert(snapshot, Remote { shard, keeper: keeper.replica, owner, began: now });
         Ok(begun)
     }
 
-    /// Returns the node that keeps a snapshot; `None` if this one does, or no node does.
-    pub(crate) fn keeper(&self, snapshot: u64) -> Option<Leader> {
-        self.known().get(&snapshot).map(|remote| remote.keeper.clone())
+    /// Returns the other node that keeps a snapshot, as long as it leads. A snapshot ends with the term of its keeper.
+    pub(crate) fn keeper(&self, node: &Node, snapshot: u64) -> Option<Leader> {
+        let (shard, keeper) =
+            self.known().get(&snapshot).map(|remote| (remote.shard, remote.keeper))?;
+        node.leader_elsewhere(shard).filter(|leader| leader.replica == keeper)
     }
 
     /// Forgets a snapshot.

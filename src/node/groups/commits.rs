@@ -105,7 +105,7 @@ pub async fn fetch(
     request: v1::FetchOffsetsRequest,
 ) -> Result<v1::FetchOffsetsReply, Failure> {
     admit(context, Action::Read, &request.group)?;
-    let route = context.route(Action::Read, &request.collection)?;
+    let route = context.current_route(Action::Read, &request.collection).await?;
     let group = store::read(&context.node, &request.group).await?;
     let offsets = of_collection(&group, route.collection.id)
         .map(|(key, commit)| v1::CommittedOffset {
@@ -132,7 +132,14 @@ pub async fn commit(
     if request.member.is_empty() {
         context.changes(Resource::Group(&request.group));
     }
-    let route = context.route(Action::Read, &request.collection)?;
+    let is_meant = |route: &Arc<Route>| {
+        let has_partitions = request.offsets.iter().all(|one| route.place(one.partition).is_ok());
+        route.collection.id == request.collection_id && has_partitions
+    };
+    let route = match context.route(Action::Read, &request.collection).ok().filter(is_meant) {
+        Some(route) => route,
+        None => context.current_route(Action::Read, &request.collection).await?,
+    };
     check_same(&route, request.collection_id)?;
     let node = &context.node;
     let mut wanted = BTreeMap::new();
@@ -216,7 +223,7 @@ pub async fn delete_offsets(
 ) -> Result<v1::DeleteOffsetsReply, Failure> {
     let v1::DeleteOffsetsRequest { group: name, collection, partitions } = request;
     admit(context, Action::Delete, &name)?;
-    let route = context.route(Action::Read, &collection)?;
+    let route = context.current_route(Action::Read, &collection).await?;
     for partition in &partitions {
         route.place(*partition)?;
     }

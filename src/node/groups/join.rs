@@ -62,6 +62,7 @@ pub async fn join(
     let begin = begin.ok_or_else(|| invalid("the first request must say which group"))?;
     check_name(&begin.group)?;
     check_coordinates(&context.node, Some(&begin.group))?;
+    context.node.catch_up_catalog().await?;
     let member = member(context, &begin)?;
     let node = &context.node;
     catalog::ensure_internal(node, COLLECTION, settings()).await?;

@@ -54,6 +54,7 @@ pub async fn plan_reset(
     request: v1::PlanOffsetResetRequest,
 ) -> Result<v1::PlanOffsetResetReply, Failure> {
     admit(context, Action::Observe, &request.group)?;
+    context.node.catch_up_catalog().await?;
     if let Some(Destination::GroupLike(other)) = &request.destination {
         context.authorise(Action::Observe, Resource::Group(other))?;
     }
@@ -237,6 +238,7 @@ pub async fn reset(
     request: v1::ResetConsumerOffsetRequest,
 ) -> Result<v1::ResetConsumerOffsetReply, Failure> {
     admit(context, Action::Reset, &request.group)?;
+    context.node.catch_up_catalog().await?;
     if request.reason.len() > REASON_MAX {
         return Err(invalid(format!("the reason is longer than {REASON_MAX} bytes")));
     }
@@ -312,6 +314,7 @@ fn reset_row(node: &Node, reason: &str, group: &Group, changes: &[Change]) -> Op
 /// [`ErrorCode::GroupNotFound`].
 pub async fn list_resets(context: &Context, name: &str) -> Result<v1::ListResetsReply, Failure> {
     admit(context, Action::Observe, name)?;
+    context.node.catch_up_catalog().await?;
     let node = &context.node;
     if store::read_commits(node, name, &[]).await?.version.is_none() {
         return Err(not_found(name));

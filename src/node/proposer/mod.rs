@@ -40,7 +40,7 @@ use super::{
     log_time::SharedLogTime,
     outcome::{Failure, Reply},
     raft::{Group, Leadership, LeadershipWatch},
-    router::being_created,
+    router::{Route, being_created},
 };
 
 /// Time after the end of a term until unresolved writes are answered with an unknown outcome.
@@ -245,6 +245,12 @@ impl Proposer {
         }
         if disk_is_full && !goes_on_when_full(&write) {
             (write.reply)(Err(self.no_room()));
+            return;
+        }
+        let check =
+            |route: &Arc<Route>| route.check_current((self.number, &self.shard), &self.metadata);
+        if let Err(outdated) = write.routes.iter().try_for_each(check) {
+            (write.reply)(Err(outdated));
             return;
         }
         let time = self.log_time.now();

@@ -142,7 +142,7 @@ impl PeerConnections {
     }
 
     /// Returns whether a node answers nowhere.
-    pub(super) fn is_down(&self, node_id: u64) -> bool {
+    pub(crate) fn is_down(&self, node_id: u64) -> bool {
         self.down.lock().unwrap_or_else(PoisonError::into_inner).contains(&node_id)
     }
 

@@ -37,7 +37,8 @@ impl Users {
                 if let Some(login) = caller.principal.login()
                     && security.users.load().find(login, security.now_ms()).is_err()
                 {
-                    let _as_known = catch_up(node).await;
+                    // A node that has just started, or has no leader, must not call the login unknown.
+                    catch_up(node).await?;
                 }
                 return Ok(caller);
             }

@@ -108,6 +108,11 @@ impl Security {
         !self.needs_credentials() && self.keys.load().is_some()
     }
 
+    /// Makes every open stream check its rights and its collection again.
+    pub(crate) fn check_streams_again(&self) {
+        self.rights_changed.send_replace(());
+    }
+
     /// Returns a receiver that is notified when anybody's rights may have changed.
     pub(super) fn rights_changes(&self) -> watch::Receiver<()> {
         self.rights_changed.subscribe()

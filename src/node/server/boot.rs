@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::sync_time;
 use crate::{
-    Node, NodeError, clock_offset, cluster,
+    Node, NodeError, catalog, clock_offset, cluster,
     fatal::Fatal,
     scrub::Scrubber,
     shards::{Host, own_replica},
@@ -75,6 +75,7 @@ pub(crate) async fn start(
         tokio::spawn(cluster::stay_member(Arc::clone(node), fatal.clone(), stop.clone())),
         tokio::spawn(cluster::keep_addresses(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::keep_level(Arc::clone(node), stop.clone())),
+        tokio::spawn(catalog::announce_renames(Arc::clone(node), stop.clone())),
         tokio::spawn(clock_offset::keep(Arc::clone(node), Arc::clone(directory), stop.clone())),
     ];
     let scrubber = Scrubber::start(node).map_err(|source| NodeError::Io {

@@ -153,14 +153,8 @@ impl Reader {
         let deadline = deadline_after(timeout);
         let context = &self.context;
         let routed = match change {
-            Change::Put(put) => {
-                context.wait_for_collection(&put.collection).await;
-                kv::route_put(context, put)
-            }
-            Change::Delete(delete) => {
-                context.wait_for_collection(&delete.collection).await;
-                kv::route_delete(context, &delete)
-            }
+            Change::Put(put) => kv::route_put(context, put).await,
+            Change::Delete(delete) => kv::route_delete(context, &delete).await,
         };
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
@@ -170,7 +164,7 @@ impl Reader {
         });
         match prepared {
             Ok((routed, shard, held)) => {
-                let Routed { shard: to, number, request, wants_previous, may_arrive_again } =
+                let Routed { route, shard: to, number, request, wants_previous, may_arrive_again } =
                     routed;
                 let shape = ReplyShape { shard, number, wants_previous };
                 let reply = responder.into_reply(shape, held);
@@ -178,6 +172,7 @@ impl Reader {
                 let (flow, bytes) = (self.flow, size as u64);
                 let write = Submission {
                     request,
+                    routes: vec![route],
                     from: flow,
                     bytes,
                     term: None,

@@ -4,6 +4,8 @@
 //! key meanwhile. A client names the version that it means: an attempt that the network delivers late finds another
 //! one, and changes nothing.
 
+use std::sync::Arc;
+
 use prkdb_proto::v1;
 use prkdb_storage::{kv::tree::NEVER, sequencer::WriteRequest};
 use prkdb_types::{ErrorCode, batch::check_key, headers::Ttl, limits::MAX_TTL_MS};
@@ -30,8 +32,7 @@ pub(super) async fn serve(
     context: &Context,
     request: v1::ExpireRequest,
 ) -> Result<v1::ExpireReply, Failure> {
-    context.wait_for_collection(&request.collection).await;
-    let route = context.route(Action::Write, &request.collection)?;
+    let route = context.current_route(Action::Write, &request.collection).await?;
     check_key(&request.key, context.node.config().max_key)?;
     if !route.is_keyed() {
         let message = format!("collection '{}' has no key index", request.collection);
@@ -79,7 +80,13 @@ pub(super) async fn serve(
             _ => 0,
         };
         let held = context.hold(request.key.len() + value_bytes)?;
-        let write = kv::Write { shard: place.shard, request: write, may_arrive_again: false };
+        let write = kv::Write {
+            shard: place.shard,
+            request: write,
+            routes: vec![Arc::clone(&route)],
+            term: None,
+            may_arrive_again: false,
+        };
         match kv::submit(context, held, write).await {
             Ok(written) => {
                 let version = if ttl == Ttl::Ms(0) { 0 } else { written.base_offset };

@@ -1,18 +1,22 @@
 //! How requests of gRPC get their context, and how they are answered.
 
-use std::{task::Poll, time::Duration};
+use std::{sync::Arc, task::Poll, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::{kv::Replies, to_status};
-use crate::context::{Admission, Context, of_a_read};
+use crate::{
+    context::{Admission, Context, of_a_read},
+    repeats::{self, Attempt},
+    router::Route,
+};
 use crate::{
     limits::Connection,
     metrics::Method,
     outcome::Failure,
-    security::{Action, Caller, Principal, Resource},
+    security::{Caller, Principal},
 };
 
 /// The transport drops a call at its deadline before we can answer. To be able to report whether a write was begun, we
@@ -42,12 +46,15 @@ impl Admission {
         let timeout = header.and_then(|value| parse_timeout(value.to_str().ok()?));
         let timeout = timeout.map(|limit| limit.saturating_sub((limit / 8).min(MARGIN_MAX)));
         let connection = request.extensions().get::<Connection>().cloned();
-        match request.extensions().get() {
+        let mut context = match request.extensions().get() {
             Some(Identified { caller, call }) => {
                 self.admit(caller.clone(), connection, timeout).named(call)
             }
             None => self.admit(Principal::Anonymous, connection, timeout),
-        }
+        };
+        let attempt = request.metadata().get(prkdb_proto::ATTEMPT_HEADER);
+        context.attempt = attempt.and_then(|value| Attempt::parse(value.to_str().ok()?));
+        context
     }
 }
 
@@ -70,19 +77,13 @@ impl Context {
         }))
     }
 
-    /// Ends a stream when its caller may not read a collection any more.
-    pub fn while_readable<T: 'static>(
-        &self,
-        replies: Replies<T>,
-        collection: String,
-    ) -> Replies<T> {
-        self.while_allowed(replies, move |context| {
-            context.permits(Action::Read, Resource::Collection(&collection))
-        })
+    /// Ends a stream when its caller may not read a collection any more, or the collection is renamed.
+    pub fn while_readable<T: 'static>(&self, replies: Replies<T>, route: Arc<Route>) -> Replies<T> {
+        self.while_allowed(replies, move |context| context.check_readable(&route))
     }
 
     /// Marks a request that this node passes to another one, which then checks the rights of the same caller.
-    pub(super) fn forwarded<T>(&self, mut request: Request<T>) -> Request<T> {
+    pub(crate) fn forwarded<T>(&self, mut request: Request<T>) -> Request<T> {
         request.metadata_mut().as_mut().insert("authorization", self.caller().forwarded());
         request
     }
@@ -115,7 +116,15 @@ impl Context {
     ) -> Result<Response<T>, Status> {
         let began = self.now();
         let _if_dropped = Unanswered(self);
-        let result = call.await;
+        let admitted = match self.attempt {
+            // Boxed, or every call would be as large.
+            Some(attempt) => Box::pin(repeats::admit(self, attempt)).await,
+            None => Ok(()),
+        };
+        let result = match admitted {
+            Ok(()) => call.await,
+            Err(failure) => Err(failure),
+        };
         self.audit(result.as_ref().err());
         self.count(method, began, result.as_ref().err());
         result.map(Response::new).map_err(|failure| to_status(&failure))

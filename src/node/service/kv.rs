@@ -2,6 +2,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
+use bytes::Bytes;
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
 use prkdb_storage::sequencer::WriteRequest;
@@ -63,6 +64,10 @@ pub(super) struct Write {
     pub(super) shard: u32,
     pub(super) request: WriteRequest,
     /// As in [`Submission`].
+    pub(super) routes: Vec<Arc<Route>>,
+    /// As in [`Submission`].
+    pub(super) term: Option<u64>,
+    /// As in [`Submission`].
     pub(super) may_arrive_again: bool,
 }
 
@@ -75,7 +80,7 @@ pub(super) async fn submit(
     held: HeldBytes,
     write: Write,
 ) -> Result<Written, Failure> {
-    let Write { shard, request, may_arrive_again } = write;
+    let Write { shard, request, routes, term, may_arrive_again } = write;
     let (answer, answered) = oneshot::channel();
     let (flow, bytes) = (context.flow(), held.bytes());
     let reply: Reply = Box::new(move |result| {
@@ -85,7 +90,7 @@ pub(super) async fn submit(
     });
     let deadline = Some(context.deadline);
     let write =
-        Submission { request, from: flow, bytes, term: None, deadline, may_arrive_again, reply };
+        Submission { request, routes, from: flow, bytes, term, deadline, may_arrive_again, reply };
     context.node.submit(shard, write);
     match tokio::time::timeout_at(context.deadline, answered).await {
         Ok(Ok(result)) => result,
@@ -100,38 +105,45 @@ async fn write(
     held: HeldBytes,
     routed: Routed,
 ) -> Result<v1::WriteReply, Failure> {
-    let Routed { shard: to, number, request, wants_previous, may_arrive_again } = routed;
+    let Routed { route, shard: to, number, request, wants_previous, may_arrive_again } = routed;
     let shard = Arc::clone(&context.node.shard(to)?.shard);
-    let write = Write { shard: to, request, may_arrive_again };
+    let write = Write { shard: to, request, routes: vec![route], term: None, may_arrive_again };
     let written = submit(context, held, write).await?;
     write_reply(&written, &ReplyShape { shard, number, wants_previous })
 }
 
-/// Waits until this replica meets the requested consistency for the keys.
+/// Returns the route of a collection, once this replica meets the requested consistency for the keys.
 pub(super) async fn wait_to_read(
     context: &Context,
-    route: &Route,
-    keys: impl Iterator<Item = &[u8]>,
+    collection: &str,
+    keys: &[Bytes],
     consistency: v1::Consistency,
-) -> Result<(), Failure> {
-    if consistency == v1::Consistency::Stale {
-        return Ok(());
+) -> Result<Arc<Route>, Failure> {
+    let route = context.known_route(Action::Read, collection).await?;
+    if consistency == v1::Consistency::Stale || has_caught_up(context, &route, keys).await? {
+        return keyed(route);
     }
-    let mut shards = keys.map(|key| route.shard_of(key));
-    let Some(first) = shards.next().transpose()? else { return Ok(()) };
+    // This node has not heard of a change yet. After the wait, the route is as new as the request.
+    let route = Box::pin(context.current_route(Action::Read, collection)).await?;
+    Box::pin(has_caught_up(context, &route, keys)).await?;
+    keyed(route)
+}
+
+/// Waits until this node has every acknowledged write of the keys; returns whether the route is still current.
+async fn has_caught_up(context: &Context, route: &Route, keys: &[Bytes]) -> Result<bool, Failure> {
     // Most reads have one key: they allocate nothing here.
-    let mut others = Vec::new();
-    for shard in shards {
-        let shard = shard?;
-        if shard != first && !others.contains(&shard) {
-            others.push(shard);
+    let (mut first, mut others, mut is_current) = (None, Vec::new(), true);
+    for key in keys {
+        let number = route.shard_of(key)?;
+        if first == Some(number) || others.contains(&number) {
+            continue;
         }
+        others.extend(first.replace(number));
+        let handle = context.node.shard(number)?;
+        handle.read_barrier().await?;
+        is_current &= route.newer_version_in(number, &handle.shard).is_none();
     }
-    context.node.shard(first)?.read_barrier().await?;
-    for shard in others {
-        context.node.shard(shard)?.read_barrier().await?;
-    }
-    Ok(())
+    Ok(is_current)
 }
 
 /// Reads one key from this replica.
@@ -146,13 +158,12 @@ pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::Ge
     Ok(v1::GetReply { found, revision })
 }
 
-/// Returns the route of a collection whose keys can be read.
-pub(super) fn read_route(context: &Context, collection: &str) -> Result<Arc<Route>, Failure> {
-    let route = context.route(Action::Read, collection)?;
+/// Refuses a collection whose keys cannot be read.
+pub(super) fn keyed(route: Arc<Route>) -> Result<Arc<Route>, Failure> {
     if route.is_keyed() {
         return Ok(route);
     }
-    let message = format!("collection '{collection}' has no key index");
+    let message = format!("collection '{}' has no key index", route.collection.name);
     Err(Failure::new(prkdb_types::ErrorCode::InvalidArgument, message))
 }
 
@@ -191,18 +202,18 @@ pub(super) fn multi_get(
 }
 
 /// Returns the routed write of a put.
-pub(super) fn route_put(context: &Context, put: v1::PutRequest) -> Result<Routed, Failure> {
-    let route = context.route(Action::Write, &put.collection)?;
-    convert::put(&context.node, &route, put)
+pub(super) async fn route_put(context: &Context, put: v1::PutRequest) -> Result<Routed, Failure> {
+    let route = context.known_route(Action::Write, &put.collection).await?;
+    convert::put(&context.node, route, put)
 }
 
 /// Returns the routed write of a delete.
-pub(super) fn route_delete(
+pub(super) async fn route_delete(
     context: &Context,
     delete: &v1::DeleteRequest,
 ) -> Result<Routed, Failure> {
-    let route = context.route(Action::Write, &delete.collection)?;
-    convert::delete(&context.node, &route, delete)
+    let route = context.known_route(Action::Write, &delete.collection).await?;
+    convert::delete(&context.node, route, delete)
 }
 
 #[tonic::async_trait]
@@ -215,8 +226,7 @@ impl Kv for KvService {
         let put = async {
             let put = request.into_inner();
             let bytes = put.encoded_len();
-            context.wait_for_collection(&put.collection).await;
-            let routed = route_put(&context, put)?;
+            let routed = route_put(&context, put).await?;
             context.check_deadline()?;
             let held = context.hold(bytes)?;
             write(&context, held, routed).await
@@ -231,12 +241,11 @@ impl Kv for KvService {
         let context = self.admission.of(&request);
         let read = async {
             let request = request.into_inner();
-            context.wait_for_collection(&request.collection).await;
-            let route = read_route(&context, &request.collection)?;
+            context.authorise(Action::Read, Resource::Collection(&request.collection))?;
             context.check_deadline()?;
-            let consistency = consistency(request.consistency)?;
-            let keys = std::iter::once(request.key.as_ref());
-            wait_to_read(&context, &route, keys, consistency).await?;
+            let (key, consistency) =
+                (std::slice::from_ref(&request.key), consistency(request.consistency)?);
+            let route = wait_to_read(&context, &request.collection, key, consistency).await?;
             get(&context, &route, &request.key)
         };
         context.answer_read(Method::Get, read).await
@@ -250,8 +259,7 @@ impl Kv for KvService {
         let delete = async {
             let delete = request.into_inner();
             let bytes = delete.encoded_len();
-            context.wait_for_collection(&delete.collection).await;
-            let routed = route_delete(&context, &delete)?;
+            let routed = route_delete(&context, &delete).await?;
             context.check_deadline()?;
             let held = context.hold(bytes)?;
             write(&context, held, routed).await
@@ -280,12 +288,11 @@ impl Kv for KvService {
         let read = async {
             let request = request.into_inner();
             let bytes = request.encoded_len();
-            context.wait_for_collection(&request.collection).await;
-            let route = read_route(&context, &request.collection)?;
+            context.authorise(Action::Read, Resource::Collection(&request.collection))?;
             context.check_deadline()?;
-            let _held = context.hold(bytes)?;
-            let keys = request.keys.iter().map(AsRef::as_ref);
-            wait_to_read(&context, &route, keys, consistency(request.consistency)?).await?;
+            let (_held, consistency) = (context.hold(bytes)?, consistency(request.consistency)?);
+            let route =
+                wait_to_read(&context, &request.collection, &request.keys, consistency).await?;
             multi_get(&context, &route, &request)
         };
         context.answer_read(Method::MultiGet, read).await
@@ -336,10 +343,9 @@ impl Kv for KvService {
         let context = self.admission.of(&request);
         let opened = async {
             let stop = self.stop.clone();
-            let collection = request.get_ref().collection.clone();
             let stream = scan::serve(&context, request.into_inner(), stop).await?;
             context.check_deadline()?;
-            Ok(context.while_readable(stream, collection))
+            Ok(stream)
         };
         context.open_read(Method::Scan, opened).await
     }

@@ -22,6 +22,6 @@ pub use grpc::{AnswerBytes, Identified};
 pub use kv::KvService;
 pub use peer::PeerService;
 pub use status::{to_detail, to_status};
-pub use stream::StreamService;
+pub use stream::{StreamService, check_same};
 pub use txn::TxnService;
 pub use watch::WatchService;

@@ -17,13 +17,16 @@ use super::{
     produce::{self, BatchCall},
     to_status,
 };
-use crate::context::Admission;
 use crate::{
     catalog::{Definition, define_here},
     cluster::let_lead,
     outcome::Failure,
     raft::Group,
     security::{Action, Principal, Resource},
+};
+use crate::{
+    context::Admission,
+    repeats::{self, Attempt},
 };
 
 /// How long a change of the catalogue may take that another node asks for.
@@ -259,6 +262,18 @@ impl Peer for PeerService {
             message: failure.to_string(),
         });
         Ok(Response::new(reply.unwrap_or_default()))
+    }
+
+    async fn note_repeat(
+        &self,
+        request: Request<v1::NoteRepeatRequest>,
+    ) -> Result<Response<v1::NoteRepeatReply>, Status> {
+        self.admit(&request)?;
+        let attempt = Attempt::from_message(request.get_ref())
+            .ok_or_else(|| Status::invalid_argument("the id of a request has 16 bytes"))?;
+        let noted =
+            repeats::note(&self.admission.node, attempt, Instant::now() + COMMAND_TIME_MAX).await;
+        noted.map(|()| Response::new(v1::NoteRepeatReply {})).map_err(|failure| to_status(&failure))
     }
 
     async fn command(

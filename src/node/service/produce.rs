@@ -198,6 +198,7 @@ impl Reader {
             Ok((shard, request)) => {
                 let write = Submission {
                     request,
+                    routes: vec![route],
                     from: flow,
                     bytes: size as u64,
                     term: None,
@@ -227,8 +228,7 @@ impl Reader {
         let Some(produce_request::Message::Open(open)) = first.message else {
             return Err(invalid("a batch stream must begin with the collection it is for"));
         };
-        self.context.wait_for_collection(&open.collection).await;
-        let route = self.context.route(Action::Write, &open.collection)?;
+        let route = self.context.current_route(Action::Write, &open.collection).await?;
         check_same(&route, open.collection_id)?;
         if self.call == BatchCall::BatchPut && !route.is_keyed() {
             let message = format!("collection '{}' has no key index", open.collection);

@@ -13,10 +13,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     convert::expiry,
-    kv::{Replies, consistency, read_route, stopping},
+    kv::{Replies, consistency, keyed, stopping},
     status::to_status,
 };
-use crate::context::{Context, of_a_read};
+use crate::{
+    context::{Context, of_a_read},
+    security::Action,
+};
 use crate::{outcome::Failure, router::Route};
 
 /// A page that has this many bytes is sent. Its last row may be as large as a value can be, and the page must still fit
@@ -80,9 +83,12 @@ pub(super) async fn serve(
     request: v1::ScanRequest,
     stop: CancellationToken,
 ) -> Result<Replies<v1::ScanReply>, Failure> {
-    context.wait_for_collection(&request.collection).await;
-    let route = read_route(context, &request.collection)?;
     let consistency = consistency(request.consistency)?;
+    let route = keyed(if consistency == v1::Consistency::Stale {
+        context.known_route(Action::Read, &request.collection).await?
+    } else {
+        context.current_route(Action::Read, &request.collection).await?
+    })?;
     let (from, to) = bounds(&request);
     let mut parts = Vec::new();
     let mut revisions = Vec::new();
@@ -114,7 +120,7 @@ pub(super) async fn serve(
         part.advance(order);
     }
     let scan = Scan {
-        route,
+        route: Arc::clone(&route),
         parts,
         order,
         keys_only: request.keys_only,
@@ -124,20 +130,22 @@ pub(super) async fn serve(
         is_done: false,
     };
     let node = Arc::clone(&context.node);
-    Ok(Box::pin(stream::unfold((scan, stop, node), |(mut scan, stop, node)| async move {
-        if scan.is_done {
-            return None;
-        }
-        // Between pages others get their turn.
-        tokio::task::yield_now().await;
-        let page = if stop.is_cancelled() { Err(stopping()) } else { scan.page() };
-        if let Err(failure) = &page {
-            node.damage().note_failure(failure);
-        }
-        let page = page.map_err(|failure| to_status(&of_a_read(failure)));
-        scan.is_done |= page.is_err();
-        Some((page, (scan, stop, node)))
-    })))
+    let replies: Replies<v1::ScanReply> =
+        Box::pin(stream::unfold((scan, stop, node), |(mut scan, stop, node)| async move {
+            if scan.is_done {
+                return None;
+            }
+            // Between pages others get their turn.
+            tokio::task::yield_now().await;
+            let page = if stop.is_cancelled() { Err(stopping()) } else { scan.page() };
+            if let Err(failure) = &page {
+                node.damage().note_failure(failure);
+            }
+            let page = page.map_err(|failure| to_status(&of_a_read(failure)));
+            scan.is_done |= page.is_err();
+            Some((page, (scan, stop, node)))
+        }));
+    Ok(context.while_readable(replies, route))
 }
 
 impl Part {

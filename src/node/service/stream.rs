@@ -1,7 +1,8 @@
 //! The service `Stream`: batches in, batches out, and where they are.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::stream;
 use prkdb_proto::v1::{self, position::Place, stream_server::Stream};
 use prkdb_storage::Fetched;
@@ -44,12 +45,13 @@ pub struct StreamService {
 }
 
 /// Refuses another collection than the one that a client has read from or written to.
-pub(super) fn check_same(route: &Route, collection_id: u32) -> Result<(), Failure> {
+pub fn check_same(route: &Route, collection_id: u32) -> Result<(), Failure> {
     if collection_id == 0 || collection_id == route.collection.id {
         return Ok(());
     }
     let name = route.collection.name.as_str();
-    let message = format!("collection '{name}' was dropped, and another one has its name");
+    let message =
+        format!("collection '{name}' was dropped or renamed, and another one has its name");
     Err(Failure::new(ErrorCode::CollectionNotFound, message)
         .with_hint("start again with the new collection"))
 }
@@ -61,8 +63,16 @@ impl StreamService {
     }
 
     async fn open(&self, context: Context, request: v1::FetchRequest) -> Result<Fetch, Failure> {
-        context.wait_for_collection(&request.collection).await;
-        let route = context.route(Action::Read, &request.collection)?;
+        let route = context.current_route(Action::Read, &request.collection).await?;
+        let cluster_id = Bytes::copy_from_slice(&context.node.cluster_id());
+        if !request.cluster_id.is_empty() && request.cluster_id != cluster_id {
+            let name = &request.collection;
+            let message = format!(
+                "another cluster answers at this address: the offsets of '{name}' are not those that were read"
+            );
+            return Err(Failure::new(ErrorCode::CollectionNotFound, message)
+                .with_hint("a restored backup is another cluster: start again there"));
+        }
         check_same(&route, request.collection_id)?;
         check_count(request.starts.len())?;
         if request.starts.is_empty() {
@@ -94,6 +104,8 @@ impl StreamService {
         let collection_id = route.collection.id;
         let mut fetch = Fetch {
             context,
+            route,
+            cluster_id,
             collection_id,
             partitions: 0,
             stop: self.stop.clone(),
@@ -112,8 +124,7 @@ impl StreamService {
         context: &Context,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsReply, Failure> {
-        context.wait_for_collection(&request.collection).await;
-        let route = context.route(Action::Read, &request.collection)?;
+        let route = context.current_route(Action::Read, &request.collection).await?;
         check_count(request.items.len())?;
         let asked: Vec<(u32, Position)> = if request.items.is_empty() {
             (0..route.table.partitions()).map(|number| (number, Position::Latest)).collect()
@@ -175,6 +186,8 @@ struct End {
 /// A stream of batches. It reads when the transport takes more, and not ahead of it.
 struct Fetch {
     context: Context,
+    route: Arc<Route>,
+    cluster_id: Bytes,
     collection_id: u32,
     /// How many partitions the collection had when they were counted last.
     partitions: u32,
@@ -292,6 +305,7 @@ impl Fetch {
             next_offset: fetched.next_offset,
             partitions: self.partitions,
             error: None,
+            cluster_id: self.cluster_id.clone(),
         }
     }
 }
@@ -328,15 +342,15 @@ impl Stream for StreamService {
         let context = self.admission.of(&request);
         let opened = async {
             context.check_deadline()?;
-            let collection = request.get_ref().collection.clone();
             // The clone counts references.
             let fetch = self.open(context.clone(), request.into_inner()).await?;
+            let route = Arc::clone(&fetch.route);
             let replies = stream::unfold(fetch, async |mut fetch| {
                 let reply = fetch.next().await?;
                 Some((reply, fetch))
             });
             let replies: Self::FetchStream = Box::pin(replies);
-            Ok(context.while_readable(replies, collection))
+            Ok(context.while_readable(replies, route))
         };
         context.open_read(Method::Fetch, opened).await
     }

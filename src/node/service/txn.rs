@@ -73,8 +73,7 @@ impl TxnService {
         request: &Request<v1::BeginTxnRequest>,
     ) -> Option<Leader> {
         let begin = request.get_ref();
-        context.wait_for_collection(&begin.collection).await;
-        let route = kv::read_route(context, &begin.collection).ok()?;
+        let route = context.known_route(Action::Read, &begin.collection).await.ok()?;
         transactions::leader_of(&context.node, route.of(&begin.key).ok()?.shard, request)
     }
 
@@ -83,20 +82,20 @@ impl TxnService {
         context: &Context,
         request: v1::BeginTxnRequest,
     ) -> Result<v1::BeginTxnReply, Failure> {
-        context.wait_for_collection(&request.collection).await;
-        let route = kv::read_route(context, &request.collection)?;
+        context.authorise(Action::Read, Resource::Collection(&request.collection))?;
         check_key(&request.key, context.node.config().max_key)?;
-        let place = route.of(&request.key)?;
+        let (key, consistency) =
+            (std::slice::from_ref(&request.key), v1::Consistency::Linearizable);
+        let place = kv::wait_to_read(context, &request.collection, key, consistency)
+            .await?
+            .of(&request.key)?;
         let handle = context.node.shard(place.shard)?;
-        handle.read_barrier().await?;
-        // Read this before taking the snapshot: a collection created in between is refused, even if
-        // the snapshot has it.
-        let last_collection = context.node.catalog().collections.keys().next_back().copied();
-        let last_collection = last_collection.unwrap_or_default();
+        // Read these before taking the snapshot: a collection created in between is refused, even if the snapshot has it.
+        let (catalog, term) = (context.node.catalog(), handle.current_term());
         let snapshot = Arc::new(handle.shard.snapshot());
         let revision = snapshot.revision();
         let owner = context.principal().name().into();
-        let kept = Kept { shard: place.shard, snapshot, last_collection, owner };
+        let kept = Kept { shard: place.shard, snapshot, catalog, term, owner };
         let kept = self.snapshots.keep(kept, Instant::now()).inspect_err(|failure| {
             if failure.code == ErrorCode::Overloaded {
                 context.node.metrics().limit(crate::limits::names::TXN_SNAPSHOTS);
@@ -114,7 +113,7 @@ impl TxnService {
         snapshot: u64,
     ) -> Result<Option<Leader>, Status> {
         context.authorise(action, resource).map_err(|failure| to_status(&failure))?;
-        Ok(self.remote.keeper(snapshot))
+        Ok(self.remote.keeper(&context.node, snapshot))
     }
 
     fn read_now(
@@ -122,13 +121,14 @@ impl TxnService {
         context: &Context,
         request: &v1::ReadTxnRequest,
     ) -> Result<v1::ReadTxnReply, Failure> {
-        let route = kv::read_route(context, &request.collection)?;
+        let route = kv::keyed(context.route(Action::Read, &request.collection)?)?;
         if request.keys.len() > KEYS_MAX {
             let message = format!("{} keys, limit {KEYS_MAX} (txn-read-keys)", request.keys.len());
             return Err(Failure::new(ErrorCode::MessageTooLarge, message));
         }
         let kept =
             self.snapshots.find(request.snapshot, context.principal().name(), Instant::now())?;
+        context.node.check_route(&route, kept.shard)?;
         kept.check_collection(&route.collection)?;
         let max_message = context.node.config().max_message;
         let mut values = kept.snapshot.values();
@@ -159,9 +159,10 @@ impl TxnService {
         context: &Context,
         request: &v1::ScanTxnRequest,
     ) -> Result<v1::ScanTxnReply, Failure> {
-        let route = kv::read_route(context, &request.collection)?;
+        let route = kv::keyed(context.route(Action::Read, &request.collection)?)?;
         let kept =
             self.snapshots.find(request.snapshot, context.principal().name(), Instant::now())?;
+        context.node.check_route(&route, kept.shard)?;
         kept.check_collection(&route.collection)?;
         for shard in route.shards() {
             check_shard(&kept, shard)?;
@@ -179,18 +180,23 @@ impl TxnService {
         request: v1::CommitTxnRequest,
     ) -> Result<v1::CommitTxnReply, Failure> {
         context.authorise(Action::Observe, Resource::Cluster)?;
+        for part in &request.parts {
+            let action = if part.changes.is_empty() { Action::Read } else { Action::Write };
+            context.known_route(action, &part.collection).await?;
+        }
         let (bytes, id) = (request.encoded_len(), request.snapshot);
         let kept = match id {
             0 => None,
-            id => Some(self.snapshots.find(id, context.principal().name(), Instant::now())),
+            id => Some(
+                self.snapshots
+                    .find(id, context.principal().name(), Instant::now())
+                    .and_then(|kept| kept.in_its_term(&context.node)),
+            ),
         };
-        let (shard, request) = commit::request(context, request, kept)?;
+        let write = commit::request(context, request, kept)?;
         context.check_deadline()?;
         let held = context.hold(bytes)?;
-        let written = {
-            let write = kv::Write { shard, request, may_arrive_again: false };
-            kv::submit(context, held, write).await
-        };
+        let written = kv::submit(context, held, write).await;
         // A commit is retried after a temporary refusal, and still needs the snapshot.
         if written.as_ref().err().is_none_or(|failure| is_over(failure.code)) {
             self.snapshots.let_go(id, context.principal().name());

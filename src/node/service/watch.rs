@@ -1,5 +1,7 @@
 //! The service `Watch`: the pages of a [`Watcher`] as a gRPC stream.
 
+use std::sync::Arc;
+
 use futures_util::stream;
 use prkdb_proto::v1::{self, watch_event::Type, watch_server::Watch};
 use tokio_util::sync::CancellationToken;
@@ -12,7 +14,7 @@ use super::{
 use crate::context::{Admission, of_a_read};
 use crate::{
     metrics::Method,
-    security::{Action, Resource},
+    security::Action,
     watch::{Event, EventKind, Page, Start, WatchOptions, Watcher},
 };
 
@@ -47,16 +49,15 @@ impl Watch for WatchService {
             (true, false) => Start::Now,
         };
         let opened = async {
-            context.wait_for_collection(&collection).await;
-            let route = context.route(Action::Read, &collection)?;
+            let route = context.current_route(Action::Read, &collection).await?;
             let options = WatchOptions { prefix, start, previous: prev_value };
-            let watcher = Watcher::open(&context.node, route, options).await?;
-            let state = Box::new((watcher, context.clone(), collection, self.stop.child_token()));
+            let watcher = Watcher::open(&context.node, Arc::clone(&route), options).await?;
+            let state = Box::new((watcher, context.clone(), route, self.stop.child_token()));
             let replies = stream::try_unfold(state, async |mut state| {
-                let (watcher, context, collection, stop) = &mut *state;
+                let (watcher, context, route, stop) = &mut *state;
                 let page = stop.run_until_cancelled(watcher.next()).await;
-                // A watch can last for days: it ends when its right is revoked.
-                let allowed = context.permits(Action::Read, Resource::Collection(collection));
+                // A watch can last for days: it ends when its right is revoked, or its collection renamed.
+                let allowed = context.check_readable(route);
                 match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
                     Ok(page) => Ok(Some((reply(page), state))),
                     Err(failure) => {

@@ -4,17 +4,22 @@ use std::{
     fmt,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
+    time::Duration,
 };
 
 use prkdb_driver::{Checkpointer, NoCheckpoint};
 use prkdb_storage::Shard;
 use prkdb_types::ErrorCode;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    Node,
     append_notifier::AppendNotifier,
     log_time::SharedLogTime,
     outcome::Failure,
@@ -25,6 +30,10 @@ use crate::{
 /// Largest lag at which a replica counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1000;
 const LAG_BYTES_MAX: u64 = 32 << 20;
+
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long readers wait at a node that knows no leader.
+const LEADERLESS_MAX: Duration = Duration::from_secs(2);
 
 /// A shard of this node.
 #[derive(Debug)]
@@ -42,6 +51,8 @@ pub struct ShardHandle {
     pub(crate) log_time: SharedLogTime,
     /// How far the wall clock is ahead of the log's time, where it is not followed.
     pub(crate) clock_skew_ms: Arc<AtomicI64>,
+    /// Whether this node has known no leader for longer than an election takes.
+    pub(super) is_leaderless: AtomicBool,
     /// Cancelled when the shard stops.
     pub(super) stop: CancellationToken,
 }
@@ -66,9 +77,33 @@ impl ShardHandle {
         }
     }
 
-    /// Refuses a reader that has kept this handle after the shard stopped.
+    /// Refuses a reader that would wait here in vain: the shard has stopped, or has had no leader for a while. The
+    /// reader's client then tries another node.
     pub(crate) fn check_running(&self) -> Result<(), Failure> {
-        if self.stop.is_cancelled() { Err(super::not_here(self.number)) } else { Ok(()) }
+        if self.stop.is_cancelled() {
+            return Err(super::not_here(self.number));
+        }
+        if self.is_leaderless.load(Ordering::Relaxed) {
+            return Err(Failure::new(
+                ErrorCode::NoLeader,
+                format!("shard {} has no leader that this node reaches", self.number),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Notes when the shard has had no leader for a while, and wakes its readers. Runs until the shard stops.
+    pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
+        let mut last_seen = Instant::now();
+        while self.stop.run_until_cancelled(sleep(LEADER_CHECK_INTERVAL)).await.is_some() {
+            if node.leader_of_shard(self.number).is_some() {
+                last_seen = Instant::now();
+            }
+            let is_leaderless = last_seen.elapsed() > LEADERLESS_MAX;
+            if !self.is_leaderless.swap(is_leaderless, Ordering::Relaxed) && is_leaderless {
+                self.append_notifier().changed();
+            }
+        }
     }
 
     /// Returns whether consensus has this replica as the leader; it may not take writes yet.

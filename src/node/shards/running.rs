@@ -1,7 +1,10 @@
 //! Starts and stops the threads and tasks of one shard.
 
 use std::{
-    sync::{Arc, atomic::AtomicI64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicI64},
+    },
     time::Duration,
 };
 
@@ -170,9 +173,11 @@ impl Running {
             checkpointer,
             log_time,
             clock_skew_ms,
+            is_leaderless: AtomicBool::new(false),
             stop,
         });
-        let janitors = janitor::start(node, &handle, &handle.stop);
+        let mut janitors = janitor::start(node, &handle, &handle.stop);
+        janitors.push(tokio::spawn(Arc::clone(&handle).watch_leader(Arc::clone(node))));
         Ok(Self { handle, janitors, proposer, driver, cleaner, consensus: consensus.clone() })
     }
 

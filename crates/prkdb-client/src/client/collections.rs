@@ -123,6 +123,11 @@ impl Client {
         &self,
         request: wire::TruncateCollectionRequest,
     ) -> Result<wire::TruncateCollectionReply, ClientError> {
+        // A repeat must not reach another collection that has got the name meanwhile.
+        let found = self.metadata(&[&request.name]).await?.collections;
+        let collection_id = found.first().map_or(0, |collection| collection.id);
+        let request =
+            prkdb_proto::v1::TruncateCollectionRequest { collection_id, ..pinned(&request) };
         let attempts = self.attempts("truncate collection", Effect::Repeatable);
         let call =
             |link: Arc<Link>, request| async move { link.collections().truncate(request).await };

@@ -53,7 +53,8 @@ impl Client {
         &self,
         request: wire::CommitOffsetsRequest,
     ) -> Result<(), ClientError> {
-        let attempts = self.attempts("commit offsets", Effect::Repeatable);
+        let effect = if request.member.is_empty() { Effect::Repeatable } else { Effect::Sequenced };
+        let attempts = self.attempts("commit offsets", effect);
         let call =
             |link: Arc<Link>, request| async move { link.groups().commit_offsets(request).await };
         self.shared.call(attempts, request, call).await.map(|_: wire::CommitOffsetsReply| ())

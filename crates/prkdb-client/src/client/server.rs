@@ -49,7 +49,8 @@ impl Client {
         &self,
         node: Option<u64>,
     ) -> Result<wire::CreateSnapshotReply, ClientError> {
-        let attempts = self.attempts("create snapshot", Effect::Repeatable);
+        // One more snapshot changes no data, and a node without a majority must be able to take one.
+        let attempts = self.attempts("create snapshot", Effect::Sequenced);
         let message = wire::CreateSnapshotRequest { node };
         let call =
             |link: Arc<Link>, request| async move { link.admin().create_snapshot(request).await };

@@ -255,7 +255,7 @@ impl Transaction {
             self.rollback().await?;
             return Ok(Committed { revision, append_time_ms: 0, duplicate: false });
         }
-        let attempts = self.client.attempts("commit", Effect::Repeatable);
+        let attempts = self.client.attempts("commit", Effect::Sequenced);
         self.client.shared.commit(&self.buffer, self.kept.as_ref(), attempts).await
     }
 

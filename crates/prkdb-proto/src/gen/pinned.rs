@@ -1500,6 +1500,25 @@ pub struct RenameCollectionReply {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TruncateCollectionRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, optional, tag = "2")]
+    pub partition: ::core::option::Option<u32>,
+    #[prost(oneof = "truncate_collection_request::Before", tags = "3, 4")]
+    pub before: ::core::option::Option<truncate_collection_request::Before>,
+}
+/// Nested message and enum types in `TruncateCollectionRequest`.
+pub mod truncate_collection_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Before {
+        #[prost(uint64, tag = "3")]
+        Offset(u64),
+        #[prost(int64, tag = "4")]
+        TimestampMs(i64),
+    }
+}
 /// Generated client implementations.
 pub mod collections_client {
     #![allow(
@@ -1711,7 +1730,7 @@ pub mod collections_client {
         }
         pub async fn truncate(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::TruncateCollectionRequest>,
+            request: impl tonic::IntoRequest<super::TruncateCollectionRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::TruncateCollectionReply>,
             tonic::Status,
@@ -1785,7 +1804,7 @@ pub mod collections_server {
         >;
         async fn truncate(
             &self,
-            request: tonic::Request<crate::v1::TruncateCollectionRequest>,
+            request: tonic::Request<super::TruncateCollectionRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::TruncateCollectionReply>,
             tonic::Status,
@@ -2097,7 +2116,7 @@ pub mod collections_server {
                     struct TruncateSvc<T: Collections>(pub Arc<T>);
                     impl<
                         T: Collections,
-                    > tonic::server::UnaryService<crate::v1::TruncateCollectionRequest>
+                    > tonic::server::UnaryService<super::TruncateCollectionRequest>
                     for TruncateSvc<T> {
                         type Response = crate::v1::TruncateCollectionReply;
                         type Future = BoxFuture<
@@ -2106,7 +2125,7 @@ pub mod collections_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::TruncateCollectionRequest>,
+                            request: tonic::Request<super::TruncateCollectionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {

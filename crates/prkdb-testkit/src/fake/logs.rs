@@ -190,6 +190,7 @@ impl Logs {
             collection_id: COLLECTION_ID,
             partitions: self.partitions,
             error: None,
+            cluster_id: Bytes::new(),
         }
     }
 

@@ -69,7 +69,7 @@ pub(crate) fn inspect(
             }
         },
         Parsing::Delimited { .. } if job.is_guessed => {
-            warnings.extend(json((name, from), begin, job)?)
+            warnings.extend(json((name, from), begin, job)?);
         }
         _ => {}
     }

@@ -14,6 +14,7 @@ const MIB: u64 = 1 << 20;
 fn write(flow: Flow, bytes: u64, number: i64) -> Submission {
     let request = WriteRequest::Control { commands: Vec::new(), timestamp_ms: number };
     Submission {
+        routes: Vec::new(),
         request,
         from: flow,
         bytes,

@@ -370,6 +370,7 @@ impl Replica {
             let _sent = answer.send(result);
         });
         let write = Submission {
+            routes: Vec::new(),
             may_arrive_again: request.producer().is_some(),
             request,
             from: Flow::Node,

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use prkdb_proto::v1::{self, exchange_reply};
-use prkdb_types::ErrorCode;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::{Responder, share};
@@ -63,31 +62,11 @@ impl Reads {
 
     /// Waits until this replica is fresh enough for the read; returns its route.
     async fn wait(&self, read: &Read) -> Result<Arc<Route>, Failure> {
-        let context = &self.context;
-        let (collection, consistency) = match read {
-            Read::One(get) => (&get.collection, get.consistency),
-            Read::Many(get) => (&get.collection, get.consistency),
+        let (collection, keys, consistency) = match read {
+            Read::One(get) => (&get.collection, std::slice::from_ref(&get.key), get.consistency),
+            Read::Many(get) => (&get.collection, get.keys.as_slice(), get.consistency),
         };
-        let route = match kv::read_route(context, collection) {
-            Err(failure) if failure.code == ErrorCode::CollectionNotFound => {
-                // Boxed, or every read would be as large.
-                Box::pin(context.wait_for_collection(collection)).await;
-                kv::read_route(context, collection)
-            }
-            route => route,
-        }?;
-        let consistency = kv::consistency(consistency)?;
-        match read {
-            Read::One(get) => {
-                let key = std::iter::once(get.key.as_ref());
-                kv::wait_to_read(context, &route, key, consistency).await?;
-            }
-            Read::Many(get) => {
-                let keys = get.keys.iter().map(AsRef::as_ref);
-                kv::wait_to_read(context, &route, keys, consistency).await?;
-            }
-        }
-        Ok(route)
+        kv::wait_to_read(&self.context, collection, keys, kv::consistency(consistency)?).await
     }
 
     fn read(&self, route: &Route, read: &Read) -> Result<exchange_reply::Result, Failure> {

@@ -11,7 +11,11 @@ use prkdb_types::{
 
 use super::snapshots::Kept;
 use crate::{
-    context::Context, outcome::Failure, router::Route, security::Action, service::convert,
+    context::Context,
+    outcome::Failure,
+    router::Route,
+    security::Action,
+    service::{convert, kv::Write},
 };
 
 /// The failure of a transaction whose keys are in two shards.
@@ -51,15 +55,16 @@ struct Gathered<'a> {
     producer: Option<ProducerStamp>,
     /// The snapshot that it depends on.
     kept: Option<Kept>,
+    routes: Vec<Arc<Route>>,
     transaction: Transaction,
 }
 
-/// Returns the request of a commit, and the shard it goes to.
+/// Returns the write of a commit.
 pub(super) fn request(
     context: &Context,
     request: v1::CommitTxnRequest,
     kept: Option<Result<Kept, Failure>>,
-) -> Result<(u32, WriteRequest), Failure> {
+) -> Result<Write, Failure> {
     let isolation = match request.isolation() {
         v1::Isolation::Snapshot => Isolation::Snapshot,
         v1::Isolation::Serializable => Isolation::Serializable,
@@ -83,6 +88,7 @@ pub(super) fn request(
         context,
         shard: kept.as_ref().map(|kept| kept.shard),
         kept,
+        routes: Vec::new(),
         producer: convert::stamp(request.producer)?,
         transaction: Transaction {
             basis,
@@ -100,7 +106,9 @@ pub(super) fn request(
     let Some(shard) = gathered.shard.filter(|_| !gathered.transaction.changes.is_empty()) else {
         return Err(invalid("the transaction writes nothing"));
     };
-    Ok((shard, WriteRequest::Transaction(Arc::new(gathered.transaction))))
+    let Gathered { kept, routes, transaction, .. } = gathered;
+    let request = WriteRequest::Transaction(Arc::new(transaction));
+    Ok(Write { shard, request, routes, term: kept.map(|kept| kept.term), may_arrive_again: false })
 }
 
 impl Gathered<'_> {
@@ -123,6 +131,7 @@ impl Gathered<'_> {
             // Refused as such, unless it is the repeat of a commit that was applied.
             self.transaction.basis = Basis::Lost;
         }
+        self.routes.push(Arc::clone(&route));
         Ok(route)
     }
 

@@ -10,11 +10,14 @@ use std::{
     time::Duration,
 };
 
-use prkdb_storage::{ShardSnapshot, kv::catalog::CollectionEntry};
+use prkdb_storage::{
+    ShardSnapshot,
+    kv::catalog::{Catalog, CollectionEntry},
+};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
-use crate::{limits::names, outcome::Failure};
+use crate::{Node, limits::names, outcome::Failure};
 
 /// How long a snapshot is kept after its last use.
 pub(super) const IDLE: Duration = Duration::from_secs(30);
@@ -43,22 +46,35 @@ pub(super) struct Kept {
     pub(super) shard: u32,
     /// Its keys.
     pub(super) snapshot: Arc<ShardSnapshot>,
-    /// The highest collection id at the time of the snapshot.
-    pub(super) last_collection: u32,
+    /// The catalogue at the time of the snapshot.
+    pub(super) catalog: Arc<Catalog>,
+    /// The shard's term at that time.
+    pub(super) term: u64,
     /// The user who began the transaction. For others the snapshot does not exist.
     pub(super) owner: Arc<str>,
 }
 
 impl Kept {
-    /// Refuses a collection created after the snapshot, which may contain a dropped one of the same
-    /// name.
+    /// Refuses a snapshot of an earlier term. Another leader may have told the client that the transaction is not
+    /// applied, so its first attempt must not be applied when it arrives late.
+    pub(super) fn in_its_term(self, node: &Node) -> Result<Self, Failure> {
+        if node.shard(self.shard)?.current_term() == self.term {
+            return Ok(self);
+        }
+        Err(Failure::new(
+            ErrorCode::SnapshotGone,
+            "the leader has changed: run the transaction again",
+        ))
+    }
+
+    /// Refuses a collection that got its name after the snapshot: the transaction may have read another one by that name.
     pub(super) fn check_collection(&self, collection: &CollectionEntry) -> Result<(), Failure> {
-        if collection.id <= self.last_collection {
+        if self.catalog.by_name(&collection.name).is_some_and(|row| row.id == collection.id) {
             return Ok(());
         }
         let name = collection.name.as_str();
         let message = format!(
-            "collection '{name}' was created after the snapshot: run the transaction again"
+            "collection '{name}' was created or renamed after the snapshot: run the transaction again"
         );
         Err(Failure::new(ErrorCode::SnapshotGone, message))
     }
@@ -143,7 +159,8 @@ mod tests {
         Kept {
             shard: 1,
             snapshot: Arc::new(ShardSnapshot::default()),
-            last_collection: 0,
+            catalog: Arc::default(),
+            term: 1,
             owner: "ann".into(),
         }
     }

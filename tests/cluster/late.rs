@@ -1,0 +1,267 @@
+//! The first attempt of a change arrives after its repeat, and after later changes. It must change nothing.
+
+use std::{collections::BTreeSet, fs, net::SocketAddr};
+
+use prkdb_client::{Delete, Put, Transport, wire};
+use prkdb_testkit::{wait_until, within_limit};
+
+use crate::{
+    clients::client_of,
+    nodes::Cluster,
+    raw_calls::methods,
+    relay::Relay,
+    shell::{Follower, WITH_USERS, text},
+};
+
+/// An RPC; the steps before its call; the step that calls it; later steps; the command that shows what it could change.
+///
+/// Steps are separated by `;`. Each is a command line, or begins with `@` and is one of [`Scene::special`].
+type Row = (&'static str, &'static str, &'static str, &'static str, &'static str);
+
+const RECORDS: &str = "consume t --exit-at-end --columns offset,value";
+const OFFSETS: &str = "consumer describe g --columns partition,committed";
+const READERS: &str = "consumer members g --columns member";
+const MEMBERS: &str = "member list --columns node,role";
+
+#[rustfmt::skip]
+const ON_ONE_NODE: &[Row] = &[
+    ("Kv/Put", "collection create t --partitions 1", "@put", "put -c t k later", RECORDS),
+    ("Kv/Exchange", "", "@put-in-a-stream", "put -c t k later", RECORDS),
+    ("Kv/Delete", "", "@delete", "put -c t k later", RECORDS),
+    ("Kv/Expire", "", "expire -c t k 1h", "persist -c t k", RECORDS),
+    ("Kv/BatchPut", "", "batch-put -c t pairs --format delimited --separator ,", "put -c t k later", RECORDS),
+    ("Stream/Produce", "", "produce t pairs", "put -c t k later", RECORDS),
+    ("Txn/Commit", "", "@transaction", "put -c t k later", RECORDS),
+    ("Groups/CommitOffsets", "", "@commit", "reset-offset g --topic t --to-latest --yes", OFFSETS),
+    ("Admin/ResetConsumerOffset", "", "reset-offset g --topic t --to-earliest --yes", "reset-offset g --topic t --to-latest --yes", OFFSETS),
+    ("Groups/DeleteOffsets", "", "consumer delete-offsets g --topic t --yes", "@commit", OFFSETS),
+    ("Groups/DeleteGroup", "", "consumer delete g --yes", "@commit", OFFSETS),
+    ("Groups/Join", "", "consume t --group g --exit-at-end", "consumer wait g --state empty", READERS),
+    ("Groups/RemoveMember", "@reader;@kill-reader", "consumer remove-member g pod", "@reader", READERS),
+    ("Collections/Truncate", "", "collection truncate t --before latest --yes", "put -c t k later", RECORDS),
+    ("Collections/Create", "", "collection create u", "collection drop u --confirm u", "collection list --columns name"),
+    ("Collections/Alter", "collection create u", "collection alter u --ttl 1h", "collection alter u --ttl 2h", "collection describe u"),
+    ("Collections/Rename", "", "collection rename u v", "collection rename v u", "collection list --columns name"),
+    ("Collections/Drop", "", "collection drop u --confirm u", "collection create u", "collection list --columns name"),
+    ("Admin/CreateSnapshot", "", "snapshot create", "put -c t k later", RECORDS),
+    ("Access/CreateUser", "", "user create ann --role monitor --no-token", "user drop ann --yes", "user list"),
+    ("Access/AlterUser", "user create ann --role monitor --no-token", "user grant ann admin", "user revoke ann admin", "user list"),
+    ("Access/DropUser", "", "user drop ann --yes", "user create ann --role monitor --no-token", "user list"),
+    ("Access/CreateToken", "", "token create --user ann", "", "token list"),
+    ("Access/RevokeToken", "", "@revoke", "token create --user ann", "token list"),
+];
+
+/// The second node waits for a cluster after `@standby`.
+#[rustfmt::skip]
+const ON_TWO_NODES: &[Row] = &[
+    ("Admin/StartReplication", "@standby", "replication add SECOND", "replication remove 2 --yes;@standby", MEMBERS),
+    ("Members/AddMember", "", "member add SECOND", "@votes;member remove 2 --yes;@standby", MEMBERS),
+    ("Admin/StopReplication", "@follow", "replication remove 2 --yes", "@standby;@follow", MEMBERS),
+    ("Members/ReplaceMember", "@kill", "member replace 2 --yes", "@standby;@follow;@kill", MEMBERS),
+    ("Members/PromoteMember", "member remove 2 --yes;@standby;@follow", "member promote 2", "member remove 2 --yes;@standby;@follow", MEMBERS),
+    ("Members/RemoveMember", "", "member remove 2 --yes", "@standby;@follow", MEMBERS),
+    ("Members/TransferLeader", "member promote 2", "leader transfer --to 2", "leader transfer --to 1", "shard list --columns shard,leader"),
+    ("Members/Rebalance", "", "rebalance", "leader transfer --to 1", "rebalance --dry-run"),
+    ("Members/Drain", "", "@drain", "drain 1 --undo;leader transfer --to 1", "shard list --columns shard,leader"),
+];
+
+/// The RPCs of clients that store nothing.
+#[rustfmt::skip]
+const READS: &[&str] = &[
+    "Access/WhoAmI", "Access/ListUsers", "Access/ListTokens", "Admin/Metadata", "Admin/Status", "Admin/Metrics",
+    "Admin/Version", "Admin/Backup", "Admin/ListSnapshots", "Admin/PlanOffsetReset", "Collections/List",
+    "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
+    "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
+    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Watch/Watch",
+];
+
+#[test]
+fn every_rpc_has_a_row_or_stores_nothing() {
+    let rows = ON_ONE_NODE.iter().chain(ON_TWO_NODES).map(|row| row.0);
+    let known: BTreeSet<String> = rows.chain(READS.iter().copied()).map(str::to_owned).collect();
+    let of_clients = methods().into_iter().filter(|method| !method.starts_with("Peer/"));
+    assert_eq!(known, of_clients.collect());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_attempt_changes_no_data() {
+    let mut cluster = Cluster::new(1).with(&WITH_USERS);
+    cluster.must(0, "auth init");
+    cluster.start_again(&[0]);
+    fs::write(cluster.home().join("pairs"), "k,first\n").unwrap();
+    Scene { cluster, reader: None }.play(ON_ONE_NODE).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_attempt_changes_no_member_and_no_leader() {
+    // No election on a busy machine may change what is compared.
+    let mut cluster = Cluster::new(2).with(&[
+        "--segment-bytes",
+        "1MiB",
+        "--shards",
+        "2",
+        "--election-timeout",
+        "8s..10s",
+    ]);
+    cluster.start_alone(0, &[]);
+    Scene { cluster, reader: None }.play(ON_TWO_NODES).await;
+}
+
+struct Scene {
+    cluster: Cluster,
+    reader: Option<Follower>,
+}
+
+impl Scene {
+    async fn play(&mut self, rows: &[Row]) {
+        let node = *self.cluster.addresses.first().unwrap();
+        for (rpc, before, call, later, show) in rows {
+            self.steps(before).await;
+            let relay = Relay::holding(node, rpc).await;
+            if let Err(error) = self.step(relay.address, call).await {
+                // The client does not repeat a call that it could not tell from a second one. Its user does.
+                assert!(error.contains("unknown"), "{rpc}: {error}");
+                self.steps(call).await;
+            }
+            self.steps(later).await;
+            let shown = self.cluster.must(0, show);
+            within_limit("the late attempt is answered", relay.deliver()).await;
+            assert_eq!(self.cluster.must(0, show), shown, "{rpc}");
+        }
+    }
+
+    async fn steps(&mut self, steps: &str) {
+        let node = *self.cluster.addresses.first().unwrap();
+        for step in steps.split(';').filter(|step| !step.is_empty()) {
+            self.step(node, step).await.unwrap_or_else(|error| panic!("{step}: {error}"));
+        }
+    }
+
+    async fn step(&mut self, at: SocketAddr, step: &str) -> Result<(), String> {
+        match step.strip_prefix('@') {
+            Some(name) => self.special(at, name).await,
+            None => self.command(at, step),
+        }
+    }
+
+    fn command(&self, at: SocketAddr, line: &str) -> Result<(), String> {
+        let line = line.replace("SECOND", &self.cluster.addresses.last().unwrap().to_string());
+        let output =
+            self.cluster.line(0, &line).env("PRKDB_SERVER", at.to_string()).output().unwrap();
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(String::from_utf8_lossy(&output.stderr).into_owned())
+        }
+    }
+
+    /// Takes a step that is no single command line.
+    async fn special(&mut self, at: SocketAddr, name: &str) -> Result<(), String> {
+        let transport =
+            if name == "put-in-a-stream" { Transport::Stream } else { Transport::Unary };
+        let (client, cluster) = (client_of(&[at], transport, 100).await, &mut self.cluster);
+        match name {
+            "put" | "put-in-a-stream" => {
+                drop(client.put(Put::new("t", "k", "first")).await.unwrap())
+            }
+            "delete" => drop(client.delete(Delete::new("t", "k")).await.unwrap()),
+            "drain" => client.drain(false).await.unwrap(),
+            "transaction" => {
+                let mut transaction = client.begin();
+                transaction.put("t", "k", "first").unwrap();
+                transaction.commit().await.unwrap();
+            }
+            "commit" => {
+                let offsets = vec![wire::CommittedOffset { partition: 0, offset: 1 }];
+                let request = wire::CommitOffsetsRequest {
+                    group: "g".into(),
+                    collection: "t".into(),
+                    offsets,
+                    ..Default::default()
+                };
+                client.commit_offsets(request).await.unwrap();
+            }
+            "revoke" => {
+                let id = cluster.must(0, "token list --columns id --no-headers");
+                return self.command(at, &format!("token revoke {}", id.lines().next().unwrap()));
+            }
+            "reader" => {
+                self.reader = Some(Follower::start(
+                    &mut cluster
+                        .line(0, "consume t --group g --instance-id pod --session-timeout 5m"),
+                ));
+                cluster.must(0, "consumer wait g --state stable");
+            }
+            // Its member stays until the session ends.
+            "kill-reader" => self.reader = None,
+            "kill" => cluster.kill(&[1]),
+            "standby" => {
+                if cluster.data(1).exists() {
+                    cluster.kill(&[1]);
+                    fs::remove_dir_all(cluster.data(1)).unwrap();
+                }
+                cluster.start_alone(1, &["--standby"]);
+            }
+            "follow" => return self.command(at, "replication add SECOND --wait"),
+            "votes" => wait_until("the second node is ready", || {
+                cluster.line(1, "health --ready").output().unwrap().status.success()
+            }),
+            _ => panic!("there is no step @{name}"),
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn a_dry_run_changes_nothing() {
+    let mut cluster = Cluster::new(4).with(&[
+        "--segment-bytes",
+        "1MiB",
+        "--shards",
+        "3",
+        "--election-timeout",
+        "8s..10s",
+    ]);
+    let (first, last) = (
+        cluster.addresses.first().unwrap().to_string(),
+        cluster.addresses.last().unwrap().to_string(),
+    );
+    cluster.start_alone(0, &[]);
+    cluster.start_alone(1, &["--join", &first]);
+    cluster.start_alone(2, &["--standby"]);
+    cluster.start_alone(3, &["--standby"]);
+    cluster.must(0, &format!("replication add {} --wait", cluster.addresses.get(2).unwrap()));
+    cluster.kill(&[2]);
+    fs::write(cluster.home().join("pairs"), "k,other\n").unwrap();
+    for line in [
+        "rebalance --wait",
+        "put k v",
+        "consume default --group g --exit-at-end",
+        "consumer wait g --state empty",
+    ] {
+        cluster.must(0, line);
+    }
+    let shows = [
+        "shard list --columns shard,leader,term",
+        MEMBERS,
+        "consume default --exit-at-end",
+        OFFSETS,
+    ];
+    let shown = shows.map(|line| cluster.must(0, line));
+    for line in [
+        "delete --prefix k",
+        "batch-put pairs --format delimited --separator ,",
+        "produce default pairs",
+        "reset-offset g --topic default --to-earliest",
+        &format!("member add {last}"),
+        &format!("replication add {last}"),
+        "member remove 2",
+        "member replace 3",
+        "rebalance",
+    ] {
+        cluster.must(0, &format!("{line} --dry-run"));
+    }
+    let refused = cluster.line(0, "member promote 3 --dry-run").output().unwrap();
+    assert!(!refused.status.success(), "the node does not run: {}", text(&refused));
+    assert_eq!(shows.map(|line| cluster.must(0, line)), shown);
+}

@@ -1,0 +1,68 @@
+//! Every shard has a majority, so clients must not wait: broken links, and leaders that change.
+
+use prkdb_client::Transport;
+use prkdb_testkit::wait_until;
+use prkdb_types::ErrorCode;
+
+use crate::{
+    clients::client_of,
+    nodes::Cluster,
+    shell::{Follower, text},
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_node_that_reaches_both_ends_of_a_broken_link_leads() {
+    let cluster = Cluster::new(3)
+        .with(&["--segment-bytes", "1MiB", "--shards", "3"])
+        .start_with_wires()
+        .await;
+    cluster.must(0, "rebalance --wait");
+    cluster.must(0, "collection create t --partitions 3");
+    cluster.must(0, "put -c t k v");
+    cluster.wires().cut([(0, 1), (1, 0)]);
+    for node in 0..3 {
+        assert_eq!(cluster.must(node, "scan -c t --columns value --no-headers"), "v");
+        cluster.must(node, &format!("collection create u{node} --partitions 3"));
+    }
+    wait_until("status names the link", || {
+        let status = cluster.line(2, "status -o json").output().unwrap();
+        text(&status).contains("node 1 does not reach node 2, which node 3 reaches")
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_leaves_a_leader_that_is_cut_off() {
+    let cluster = Cluster::with_wires(3).await;
+    cluster.must(0, "collection create t --partitions 1");
+    cluster.append(0, "t", "before\n");
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    let readers = ["consume t", "consume t --group g"]
+        .map(|line| Follower::start(&mut cluster.line(leader, line)));
+    readers.iter().for_each(|reader| reader.wait_for("before"));
+    cluster.wires().cut(others.into_iter().flat_map(|other| [(leader, other), (other, leader)]));
+    let next = cluster.leader_among(&others).await;
+    cluster.append(next, "t", "after\n");
+    readers.iter().for_each(|reader| reader.wait_for("after"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_ends_with_the_term_in_which_it_began() {
+    let cluster = Cluster::start(3);
+    // It begins at a follower that then leads, and at a leader that leads again later.
+    for (begins_at, leaders) in [(1, &["1", "2"][..]), (0, &["1", "2", "1"])] {
+        let transfer = |to: &str| cluster.must(0, &format!("leader transfer --to {to}"));
+        let (first, later) = leaders.split_first().unwrap();
+        transfer(first);
+        let client =
+            client_of(&[*cluster.addresses.get(begins_at).unwrap()], Transport::Unary, u32::MAX)
+                .await;
+        let mut transaction = client.begin();
+        assert_eq!(transaction.get("default", "k").await.unwrap(), None);
+        transaction.put("default", "k", "v").unwrap();
+        for to in later {
+            transfer(to);
+        }
+        assert_eq!(transaction.commit().await.unwrap_err().code(), ErrorCode::SnapshotGone);
+    }
+}
