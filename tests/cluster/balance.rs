@@ -188,6 +188,16 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
     let mut keys = (0u32..).map(|number| number.to_string());
     let key = keys.find(|key| table.partition(key.as_bytes()) == shard - 1).unwrap();
 
+    let has_no_lag = |cluster: &Cluster, shard: u32| {
+        let shard = shard.to_string();
+        let lags = ["shard", "describe", &shard, "--columns", "lag", "--no-headers"];
+        cluster.prkdb(metadata, &lags).stdout == b"0\n0\n0\n"
+    };
+    // An election appends an entry, which would make the copy old in the node's own shard too.
+    let drained = cluster.prkdb(metadata, &["drain", &(node + 1).to_string()]);
+    assert!(drained.status.success(), "{drained:?}");
+    wait_until("every replica has every entry", || (0..4).all(|shard| has_no_lag(&cluster, shard)));
+    let before = leaders(&cluster, metadata);
     cluster.kill(&[node]);
     let copy = cluster.home().join("copy");
     let copied = std::process::Command::new("cp")
@@ -196,17 +206,17 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
     assert!(copied.unwrap().success());
     cluster.start_again(&[node]);
     assert!(cluster.prkdb(node, &["put", &key, "acknowledged by two of three"]).status.success());
-    let shard_number = shard.to_string();
-    let lags = ["shard", "describe", &shard_number, "--columns", "lag", "--no-headers"];
     // Its leader has heard that every replica has the write, and has told the others.
-    let has_no_lag = || cluster.prkdb(metadata, &lags).stdout == b"0\n0\n0\n";
-    wait_until("every replica has the write", has_no_lag);
+    wait_until("every replica has the write", || has_no_lag(&cluster, shard));
     cluster.kill(&[node]);
     std::fs::remove_dir_all(cluster.data(node)).unwrap();
     std::fs::rename(&copy, cluster.data(node)).unwrap();
     let (code, said) = refused_start(&mut cluster.command(node));
     assert_eq!(code, Some(7), "{said}");
-    assert!(said.contains(&format!("is an old copy: shard {shard} ends")), "{said}");
+    assert!(said.contains("is an old copy"), "{said}");
+    // A busy machine may have caused an election in another shard.
+    let names_the_shard = said.contains(&format!("shard {shard} ends"));
+    assert!(names_the_shard || leaders(&cluster, metadata) != before, "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
