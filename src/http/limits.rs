@@ -34,10 +34,9 @@ const STREAMS_MAX: usize = 64;
 pub(super) const CALLS_MAX: usize = HTTP_CONNECTIONS_MAX - STREAMS_MAX - 32;
 /// Pages that are being read, bodies of requests, and answers that clients have not read yet.
 const BYTES_MAX: usize = 256 << 20;
-/// The room that is reserved before a page is read: for its rows, and for those that are on their way to it.
-const PAGE_BYTES: usize = ANSWER_BYTES_MAX + (8 << 20);
-/// Pages have a part of the limit to themselves, so that a queue of reads does not keep out writes.
-const PAGES_MAX: usize = 8;
+/// Pages have half of the limit to themselves, so that a queue of reads does not keep out writes. Each takes up to
+/// 21 MiB: its rows, those that are on their way to it, and what the allocator has not given back yet.
+const PAGES_MAX: usize = 6;
 const PAGE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How far a node sends records ahead of the page or the event stream that takes them.
 pub(super) const WINDOW_BYTES: u32 = 512 << 10;
@@ -66,9 +65,8 @@ impl AsRef<[u8]> for Held {
 
 impl Limits {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        let [calls, streams, pages, bytes] =
-            [CALLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX - PAGES_MAX * PAGE_BYTES]
-                .map(|count| Arc::new(Semaphore::new(count)));
+        let [calls, streams, pages, bytes] = [CALLS_MAX, STREAMS_MAX, PAGES_MAX, BYTES_MAX / 2]
+            .map(|count| Arc::new(Semaphore::new(count)));
         Self { node, calls, streams, pages, bytes }
     }
 

@@ -31,6 +31,8 @@ fn a_title_stores_nothing_and_names_the_option_that_skips_it() {
     node.refuses("title.csv", file, (2, "--skip-lines 2"));
     let flags = ["--skip-lines", "2", "--value-column", "Code"];
     node.stores("title.csv", file, &flags, "AAA\nBBB\n");
+    let first = "{\"Land\":\"Aland\",\"Code\":\"AAA\",\"2023\":\"10\"}\n";
+    assert!(node.produced("title.csv", file, &flags[..2]).1.starts_with(first));
     let (refused, _) = node.produced("short.csv", b"Title\nid,name\n1\n", &["--skip-lines", "1"]);
     assert!(refused.stderr.contains("short.csv:3: "), "{}", refused.stderr);
 }
@@ -38,7 +40,7 @@ fn a_title_stores_nothing_and_names_the_option_that_skips_it() {
 #[test]
 fn the_only_separator_that_fits_is_taken_and_named() {
     let node = Node::start();
-    node.write("jobs.csv", "\"id\";\"job\"\n1;\"baker, retired\"\n2;\"driver\"\n");
+    node.write("jobs.csv", "\"ID\";\"job\"\n1;\"baker, retired\"\n  \n2;\"driver\"\n");
     let loaded = node.run("batch-put jobs.csv --key-column id --value-column job");
     assert!(loaded.code == 0 && loaded.stderr.contains("split at ';'"), "{}", loaded.stderr);
     assert_eq!(node.done("get 1"), "baker, retired\n");

@@ -126,7 +126,8 @@ fn table(
     }
     let time = options.timestamp_column.as_ref().map(|(column, _)| column);
     let columns = options.key_columns.iter().chain(&options.value_column).chain(time);
-    let is_named = input.header_row || columns.into_iter().any(ColumnName::is_name);
+    let is_named =
+        input.header_row || input.skip_lines > 0 || columns.into_iter().any(ColumnName::is_name);
     if let Some(warning) = doubtful_names(begin, options.separator, &options.comment) {
         return Ok(Some(warning));
     }

@@ -40,8 +40,10 @@ impl Sample {
             let blank = rest.iter().take_while(|byte| matches!(byte, b'\r' | b'\n'));
             let line = 1 + before.iter().chain(blank).filter(|byte| **byte == b'\n').count() as u64;
             let fields: Vec<&[u8]> = record.iter().collect();
-            let width =
-                fields.iter().rposition(|field| !field.is_empty()).map_or(0, |last| last + 1);
+            let width = fields
+                .iter()
+                .rposition(|field| !field.trim_ascii().is_empty())
+                .map_or(0, |last| last + 1);
             let text = fields.join(&b'\t');
             if width > 0 && (comment.is_empty() || !text.starts_with(comment)) {
                 rows.push(Row { line, fields: fields.len(), width, text });
@@ -64,19 +66,20 @@ impl Sample {
         let is_even = table.iter().all(|row| row.fields == header.fields);
         // A header whose last names are empty, above records that fill those columns, is no title.
         let is_header = first.fields == header.fields && 2 * first.width > widest;
-        let is_set_off = title.iter().all(|row| row.width == 1)
-            || title.last().is_some_and(|last| last.line + 1 < header.line);
-        let has_names = match first_row(&[&*header.text, &*next.text].join(&b'\n'), b'\t', b"") {
-            FirstRow::Names => true,
-            FirstRow::Unclear => is_set_off,
-            FirstRow::Record => false,
-        };
+        let is_after_gap = title.last().is_some_and(|last| last.line + 1 < header.line);
+        // Names may look like values, as years do.
+        let has_names = is_after_gap
+            || match first_row(&[&*header.text, &*next.text].join(&b'\n'), b'\t', b"") {
+                FirstRow::Names => true,
+                FirstRow::Unclear => title.iter().all(|row| row.width == 1),
+                FirstRow::Record => false,
+            };
         (is_even && !is_header && has_names).then_some(header.line)
     }
 
-    /// Returns whether the rows, without a title, all have the same number of fields, and more than one.
-    fn is_table(&self) -> bool {
-        let start = self.header_below_title().unwrap_or(0);
+    /// Returns whether the rows all have the same number of fields, and more than one.
+    fn is_table(&self, may_have_title: bool) -> bool {
+        let start = self.header_below_title().filter(|_| may_have_title).unwrap_or(0);
         let mut counts = self.0.iter().filter(|row| row.line >= start).map(|row| row.fields);
         counts.next().is_some_and(|first| first > 1 && counts.all(|count| count == first))
     }
@@ -87,12 +90,21 @@ pub(crate) fn other_separator(begin: &[u8], comment: &[u8], has_header: bool) ->
     let with_commas = Sample::of(begin, b',', comment);
     // Without names, a comma in the first row is more likely the separator than a part of a field.
     let has_comma = with_commas.0.first().is_some_and(|row| row.fields > 1);
-    if with_commas.is_table() || (has_comma && !has_header) {
+    if has_comma && !has_header {
         return None;
     }
-    let mut fitting =
-        OTHER_SEPARATORS.into_iter().filter(|it| Sample::of(begin, *it, comment).is_table());
-    fitting.next().filter(|_| fitting.next().is_none())
+    // With decimal commas, the header of `a;b` also looks like a title above two columns.
+    for may_have_title in [false, true] {
+        if with_commas.is_table(may_have_title) {
+            return None;
+        }
+        let fits = |it: &u8| Sample::of(begin, *it, comment).is_table(may_have_title);
+        let mut fitting = OTHER_SEPARATORS.into_iter().filter(fits);
+        if let Some(separator) = fitting.next() {
+            return fitting.next().is_none().then_some(separator);
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -104,6 +116,7 @@ mod tests {
         for (text, separator) in [
             ("\"id\";\"job\"\n1;\"baker\"\n", Some(b';')),
             ("id;price\r\n1;2,50\r\n2;3\r\n", Some(b';')),
+            ("id;price\na;2,50\nb;3,75\n", Some(b';')),
             ("id;name, first\n1;Ann\n", Some(b';')),
             ("id\tname\n1\t5\" pipe\n", Some(b'\t')),
             ("Report\n\nid|name\n1|Ann\n", Some(b'|')),
@@ -123,7 +136,10 @@ mod tests {
         for (text, line) in [
             ("Report\nid,name\n1,Ann\n", Some(2)),
             ("Report,,\r\n,,\r\nid,name,age\r\n1,Ann,\r\n", Some(3)),
-            ("Source,Us,\r\n\r\nMade,today,\r\n\r\nLand,Code,2022,2023,\r\nA,AA,1,2,\r\n", Some(5)),
+            (
+                "Source,Us,\r\n\r\nMade,today,\r\n\r\nLand,Code,2022,2023,\r\nAa,AA,1,2,\r\n",
+                Some(5),
+            ),
             ("id,name\n1,Ann\n", None),
             ("# made\nid,name\n1,Ann\n", None),
             ("id,name\n1,Ann,7\n2,Bob,8\n", None),

@@ -179,7 +179,8 @@ impl Table {
             (ColumnName::Number(number), _) => Ok(number - 1),
             (ColumnName::Name(name), Some(names)) => {
                 check_once(name, names)?;
-                let found = names.iter().position(|known| known == name);
+                let found =
+                    names.iter().position(|known| known == name).or_else(|| alike(name, names));
                 found.ok_or_else(|| {
                     format!("no column '{name}' in the first row: {}", names.join(", "))
                 })
@@ -216,7 +217,8 @@ impl Table {
             let comment = &self.options.comment;
             let is_comment = !comment.is_empty() && content.starts_with(comment);
             // Spreadsheets write only separators for a row without content.
-            let is_empty = content.iter().all(|byte| *byte == separator);
+            let is_blank = self.columns > 1 && content.trim_ascii().is_empty();
+            let is_empty = is_blank || content.iter().all(|byte| *byte == separator);
             if self.scanner.is_too_long || !(is_empty || is_comment) {
                 return Ok(true);
             }
@@ -311,6 +313,12 @@ impl Table {
         };
         Ok(Record { key, value: Some(value), timestamp_ms, ..Record::default() })
     }
+}
+
+/// Returns the one column whose name differs only in case and in spaces around it.
+fn alike(name: &str, names: &[String]) -> Option<usize> {
+    let is_alike = |known: &String| known.trim().eq_ignore_ascii_case(name.trim());
+    names.iter().position(is_alike).filter(|at| names.iter().rposition(is_alike) == Some(*at))
 }
 
 /// Refuses a name that several columns have.
