@@ -121,6 +121,12 @@ pub(crate) fn first_row(begin: &[u8], separator: u8, comment: &[u8]) -> FirstRow
     }
 }
 
+/// Returns the one column whose name differs only in case and in spaces around it.
+pub(super) fn alike(name: &str, names: &[String]) -> Option<usize> {
+    let is_alike = |known: &String| known.trim().eq_ignore_ascii_case(name.trim());
+    names.iter().position(is_alike).filter(|at| names.iter().rposition(is_alike) == Some(*at))
+}
+
 /// Returns the first name that begins or ends with a space, which is part of the name.
 pub(crate) fn spaced_name(row: &[u8], separator: u8) -> Option<String> {
     let names = row.trim_ascii_end().split(|byte| *byte == separator);

@@ -4,7 +4,7 @@ use std::io;
 
 use super::{
     InputPosition, Item, Reader, Record, Scanner, TimestampFormat, delimited::too_long,
-    json::FROM_WINDOWS, scanner::Ends,
+    json::FROM_WINDOWS, names::alike, scanner::Ends,
 };
 
 /// Largest number of columns: each one takes memory, even if it is empty.
@@ -313,12 +313,6 @@ impl Table {
         };
         Ok(Record { key, value: Some(value), timestamp_ms, ..Record::default() })
     }
-}
-
-/// Returns the one column whose name differs only in case and in spaces around it.
-fn alike(name: &str, names: &[String]) -> Option<usize> {
-    let is_alike = |known: &String| known.trim().eq_ignore_ascii_case(name.trim());
-    names.iter().position(is_alike).filter(|at| names.iter().rposition(is_alike) == Some(*at))
 }
 
 /// Refuses a name that several columns have.
