@@ -36,12 +36,12 @@ def test_a_group_does_not_show_or_lose_the_topics_of_others(node):
 
     def topics():
         (described,) = result(node.admin.describe_consumer_groups(["g"])).members
-        return [owned.topic for owned in described.assignment.topic_partitions]
+        return {owned.topic for owned in described.assignment.topic_partitions}
 
-    assert topics() == ["t"]
+    assert topics() == {"t"}
     node.prkdb("user grant shop owner:g")
     node.prkdb("user revoke shop writer:t")
-    assert topics() == []
+    assert not topics()
     with pytest.raises(KafkaException, match="AUTHORIZATION_FAILED"):
         result(node.admin.delete_consumer_groups(["g"]))
 
