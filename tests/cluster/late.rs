@@ -28,7 +28,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Kv/Put", "collection create t --partitions 1", "@put", "put -c t k later", RECORDS),
     ("Kv/Exchange", "", "@put-in-a-stream", "put -c t k later", RECORDS),
     ("Kv/Delete", "", "@delete", "put -c t k later", RECORDS),
-    ("Kv/Expire", "", "expire -c t k 1h", "persist -c t k", RECORDS),
+    ("Kv/Expire", "", "expire -c t k --in 1h", "persist -c t k", RECORDS),
     ("Kv/BatchPut", "", "batch-put -c t pairs --format delimited --separator ,", "put -c t k later", RECORDS),
     ("Stream/Produce", "", "produce t pairs", "put -c t k later", RECORDS),
     ("Txn/Commit", "", "@transaction", "put -c t k later", RECORDS),
@@ -89,7 +89,8 @@ async fn a_late_attempt_changes_no_data() {
     cluster.must(0, "auth init");
     cluster.start_again(&[0]);
     fs::write(cluster.home().join("pairs"), "k,first\n").unwrap();
-    Scene { cluster, reader: None }.play(ON_ONE_NODE).await;
+    let token = Some(cluster.must(0, "user create root --role admin"));
+    Scene { cluster, token, reader: None }.play(ON_ONE_NODE).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,11 +105,13 @@ async fn a_late_attempt_changes_no_member_and_no_leader() {
         "8s..10s",
     ]);
     cluster.start_alone(0, &[]);
-    Scene { cluster, reader: None }.play(ON_TWO_NODES).await;
+    Scene { cluster, token: None, reader: None }.play(ON_TWO_NODES).await;
 }
 
 struct Scene {
     cluster: Cluster,
+    /// The token of an admin, if the cluster has users.
+    token: Option<String>,
     reader: Option<Follower>,
 }
 
@@ -117,10 +120,10 @@ impl Scene {
         let node = *self.cluster.addresses.first().unwrap();
         for (rpc, before, call, later, show) in rows {
             self.steps(before).await;
-            let relay = Relay::holding(node, rpc).await;
+            let relay = Relay::holding(node, rpc, self.token.clone()).await;
             if let Err(error) = self.step(relay.address, call).await {
                 // The client does not repeat a call that it could not tell from a second one. Its user does.
-                assert!(error.contains("unknown"), "{rpc}: {error}");
+                assert!(error.contains("may or may not be applied"), "{rpc}: {error}");
                 self.steps(call).await;
             }
             self.steps(later).await;
@@ -146,8 +149,11 @@ impl Scene {
 
     fn command(&self, at: SocketAddr, line: &str) -> Result<(), String> {
         let line = line.replace("SECOND", &self.cluster.addresses.last().unwrap().to_string());
-        let output =
-            self.cluster.line(0, &line).env("PRKDB_SERVER", at.to_string()).output().unwrap();
+        let mut command = self.cluster.line(0, &line);
+        if !self.cluster.addresses.contains(&at) {
+            command.env("PRKDB_SERVER", at.to_string()).env_remove("PRKDB_CLUSTER_KEY");
+        }
+        let output = command.output().unwrap();
         if output.status.success() {
             Ok(())
         } else {
@@ -182,7 +188,7 @@ impl Scene {
                 client.commit_offsets(request).await.unwrap();
             }
             "revoke" => {
-                let id = cluster.must(0, "token list --columns id --no-headers");
+                let id = cluster.must(0, "token list --user ann --columns id --no-headers");
                 return self.command(at, &format!("token revoke {}", id.lines().next().unwrap()));
             }
             "reader" => {
@@ -231,7 +237,6 @@ fn a_dry_run_changes_nothing() {
     cluster.start_alone(2, &["--standby"]);
     cluster.start_alone(3, &["--standby"]);
     cluster.must(0, &format!("replication add {} --wait", cluster.addresses.get(2).unwrap()));
-    cluster.kill(&[2]);
     fs::write(cluster.home().join("pairs"), "k,other\n").unwrap();
     for line in [
         "rebalance --wait",
@@ -241,6 +246,7 @@ fn a_dry_run_changes_nothing() {
     ] {
         cluster.must(0, line);
     }
+    cluster.kill(&[2]);
     let shows = [
         "shard list --columns shard,leader,term",
         MEMBERS,

@@ -29,6 +29,8 @@ use tower::ServiceExt as _;
 #[derive(Default)]
 struct Held {
     path: String,
+    /// The credential that is added to every call: the relay cannot read calls that the client encrypts.
+    token: Option<String>,
     call: Option<(Parts, Vec<u8>)>,
 }
 
@@ -41,11 +43,12 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Relays all calls to a node, except the first one of `method` that carries a change.
-    pub(crate) async fn holding(node: SocketAddr, method: &str) -> Self {
+    pub(crate) async fn holding(node: SocketAddr, method: &str, token: Option<String>) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let node = Endpoint::from_shared(format!("http://{node}")).unwrap().connect_lazy();
-        let held = Arc::new(Mutex::new(Held { path: format!("/prkdb.v1.{method}"), call: None }));
+        let held =
+            Arc::new(Mutex::new(Held { path: format!("/prkdb.v1.{method}"), token, call: None }));
         let serving = tokio::spawn(accept(listener, node.clone(), Arc::clone(&held)));
         Self { address, node, held, _serving: AbortOnDropHandle::new(serving) }
     }
@@ -85,7 +88,10 @@ fn pass(
     held: Arc<Mutex<Held>>,
     breaks: CancellationToken,
 ) -> Request<Body> {
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    if let Some(token) = &held.lock().unwrap().token {
+        head.headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
+    }
     let path = head.uri.path();
     // A stream of batches begins with a message that only opens it.
     let mut openings = usize::from(path.ends_with("/Produce") || path.ends_with("/BatchPut"));

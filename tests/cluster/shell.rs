@@ -27,6 +27,9 @@ impl Cluster {
     pub(crate) fn line(&self, node: usize, line: &str) -> Command {
         let mut command = self.client(node, &["--timeout", "100s"]);
         command.args(line.split(' ')).current_dir(self.home());
+        if line.starts_with("user ") || line.starts_with("token ") {
+            command.env("PRKDB_CLUSTER_KEY", "cluster.key");
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
