@@ -25,8 +25,7 @@ fn stored_batches_without_a_largest_timestamp_are_found_by_their_time() {
         home = node.killed();
     }
     let node = Node::start_in(home);
-    let cut =
-        node.run("collection truncate events --before @2024-01-04T00:00:00Z --confirm events");
+    let cut = node.run("collection truncate events --before @2024-01-04T00:00:00Z --yes");
     assert_eq!(cut.code, 0, "{}", cut.stderr);
     assert_eq!(node.run("consume events --exit-at-end -n 1 -f %o").text(), "3");
 }

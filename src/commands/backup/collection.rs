@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use prkdb_client::{
-    Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Producer, ProducerOptions,
-    Put, Record, Scan, wire::KeyIndex,
+    Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Listing, Producer,
+    ProducerOptions, Put, Record, Scan, wire::KeyIndex,
 };
 use prkdb_documents::failure::{Failure, Result};
 
@@ -48,9 +48,11 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
     let partitions = match backup.partitions(name).await {
         Ok(partitions) => partitions,
         Err(error) => {
-            let all = backup.metadata(&[]).await.map_err(failed)?.collections;
-            let names = all.iter().map(|it| it.name.as_str()).filter(|it| !it.starts_with("__"));
-            let hint = format!("it has: {}", names.collect::<Vec<_>>().join(", "));
+            let all = backup.list_collections(Listing::Named).await.map_err(failed)?;
+            let mut names: Vec<_> =
+                all.into_iter().filter_map(|it| Some(it.collection?.name)).collect();
+            names.sort_unstable();
+            let hint = format!("it has: {}", names.join(", "));
             return Err(failed(error).context("the backup").hint(hint).into());
         }
     };
