@@ -60,9 +60,9 @@ const ON_TWO_NODES: &[Row] = &[
     ("Members/ReplaceMember", "@kill", "member replace 2 --yes", "@standby;@follow;@kill", MEMBERS),
     ("Members/PromoteMember", "member remove 2 --yes;@standby;@follow", "member promote 2", "member remove 2 --yes;@standby;@follow", MEMBERS),
     ("Members/RemoveMember", "", "member remove 2 --yes", "@standby;@follow", MEMBERS),
-    ("Members/TransferLeader", "member promote 2", "leader transfer --to 2", "leader transfer --to 1", "shard list --columns shard,leader"),
-    ("Members/Rebalance", "", "rebalance", "leader transfer --to 1", "rebalance --dry-run"),
-    ("Members/Drain", "", "@drain", "drain 1 --undo;leader transfer --to 1", "shard list --columns shard,leader"),
+    ("Members/TransferLeader", "member promote 2", "leader transfer --to 2", "@first-leads", "shard list --columns shard,leader"),
+    ("Members/Rebalance", "", "rebalance", "@first-leads", "rebalance --dry-run"),
+    ("Members/Drain", "", "@drain", "drain 1 --undo;@first-leads", "shard list --columns shard,leader"),
 ];
 
 /// The RPCs of clients that store nothing.
@@ -200,6 +200,12 @@ impl Scene {
             }
             // Its member stays until the session ends.
             "kill-reader" => self.reader = None,
+            "first-leads" => {
+                cluster.must(0, "leader transfer --to 1");
+                wait_until("the first node leads every shard", || {
+                    cluster.must(0, "shard list --columns leader --no-headers") == "1\n1\n1"
+                });
+            }
             "kill" => cluster.kill(&[1]),
             "standby" => {
                 if cluster.data(1).exists() {

@@ -69,10 +69,9 @@ async fn history(planted_bug: Option<&'static str>) -> Result<(), String> {
         let Some(shards) = leaders(&cluster, 0) else { continue };
         let (leader, keeper) = (*shards.get(&0).unwrap(), *shards.get(&1).unwrap());
         let late = (0..3).find(|node| ![leader, keeper].contains(node)).unwrap();
-        let may_write = round % 3 != 0;
         cluster.must(
             leader,
-            if may_write { "user grant shop writer:*" } else { "user revoke shop writer:*" },
+            ["user grant shop writer:*", "user revoke shop writer:*"].get(round % 2).unwrap(),
         );
         let is_broken = round == ROUNDS - 10;
         cluster.wires().cut([(leader, late), (late, leader)].into_iter().take(if is_broken {
