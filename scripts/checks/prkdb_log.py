@@ -294,7 +294,9 @@ def check_sidecars(log, directory):
             expected = [(f.base_offset, f.position, f.batch_len, f.record_count) for f in frames]
             # The field of the batch's header that is its largest timestamp.
             times = [struct.unpack_from(">q", f.batch, 35)[0] for f in frames]
-            before = [max(times[:at], default=-(1 << 63)) for at, _ in points]
+            # The first point has the smallest i64 plus 1, or the smallest if an older version wrote it.
+            none = min(points[0][1], -(1 << 63) + 1)
+            before = [max(times[:at], default=none) for at, _ in points]
             last = frames[-1].base_offset + frames[-1].record_count
             if found != expected or [time for _, time in points] != before:
                 raise Damage(f"{path}: partition {partition}: other frames than the segment has")
