@@ -130,7 +130,9 @@ fn the_list_of_groups_names_the_coordinator_of_each() {
         assert!(committed.status.success(), "{committed:?}");
     }
     let list = ["consumer", "list", "--columns", "coordinator", "--no-headers"];
-    let listed = String::from_utf8(cluster.prkdb(1, &list).stdout).unwrap();
+    let listed = cluster.prkdb(1, &[&list[..], &["--timeout", "60s"]].concat());
+    assert!(listed.status.success(), "{listed:?}");
+    let listed = String::from_utf8(listed.stdout).unwrap();
     let coordinators: std::collections::BTreeSet<&str> = listed.lines().collect();
     assert_eq!(coordinators.into_iter().collect::<Vec<_>>(), ["1", "2", "3"], "{listed}");
 }
