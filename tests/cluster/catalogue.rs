@@ -51,16 +51,14 @@ async fn a_collection_whose_creation_was_interrupted_is_finished() {
 }
 
 #[test]
-fn a_new_kind_of_row_waits_for_a_node_whose_release_is_not_known() {
+fn a_new_kind_of_row_needs_only_a_majority_once_the_level_is_stored() {
     let mut cluster = Cluster::start(3);
+    let is_raised =
+        || (0..3).any(|node| cluster.has_logged(node, "the level of the cluster is raised"));
+    prkdb_testkit::wait_until("the level is stored", is_raised);
     cluster.kill(&[0, 1, 2]);
     cluster.start_again(&[0, 1]);
     let alter = ["collection", "alter", "default", "--partitioner", "client"];
-    let refused = cluster.prkdb(0, &alter);
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(7), "{said}");
-    assert!(said.contains("needs this release on every node: node 3"), "{said}");
-    cluster.start_again(&[2]);
     let altered = cluster.prkdb(0, &alter);
     assert!(altered.status.success(), "{altered:?}");
 }
