@@ -14,7 +14,8 @@ use prkdb_types::{Cleanup, CollectionSettings, ErrorCode};
 use tokio::time::Instant;
 
 use crate::{
-    Node, catalog,
+    Node,
+    catalog::{self, Turn},
     cluster::LEVEL_OF_PROPERTIES,
     context::Context,
     forward,
@@ -99,9 +100,20 @@ pub(crate) async fn note(
     attempt: Attempt,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    // An operator must be able to free a full disk, and the oldest release keeps no rows in the metadata shard.
-    if node.shard(0)?.shard.disk_is_full() || !node.cluster().may_use_level(LEVEL_OF_PROPERTIES) {
+    if node.shard(0)?.shard.disk_is_full() {
+        // An operator must be able to free the disk.
         return Ok(());
+    }
+    if !node.cluster().has_level(LEVEL_OF_PROPERTIES) {
+        match node
+            .cluster()
+            .require_level(&Turn::take(node).await?, LEVEL_OF_PROPERTIES, "a note of a repeat")
+            .await
+        {
+            // A node of the oldest release keeps no rows in the metadata shard.
+            Err(failure) if failure.code == ErrorCode::MemberRefused => return Ok(()),
+            raised => raised?,
+        }
     }
     let settings = CollectionSettings {
         cleanup: Cleanup::Compact,

@@ -85,7 +85,7 @@ pub(super) fn decide(
             // Kafka clients address a topic by an id, which must change with the name. The oldest release has no such clients.
             let properties = node
                 .cluster()
-                .may_use_level(LEVEL_OF_PROPERTIES)
+                .has_level(LEVEL_OF_PROPERTIES)
                 .then(|| with_renames(route.properties.clone(), route.renames.wrapping_add(1)));
             Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, properties))
         }

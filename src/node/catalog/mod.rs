@@ -21,7 +21,7 @@ pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};
 
 use self::decide::Decision;
-use crate::{Node, outcome::Failure};
+use crate::{Node, cluster::LEVEL_OF_PROPERTIES, outcome::Failure};
 
 /// A change of one collection.
 #[derive(Clone, Debug)]
@@ -64,6 +64,13 @@ pub async fn change(
     let node = Arc::clone(node);
     let changing = tokio::spawn(async move {
         let mut turn = Turn::take(&node).await?;
+        if matches!(change, Change::Rename(_)) {
+            // Without the level, the rename is not counted.
+            let _older_nodes = node
+                .cluster()
+                .require_level(&turn, LEVEL_OF_PROPERTIES, "a count of renames")
+                .await;
+        }
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
                 turn.write_change(&row, properties).await?;

@@ -98,10 +98,9 @@ pub(crate) async fn keep_level(node: Arc<Node>, stop: CancellationToken) {
 }
 
 impl Cluster<'_> {
-    /// Returns whether the cluster has a level, or has no other member that could lack it.
-    pub(crate) fn may_use_level(self, level: u32) -> bool {
+    /// Returns whether the cluster has a level.
+    pub(crate) fn has_level(self, level: u32) -> bool {
         level_of(&self.node.catalog()) >= level
-            || self.other_replicas().is_ok_and(|others| others.is_empty())
     }
 
     /// Refuses `change` unless the cluster has the level `needed`, or can be raised to it now.
