@@ -54,6 +54,9 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     done(&cluster, 2, &["put", "after", "2"]);
     cluster.start_alone(0, &[]);
     cluster.kill(&[2]);
+    // With one node down, another cannot be taken out: the rest would have no majority.
+    let said = refused(&cluster, 0, &["member", "remove", "2", "--yes", "--timeout", "60s"], 7);
+    assert!(said.contains("1 of 2 nodes that vote can be reached"), "{said}");
     cluster.start_alone(2, &["--join", &first]);
 
     // The one that leads goes, too, and ends by itself.
@@ -70,14 +73,9 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("start it with an empty data directory"), "{said}");
 
-    // With one of the two down, the other one cannot be taken out.
     let other = cluster.leader_among(&rest).await;
     let last = rest[0] + rest[1] - other;
-    cluster.kill(&[last]);
     let (kept, gone) = ((other + 1).to_string(), (last + 1).to_string());
-    let said = refused(&cluster, other, &["member", "remove", &kept, "--yes"], 7);
-    assert!(said.contains("0 of 1 nodes that vote can be reached"), "{said}");
-    cluster.start_alone(last, &[]);
     done(&cluster, other, &["member", "remove", &gone, "--yes"]);
     assert_eq!(cluster.ended(last), Some(7));
     let said = refused(&cluster, other, &["member", "remove", &kept, "--yes"], 7);
