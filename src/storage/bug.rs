@@ -9,6 +9,8 @@
 pub enum Bug {
     /// A node uses its own copy of the catalogue, however old it is.
     StaleCatalog,
+    /// A joining node gets its vote in the metadata shard alone, as if the leader had died at that moment.
+    VoteInOneShard,
     /// Checksums are computed and not compared.
     CrcNotChecked,
     /// Headers report one more entry as synced than really is.

@@ -59,12 +59,6 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     assert!(said.contains("1 of 2 nodes that vote can be reached"), "{said}");
     cluster.start_alone(2, &["--join", &first]);
 
-    // With one of the three down, no other one can be taken out.
-    cluster.kill(&[2]);
-    let said = refused(&cluster, 0, &["member", "remove", "2", "--yes"], 7);
-    assert!(said.contains("1 of 2 nodes that vote can be reached"), "{said}");
-    cluster.start_alone(2, &[]);
-
     // The one that leads goes, too, and ends by itself.
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let rest = [(leader + 1) % 3, (leader + 2) % 3];

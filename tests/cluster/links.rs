@@ -66,3 +66,19 @@ async fn a_transaction_ends_with_the_term_in_which_it_began() {
         assert_eq!(transaction.commit().await.unwrap_err().code(), ErrorCode::SnapshotGone);
     }
 }
+
+#[test]
+fn a_node_that_leads_the_metadata_shard_gets_its_missing_votes() {
+    let mut cluster = Cluster::new(2);
+    cluster.planted_bug = Some("VoteInOneShard");
+    cluster.start_alone(0, &[]);
+    let first = cluster.addresses.first().unwrap().to_string();
+    cluster.spawn_alone(1, &["--join", &first]);
+    wait_until("the new node leads the metadata shard", || {
+        // The transfer is refused until the node votes there, and may give up on the other shard.
+        cluster.line(0, "leader transfer --to 2 --retries 0").output().unwrap();
+        cluster.has_logged(0, "leadership is handed over")
+    });
+    cluster.await_ready(1);
+    cluster.must(1, "collection create t");
+}

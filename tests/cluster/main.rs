@@ -21,6 +21,7 @@ mod frozen;
 mod groups;
 mod history;
 mod joining;
+mod kafka;
 mod kills;
 mod late;
 #[expect(dead_code, reason = "the tests of one node use all of it")]

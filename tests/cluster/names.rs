@@ -174,3 +174,35 @@ fn one_truncation_cuts_the_partitions_of_all_leaders_and_counts_them() {
     assert_eq!(cut, "0\t2\t2\n1\t2\t2\n2\t2\t2");
     assert_eq!(cluster.must(2, "consume a --exit-at-end --no-headers"), "");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits() {
+    let cluster = Cluster::new(3)
+        .with(&["--segment-bytes", "1MiB", "--shards", "3"])
+        .start_with_wires()
+        .await;
+    cluster.must(0, "consume default --group first --exit-at-end");
+    cluster.must(0, "rebalance --wait");
+    let shards = leaders(&cluster, 0).unwrap();
+    let (leader, keeper) = (*shards.get(&0).unwrap(), *shards.get(&1).unwrap());
+    let late = (0..3).find(|node| ![leader, keeper].contains(node)).unwrap();
+    cluster.wires().cut([(leader, late)]);
+    cluster.must(leader, "collection create a --partitions 1");
+    cluster.append(leader, "a", "once\n");
+    // So many groups that each node coordinates some.
+    let read = |group| {
+        cluster
+            .line(leader, &format!("consume a --group g{group} --exit-at-end -f %v"))
+            .spawn()
+            .unwrap()
+    };
+    let readers: Vec<_> = (0..8).map(read).collect();
+    tokio::time::sleep(DELAY).await;
+    cluster.wires().cut([]);
+    for (group, reader) in readers.into_iter().enumerate() {
+        let first = reader.wait_with_output().unwrap();
+        assert_eq!(text(&first), "once", "{first:?}");
+        let again = read(group).wait_with_output().unwrap();
+        assert!(again.status.success() && again.stdout.is_empty(), "{again:?}");
+    }
+}

@@ -7,6 +7,7 @@ use std::{
 };
 
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -387,7 +388,7 @@ async fn take_in(
         .take(VOTERS_MAX.saturating_sub(voters))
         .map(|replica| replica.id)
         .collect();
-    if ready.is_empty() {
+    if ready.is_empty() || (bug!(VoteInOneShard) && handle.number != 0) {
         return Ok(());
     }
     info!(shard = handle.number, replicas = ready.len(), "replicas get a vote");

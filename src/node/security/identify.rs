@@ -173,4 +173,26 @@ mod tests {
             );
         }
     }
+
+    #[tokio::test]
+    async fn a_starting_node_does_not_call_a_forwarded_login_unknown() {
+        let node =
+            crate::testing::without_shards(Config::new("unused".into(), 1 << 30), Phase::Replaying);
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(
+            ClusterKey::generate(None, node.clock().wall_ms()).unwrap().expose().as_bytes(),
+        )
+        .unwrap();
+        let cluster_key = Some(file.path().to_owned());
+        node.security().load(Some(SecurityConfig { cluster_key, ..Default::default() })).unwrap();
+        let peer = Origin::new([127, 0, 0, 1].into(), true, Some((Holder::Node, None)));
+        let login = Login {
+            name: "ann".to_owned(),
+            proof: Proof::Token("id".to_owned()),
+            expires_ms: None,
+        };
+        let caller = Caller { principal: Principal::User(Box::new(login)), address: None };
+        let refusal = Users::identify(&node, &peer, Credential::Forwarded(caller), "Kv/Put").await;
+        assert_eq!(refusal.unwrap_err().code, ErrorCode::Replaying);
+    }
 }
