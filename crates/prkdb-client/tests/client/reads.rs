@@ -128,17 +128,15 @@ async fn a_scan_whose_reader_waits_holds_up_nothing_else() {
     let client = fake.client().await;
     let mut scan = client.scan(Scan::new("default")).await.unwrap();
     let mut rows = 0;
-    // As often as the server has filled the window of the connection, which is 16 MiB, a few are read.
-    for pages in [17, 20, 23] {
-        fake.received(pages).await;
+    // These pages fill the stream's window of 16 MiB. When it opens again is up to HTTP/2, so nothing waits for that.
+    fake.received(16).await;
+    for key in ["a", "b", "c"] {
+        client.put(Put::new("default", key, "1")).await.unwrap();
+        assert!(client.get(Get::new("default", key)).await.unwrap().value.is_some());
         for _ in 0..3 {
             assert!(scan.next_row().await.unwrap().is_some());
             rows += 1;
         }
-    }
-    for key in ["a", "b", "c"] {
-        client.put(Put::new("default", key, "1")).await.unwrap();
-        assert!(client.get(Get::new("default", key)).await.unwrap().value.is_some());
     }
     while scan.next_row().await.unwrap().is_some() {
         rows += 1;

@@ -298,7 +298,7 @@ fn each_isolation_prevents_what_it_promises_to() {
 
 #[test]
 fn the_guide_has_this_table() {
-    let guide = std::fs::read_to_string("docs/guide/transactions.md").unwrap();
+    let guide = include_str!("../../../../docs/guide/transactions.md");
     let word = |fate: &Fate| if *fate == Prevented { "prevented" } else { "allowed" };
     for (name, _, at_snapshot, at_serializable) in CASES {
         let row = format!("| {name} | {} | {} |", word(at_snapshot), word(at_serializable));
