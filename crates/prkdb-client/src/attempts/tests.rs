@@ -1,0 +1,34 @@
+//! Which error and outcome a series of faults ends in.
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn only_a_verdict_on_the_write_settles_an_attempt_without_an_answer() {
+    for (effect, refusal, outcome) in [
+        (Effect::Sequenced, ErrorCode::VersionMismatch, Outcome::NotApplied),
+        (Effect::Sequenced, ErrorCode::PermissionDenied, Outcome::Unknown),
+        (Effect::Sequenced, ErrorCode::Unauthenticated, Outcome::Unknown),
+        (Effect::Sequenced, ErrorCode::CollectionNotFound, Outcome::Unknown),
+        (Effect::Repeatable, ErrorCode::CollectionExists, Outcome::Unknown),
+    ] {
+        let mut attempts = Attempts::new("write", effect, None, 3);
+        let (address, status) = ("a:1".to_owned(), Arc::new(Status::unavailable("reset")));
+        attempts.next(Fault::Broken { address, status }).await.unwrap();
+        let mut refused = detail::of_status(&Status::invalid_argument("no"));
+        (refused.code, refused.outcome) = (refusal, Some(Outcome::NotApplied));
+        let error = attempts.next(Fault::Refused(Box::new(refused))).await.unwrap_err();
+        assert_eq!(error.outcome(), Some(outcome), "{refusal:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_while_connecting_again_keeps_the_reason() {
+    for (sent, code) in [(false, "unreachable"), (true, "unknown_outcome")] {
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let mut attempts = Attempts::new("put", Effect::Sequenced, Some(deadline), 3);
+        let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+        attempts.next(Fault::Unreachable(vec![refused])).await.unwrap();
+        let error = attempts.next(Fault::Expired { sent }).await.unwrap_err();
+        assert_eq!(error.code().name(), code);
+    }
+}
