@@ -74,14 +74,17 @@ impl Server {
         assert_eq!(code, None, "it ended by itself");
     }
 
-    /// Starts the node and kills it once it has written `lines` lines of its log. Returns whether it
+    /// Starts the node and kills it once it has written `lines` lines of its log, or is ready. Returns whether it
     /// was not ready yet.
     pub(crate) fn kill_in_start_up(&mut self, lines: usize) -> bool {
         let mut process = Process::spawn(self.command().stderr(Stdio::piped()));
         let mut said = process.take_stderr();
         let mut line = String::new();
         for _ in 0..lines {
-            said.read_line(&mut line).unwrap();
+            // How many lines a start writes depends on what it has to wait for.
+            if said.read_line(&mut line).unwrap() == 0 || line.contains(r#""message":"ready""#) {
+                break;
+            }
         }
         assert_eq!(process.kill(), None, "it ended by itself: {line}");
         process.read_line().is_empty()
