@@ -77,6 +77,8 @@ pub enum Bug {
     RepeatNotKnown,
     /// Version conditions are ignored.
     VersionsNotCompared,
+    /// A replica votes although its start has cut entries that it may have acknowledged.
+    VotesAfterCut,
     /// A replica forgets its vote in a crash.
     VoteForgotten,
     /// A replica's truncated entries return after a crash.

@@ -7,6 +7,7 @@
 //! | `IDENTITY` | see `identity.rs` |
 //! | `BALLAST` | see `ballast.rs` |
 //! | `CLOCK` | see `clock.rs` |
+//! | `shard-*` | see `replica.rs` |
 //!
 //! A foreign directory is left unchanged. A directory is ours if it has an `IDENTITY`, or contains
 //! only leftovers of an interrupted creation. Other files in our directory are ignored.
@@ -17,6 +18,7 @@ mod error;
 mod identity;
 mod lock;
 mod offline;
+mod replica;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +37,7 @@ pub use self::{
     identity::{ClusterId, FORMAT, IDENTITY, Identity, Kind},
     lock::{Holder, LOCK},
     offline::{OfflineDir, Use},
+    replica::{Note, ReplicaDir},
 };
 use super::{
     clock::{Clock, Rng},
@@ -123,6 +126,30 @@ impl DataDir {
         };
         let ballast = Mutex::new(Ballast::Kept);
         Ok(Self { path: path.into(), identity, age, privacy, ballast, _lock: lock })
+    }
+
+    /// Gives a directory whose identity is damaged a new one. Its replicas are retired first, with the text `why`: their
+    /// id was lost with the identity.
+    ///
+    /// # Errors
+    /// `Locked`, `Io`.
+    pub fn replace_identity(
+        disk: &dyn Disk,
+        path: &Path,
+        (wanted, why): (&Wanted, &str),
+        clock: &dyn Clock,
+        rng: &mut dyn Rng,
+    ) -> Result<(), DirError> {
+        let _lock = lock::lock(disk, path)?;
+        if !matches!(Identity::read(disk, path), Err(DirError::Corrupt { .. })) {
+            // Another process was first.
+            return Ok(());
+        }
+        for replica in ReplicaDir::list(disk, path)? {
+            replica.write(disk, Note::Retired, why)?;
+        }
+        remove_leftover(disk, path, &names(disk, path)?)?;
+        new_identity(wanted, clock, rng).write(disk, path)
     }
 
     /// Reads the identity of a directory, and changes nothing; `None` if it is empty.

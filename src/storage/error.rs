@@ -96,6 +96,18 @@ impl StorageError {
         move |source| Self::Io { action, path, source }
     }
 
+    /// Returns the file whose stored bytes are wrong, or which the disk cannot read any more.
+    pub fn damaged_file(&self) -> Option<&Path> {
+        let is_unreadable = |source: &io::Error| {
+            source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+        };
+        match self {
+            Self::Corrupt { path, .. } => Some(path),
+            Self::Io { path, source, .. } if is_unreadable(source) => Some(path),
+            _ => None,
+        }
+    }
+
     /// Returns the row of the error table.
     pub fn code(&self) -> ErrorCode {
         match self {

@@ -147,6 +147,22 @@ impl JudgedShard {
         Ok((shard, recovery))
     }
 
+    /// Returns whether the log has neither an entry nor a vote.
+    pub fn is_empty(&self) -> bool {
+        self.log.log().state().last.is_none() && self.log.log().vote().is_none()
+    }
+
+    /// Returns whether [`JudgedShard::settle`] will cut bytes off the end of the log.
+    pub fn cuts_tail(&self) -> bool {
+        self.log.recovery.cut_bytes > 0
+    }
+
+    /// Returns the latest membership, committed or not.
+    pub fn membership(&self) -> Option<&bytes::Bytes> {
+        let checkpointed = || Some(&self.checkpoint.loaded.as_ref()?.state.membership()?.1);
+        self.log.membership.as_ref().or_else(checkpointed)
+    }
+
     /// Returns the manifest or checkpoint that was unusable, so that the whole log was read.
     pub fn damaged_checkpoint(&self) -> Option<&Path> {
         self.checkpoint.damaged.as_deref()

@@ -104,7 +104,7 @@ impl OpenDirectory {
     /// # Errors
     /// 2 if there is no such shard.
     pub(super) fn shards(&self, asked: Option<u32>) -> Result<Vec<u32>> {
-        let all = self.dir.shards(self.disk()).map_err(|error| of_dir(&error))?;
+        let all = self.dir.shards();
         let Some(shard) = asked else { return Ok(all) };
         if all.contains(&shard) {
             return Ok(vec![shard]);

@@ -2,7 +2,7 @@
 //!
 //! One line: a JSON object, a space, the CRC32C of the object's bytes as eight hex digits, a
 //! newline. The object's `format` is checked before its other fields, so that a line of a newer
-//! version is distinguished from a damaged one. The file is written once and never changed.
+//! version is distinguished from a damaged one. Only a damaged file is ever replaced.
 
 use std::{fmt, io::IoSlice, path::Path};
 
@@ -101,8 +101,7 @@ struct Versioned {
 }
 
 impl Identity {
-    /// Returns the id of the node's replicas in this directory: it votes under no other one, and no other
-    /// directory has it.
+    /// Returns the id of the replicas that were created with this directory. No other directory has it.
     pub fn replica(&self) -> u64 {
         if self.format == 1 { FIRST_REPLICA } else { self.incarnation }
     }

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{DirError, Holder, Identity, check_ours, io_error, lock, lock::Lock, names};
+use super::{DirError, Holder, Identity, ReplicaDir, check_ours, lock, lock::Lock, names};
 use crate::disk::Disk;
 
 /// The purpose for which a directory is opened.
@@ -25,13 +25,10 @@ pub struct OfflineDir {
     path: PathBuf,
     identity: Identity,
     holder: Option<Holder>,
+    replicas: Vec<ReplicaDir>,
     /// Never read.
     _lock: Option<Lock>,
 }
-
-/// The number is written with this many digits.
-const SHARD_DIGITS: usize = 10;
-const SHARD_PREFIX: &str = "shard-";
 
 impl OfflineDir {
     /// Opens a directory that has an identity.
@@ -47,7 +44,8 @@ impl OfflineDir {
             Use::ReadLive => (None, lock::holder(disk, path)?),
             Use::Change => (Some(lock::lock(disk, path)?), None),
         };
-        Ok(Self { path: path.into(), identity, holder, _lock: lock })
+        let replicas = ReplicaDir::list_current(disk, path)?;
+        Ok(Self { path: path.into(), identity, holder, replicas, _lock: lock })
     }
 
     /// Returns the directory's path.
@@ -74,32 +72,15 @@ impl OfflineDir {
     }
 
     /// Returns the numbers of the shards that have a directory, in order.
-    ///
-    /// # Errors
-    /// `Io`.
-    pub fn shards(&self, disk: &dyn Disk) -> Result<Vec<u32>, DirError> {
-        let found = disk.list(&self.path).map_err(|source| io_error("list", &self.path, source))?;
-        let number = |name: &str| {
-            let digits = name.strip_prefix(SHARD_PREFIX)?;
-            let is_number =
-                digits.len() == SHARD_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit());
-            is_number.then(|| digits.parse().ok()).flatten()
-        };
-        let mut numbers: Vec<u32> =
-            found.iter().filter_map(|name| name.to_str().and_then(number)).collect();
-        numbers.sort_unstable();
-        Ok(numbers)
+    pub fn shards(&self) -> Vec<u32> {
+        self.replicas.iter().map(ReplicaDir::shard).collect()
     }
 
-    /// Returns the directory of a shard's log.
+    /// Returns the directory of a shard's log. During a repair, that is the old one.
     pub fn shard_path(&self, shard: u32) -> PathBuf {
-        shard_path(&self.path, shard)
+        let found = self.replicas.iter().find(|replica| replica.shard() == shard);
+        found.unwrap_or(&ReplicaDir::first(&self.path, shard)).path().to_owned()
     }
-}
-
-/// Returns the directory of a shard's log in a data directory.
-fn shard_path(dir: &Path, shard: u32) -> PathBuf {
-    dir.join(format!("{SHARD_PREFIX}{shard:0SHARD_DIGITS$}"))
 }
 
 #[cfg(test)]
@@ -155,7 +136,7 @@ mod tests {
             fs::create_dir(path.join(name)).unwrap();
         }
         let dir = OfflineDir::open(&RealDisk, &path, Use::Read).unwrap();
-        assert_eq!(dir.shards(&RealDisk).unwrap(), [2, 10]);
+        assert_eq!(dir.shards(), [2, 10]);
         assert_eq!(dir.shard_path(2), path.join("shard-0000000002"));
         assert!(!path.join("LOCK").exists());
     }

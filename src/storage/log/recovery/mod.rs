@@ -23,6 +23,8 @@ mod tail_scan;
 
 use std::{path::Path, sync::Arc};
 
+use bytes::Bytes;
+
 use super::{
     options::LogOptions, prepare::Preparation, resume::Resume, tail::TailCache, writer::Log,
 };
@@ -69,7 +71,10 @@ pub struct JudgedLog {
     log: Log,
     survey: survey::Survey,
     found: settle::Found,
-    recovery: Recovery,
+    /// What the reading found.
+    pub(crate) recovery: Recovery,
+    /// The last membership that was read.
+    pub(crate) membership: Option<Bytes>,
 }
 
 impl JudgedLog {
@@ -89,7 +94,7 @@ impl JudgedLog {
     /// # Errors
     /// [`StorageError::Io`].
     pub fn settle(self) -> Result<(Log, Recovery), StorageError> {
-        let Self { mut log, survey, found, mut recovery } = self;
+        let Self { mut log, survey, found, mut recovery, .. } = self;
         log.settle(&survey, found, &mut recovery)?;
         recovery.segments = log.segments.count();
         Ok((log, recovery))
@@ -165,6 +170,6 @@ impl Log {
             settled_state: scanned.settled_state,
             replaced: evidence.resume.map_or_else(Vec::new, |resume| survey.replaced(resume)),
         };
-        Ok(JudgedLog { log, survey, found, recovery })
+        Ok(JudgedLog { log, survey, found, recovery, membership: scanned.membership })
     }
 }

@@ -8,6 +8,8 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
+
 use super::{
     Evidence, Recovery, checkpointed,
     survey::{Page, Survey},
@@ -44,6 +46,8 @@ pub(super) struct Scanned {
     pub(super) live: Vec<u64>,
     /// The newest segment, if it has a page and nothing after it: the log can continue there.
     pub(super) page_only: Option<u64>,
+    /// The last membership that was read.
+    pub(super) membership: Option<Bytes>,
     pub(super) recovery: Recovery,
 }
 
@@ -104,6 +108,7 @@ struct Scan<'a> {
     ends: BTreeMap<u64, u64>,
     /// Files that have bytes after where reading ended.
     dirty: BTreeSet<u64>,
+    membership: Option<Bytes>,
     recovery: Recovery,
 }
 
@@ -132,6 +137,7 @@ pub(super) fn scan(
         above: VecDeque::new(),
         ends: BTreeMap::new(),
         dirty: BTreeSet::new(),
+        membership: None,
         recovery: Recovery {
             checkpoint: resume.map(|resume| resume.applied.index),
             ..Recovery::default()
@@ -302,6 +308,7 @@ impl Scan<'_> {
             above_watermark: self.above.into(),
             live,
             page_only,
+            membership: self.membership,
             recovery: self.recovery,
         }
     }

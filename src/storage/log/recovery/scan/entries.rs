@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{Above, Break, End, Scan};
 use crate::{
     StorageError,
     log::{
-        entry::{Item, Vote},
+        entry::{Item, Payload, Vote},
         header::{EntryHeader, Seed},
         index::LogPosition,
         reader::read_placed,
@@ -154,6 +156,10 @@ impl Scan<'_> {
                     position: u32::try_from(start).unwrap_or(u32::MAX),
                 };
                 self.summary.index.set_place(entry.id, place);
+                if let Payload::Membership(bytes) = &entry.payload {
+                    // A copy, since the entry shares a large buffer.
+                    self.membership = Some(Bytes::copy_from_slice(bytes));
+                }
             }
             Item::Control(control) => {
                 let segments = Arc::clone(&self.segments);
