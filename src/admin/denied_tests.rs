@@ -74,6 +74,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Members/ListShards", &["observe cluster"]),
     ("Peer/Introduce", &["replicate cluster"]),
     ("Peer/Admit", &["replicate cluster"]),
+    ("Peer/Replace", &["replicate cluster"]),
     ("Peer/Adopt", &["replicate cluster"]),
     ("Peer/Append", &["replicate cluster"]),
     ("Peer/Vote", &["replicate cluster"]),

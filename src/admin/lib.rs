@@ -160,7 +160,15 @@ impl Admin for AdminService {
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
         let context = self.admission.of(&request);
-        let read = observe(&context, |node| Ok(status::status(node)));
+        let read = async {
+            // A node that cannot serve because of its logs still says what it does about them.
+            if prkdb_node::problems::of_lost_logs(&context.node).is_empty() {
+                context.authorise(Action::Observe, Resource::Cluster)?;
+            } else {
+                context.permits(Action::Observe, Resource::Cluster)?;
+            }
+            Ok(status::status(&context.node))
+        };
         context.answer_read(Method::Status, read).await
     }
 

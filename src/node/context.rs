@@ -294,7 +294,7 @@ impl Context {
         let took = self.now().saturating_sub(began);
         self.node.metrics().rpc(method, failure.map(|failure| failure.code), took);
         if let Some(failure) = failure {
-            self.node.damage().note_failure(failure);
+            self.node.note_failure(failure);
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb_proto::v1;
 
-use super::{Node, condition::lacks_room};
+use super::{Node, cluster::Repair, condition::lacks_room, raft::Replica, shards::ShardHandle};
 
 /// `status` reports a disk with less free space than this.
 const DISK_LOW_PERCENT: u64 = 10;
@@ -43,12 +43,14 @@ pub const PROBLEMS: &[Problem] = &[
     critical("no_quorum", "Writes need a majority: start the nodes that are down."),
     critical("leaderless_shard", "Wait for the election. If it lasts, read the logs of the nodes."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
-    critical("damaged", "A log has damaged records: see [inspect a log](../guide/inspect-a-log.md)."),
+    critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
     Problem {
         code: "disk_full",
         severities: &["critical", "degraded"],
         advice: "Free space on the node's disk. One full follower only degrades the cluster.",
     },
+    degraded("repairing", "Wait: the node [rebuilds a replica](../guide/repair.md). `prkdb status` names the cause."),
+    degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
     degraded("disk_low", "Less than 10 % of the disk is free: free space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
     degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
@@ -75,9 +77,8 @@ pub(super) struct Follower {
 pub(super) fn followers(node: &Node) -> Vec<Follower> {
     let mut followers = Vec::new();
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-        // A node that is being replaced has two replicas, and must have one series.
-        let mut seen = std::collections::BTreeSet::from([0, node.node_id()]);
-        for replica in handle.replicas().into_iter().filter(|it| seen.insert(it.member.node_id)) {
+        let is_other = |it: &Replica| ![0, node.node_id()].contains(&it.member.node_id);
+        for replica in handle.replicas().into_iter().filter(is_other) {
             let matched =
                 replica.matched.or_else(|| node.cluster().known_end(handle.number, replica.id));
             followers.push(Follower {
@@ -109,7 +110,8 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
     for handle in node.shards().local() {
         let shard = Some(handle.number);
         let number = handle.number;
-        if node.leader_of_shard(number).is_none() {
+        // A replica that is being filled learns of the present leader last.
+        if node.leader_of_shard(number).is_none() && !node.cluster().repairs.is_filling(&handle) {
             let message = format!("shard {number} has no leader");
             report(v1::Severity::Critical, "leaderless_shard", shard, message, "");
         }
@@ -126,13 +128,6 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
                 handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
             let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
             report(severity, "disk_full", shard, message, hint);
-        }
-        let damage = node.damage().of(number);
-        if damage.places > 0 {
-            let message =
-                format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
-            let hint = "the log of the node names them; an earlier backup may have what is lost, and so may other nodes";
-            report(v1::Severity::Critical, "damaged", shard, message, hint);
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {
@@ -153,7 +148,61 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
         }
     }
     report_node(node, space, &mut report);
+    reasons.extend(node.shards().local().filter_map(|handle| of_log(node, &handle)));
     reasons
+}
+
+/// Returns the problems of the logs that keep a starting node from serving.
+pub fn of_lost_logs(node: &Node) -> Vec<v1::Reason> {
+    let is_lost = |handle: &ShardHandle| {
+        handle.group.is_in_doubt() || node.cluster().repairs.is_filling(handle)
+    };
+    node.shards()
+        .local()
+        .filter(|handle| is_lost(handle))
+        .filter_map(|handle| of_log(node, &handle))
+        .collect()
+}
+
+/// Returns what is wrong with the log of a replica, and what is done about it.
+fn of_log(node: &Node, handle: &ShardHandle) -> Option<v1::Reason> {
+    use v1::Severity::{Critical, Degraded};
+    let (number, damage) = (handle.number, handle.damage());
+    let places =
+        || format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
+    let (severity, code, message, hint) = match node.cluster().repairs.of(number) {
+        Some(Repair { finding, obstacle: None, .. }) => {
+            let message =
+                format!("shard {number} is being rebuilt from the other nodes: {}", finding.detail);
+            (
+                Degraded,
+                "repairing",
+                message,
+                "wait; if it happens again and again, replace the disk".to_owned(),
+            )
+        }
+        Some(Repair { finding, obstacle: Some(obstacle), .. }) => {
+            let lost = || format!("shard {number} is lost on this node: {}", finding.detail);
+            let message = if damage.places > 0 { places() } else { lost() };
+            (Critical, "damaged", message, format!("it is not repaired: {obstacle}"))
+        }
+        None if damage.places > 0 => {
+            let hint = "the log of the node names them; an earlier backup may have what is lost, and so may other nodes";
+            (Critical, "damaged", places(), hint.to_owned())
+        }
+        None if handle.group.is_in_doubt() && !handle.group.is_alone() => {
+            let message = format!(
+                "the start cut the end off the log of shard {number}: this node votes again when a leader or all other \
+                 voters have answered"
+            );
+            let hint = "start the nodes that are down; if one is gone for good, start this one once with --trust-log";
+            (Degraded, "cut_tail", message, hint.to_owned())
+        }
+        None => return None,
+    };
+    let (severity, code, node, shard) =
+        (severity.into(), code.to_owned(), Some(node.node_id()), Some(number));
+    Some(v1::Reason { severity, code, node, shard, message, hint })
 }
 
 /// Reports the problems that belong to no single shard.

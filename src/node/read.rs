@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_storage::{Bounds, Fetched, Shard, kv::catalog::CONTROL_PARTITION};
+use prkdb_storage::{Bounds, Fetched, kv::catalog::CONTROL_PARTITION};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 
 use super::{
@@ -17,7 +17,7 @@ use super::{
     outcome::Failure,
     router::{Route, being_created},
     scrub,
-    shards::ShardHandle,
+    shards::{ShardHandle, not_here},
 };
 
 /// A place in a partition.
@@ -93,7 +93,7 @@ pub struct Piece {
 #[derive(Debug)]
 pub struct Reader {
     /// The shard with the catalogue of the cluster.
-    metadata: Arc<Shard>,
+    metadata: Arc<ShardHandle>,
     collection_id: u32,
     collection: String,
     cursors: BTreeMap<u32, Cursor>,
@@ -118,7 +118,7 @@ impl Reader {
         starts: &[(u32, Position)],
     ) -> Result<Self, Failure> {
         let mut reader = Self {
-            metadata: Arc::clone(&node.shard(0)?.shard),
+            metadata: node.shard(0)?,
             collection_id: route.collection.id,
             collection: route.collection.name.as_str().to_owned(),
             cursors: BTreeMap::new(),
@@ -212,6 +212,9 @@ impl Reader {
             return Some(Piece { number, fetched: Err(failure) });
         }
         self.collect_grown();
+        if self.metadata.is_stopped() {
+            self.ready.extend(self.cursors.keys());
+        }
         while let Some(partition) = self.ready.pop_front() {
             let Some(mut cursor) = self.cursors.remove(&partition) else { continue };
             let number = cursor.number;
@@ -236,12 +239,16 @@ impl Reader {
         bytes_max: usize,
     ) -> Result<Option<Fetched>, Failure> {
         cursor.handle.check_running()?;
+        if self.metadata.is_stopped() {
+            // This reader would not learn of new partitions from the replica that a repair has put in its place.
+            return Err(not_here(0));
+        }
         let (number, shard) = (cursor.number, &cursor.handle.shard);
         if !shard.hosts(partition) {
             let name = &self.collection;
             let message = format!("partition {number} of collection '{name}' was dropped");
             let dropped = || Failure::new(ErrorCode::PartitionNotFound, message);
-            let (catalog, at) = (self.metadata.catalog(), cursor.handle.number);
+            let (catalog, at) = (self.metadata.shard.catalog(), cursor.handle.number);
             let created = being_created(&catalog, [(self.collection_id, partition)], at);
             return Err(created.unwrap_or_else(dropped));
         }

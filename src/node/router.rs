@@ -16,6 +16,7 @@ use prkdb_storage::{
 use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace};
 
 use super::outcome::Failure;
+use crate::shards::Metadata;
 
 /// The property of a collection in which producers choose the partition of a key.
 pub(crate) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
@@ -72,10 +73,10 @@ impl Route {
     pub fn check_current(
         &self,
         (number, shard): (u32, &Shard),
-        metadata: &Shard,
+        metadata: &Metadata,
     ) -> Result<(), Failure> {
         let Some(version) = self.newer_version_in(number, shard) else { return Ok(()) };
-        let (own, catalog) = (&self.collection, metadata.catalog());
+        let (own, catalog) = (&self.collection, metadata.load().catalog());
         let is_same = catalog.collections.get(&own.id).is_some_and(|row| {
             let places_keys_alike =
                 !self.is_keyed() || row.partitions.len() == own.partitions.len();

@@ -1,21 +1,21 @@
 //! Scrubs the node's logs for damage: periodically at a limited rate, and soon after a read finds damage.
 //!
-//! Damage is logged, counted, and reported by `status`.
+//! Damage is logged, counted, and reported by `status`. In a cluster it begins a repair.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
     ops::ControlFlow,
     path::Path,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread::{self, JoinHandle},
     time::Duration,
 };
 
-use prkdb_driver::signal::{Signal, Wake, lock};
+use prkdb_driver::signal::{Signal, Wake};
 use prkdb_storage::{
     StorageError,
     log::{Damaged, Lost},
@@ -23,17 +23,16 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 use tracing::{debug, error};
 
-use super::{core::Node, outcome::Failure, shards::ShardHandle};
+use super::{context::of_a_read, core::Node, outcome::Failure, shards::ShardHandle};
 
 /// Minimum pause between two scrubs.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Maximum number of damaged places that are logged individually.
 const PLACES_LOGGED_MAX: usize = 1000;
 
-/// The known damage.
+/// Wakes the scrubber.
 #[derive(Default)]
 pub struct Damage {
-    shards: Mutex<BTreeMap<u32, ShardDamage>>,
     signal: Signal,
     /// A read found damage since the last scrub began.
     is_met: AtomicBool,
@@ -50,29 +49,41 @@ pub struct ShardDamage {
 
 impl std::fmt::Debug for Damage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Damage").field("shards", &self.shards).finish_non_exhaustive()
+        f.debug_struct("Damage").finish_non_exhaustive()
     }
 }
 
 impl Damage {
-    /// Returns the damage found so far in a shard's log.
-    pub fn of(&self, shard: u32) -> ShardDamage {
-        lock(&self.shards).get(&shard).cloned().unwrap_or_default()
-    }
-
-    /// Schedules a scrub if a request failed because of damage.
-    pub(super) fn note_failure(&self, failure: &Failure) {
-        if failure.code == ErrorCode::Corrupt && !self.is_met.swap(true, Ordering::AcqRel) {
-            error!(%failure, "a read found damage");
+    /// Schedules a scrub.
+    pub(crate) fn scrub_soon(&self) {
+        if !self.is_met.swap(true, Ordering::AcqRel) {
             self.signal.wake();
         }
     }
 }
 
 impl Node {
-    /// Returns the known damage.
-    pub fn damage(&self) -> &Damage {
+    pub(crate) fn damage(&self) -> &Damage {
         &self.damage
+    }
+
+    /// Marks the replica in which a request has met damage, and returns it.
+    pub(crate) fn note_failure(&self, failure: &Failure) -> Option<Arc<ShardHandle>> {
+        let file = failure.damaged_file.as_ref()?;
+        let replicas = self.shards().numbers().flat_map(|shard| self.shards().both(shard));
+        let handle = replicas.into_iter().find(|handle| file.starts_with(handle.dir.path()))?;
+        if handle.note_damage(|| failure.to_string()) {
+            error!(%failure, "a read found damage");
+        }
+        self.damage.scrub_soon();
+        Some(handle)
+    }
+
+    /// Returns the answer to a read that failed. If it has met damage and another replica is sound, the client is made
+    /// to ask that one.
+    pub(crate) fn read_failed(&self, failure: Failure) -> Failure {
+        let damaged = self.note_failure(&failure);
+        of_a_read(damaged.and_then(|it| self.cluster().read_elsewhere(&it)).unwrap_or(failure))
     }
 }
 
@@ -162,24 +173,37 @@ fn read(node: &Node, handle: &ShardHandle, logged: &mut BTreeSet<String>) -> Res
         let place = format!("{} at byte {}", path.display(), damaged.position);
         if found.places == 0 {
             found.first = format!("{what} ({place})");
+            // The rest of the log may take hours.
+            handle.note_damage(|| found.first.clone());
         }
         found.places += 1;
         if logged.len() < PLACES_LOGGED_MAX && logged.insert(place.clone()) {
             error!(shard, place, "damaged: {what}");
         }
     };
-    let mut since = node.clock().monotonic();
+    let (mut since, mut is_stopped) = (node.clock().monotonic(), false);
     let mut pace = |bytes: u64| {
         let now = node.clock().monotonic();
         let rest =
             time_for(bytes, node.config().scrub_rate).saturating_sub(now.saturating_sub(since));
         let wake = node.damage.signal.pause(rest);
         since = node.clock().monotonic();
-        if wake == Wake::Stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        is_stopped = wake == Wake::Stop;
+        if is_stopped || handle.is_stopped() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     };
-    let read = handle.shard.read_for_damage(&mut pace, &mut on_damage).ok_or(Stopped)?;
+    let Some(read) = handle.shard.read_for_damage(&mut pace, &mut on_damage) else {
+        // Otherwise a repair has replaced the replica.
+        return if is_stopped { Err(Stopped) } else { Ok(()) };
+    };
     debug!(shard, entries = read.entries, bytes = read.bytes, damaged = read.damaged, "log read");
-    lock(&node.damage.shards).insert(shard, found);
+    // Damage can be cleaned away. But a read may have met some that came after this reading had passed.
+    if found.places > 0 || !node.damage.is_met.load(Ordering::Acquire) {
+        handle.set_damage(found);
+    }
     Ok(())
 }
 

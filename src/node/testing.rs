@@ -14,7 +14,6 @@ use crate::{
         boot::{self, Booted},
         directory::try_open_directory,
     },
-    shards::files::open_shards,
 };
 
 /// Returns a node that has opened neither its directory nor its shards.
@@ -65,7 +64,7 @@ impl Running {
         let Self { node, runtime, fatal, .. } = self;
         let directory = Arc::new(try_open_directory(node.config(), None, node.clock())?);
         node.adopt(directory.identity().clone());
-        let opened = open_shards(node, &directory, node.config().shards)?;
+        let (opened, _) = server::open::open_replicas(node, &directory, None).await?;
         let booted = boot::start(node, &directory, opened, true, runtime.handle(), fatal).await?;
         for shard in node.shards().local() {
             let _leads = shard.leading().wait_for(|term| *term != 0).await.map(drop);

@@ -213,7 +213,7 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
     cluster.kill(&[node]);
     std::fs::remove_dir_all(cluster.data(node)).unwrap();
     std::fs::rename(&copy, cluster.data(node)).unwrap();
-    let (code, said) = refused_start(&mut cluster.command(node));
+    let (code, said) = refused_start(cluster.command(node).arg("--no-repair"));
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("is an old copy"), "{said}");
     // A busy machine may have caused an election in another shard.

@@ -167,7 +167,7 @@ fn refuses_its_old_copy(cluster: &mut Cluster, leader: usize, is_leader_dead: bo
     }
     fs::remove_dir_all(cluster.data(node)).unwrap();
     fs::rename(&copy, cluster.data(node)).unwrap();
-    let (code, said) = refused_start(&mut cluster.command(node));
+    let (code, said) = refused_start(cluster.command(node).arg("--no-repair"));
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("is an old copy"), "{said}");
     assert!(said.contains(&format!("prkdb member replace {}", node + 1)), "{said}");

@@ -38,6 +38,7 @@ mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;
 mod relay;
+mod repair;
 mod security;
 mod shell;
 mod snapshots;

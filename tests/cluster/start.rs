@@ -84,7 +84,7 @@ async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
+async fn without_repairs_a_node_that_lost_its_directory_comes_back_by_a_command() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let (lost, witness) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -97,7 +97,7 @@ async fn a_node_that_lost_its_directory_comes_back_by_a_command_alone() {
     // It has voted, and acknowledged what it no longer has.
     cluster.kill(&[lost]);
     fs::remove_dir_all(cluster.data(lost)).unwrap();
-    let (code, said) = refused_start(&mut cluster.command(lost));
+    let (code, said) = refused_start(cluster.command(lost).arg("--no-repair"));
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains(&format!("prkdb member replace {id}")), "{said}");
     assert!(!cluster.data(lost).exists());

@@ -93,6 +93,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Members/ListShards": ("a user", "", ""),
     "Peer/Introduce": ("be a node", "cluster", "the admin is refused, too"),
     "Peer/Admit": ("be a node", "cluster", ""),
+    "Peer/Replace": ("be a node", "cluster", ""),
     "Peer/Adopt": ("be a node", "cluster", ""),
     "Peer/Append": ("be a node", "cluster", ""),
     "Peer/Vote": ("be a node", "cluster", ""),

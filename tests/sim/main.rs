@@ -12,13 +12,19 @@ mod planted;
 mod run;
 mod world;
 
-use std::{io::Write as _, thread};
+use std::{collections::BTreeMap, io::Write as _, thread};
 
 use prkdb::storage::bug::Bug;
-use run::{Defect, run};
+use run::{
+    Defect,
+    damage::{self, Met},
+    run,
+};
 
 /// Seeds that every change is checked with.
 const SEEDS: u64 = 100;
+/// As `SEEDS`, for damaged files; `PRKDB_SIM_SEEDS` sets another number.
+const DAMAGE_SEEDS: u64 = 180;
 
 #[test]
 fn seeds_keep_every_promise() {
@@ -42,6 +48,44 @@ fn seeds_keep_every_promise() {
     });
     std::io::stdout().write_all(format!("{SEEDS} seeds, {calls} calls\n").as_bytes()).unwrap();
     assert!(calls > 20_000, "{calls} calls");
+}
+
+#[test]
+fn damage_to_any_file_of_one_replica_loses_nothing() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let seeds = match number("PRKDB_SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("PRKDB_SIM_SEEDS").unwrap_or(DAMAGE_SEEDS),
+    };
+    let met: Vec<_> = thread::scope(|scope| {
+        let halves = [0, 1].map(|half| {
+            let seeds = seeds.clone().filter(move |seed| seed / 6 % 2 == half);
+            let run = |seed| {
+                damage::run(seed, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"))
+            };
+            scope.spawn(move || seeds.map(run).collect::<Vec<_>>())
+        });
+        halves.into_iter().flat_map(|half| half.join().unwrap()).collect()
+    });
+    let mut counts = BTreeMap::new();
+    for one in &met {
+        *counts.entry(*one).or_insert(0) += 1;
+    }
+    std::io::stdout().write_all(format!("{} seeds: {counts:?}\n", met.len()).as_bytes()).unwrap();
+    for answer in [Met::CutTail, Met::ReplacedAtStart, Met::ReplacedLater] {
+        assert!(
+            met.len() == 1 || met.iter().any(|(_, found)| *found == answer),
+            "never {answer:?}"
+        );
+    }
+}
+
+#[test]
+fn planted_vote_of_a_replica_that_cut_its_tail_is_caught() {
+    let defect = Some(Defect::Planted(Bug::VotesAfterCut));
+    let mut tails = (0..DAMAGE_SEEDS).step_by(damage::KINDS.len());
+    let shown = tails.find_map(|seed| damage::run(seed, defect).err()).expect("it is not seen");
+    assert!(shown.starts_with("Tail: lost: "), "{shown}");
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! One simulation: clients call, replicas die and come back, and what was promised is checked.
 
 mod blows;
+pub(crate) mod damage;
 
 use std::{
-    path::Path,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -15,16 +15,11 @@ use bytes::Bytes;
 use prkdb::{
     node::{
         outcome::{Outcome, WrittenKind},
-        simulation::{self, CLUSTER_ID, Replica, Wires},
+        simulation::{self, Home, Replica, Wires},
     },
     storage::{
-        Shard, ShardOptions,
         bug::{self, Bug},
-        clock::{Clock as _, SeededRng},
-        disk::{
-            Disk as _,
-            sim::{Loss, SimDisk},
-        },
+        disk::sim::{Loss, SimDisk},
         sequencer::{Condition, WriteRequest},
     },
 };
@@ -44,7 +39,6 @@ use crate::{
     world::{World, WrongClock},
 };
 
-const DIR: &str = "/shard";
 const PARTITION: u32 = 1;
 const COLLECTION: u32 = 1;
 const REPLICAS: [u64; 3] = [1, 2, 3];
@@ -83,6 +77,14 @@ pub(crate) struct Told {
 /// # Errors
 /// The promise that was broken.
 pub(crate) fn run(seed: u64, defect: Option<Defect>) -> Result<Told, String> {
+    with_cluster(seed, defect, Cluster::simulate)
+}
+
+fn with_cluster<T>(
+    seed: u64,
+    defect: Option<Defect>,
+    story: impl AsyncFnOnce(Arc<Cluster>) -> T,
+) -> T {
     simulation::seed(seed);
     let _planted = match defect {
         Some(Defect::Planted(bug)) => Some(bug::plant(bug)),
@@ -94,10 +96,7 @@ pub(crate) fn run(seed: u64, defect: Option<Defect>) -> Result<Told, String> {
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .unwrap();
-    runtime.block_on(async {
-        let cluster = Arc::new(Cluster::new(seed, defect));
-        cluster.simulate().await
-    })
+    runtime.block_on(async { story(Arc::new(Cluster::new(seed, defect))).await })
 }
 
 fn written(
@@ -145,18 +144,12 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64, defect: Option<Defect>) -> Self {
         let world = Arc::new(World::new(seed));
-        let disks = REPLICAS.map(|_| {
-            let disk = SimDisk::new();
-            disk.create_dir(Path::new(DIR)).unwrap();
-            disk.sync_dir(Path::new("/")).unwrap();
-            disk
-        });
         Self {
             wires: Wires::new(Arc::clone(&world) as _),
             world,
             defect,
             began: Instant::now(),
-            disks: Mutex::new(disks.into()),
+            disks: Mutex::new(REPLICAS.map(|_| SimDisk::new()).into()),
             running: Mutex::new(vec![None, None, None]),
             lives: Mutex::default(),
             leaders: Mutex::default(),
@@ -168,44 +161,49 @@ impl Cluster {
     }
 
     async fn start(&self, place: usize) -> Result<(), String> {
+        match self.start_all(place).await?.1.as_slice() {
+            [only] if !only.is_successor => Ok(()),
+            _ => Err("a log does not open".to_owned()),
+        }
+    }
+
+    /// Starts a node with every replica that may run; the first one serves.
+    async fn start_all(&self, place: usize) -> Result<(Home, Vec<Arc<Replica>>), String> {
         let life = {
             let mut lives = self.lives.lock().unwrap();
             *lives += 1;
             *lives
         };
         let clock = Arc::new(WrongClock::new(self.began, AHEAD_MS[place]));
-        let options = ShardOptions {
-            shard: 1,
-            cluster_id: CLUSTER_ID,
-            segment_bytes_first: 64 << 10,
-            segment_bytes_max: 64 << 10,
-            tail_cache_bytes: 16 << 10,
-            producer_bytes_max: 1 << 20,
-            checkpoint_bytes: u64::MAX,
-            tombstone_grace_ms: 1000,
-        };
-        let disk = self.disks.lock().unwrap()[place].clone();
-        let rng = &mut SeededRng::new(life);
-        let opened = Shard::open(Arc::new(disk), Path::new(DIR), &options, rng, clock.wall_ms());
-        let (shard, _) = opened.map_err(|error| format!("a log does not open: {error}"))?;
+        let (id, disk) = (REPLICAS[place], self.disks.lock().unwrap()[place].clone());
+        let opened = Home::open(&disk, (id, life), clock);
+        let (home, opened) =
+            opened.map_err(|error| format!("node {id} does not start: {error}"))?;
         let early = matches!(self.defect, Some(Defect::AcknowledgesEarly));
-        let id = REPLICAS[place];
-        let replica =
-            Replica::start(&self.wires, (id, life), shard, (clock, AHEAD_MS[place]), early).await?;
-        self.running.lock().unwrap()[place] = Some(Arc::new(replica));
+        let mut replicas = Vec::new();
+        for one in opened {
+            let replica = Replica::start(&self.wires, (&home, AHEAD_MS[place]), one, early).await?;
+            replicas.push(Arc::new(replica));
+        }
+        self.running.lock().unwrap()[place] = replicas.first().cloned();
         self.world.note(&format!("{id} starts"));
-        Ok(())
+        Ok((home, replicas))
     }
 
     /// Takes a replica's power away.
     fn end(&self, place: usize) {
-        let Some(replica) = self.running.lock().unwrap()[place].take() else { return };
-        replica.kill();
         let loss = match self.world.below(3) {
             0 => Loss::All,
             1 => Loss::None,
             _ => Loss::Coins(self.world.below(1000)),
         };
+        self.end_with(place, loss);
+    }
+
+    /// As [`Cluster::end`]; `loss` says what becomes of the writes that were not synced.
+    fn end_with(&self, place: usize, loss: Loss) {
+        let Some(replica) = self.running.lock().unwrap()[place].take() else { return };
+        replica.kill();
         let mut disks = self.disks.lock().unwrap();
         disks[place] = disks[place].crash_image(loss);
         self.world.note(&format!("{} ends: {loss:?}", REPLICAS[place]));
@@ -337,13 +335,13 @@ impl Cluster {
         Ok(())
     }
 
-    async fn simulate(self: Arc<Self>) -> Result<Told, String> {
+    /// Starts a new shard with one partition.
+    async fn found(&self) -> Result<(), String> {
         for place in 0..3 {
             self.start(place).await?;
         }
-        let first = self.running.lock().unwrap()[0].clone().unwrap();
-        timeout(PATIENCE, first.found(&[2, 3])).await.map_err(|_| "it is not founded")??;
-        drop(first);
+        let all: Vec<_> = self.running.lock().unwrap().iter().flatten().cloned().collect();
+        timeout(PATIENCE, all[0].found(&all[1..])).await.map_err(|_| "it is not founded")??;
         let partition = PartitionPut {
             partition: PARTITION,
             collection: COLLECTION,
@@ -352,7 +350,11 @@ impl Cluster {
         };
         let change = Some(ShardChange::PartitionPut(partition));
         let command = ShardCommand { id: PARTITION.into(), version: 1, change };
-        self.write(WriteRequest::Control { commands: vec![command], timestamp_ms: 0 }).await?;
+        self.write(WriteRequest::Control { commands: vec![command], timestamp_ms: 0 }).await
+    }
+
+    async fn simulate(self: Arc<Self>) -> Result<Told, String> {
+        self.found().await?;
         self.write(Self::put("an hour", "there".to_owned(), Some(Ttl::Ms(3_600_000)))).await?;
         let mut clients = JoinSet::new();
         for _ in 0..CLIENTS {

@@ -35,6 +35,12 @@ pub struct Replica {
     pub is_standby: bool,
 }
 
+/// Returns whether a stored membership is of another cluster: it came with a backup.
+pub fn is_of_other(bytes: &Bytes, cluster_id: [u8; 16]) -> bool {
+    let named = MembershipRecord::decode(bytes.clone()).unwrap_or_default().cluster_id;
+    !named.is_empty() && named != cluster_id.as_slice()
+}
+
 /// The nodes that have a shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
@@ -63,11 +69,5 @@ impl Members {
             return Err(io::Error::other("the voters do not match the replicas"));
         }
         Ok(members)
-    }
-
-    /// Returns the addresses of the other replicas in a stored membership.
-    pub fn others(bytes: &Bytes, own: u64) -> Vec<String> {
-        let replicas = MembershipRecord::decode(bytes.clone()).unwrap_or_default().replicas;
-        replicas.into_iter().filter(|one| one.id != own).map(|one| one.address).collect()
     }
 }

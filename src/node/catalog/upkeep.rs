@@ -4,11 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use prkdb_storage::kv::catalog::{CONTROL_PARTITION, CollectionEntry};
 use prkdb_types::{CollectionName, CollectionSettings};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{Turn, create};
-use crate::{Node, append_notifier::Subscriber, outcome::Failure};
+use crate::{Node, append_notifier::Subscriber, outcome::Failure, shards::ShardHandle};
 
 /// Interval of checks of the catalogue.
 const CATALOG_EVERY: Duration = Duration::from_secs(10);
@@ -20,14 +21,21 @@ const LEADER_PAUSE: Duration = Duration::from_millis(10);
 /// Runs the catalogue's upkeep repeatedly while this node leads the metadata shard. That finishes
 /// interrupted changes, which a starting node would wait for.
 pub(crate) async fn keep(node: Arc<Node>) {
-    let Ok(metadata) = node.shard(0) else { return };
-    let mut leading = metadata.leading();
+    // A repair stops the replica after another has taken its place.
+    while let Some(metadata) = node.shards().get(0).filter(|metadata| !metadata.is_stopped()) {
+        keep_with(&node, metadata.leading()).await;
+        tokio::time::sleep(CATALOG_PAUSE).await;
+    }
+}
+
+/// As [`keep`], until the replica stops whose terms `leading` has.
+async fn keep_with(node: &Arc<Node>, mut leading: watch::Receiver<u64>) {
     loop {
         let Ok(term) = leading.wait_for(|term| *term != 0).await.map(|term| *term) else { return };
         while node.shards().numbers().any(|shard| node.leader_of_shard(shard).is_none()) {
             tokio::time::sleep(LEADER_PAUSE).await;
         }
-        match reconcile(&node).await {
+        match reconcile(node).await {
             Ok(()) => {
                 let other_term = leading.wait_for(|now| *now != term);
                 if matches!(tokio::time::timeout(CATALOG_EVERY, other_term).await, Ok(Err(_))) {
@@ -57,12 +65,17 @@ async fn reconcile(node: &Arc<Node>) -> Result<(), Failure> {
 
 /// Makes open streams check their collection after each rename, until `stop`.
 pub(crate) async fn announce_renames(node: Arc<Node>, stop: CancellationToken) {
-    let Ok(metadata) = node.shard(0) else { return };
     let changes = Arc::new(Subscriber::default());
-    let _listener = metadata.append_notifier().listen(vec![CONTROL_PARTITION], &changes);
-    let mut known = node.catalog();
+    let listen = |metadata: Arc<ShardHandle>| {
+        (metadata.append_notifier().listen(vec![CONTROL_PARTITION], &changes), metadata)
+    };
+    let (mut listening, mut known) = (node.shards().get(0).map(listen), node.catalog());
     while stop.run_until_cancelled(changes.wait()).await.is_some() {
         changes.take();
+        if listening.as_ref().is_some_and(|(_, metadata)| metadata.is_stopped()) {
+            // A repair has put another replica in its place.
+            listening = node.shards().get(0).map(listen);
+        }
         let catalog = node.catalog();
         let is_renamed = |(id, row): &(u32, CollectionEntry)| {
             known.collections.get(id).is_some_and(|before| before.name != row.name)

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use prkdb_storage::dir::Identity;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -35,7 +34,8 @@ async fn ask(node: &Node, replica: u64, place: &str) -> Found {
         Err(_) => Found::No,
         Ok(reply) => {
             let is_it = reply.from.is_some_and(|from| {
-                [from.replica, from.incarnation].contains(&replica)
+                let runs = from.replicas.iter().any(|one| one.replica == replica);
+                (runs || [from.replica, from.incarnation].contains(&replica))
                     && from.cluster_id == node.cluster_id().as_slice()
             });
             if is_it { Found::Yes } else { Found::No }
@@ -58,9 +58,12 @@ pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -
 pub(crate) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
     let mut silent_since = BTreeMap::new();
     loop {
-        let own = node.identity().map_or(0, Identity::replica);
+        let own = [0, node.node_id()];
         let replicas = node.shards().get(0).map(|metadata| metadata.replicas());
-        let others = replicas.unwrap_or_default().into_iter().filter(|replica| replica.id != own);
+        let others = replicas
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|replica| !own.contains(&replica.member.node_id));
         let searches =
             others.map(|replica| search_for(&node, silent_since.get(&replica.id), replica));
         let searches = futures_util::future::join_all(searches).await;

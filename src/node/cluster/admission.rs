@@ -1,34 +1,29 @@
-//! The leader adds joining nodes to every shard: first as learners, then as voters.
+//! The leader decides whether a node is a member, and remembers those that want to become one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use prkdb_proto::v1;
-use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
-use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tokio::time::Instant;
+use tracing::debug;
 
-use super::{Cluster, addresses::find_replica, introduction::PROTOCOL, levels::check_member};
+use super::{
+    Cluster, ends::short_logs, introduction::PROTOCOL, levels::check_member, reports::serving,
+};
 use crate::{
     Node,
     outcome::Failure,
     raft::{Member, Replica},
-    shards::ShardHandle,
 };
 
-/// Interval of checks for candidates that are not replicas yet.
-const PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of replicas that vote; others only follow.
 pub(crate) const VOTERS_MAX: usize = 5;
 /// A candidate is forgotten if it does not ask again within this time.
 const CANDIDATE_TIME: Duration = Duration::from_secs(10);
-/// How long finishing a change of the voters of one shard may take: a majority must answer.
-const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of logs of replicas whose end is remembered.
 const ENDS_MAX: usize = 4096;
 /// Maximum number of ids that are remembered for nodes that have none.
@@ -36,12 +31,20 @@ const GIVEN_IDS_MAX: usize = 1024;
 
 /// A node that asks to be a member.
 #[derive(Clone, Debug)]
-struct Candidate {
-    replica: u64,
-    member: Member,
+pub(super) struct Candidate {
+    /// The id of its replica of the metadata shard, and before level 2 of all its replicas.
+    pub(super) replica: u64,
+    replicas: Vec<v1::ReplicaReport>,
+    pub(super) member: Member,
     asked: Instant,
     /// The term of the metadata shard in which this node accepted the request.
     term: u64,
+}
+
+impl Candidate {
+    pub(super) fn id_in(&self, shard: u32) -> u64 {
+        serving(&self.replicas, shard).unwrap_or(self.replica)
+    }
 }
 
 /// The nodes that recently asked the leader for membership.
@@ -124,7 +127,7 @@ impl Candidates {
     }
 
     /// Returns the recent candidates of a term. One of an earlier term may have been removed by another leader since.
-    fn current(&self, term: u64) -> Vec<Candidate> {
+    pub(super) fn current(&self, term: u64) -> Vec<Candidate> {
         let mut known = self.known();
         known.asking.retain(|_, it| it.term == term && it.asked.elapsed() < CANDIDATE_TIME);
         known.asking.values().cloned().collect()
@@ -136,12 +139,40 @@ pub(super) fn mismatch(message: String) -> Failure {
 }
 
 impl Cluster<'_> {
+    /// Answers a node that asks whether it is a member.
+    pub(crate) async fn answer_admit(self, asks: v1::AdmitRequest) -> v1::AdmitReply {
+        let acknowledged = self.acknowledged(&asks);
+        // The leader that this node knows may be dead, so every node says what it knows.
+        let short = short_logs(&asks, &acknowledged).into_iter().next();
+        let admitted = match short.filter(|_| !asks.repairs) {
+            Some(short) => Err(short.failure),
+            None => self.admit(&asks).await,
+        };
+        let mut reply = v1::AdmitReply::default();
+        match admitted {
+            Ok(node_id) => (reply.node_id, reply.damage) = (node_id, self.unreadable()),
+            Err(failure) if failure.code == ErrorCode::IdentityMismatch => {
+                (reply.refused, reply.hint) = (failure.message.into(), failure.hint.into());
+            }
+            // Another node leads, or no node does at present.
+            Err(failure) => reply.leader = failure.leader_address,
+        }
+        // Another node may lead the metadata shard, and this one others.
+        reply.ends = self.replica_ends();
+        if !short_logs(&asks, &acknowledged).is_empty() {
+            reply.ends.extend(acknowledged);
+        }
+        reply.replaced_in = self.replaced_in(&asks).await;
+        reply.cluster_id = self.node.cluster_id().to_vec().into();
+        reply
+    }
+
     /// Decides whether a node is a member, or becomes one; returns its id. Only the leader knows.
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`] and [`ErrorCode::NoLeader`]; [`ErrorCode::IdentityMismatch`] for a
     /// node that cannot be a member.
-    pub(crate) async fn admit(self, asks: v1::AdmitRequest) -> Result<u64, Failure> {
+    async fn admit(self, asks: &v1::AdmitRequest) -> Result<u64, Failure> {
         self.node.check_leads(0)?;
         let metadata = self.node.shard(0)?;
         let term = metadata.current_term();
@@ -164,7 +195,7 @@ impl Cluster<'_> {
             // The membership is not decided yet.
             return Ok(id);
         }
-        let members = metadata.replicas();
+        let members = metadata.group.replicas();
         if id == 0 {
             return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
         }
@@ -172,6 +203,10 @@ impl Cluster<'_> {
         let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
         let is_member = own_ids.contains(&asks.replica);
         if !own_ids.is_empty() && !is_member {
+            if asks.repairs {
+                // It asks for a replacement, and is checked there.
+                return Ok(id);
+            }
             let message = format!("the cluster knows node {id} with another data directory");
             return Err(mismatch(message).with_hint(format!("prkdb member replace {id}")));
         }
@@ -180,15 +215,18 @@ impl Cluster<'_> {
             let hint = "to join again, start it with an empty data directory";
             return Err(mismatch(message).with_hint(hint));
         }
-        self.check_is_whole(id, asks.replica, &asks.last)?;
-        // Other nodes may lead other shards.
-        self.check_remembered(&asks)?;
-        if asks.replica == 0 || !asks.last.is_empty() {
+        if asks.replica == 0 || !asks.last.is_empty() || !asks.logs.is_empty() {
             // The cluster has not started yet.
             return Ok(id);
         }
         let member = Member { address: from.address, node_id: id, is_standby: asks.is_standby };
-        let candidate = Candidate { replica: asks.replica, member, asked: Instant::now(), term };
+        let candidate = Candidate {
+            replica: asks.replica,
+            replicas: from.replicas,
+            member,
+            asked: Instant::now(),
+            term,
+        };
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
             known.asking.insert(id, candidate);
@@ -197,17 +235,11 @@ impl Cluster<'_> {
     }
 
     /// Returns which entry this leader cannot send, and why; empty if it can send all.
-    pub(crate) fn unreadable(self) -> String {
+    fn unreadable(self) -> String {
         let met = self.node.shards().local().find_map(|handle| {
-            let reason = handle.group.unreadable()?;
-            Some((handle.number, format!("shard {}: {reason}", handle.number)))
+            Some(format!("shard {}: {}", handle.number, handle.group.unreadable()?))
         });
-        let Some((shard, reason)) = met else { return String::new() };
-        if self.node.damage().of(shard).places == 0 {
-            // Scrub the whole logs, so that the operator sees all damage.
-            self.node.damage().note_failure(&Failure::new(ErrorCode::Corrupt, reason.clone()));
-        }
-        reason
+        met.unwrap_or_default()
     }
 }
 
@@ -219,180 +251,6 @@ pub(super) fn node_of(node: &Node, replica: &Replica) -> u64 {
 /// As [`node_of`], on the node with the id `own`.
 fn id_of(own: u64, replica: &Replica) -> u64 {
     if replica.member.node_id == 0 { own } else { replica.member.node_id }
-}
-
-/// Adds the nodes that ask for membership to every shard that this node leads, until it stops.
-pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
-    let mut goals = Goals::new();
-    while !stop.is_cancelled() {
-        // Skip this while an operator changes the members.
-        if let Ok(_turn) = node.cluster().member_changes.try_lock() {
-            finish_changes(&node).await;
-            let candidates = missing(&node);
-            if candidates.is_empty() && !has_moved(&node) {
-                pause(&stop).await;
-                continue;
-            }
-            if !candidates.is_empty()
-                && let Err(failure) = node.cluster().lead_all().await
-            {
-                debug!(%failure, "cannot add joining nodes; will retry");
-                pause(&stop).await;
-                continue;
-            }
-            let mut reached = reached(&node, candidates).await;
-            if let Some((own, member)) = node.cluster().own_member() {
-                // A replica that was registered alone has no node id yet.
-                reached.insert(own, member);
-            }
-            let caught_up = caught_up(&node, &reached, &mut goals);
-            for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-                if let Err(reason) = take_in(&handle, &reached, &caught_up).await {
-                    // Another change is in progress, or the leader changed: the next round retries.
-                    debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
-                }
-            }
-        }
-        pause(&stop).await;
-    }
-}
-
-async fn pause(stop: &CancellationToken) {
-    tokio::select! {
-        () = tokio::time::sleep(PAUSE) => {}
-        () = stop.cancelled() => {}
-    }
-}
-
-/// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
-async fn finish_changes(node: &Node) {
-    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-        if handle.group.is_half_changed() {
-            info!(shard = handle.number, "finished an interrupted change of voters");
-            let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
-            if let Err(reason) = finished.unwrap_or_else(|_| Err("no majority answered".into())) {
-                debug!(
-                    shard = handle.number,
-                    reason, "cannot finish the change of voters; will retry"
-                );
-            }
-        }
-    }
-}
-
-/// Returns whether the membership has an outdated address of this leader.
-fn has_moved(node: &Node) -> bool {
-    let Some((own, member)) = node.cluster().own_member() else { return false };
-    let led = node.shards().local().filter(|handle| handle.leads_group());
-    led.filter(|handle| !handle.group.is_alone()).any(|handle| {
-        let replicas = handle.replicas();
-        let known = replicas.iter().find(|replica| replica.id == own);
-        known.is_some_and(|known| known.member.address != member.address)
-    })
-}
-
-/// Returns whether nodes are joining.
-pub(super) fn has_missing(node: &Node) -> bool {
-    !missing(node).is_empty()
-}
-
-/// Returns the candidates that lack their final role in some shard.
-fn missing(node: &Node) -> Vec<Candidate> {
-    let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
-    let mut candidates = node.cluster().candidates.current(term);
-    if candidates.is_empty() {
-        return candidates;
-    }
-    candidates.retain(|candidate| {
-        let is_done = |handle: &ShardHandle| {
-            let replicas = handle.replicas();
-            let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-            let own = replicas.iter().find(|replica| replica.id == candidate.replica);
-            own.is_some_and(|replica| {
-                replica.member.address == candidate.member.address
-                    && (replica.is_voter || replica.member.is_standby || voters >= VOTERS_MAX)
-            })
-        };
-        !node.shards().are_all(is_done)
-    });
-    candidates
-}
-
-/// Returns the replicas of those candidates that answer at their announced address.
-async fn reached(node: &Node, candidates: Vec<Candidate>) -> BTreeMap<u64, Member> {
-    let asked = candidates.into_iter().map(async |Candidate { replica, member, .. }| {
-        // Another machine may now have this address.
-        let places = [node.connections().address(&member), member.address.clone()];
-        let found = find_replica(node, replica, &places).await?;
-        node.connections().set_address(member.node_id, found);
-        Some((replica, member))
-    });
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
-}
-
-/// By shard and replica, the entry that a replica must have before it gets a vote: the leader's last entry when the
-/// replica had first nearly caught up. A replica that cannot be sent some entry never reaches it, and as a voter it
-/// would delay every write.
-type Goals = BTreeMap<(u32, u64), u64>;
-
-/// Returns the replicas that have caught up in every shard. A vote in one shard alone would make the cluster depend on
-/// a node that is not ready, and that its operator may abandon.
-fn caught_up(node: &Node, reached: &BTreeMap<u64, Member>, goals: &mut Goals) -> BTreeSet<u64> {
-    goals.retain(|(_, replica), _| reached.contains_key(replica));
-    let mut has_caught_up = |handle: &ShardHandle, replica: &Replica| {
-        handle.is_near(replica) && {
-            let goal = goals.entry((handle.number, replica.id));
-            replica.matched >= Some(*goal.or_insert(handle.group.last_index()))
-        }
-    };
-    let mut ids: BTreeSet<u64> = reached.keys().copied().collect();
-    let Ok(shards) = node.shards().all() else { return BTreeSet::new() };
-    for handle in shards {
-        let mut replicas = handle.replicas();
-        replicas.retain(|replica| replica.is_voter || has_caught_up(&handle, replica));
-        ids.retain(|id| replicas.iter().any(|replica| replica.id == *id));
-    }
-    ids
-}
-
-/// Takes the next step with a shard's replicas.
-async fn take_in(
-    handle: &ShardHandle,
-    reached: &BTreeMap<u64, Member>,
-    caught_up: &BTreeSet<u64>,
-) -> Result<(), String> {
-    let replicas = handle.replicas();
-    let is_new = |id: &u64| replicas.iter().all(|replica| replica.id != *id);
-    let new = reached.iter().filter(|(id, _)| is_new(id));
-    let new: BTreeMap<u64, Member> = new.map(|(id, member)| (*id, member.clone())).collect();
-    if !new.is_empty() {
-        let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
-        info!(shard = handle.number, ?nodes, "replicas are added");
-        return handle.group.add_learners(new).await;
-    }
-    let moved = replicas.iter().filter_map(|replica| {
-        let Member { address, node_id, .. } = reached.get(&replica.id)?.clone();
-        let member = Member { address, node_id, is_standby: replica.member.is_standby };
-        (member != replica.member).then_some((replica.id, member))
-    });
-    let moved: BTreeMap<u64, Member> = moved.collect();
-    if !moved.is_empty() {
-        info!(shard = handle.number, replicas = ?moved, "replicas have another address");
-        return handle.group.rename(moved).await;
-    }
-    let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-    let ready: BTreeSet<u64> = replicas
-        .iter()
-        .filter(|replica| !replica.is_voter && !replica.member.is_standby)
-        .filter(|replica| caught_up.contains(&replica.id))
-        .take(VOTERS_MAX.saturating_sub(voters))
-        .map(|replica| replica.id)
-        .collect();
-    if ready.is_empty() || (bug!(VoteInOneShard) && handle.number != 0) {
-        return Ok(());
-    }
-    info!(shard = handle.number, replicas = ready.len(), "replicas get a vote");
-    handle.group.add_voters(ready).await
 }
 
 #[cfg(test)]
@@ -419,7 +277,10 @@ mod tests {
     fn a_node_that_leads_again_has_no_candidates_of_its_earlier_term() {
         let candidates = Candidates::default();
         let (member, asked) = (Member::default(), Instant::now());
-        candidates.known().asking.insert(2, Candidate { replica: 102, member, asked, term: 1 });
+        candidates
+            .known()
+            .asking
+            .insert(2, Candidate { replica: 102, replicas: Vec::new(), member, asked, term: 1 });
         assert!(candidates.current(3).is_empty());
     }
 

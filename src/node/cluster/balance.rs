@@ -198,7 +198,7 @@ impl Cluster<'_> {
     /// Asks the leader of a shard to hand it over to a node.
     async fn ask_to_hand_over(self, handle: &ShardHandle, to: u64) {
         if handle.leads_group() && to != self.node.node_id() {
-            return hand_over(handle, to).await;
+            return hand_over(self.node, handle, to).await;
         }
         let Some(leader) = self.node.leader_elsewhere(handle.number) else { return };
         let asks = prkdb_proto::v1::HandOverRequest {
@@ -218,14 +218,17 @@ pub(crate) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
     let member =
         members.into_iter().find(|replica| replica.is_voter && replica.member.node_id == to);
     let Some(member) = member else { return };
-    let here = handle.replicas().into_iter().find(|replica| replica.id == member.id);
+    let here = handle.replicas().into_iter().find(|replica| replica.member.node_id == to);
     let changed = match here {
-        None => handle.group.add_learners(BTreeMap::from([(member.id, member.member)])).await,
+        None => {
+            let id = node.cluster().reported_replica(to, handle.number).unwrap_or(member.id);
+            handle.group.add_learners(BTreeMap::from([(id, member.member)])).await
+        }
         Some(here) if !here.is_voter && handle.is_near(&here) => {
-            handle.group.add_voters(BTreeSet::from([member.id])).await
+            handle.group.add_voters(BTreeSet::from([here.id])).await
         }
         Some(_) => {
-            hand_over(handle, to).await;
+            hand_over(node, handle, to).await;
             Ok(())
         }
     };

@@ -6,12 +6,16 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use prkdb_proto::v1;
-use prkdb_storage::dir::{ClusterId, Identity};
+use prkdb_storage::{
+    dir::{ClusterId, Identity, ReplicaDir},
+    disk::RealDisk,
+};
 use prkdb_types::ErrorCode;
 
 use super::{
     introduction::PROTOCOL,
     joining::{find_cluster, wait_for_adoption},
+    levels::LEVEL_OF_REPAIRS,
 };
 use crate::{Node, NodeError};
 
@@ -35,6 +39,8 @@ pub(crate) enum Role {
         data_shards: u32,
         /// The id that this node has there.
         node_id: u64,
+        /// The cluster has counted on replicas of this node, so an empty log is one that was lost.
+        needs_entries: bool,
     },
 }
 
@@ -118,8 +124,13 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
         return Ok(Role::Begin);
     }
     loop {
-        match decide(&Own::of(node), &ask_all(node).await)? {
-            Decision::Go(role) => return Ok(role),
+        let peers = ask_all(node).await;
+        match decide(&Own::of(node), &peers)? {
+            Decision::Go(role) => {
+                refuse_twin(node, peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()))
+                    .await?;
+                return Ok(role);
+            }
             Decision::Wait(reason) => node.waits(reason),
         }
         tokio::time::sleep(PAUSE).await;
@@ -137,10 +148,39 @@ pub(crate) async fn check_peers(node: &Node) -> Result<(), NodeError> {
             let Ok(reply) = reply else { continue };
             check(&own, *id, address, reply)?;
         }
+        refuse_twin(node, peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok())).await?;
         let Some(other) = starts_another_cluster(&own, &peers)? else { return Ok(()) };
         node.waits(format!("waiting for node {other} to end: its directory is of another cluster"));
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Refuses to start as a member that runs elsewhere. `replies` say where its address is.
+pub(super) async fn refuse_twin(
+    node: &Node,
+    replies: impl Iterator<Item = &v1::IntroduceReply>,
+) -> Result<(), NodeError> {
+    let (id, own) = (node.node_id(), node.cluster().own_replica());
+    let members = replies.flat_map(|reply| &reply.members);
+    let elsewhere =
+        members.filter(|it| id != 0 && it.node_id == id && it.address != node.advertised());
+    let addresses: BTreeSet<String> = elsewhere.map(|member| member.address.clone()).collect();
+    for address in addresses {
+        let there = node.cluster().introduce(&address).await.ok().and_then(|reply| reply.from);
+        let is_other =
+            |there: &v1::Introduction| ![there.replica, there.incarnation].contains(&own);
+        if there.is_some_and(|there| there.node_id == id && there.replica != 0 && is_other(&there))
+        {
+            let reason = format!(
+                "the cluster knows node {id} with another data directory, which runs at {address}"
+            );
+            let hint = format!(
+                "choose another --node-id, or stop that node and run: prkdb member replace {id}"
+            );
+            return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
+        }
+    }
+    Ok(())
 }
 
 /// Searches for peers that are starting with a directory of another cluster, as after one backup was restored on each
@@ -169,16 +209,40 @@ fn shown(ids: &[u64]) -> String {
 }
 
 /// The identity of this node.
-struct Own {
+pub(super) struct Own {
     said: v1::Introduction,
-    /// The id that its data directory gives its replicas; 0: there is no directory yet.
+    /// The id that its data directory gives its first replicas; 0: there is no directory yet.
     replica: u64,
+    /// A repair has given its replica of the metadata shard another id.
+    was_repaired: bool,
+    repairs: bool,
 }
 
 impl Own {
-    fn of(node: &Node) -> Self {
+    pub(super) fn of(node: &Node) -> Self {
         let replica = node.identity().map_or(0, Identity::replica);
-        Self { said: node.cluster().introduction(), replica }
+        let dirs = ReplicaDir::list(&RealDisk, &node.config().data_dir).unwrap_or_default();
+        let was_repaired =
+            replica != 0 && dirs.iter().any(|dir| dir.shard() == 0 && dir.id().is_some());
+        Self {
+            said: node.cluster().introduction(),
+            replica,
+            was_repaired,
+            repairs: node.config().repairs,
+        }
+    }
+
+    /// Returns whether a peer would rebuild the replicas of this node.
+    fn is_repaired_by(&self, reply: &v1::IntroduceReply) -> bool {
+        self.repairs && reply.from.as_ref().is_some_and(|peer| peer.level >= LEVEL_OF_REPAIRS)
+    }
+
+    /// Returns whether a peer says that the cluster has counted on replicas of this node, and can rebuild them.
+    pub(super) fn needs_entries(&self, reply: &v1::IntroduceReply) -> bool {
+        let mut own = reply.members.iter().filter(|member| member.node_id == self.said.node_id);
+        self.said.node_id != 0
+            && self.is_repaired_by(reply)
+            && own.any(|member| member.is_voter || member.replica != self.replica)
     }
 }
 
@@ -196,7 +260,7 @@ pub(super) fn check_protocol(peer: &v1::Introduction) -> Result<(), NodeError> {
 
 /// Compares a peer with this node's configuration.
 fn check(
-    Own { said: own, replica }: &Own,
+    this @ Own { said: own, replica, .. }: &Own,
     id: u64,
     address: &str,
     reply: &v1::IntroduceReply,
@@ -229,6 +293,8 @@ fn check(
     let own_replica = |member: &&v1::Member| member.node_id == own.node_id;
     if let Some(member) = reply.members.iter().find(own_replica)
         && *replica != member.replica
+        && !this.was_repaired
+        && !this.is_repaired_by(reply)
     {
         let reason = format!("the cluster knows node {} with another data directory", own.node_id);
         let hint = format!("prkdb member replace {}", own.node_id);
@@ -257,7 +323,9 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
         return Ok(match cluster_id.filter(|_| member.data_shards > 0) {
             Some(cluster_id) => {
                 let (data_shards, node_id) = (member.data_shards, own.said.node_id);
-                Decision::Go(Role::Join { cluster_id, data_shards, node_id })
+                let mut replies = peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok());
+                let needs_entries = replies.any(|reply| own.needs_entries(reply));
+                Decision::Go(Role::Join { cluster_id, data_shards, node_id, needs_entries })
             }
             None => Decision::Wait(format!("node {} is starting", member.node_id)),
         });
@@ -282,102 +350,4 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-
-    fn node(node_id: u64, cluster: Option<u8>) -> v1::Introduction {
-        v1::Introduction {
-            protocol: PROTOCOL,
-            node_id,
-            cluster_id: cluster.map(|id| Bytes::from(vec![id; 16])).unwrap_or_default(),
-            replica: cluster.map_or(0, |_| node_id + 100),
-            incarnation: node_id + 100,
-            peers: vec![1, 2, 3],
-            data_shards: cluster.map_or(0, |_| 3),
-            ..Default::default()
-        }
-    }
-
-    fn met(id: u64, said: Option<v1::Introduction>) -> Met {
-        let reply = said.map(|from| v1::IntroduceReply { from: Some(from), members: Vec::new() });
-        (id, format!("host{id}:1"), reply.ok_or_else(|| "connection refused".to_owned()))
-    }
-
-    fn role(own: u64, peers: &[Met]) -> Result<Role, String> {
-        match decide(&Own { said: node(own, None), replica: 0 }, peers) {
-            Ok(Decision::Go(role)) => Ok(role),
-            Ok(Decision::Wait(reason)) => Err(reason),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-
-    #[test]
-    fn the_smallest_id_begins_once_all_have_answered() {
-        let (one, two, three) =
-            (met(1, Some(node(1, None))), met(2, Some(node(2, None))), met(3, Some(node(3, None))));
-        assert_eq!(role(1, &[two, three]), Ok(Role::Begin));
-        let waits = role(2, &[one, met(3, Some(node(3, None)))]).unwrap_err();
-        assert_eq!(waits, "waiting for node 1 to begin the cluster");
-        let waits = role(1, &[met(2, Some(node(2, None))), met(3, None)]).unwrap_err();
-        assert_eq!(waits, "waiting for node 3 (host3:1): connection refused");
-    }
-
-    #[test]
-    fn a_cluster_that_is_there_is_joined_whoever_is_missing() {
-        let cluster_id = ClusterId([7; 16]);
-        let joined = Ok(Role::Join { cluster_id, data_shards: 3, node_id: 1 });
-        assert_eq!(role(1, &[met(2, Some(node(2, Some(7)))), met(3, None)]), joined);
-        let two = role(3, &[met(1, Some(node(1, Some(7)))), met(2, Some(node(2, Some(8))))]);
-        assert_eq!(two.unwrap_err(), "nodes 1, 2 belong to different clusters");
-    }
-
-    #[test]
-    fn peers_that_are_somebody_else_are_refused() {
-        let other = v1::Introduction { peers: vec![1, 2], ..node(2, None) };
-        let said = role(1, &[met(2, Some(other)), met(3, None)]).unwrap_err();
-        assert_eq!(said, "this node was given a list of nodes 1, 2, 3, node 2 (host2:1) of 1, 2");
-        let said = role(1, &[met(2, Some(node(3, None)))]).unwrap_err();
-        assert_eq!(said, "--peers says that node 2 is at host2:1: there is node 3");
-        let newer = v1::Introduction { protocol: PROTOCOL + 1, ..node(2, None) };
-        assert!(role(1, &[met(2, Some(newer))]).unwrap_err().contains("speaks version 2"));
-    }
-
-    #[test]
-    fn a_node_whose_directory_is_gone_is_told_how_it_comes_back() {
-        let known = v1::Member { replica: 55, node_id: 3, ..Default::default() };
-        let reply = v1::IntroduceReply { from: Some(node(1, Some(7))), members: vec![known] };
-        let decided = |replica| {
-            let own = Own { said: node(3, None), replica };
-            decide(&own, &[(1, "host1:1".into(), Ok(reply.clone()))])
-        };
-        let error = decided(0).unwrap_err();
-        assert_eq!((error.exit_code(), error.hint().as_ref()), (7, "prkdb member replace 3"));
-        // The cluster knows this directory: the node restarted after a crash during its first start.
-        decided(55).unwrap();
-    }
-
-    #[test]
-    fn of_nodes_that_start_with_directories_of_different_clusters_one_goes_on() {
-        let starting = |id: u64| {
-            let cluster = u8::try_from(id).ok();
-            v1::Introduction { replica: 0, ..node(id, cluster) }
-        };
-        let decided = |own: u64, others: &[u64]| {
-            let peers: Vec<Met> = others.iter().map(|id| met(*id, Some(starting(*id)))).collect();
-            let own = Own { said: starting(own), replica: 9 };
-            starts_another_cluster(&own, &peers).map_err(|error| error.to_string())
-        };
-        assert_eq!(decided(1, &[3, 2]), Ok(Some(2)), "it waits for those that end");
-        let ended = decided(2, &[1, 3]).unwrap_err();
-        assert_eq!(ended, "the data directories of nodes 1 and 2 are of different clusters");
-        assert_eq!(decided(1, &[]), Ok(None));
-        // Of the same cluster, or without a directory.
-        let peers = [met(2, Some(node(2, None)))];
-        assert_eq!(
-            starts_another_cluster(&Own { said: starting(1), replica: 9 }, &peers).unwrap(),
-            None
-        );
-    }
-}
+mod tests;

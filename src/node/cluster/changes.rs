@@ -2,10 +2,7 @@
 //!
 //! Everything is checked before anything changes: a change that would leave too few nodes to continue is refused.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
@@ -173,7 +170,7 @@ impl<'a> Cluster<'a> {
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
         for handle in self.node.shards().all()?.into_iter().rev() {
-            for replica in handle.replicas() {
+            for replica in handle.group.replicas() {
                 if node_of(self.node, &replica) != node_id {
                     continue;
                 }
@@ -350,15 +347,15 @@ impl<'a> Cluster<'a> {
         if is_dry_run {
             return Ok(voters);
         }
-        let ids: BTreeSet<u64> = known.iter().map(|replica| replica.id).collect();
-        let members = known
-            .iter()
-            .map(|replica| (replica.id, Member { is_standby: false, ..replica.member.clone() }));
-        let members: BTreeMap<u64, Member> = members.collect();
         for handle in self.node.shards().all()? {
+            let is_own = |replica: &Replica| replica.member.node_id == node_id;
+            let ids = handle.replicas().into_iter().filter(is_own).map(|it| it.id).collect();
+            // During a repair the node has two replicas, and the new one will get the vote.
+            let members = handle.group.replicas().into_iter().filter(is_own);
+            let members = members.map(|it| (it.id, Member { is_standby: false, ..it.member }));
             let promoted = async {
-                handle.group.rename(members.clone()).await?;
-                handle.group.add_voters(ids.clone()).await
+                handle.group.rename(members.collect()).await?;
+                handle.group.add_voters(ids).await
             };
             let promoted = timeout(CHANGE_TIME_MAX, promoted).await;
             let promoted = promoted.unwrap_or_else(|_| Err("no majority answered".to_owned()));

@@ -1,49 +1,109 @@
-//! Tracks the log ends of replicas, to refuse an outdated copy of a data directory.
+//! Tracks the log ends of replicas, to recognise an outdated copy of a data directory.
+//!
+//! A replica whose log ends before an entry that it has acknowledged may have forgotten votes, too.
 
 use prkdb_proto::v1;
-#[cfg(doc)]
-use prkdb_types::ErrorCode;
 
-use super::{Cluster, admission::mismatch};
-use crate::{outcome::Failure, raft::Replica};
+use super::{Cluster, admission::mismatch, bootstrap::refuse, joining::Answer};
+use crate::{
+    Node, NodeError,
+    outcome::Failure,
+    raft::Replica,
+    shards::recovery::{Found, Open},
+};
+
+/// A log that lacks entries which its replica has acknowledged.
+#[derive(Debug)]
+pub(crate) struct Short {
+    pub(crate) shard: u32,
+    pub(crate) replica: u64,
+    pub(crate) failure: Failure,
+}
+
+impl Short {
+    /// Returns the error that ends a node which does not repair it.
+    pub(crate) fn error(&self) -> NodeError {
+        let Failure { code, message, hint, .. } = &self.failure;
+        refuse(*code, message.to_string(), hint.to_string())
+    }
+}
+
+/// Returns the logs of a starting node that end before the entries in `known`.
+pub(super) fn short_logs(asks: &v1::AdmitRequest, known: &[v1::ReplicaEnd]) -> Vec<Short> {
+    let node_id = asks.from.as_ref().map_or(0, |from| from.node_id);
+    let short = logs_of(asks).into_iter().filter_map(|log| {
+        let v1::ReplicaEnd { shard, replica, entry: last } = log;
+        let ends = known.iter().filter(|end| (end.shard, end.replica) == (shard, replica));
+        let acknowledged = ends.map(|end| end.entry).max().filter(|end| *end > last)?;
+        let message = format!(
+            "the data directory of node {node_id} is an old copy: shard {shard} ends at entry {last}, and the node has \
+             acknowledged entry {acknowledged}"
+        );
+        let failure = mismatch(message).with_hint(format!("prkdb member replace {node_id}"));
+        Some(Short { shard, replica, failure })
+    });
+    short.collect()
+}
+
+/// Returns where the logs of a starting node end. Before level 2 they have one id, and come in the order of the shards.
+fn logs_of(asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
+    if !asks.logs.is_empty() {
+        return asks.logs.clone();
+    }
+    let log = |(shard, entry): (u32, &u64)| v1::ReplicaEnd {
+        shard,
+        replica: asks.replica,
+        entry: *entry,
+    };
+    (0..).zip(&asks.last).map(log).collect()
+}
+
+/// Asks the other nodes, before this one votes, whether it is still a member, and which of its logs are too short.
+///
+/// # Errors
+/// [`NodeError::Cluster`].
+pub(crate) async fn check_directory(
+    node: &Node,
+    others: &[String],
+    opened: &[Found<Open>],
+) -> Result<Vec<Short>, NodeError> {
+    let mut request = node.cluster().asks();
+    let log = |found: &Found<Open>| v1::ReplicaEnd {
+        shard: found.dir.shard(),
+        replica: found.id,
+        entry: found.log.shard.log_state().last.map_or(0, |last| last.index),
+    };
+    request.logs = opened.iter().map(log).collect();
+    if request.logs.iter().all(|log| log.entry == 0) {
+        return Ok(Vec::new());
+    }
+    let is_first =
+        |(shard, log): (u32, &v1::ReplicaEnd)| (log.shard, log.replica) == (shard, request.replica);
+    if (0..).zip(&request.logs).all(is_first) {
+        // As an older release reads it.
+        request.last = request.logs.iter().map(|log| log.entry).collect();
+    }
+    request.replica =
+        request.logs.first().filter(|log| log.shard == 0).map_or(0, |log| log.replica);
+    match node.cluster().ask_for_admission(others.to_vec(), request).await {
+        Answer::Refused(error) => Err(error),
+        Answer::Short(short) => Ok(short),
+        Answer::Member(_) | Answer::Nobody(_) => Ok(Vec::new()),
+    }
+}
 
 impl Cluster<'_> {
-    /// Refuses a replica whose log ends before an entry that it has acknowledged: it may have forgotten votes, too.
-    ///
-    /// # Errors
-    /// [`ErrorCode::IdentityMismatch`].
-    pub(super) fn check_is_whole(
-        self,
-        node_id: u64,
-        replica: u64,
-        last: &[u64],
-    ) -> Result<(), Failure> {
-        for (number, last) in (0..).zip(last) {
-            let Some(handle) = self.node.shards().get(number) else { continue };
-            let known = handle.replicas().into_iter().find(|known| known.id == replica);
-            let Some(matched) = known.and_then(|known| known.matched) else { continue };
-            if matched > *last {
-                return Err(is_old_copy(node_id, handle.number, *last, matched));
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses a starting node whose log is shorter than a leader reported.
-    ///
-    /// # Errors
-    /// [`ErrorCode::IdentityMismatch`].
-    pub(crate) fn check_remembered(self, asks: &v1::AdmitRequest) -> Result<(), Failure> {
-        let node_id = asks.from.as_ref().map_or(0, |from| from.node_id);
-        let known = self.candidates.known();
-        for (shard, last) in (0..).zip(&asks.last) {
-            if let Some(end) = known.ends.get(&(shard, asks.replica))
-                && end > last
-            {
-                return Err(is_old_copy(node_id, shard, *last, *end));
-            }
-        }
-        Ok(())
+    /// Returns how far the replicas of a starting node have come, as this node knows from leading or from a leader.
+    pub(super) fn acknowledged(self, asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
+        let known = logs_of(asks).into_iter().filter_map(|log| {
+            let replicas = self.node.shards().get(log.shard)?.group.replicas();
+            let matched = replicas.iter().find(|it| it.id == log.replica).and_then(|it| it.matched);
+            Some(v1::ReplicaEnd {
+                entry: matched.max(self.known_end(log.shard, log.replica))?,
+                ..log
+            })
+        });
+        known.collect()
     }
 
     /// Returns the last entry that a replica is known to have in a shard, as its leader last reported.
@@ -52,7 +112,7 @@ impl Cluster<'_> {
     }
 
     /// Returns the last committed entry of each replica, for the shards that this node leads.
-    pub(crate) fn replica_ends(self) -> Vec<v1::ReplicaEnd> {
+    pub(super) fn replica_ends(self) -> Vec<v1::ReplicaEnd> {
         let led = self.node.shards().local().filter(|handle| handle.leads_group());
         let ends = led.flat_map(|handle| {
             let (shard, committed) = (handle.number, handle.shard.revision());
@@ -61,16 +121,8 @@ impl Cluster<'_> {
                 let entry = replica.matched?.min(committed);
                 Some(v1::ReplicaEnd { shard, replica: replica.id, entry })
             };
-            handle.replicas().into_iter().filter_map(end)
+            handle.group.replicas().into_iter().filter_map(end)
         });
         ends.collect()
     }
-}
-
-pub(super) fn is_old_copy(node_id: u64, shard: u32, last: u64, acknowledged: u64) -> Failure {
-    let message = format!(
-        "the data directory of node {node_id} is an old copy: shard {shard} ends at entry {last}, and the node has \
-         acknowledged entry {acknowledged}"
-    );
-    mismatch(message).with_hint(format!("prkdb member replace {node_id}"))
 }

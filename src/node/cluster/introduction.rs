@@ -7,7 +7,7 @@ use prkdb_proto::v1;
 use prkdb_storage::dir::Identity;
 
 use super::{Cluster, levels::LEVEL};
-use crate::raft::Purpose;
+use crate::raft::{Member, Purpose};
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;
@@ -20,9 +20,9 @@ impl Cluster<'_> {
     /// Returns this node's introduction.
     pub(crate) fn introduction(self) -> v1::Introduction {
         let identity = self.node.identity();
-        let replica = identity.map_or(0, Identity::replica);
-        let members = self.members();
-        let is_member = members.iter().any(|member| member.replica == replica);
+        let replica = self.own_replica();
+        let members = self.node.shards().get(0).map(|metadata| metadata.group.replicas());
+        let is_member = members.iter().flatten().any(|member| member.id == replica);
         let mut peers: Vec<u64> = self.node.config().peers.iter().map(|(id, _)| *id).collect();
         if !peers.is_empty() {
             peers.push(self.node.node_id());
@@ -45,7 +45,20 @@ impl Cluster<'_> {
             kafka_address: self.kafka_address().to_owned(),
             links: Some(v1::Links { down: self.down().into_iter().collect() }),
             ready_ms: self.ready_ms(),
+            replicas: self.own_reports(),
         }
+    }
+
+    /// Returns the id of this node's replica of the metadata shard; 0 while it has no data directory.
+    pub(super) fn own_replica(self) -> u64 {
+        let running = self.node.shards().get(0).map(|metadata| metadata.group.replica());
+        running.or_else(|| self.node.identity().map(Identity::replica)).unwrap_or(0)
+    }
+
+    /// Returns this node as a membership names it.
+    pub(crate) fn own_member(self) -> Member {
+        let (address, node_id) = (self.node.advertised().to_owned(), self.node.node_id());
+        Member { address, node_id, is_standby: false }
     }
 
     /// Returns the members of the cluster as this node knows them.
@@ -56,6 +69,7 @@ impl Cluster<'_> {
             address: replica.member.address,
             node_id: replica.member.node_id,
             is_standby: replica.member.is_standby,
+            is_voter: replica.is_voter,
         });
         replicas.collect()
     }
@@ -76,6 +90,7 @@ impl Cluster<'_> {
         {
             self.levels.note(peer);
             self.note_links(peer);
+            self.note_report(peer);
         }
         Ok(reply)
     }

@@ -2,11 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use prkdb_proto::{membership::Members, v1};
-use prkdb_storage::{
-    Shard,
-    dir::{ClusterId, Identity},
-};
+use prkdb_proto::v1;
+use prkdb_storage::dir::ClusterId;
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::watch,
@@ -18,15 +15,10 @@ use tracing::warn;
 use super::{
     Cluster,
     admission::VOTERS_MAX,
-    bootstrap::{Role, refuse},
-    ends::is_old_copy,
+    bootstrap::{Own, Role, refuse, refuse_twin},
+    ends::{Short, short_logs},
 };
-use crate::{
-    Node, NodeError,
-    fatal::Fatal,
-    outcome::Failure,
-    raft::{Member, Purpose, Replica},
-};
+use crate::{Node, NodeError, fatal::Fatal, outcome::Failure, raft::Purpose};
 
 /// Pause between requests for membership; below, between a member's checks.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -85,10 +77,12 @@ impl Adoption {
 
 /// The cluster's answer.
 #[derive(Debug)]
-enum Answer {
+pub(super) enum Answer {
     /// The node is a member, or will become one, with this id.
     Member(u64),
     Refused(NodeError),
+    /// These logs of the starting node lack entries that it has acknowledged.
+    Short(Vec<Short>),
     /// No leader was reached; contains the last error.
     Nobody(String),
 }
@@ -108,49 +102,47 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Returns the replica that this node has of every shard; `None` while it has none.
-    pub(super) fn own_member(self) -> Option<(u64, Member)> {
-        let replica = self.node.identity()?.replica();
-        let (address, node_id) = (self.node.advertised().to_owned(), self.node.node_id());
-        Some((replica, Member { address, node_id, is_standby: false }))
-    }
-
     /// Returns whether this replica has its final role in every shard.
     fn is_settled(self) -> bool {
-        let own = self.node.identity().map_or(0, Identity::replica);
-        let is_settled = |replicas: Vec<Replica>| {
+        self.node.shards().are_all(|handle| {
+            let replicas = handle.replicas();
             let voters = replicas.iter().filter(|replica| replica.is_voter).count();
-            let own = replicas.iter().find(|replica| replica.id == own);
+            let own = replicas.iter().find(|replica| replica.id == handle.group.replica());
             own.is_some_and(|own| own.is_voter || own.member.is_standby || voters >= VOTERS_MAX)
-        };
-        self.node.shards().are_all(|handle| is_settled(handle.replicas()))
+        })
     }
 
-    /// Returns the other nodes' addresses: from the command line, the log and the invitation.
-    fn others(self) -> Vec<String> {
+    /// Returns the other nodes' addresses: from the command line, the logs and the invitation.
+    pub(super) fn others(self) -> Vec<String> {
+        self.others_with(Vec::new())
+    }
+
+    /// As [`Cluster::others`], with the addresses in logs that do not run yet.
+    pub(crate) fn others_with(self, mut addresses: Vec<String>) -> Vec<String> {
         let adopted =
             self.adoption.adopted.borrow().as_ref().map(|adopted| adopted.address.clone());
-        let own = self.node.identity().map_or(0, Identity::replica);
-        let metadata = self.node.shards().get(0);
-        let members = metadata.map(|metadata| metadata.replicas()).unwrap_or_default();
-        let members = members.iter().filter(|replica| replica.id != own);
+        let members = self.node.shards().local().flat_map(|handle| handle.replicas());
+        let members = members.filter(|it| ![0, self.node.node_id()].contains(&it.member.node_id));
         let members = members.flat_map(|replica| {
-            [self.node.connections().address(&replica.member), replica.member.address.clone()]
+            [self.node.connections().address(&replica.member), replica.member.address]
         });
         let named = self.node.config().peers.iter().map(|(_, address)| address.clone());
-        let mut all: Vec<String> =
-            named.chain(self.node.config().join.clone()).chain(adopted).chain(members).collect();
-        all.sort_unstable();
-        all.dedup();
-        all.retain(|address| !address.is_empty() && address != self.node.advertised());
-        all
+        addresses
+            .extend(named.chain(self.node.config().join.clone()).chain(adopted).chain(members));
+        addresses.sort_unstable();
+        addresses.dedup();
+        addresses.retain(|address| !address.is_empty() && address != self.node.advertised());
+        addresses
     }
 
     /// Asks nodes, and the leaders that they name, whether this node is a member.
-    async fn ask_for_admission(self, nodes: Vec<String>, request: v1::AdmitRequest) -> Answer {
-        let (replica, last) = (request.replica, request.last.clone());
+    pub(super) async fn ask_for_admission(
+        self,
+        nodes: Vec<String>,
+        request: v1::AdmitRequest,
+    ) -> Answer {
         // A node that has started has at least one log.
-        let was_member = request.was_member || !request.last.is_empty();
+        let was_member = request.was_member || !request.logs.is_empty();
         let asked = nodes.iter().map(|address| self.ask_one(address, request.clone()));
         let mut replies = futures_util::future::join_all(asked).await;
         let leader = replies.iter().flatten().map(|reply| &reply.leader);
@@ -159,17 +151,19 @@ impl Cluster<'_> {
         };
         let mut leader = leader.filter(|leader| !leader.is_empty() && !is_asked(leader));
         if let Some(leader) = leader.next_back().cloned() {
-            replies.push(self.ask_one(&leader, request).await);
+            replies.push(self.ask_one(&leader, request.clone()).await);
         }
         let is_own =
             |reply: &&v1::AdmitReply| reply.cluster_id == self.node.cluster_id().as_slice();
-        let ends = replies.iter().flatten().filter(is_own).flat_map(|reply| &reply.ends);
-        for end in ends.filter(|end| end.replica == replica) {
-            let last = usize::try_from(end.shard).ok().and_then(|shard| last.get(shard));
-            if let Some(last) = last.filter(|last| **last < end.entry) {
-                let failure = is_old_copy(self.node.node_id(), end.shard, *last, end.entry);
-                let Failure { code, message, hint, .. } = failure;
-                return Answer::Refused(refuse(code, message.into_owned(), hint.into_owned()));
+        let own = replies.iter().flatten().filter(is_own);
+        let ends: Vec<v1::ReplicaEnd> = own.clone().flat_map(|reply| reply.ends.clone()).collect();
+        let short = short_logs(&request, &ends);
+        if !short.is_empty() {
+            return Answer::Short(short);
+        }
+        for shard in own.flat_map(|reply| &reply.replaced_in) {
+            if let Err(error) = self.note_replaced(*shard, &request) {
+                return Answer::Refused(error);
             }
         }
         let mut reason = "nobody leads".to_owned();
@@ -212,14 +206,13 @@ impl Cluster<'_> {
         replied.map(tonic::Response::into_inner).map_err(|status| failed(status.message()))
     }
 
-    fn asks(self) -> v1::AdmitRequest {
-        let replica = self.node.identity().map_or(0, Identity::replica);
-        let was_member =
-            self.node.shards().get(0).is_some_and(|metadata| metadata.group.was_member());
+    pub(super) fn asks(self) -> v1::AdmitRequest {
+        let (replica, repairs) = (self.own_replica(), self.node.config().repairs);
+        let was_member = self.node.shards().local().any(|handle| handle.group.was_member());
         let is_standby =
             self.adoption.adopted.borrow().as_ref().is_some_and(|adopted| adopted.is_standby);
         let from = Some(self.introduction());
-        v1::AdmitRequest { from, replica, was_member, is_standby, last: Vec::new() }
+        v1::AdmitRequest { from, replica, was_member, is_standby, repairs, ..Default::default() }
     }
 }
 
@@ -243,34 +236,6 @@ pub(crate) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: Cancellatio
             () = sleep(pause) => {}
             () = stop.cancelled() => return,
         }
-    }
-}
-
-/// Checks with the peers, before this node votes, that its directory is neither replaced nor
-/// outdated. Only a leader can answer that.
-///
-/// # Errors
-/// [`NodeError::Cluster`].
-pub(crate) async fn check_directory(
-    node: &Node,
-    opened: &[(u32, Arc<Shard>)],
-) -> Result<(), NodeError> {
-    let Some((_, metadata)) = opened.first() else { return Ok(()) };
-    let mut request = node.cluster().asks();
-    let ends = opened.iter().map(|(_, shard)| shard.log_state().last.map_or(0, |last| last.index));
-    request.last = ends.collect();
-    if request.last.iter().all(|last| *last == 0) {
-        return Ok(());
-    }
-    let known = metadata.applied().1.map(|(_, bytes)| Members::others(&bytes, request.replica));
-    let mut others = node.cluster().others();
-    others.extend(known.unwrap_or_default());
-    others.sort_unstable();
-    others.dedup();
-    others.retain(|address| !address.is_empty() && address != node.advertised());
-    match node.cluster().ask_for_admission(others, request).await {
-        Answer::Refused(error) => Err(error),
-        Answer::Member(_) | Answer::Nobody(_) => Ok(()),
     }
 }
 
@@ -307,8 +272,10 @@ pub(super) async fn find_cluster(
     let began = Instant::now();
     loop {
         let reason = match node.cluster().introduce(address).await {
-            Ok(reply) => match found(node, address, reply)? {
+            Ok(reply) => match found(node, address, &reply)? {
                 Some((cluster_id, data_shards)) => {
+                    refuse_twin(node, std::iter::once(&reply)).await?;
+                    let needs_entries = Own::of(node).needs_entries(&reply);
                     let mut request = node.cluster().asks();
                     if let Some(from) = &mut request.from {
                         from.node_id = node_id;
@@ -316,10 +283,16 @@ pub(super) async fn find_cluster(
                     match node.cluster().ask_for_admission(vec![address.to_owned()], request).await
                     {
                         Answer::Member(node_id) => {
-                            return Ok(Role::Join { cluster_id, data_shards, node_id });
+                            return Ok(Role::Join {
+                                cluster_id,
+                                data_shards,
+                                node_id,
+                                needs_entries,
+                            });
                         }
                         Answer::Refused(error) => return Err(error),
                         Answer::Nobody(reason) => reason,
+                        Answer::Short(_) => unreachable!("a joining node names no log"),
                     }
                 }
                 None => format!("{address} has no cluster yet"),
@@ -340,15 +313,15 @@ pub(super) async fn find_cluster(
 fn found(
     node: &Node,
     address: &str,
-    reply: v1::IntroduceReply,
+    reply: &v1::IntroduceReply,
 ) -> Result<Option<(ClusterId, u32)>, NodeError> {
-    let Some(from) = reply.from else { return Ok(None) };
+    let Some(from) = &reply.from else { return Ok(None) };
     if from.address == node.advertised() {
         let reason = format!("{address} is this node itself");
         let hint = "--join names another node".to_owned();
         return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
     }
-    super::bootstrap::check_protocol(&from)?;
+    super::bootstrap::check_protocol(from)?;
     let cluster_id = from.cluster_id.first_chunk().copied().map(ClusterId);
     let is_member = from.replica != 0 && from.data_shards > 0;
     Ok(cluster_id.filter(|_| is_member).map(|cluster_id| (cluster_id, from.data_shards)))

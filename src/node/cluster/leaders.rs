@@ -13,13 +13,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{
-    Cluster, admission::has_missing, bootstrap::ask_peers_for_time, changes::refused, let_lead,
+    Cluster, bootstrap::ask_peers_for_time, changes::refused, intake::has_missing, let_lead,
+    reports::Fitness,
 };
-use crate::{Node, catalog::Turn, outcome::Failure, shards::ShardHandle};
+use crate::{Node, catalog::Turn, outcome::Failure, raft::Replica, shards::ShardHandle};
 
 /// Interval at which the leaders are checked.
 const PAUSE: Duration = Duration::from_millis(250);
-/// A drained node leads after this many consecutive checks without a leader.
+/// A drained or damaged replica leads after this many consecutive checks without a leader.
 const CHECKS_WITHOUT_LEADER: u32 = 3;
 /// How long a stop waits for others to take over, and the polling interval.
 const LEAVING_TIME_MAX: Duration = Duration::from_secs(2);
@@ -49,7 +50,7 @@ struct Returns {
 
 /// Transfers shards that this node leads to their intended leaders, until the node stops: the preferred leader, or else
 /// the node that leads the metadata shard. A node whose disk is full leads no shard if others can, and neither
-/// does one with a broken link.
+/// does one with a broken link, or with a replica under repair.
 pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
     let mut left_at: Option<Instant> = None;
     let mut returns = Returns::default();
@@ -68,11 +69,18 @@ pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
             .leader_elsewhere(0)
             .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
         for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-            if let Some((better, _)) = &better {
-                hand_over(&handle, *better).await;
+            let cluster = node.cluster();
+            let own = cluster.fitness(node.node_id(), handle.number);
+            let is_fit = |other: u64| cluster.fitness(other, handle.number) >= own;
+            if let Some(fitter) = cluster.fitter_voter(&handle) {
+                hand_over(&node, &handle, fitter.member.node_id).await;
+            } else if let Some((better, _)) = better.as_ref().filter(|(it, _)| is_fit(*it)) {
+                hand_over(&node, &handle, *better).await;
             } else if let Some(preferred) = catalog.leaders.get(&handle.number) {
-                returns.give_back(&node, &handle, *preferred).await;
-            } else if let Some(leader) = &leader {
+                if is_fit(*preferred) {
+                    returns.give_back(&node, &handle, *preferred).await;
+                }
+            } else if let Some(leader) = leader.as_ref().filter(|it| is_fit(it.node_id)) {
                 // It may have become the leader of the metadata shard before it had a vote in this one.
                 let _late =
                     timeout(TRANSFER_TIME_MAX, let_lead(&node, &handle, leader.node_id)).await;
@@ -126,7 +134,7 @@ impl Returns {
         let met = node.cluster().introduce(&node.connections().address(&target.member)).await;
         let ready_ms = met.ok().and_then(|reply| reply.from).map_or(0, |from| from.ready_ms);
         if ready_ms >= if is_ordered { 1 } else { READY_MS } {
-            hand_over(handle, preferred).await;
+            hand_over(node, handle, preferred).await;
             if !self.ordered.remove(&handle.number) {
                 self.asked.insert(handle.number, Instant::now());
             }
@@ -140,13 +148,9 @@ pub(crate) async fn leave(node: &Node) {
     let leaving = async {
         // Transfer the metadata shard first: the other shards follow its leader.
         for handle in node.shards().local() {
-            let others = handle
-                .replicas()
-                .into_iter()
-                .filter(|replica| replica.is_voter && replica.member.node_id != node.node_id());
-            let Some(next) = others.max_by_key(|replica| replica.matched) else { continue };
+            let Some(next) = next_leader(node, &handle) else { continue };
             while handle.leads_group() {
-                hand_over(&handle, next.member.node_id).await;
+                hand_over(node, &handle, next).await;
                 tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
             }
         }
@@ -156,19 +160,21 @@ pub(crate) async fn leave(node: &Node) {
     }
 }
 
-/// While this node is drained: leads a shard that no other node can lead, and hands it over as soon as another replica
-/// has caught up. The drained node may be the only one that runs and has the last writes.
+/// Lets a drained or damaged replica lead a shard that no other can lead, until another replica has caught up. Its
+/// node may be the only one that runs and has the last writes.
 pub(crate) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken) {
     let mut without_leader = BTreeMap::<u32, u32>::new();
     while !stop.is_cancelled() {
         for handle in node.shards().local() {
             let checks = without_leader.entry(handle.number).or_default();
-            if !handle.is_drained() {
+            if !handle.is_drained() && !handle.group.is_damaged() {
                 continue;
             }
             if handle.leads_group() {
-                leave_shard(&node, &handle).await;
-            } else if handle.read_barrier().await.is_ok() {
+                if let Some(next) = next_leader(&node, &handle).filter(|_| handle.is_drained()) {
+                    hand_over(&node, &handle, next).await;
+                }
+            } else if handle.group.read_barrier().await.is_ok() {
                 *checks = 0;
                 handle.group.set_stands_in(false);
             } else {
@@ -183,21 +189,25 @@ pub(crate) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken
     }
 }
 
-/// Asks the most up-to-date replica to lead a shard, if it has nearly caught up.
-async fn leave_shard(node: &Node, handle: &ShardHandle) {
+/// Returns the other node that is best placed to lead a shard: it runs, is sound, and has the most entries.
+fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
     let mut others = handle.replicas();
     others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
-    if let Some(next) = others.into_iter().max_by_key(|replica| replica.matched) {
-        hand_over(handle, next.member.node_id).await;
-    }
+    let rank = |replica: &Replica| {
+        let id = replica.member.node_id;
+        let runs = !node.connections().is_down(id) && handle.is_near(replica);
+        (runs, node.cluster().fitness(id, handle.number), replica.matched)
+    };
+    others.into_iter().max_by_key(rank).map(|replica| replica.member.node_id)
 }
 
 /// Asks a node's replica to lead a shard, if it can.
-pub(crate) async fn hand_over(handle: &ShardHandle, node_id: u64) {
+pub(crate) async fn hand_over(node: &Node, handle: &ShardHandle, node_id: u64) {
     let replicas = handle.replicas();
     let target = replicas.iter().find(|replica| replica.member.node_id == node_id);
     let Some(target) = target.filter(|replica| replica.is_voter) else { return };
-    if !handle.is_near(target) {
+    if !handle.is_near(target) || node.cluster().fitness(node_id, handle.number) == Fitness::Damaged
+    {
         return;
     }
     info!(shard = handle.number, to = node_id, "leadership is handed over");
@@ -243,12 +253,8 @@ impl Cluster<'_> {
             self.replicas_of(node_id)?;
             node_id
         } else {
-            let mut others = metadata.replicas();
-            others.retain(|replica| {
-                replica.is_voter && replica.member.node_id != self.node.node_id()
-            });
-            let next = others.into_iter().max_by_key(|replica| replica.matched);
-            next.ok_or_else(|| refused("no other node can lead".to_owned()))?.member.node_id
+            let next = next_leader(self.node, &metadata);
+            next.ok_or_else(|| refused("no other node can lead".to_owned()))?
         };
         {
             let turn = Turn::take(self.node).await?;
@@ -268,7 +274,7 @@ impl Cluster<'_> {
                     return Err(refused(message).with_hint("prkdb status"));
                 }
                 if handle.leads_group() {
-                    hand_over(&handle, node_id).await;
+                    hand_over(self.node, &handle, node_id).await;
                 }
                 tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
             }

@@ -16,19 +16,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{
-    Cluster,
-    admission::{has_missing, mismatch},
-    bootstrap::refuse,
-    changes::refused,
+    Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_missing,
 };
 use crate::{Node, NodeError, catalog::Turn, core::Phase, outcome::Failure, raft::Replica};
 
 /// The level of this release.
-pub(super) const LEVEL: u32 = 1;
+pub(super) const LEVEL: u32 = 2;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.
 pub(super) const LEVEL_OF_LEADERS: u32 = 1;
+/// The level that lets each replica of a node have an id of its own.
+pub(super) const LEVEL_OF_REPAIRS: u32 = 2;
 
 /// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
 const CLUSTER_ROW: u32 = 0;

@@ -1,9 +1,10 @@
 //! How nodes become one cluster, and stay one.
 //!
 //! A node that has no data directory yet asks its peers for their identity (`introduction`) and then either creates the
-//! cluster or joins it (`bootstrap`). It asks to be a member (`joining`), and the leader makes it one (`admission`).
+//! cluster or joins it (`bootstrap`). It asks to be a member (`joining`), and the leader makes it one (`admission`, `intake`).
 //! Operators change the membership (`changes`). One node leads all shards, until an operator spreads them (`balance`,
-//! `leaders`). Each node finds out where the others are (`addresses`).
+//! `leaders`). Each node finds out where the others are (`addresses`), and what they store (`reports`). A node with a damaged
+//! or lost replica starts a new one (`repair`), which the shard's leader puts in the old one's place (`replacing`).
 //!
 //! Does not know: the requests of clients.
 
@@ -14,21 +15,28 @@ mod bootstrap;
 mod brokers;
 mod changes;
 mod ends;
+mod intake;
 mod introduction;
 mod joining;
 mod leaders;
 mod levels;
 mod links;
+mod repair;
+mod replacing;
+mod reports;
 
 pub(super) use addresses::keep_addresses;
-pub(super) use admission::{VOTERS_MAX, admit_candidates};
+pub(super) use admission::VOTERS_MAX;
 pub use balance::LeaderMove;
 pub(super) use balance::let_lead;
 pub(super) use bootstrap::{Role, check_peers, meet};
 pub use changes::{Removal, Voters};
-pub(super) use joining::{check_directory, stay_member};
+pub(super) use ends::check_directory;
+pub(super) use intake::admit_candidates;
+pub(super) use joining::stay_member;
 pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
+pub(super) use repair::{Repair, keep_replicas_sound};
 
 use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
 use crate::Node;
@@ -42,6 +50,8 @@ pub(crate) struct ClusterState {
     brokers: Brokers,
     levels: Levels,
     links: links::Links,
+    reports: reports::Reports,
+    repairs: repair::Repairs,
 }
 
 /// The cluster as one node sees it. Each file of this folder adds the operations of its subject.
@@ -55,11 +65,24 @@ pub struct Cluster<'a> {
     brokers: &'a Brokers,
     levels: &'a Levels,
     links: &'a links::Links,
+    reports: &'a reports::Reports,
+    pub(crate) repairs: &'a repair::Repairs,
 }
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self { candidates, adoption, member_changes, brokers, levels, links } = self;
-        Cluster { node, candidates, adoption, member_changes, brokers, levels, links }
+        let Self { candidates, adoption, member_changes, brokers, levels, links, reports, repairs } =
+            self;
+        Cluster {
+            node,
+            candidates,
+            adoption,
+            member_changes,
+            brokers,
+            levels,
+            links,
+            reports,
+            repairs,
+        }
     }
 }

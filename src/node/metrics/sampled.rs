@@ -12,7 +12,11 @@ use super::{
     Description, process,
     scrape::{Samples, Scrape, labelled, problem_samples, single},
 };
-use crate::{COMMIT, Node, VERSION, condition::not_ready, shards::ShardHandle};
+use crate::{
+    COMMIT, Node, VERSION,
+    condition::not_ready,
+    shards::{Cause, ShardHandle},
+};
 
 type Read = fn(&Scrape<'_>) -> Samples;
 type Labels = &'static [&'static str];
@@ -39,6 +43,14 @@ fn certificate_samples(scrape: &Scrape<'_>) -> Samples {
     let keys = scrape.node.security().keys();
     let expiries = keys.iter().flat_map(|keys| &keys.expiries);
     labelled(expiries.map(|(name, ms)| ([name], ms.unsigned_abs() / 1000)))
+}
+
+fn repair_samples(scrape: &Scrape<'_>) -> Samples {
+    let (shards, repairs) = (scrape.node.shards().numbers(), scrape.node.cluster().repairs);
+    let series = shards.flat_map(|shard| Cause::ALL.map(|cause| (shard, cause)));
+    labelled(series.map(|(shard, cause)| {
+        ([shard.to_string(), cause.name().to_owned()], repairs.count(shard, cause))
+    }))
 }
 
 const SHARD: Labels = &["shard"];
@@ -85,7 +97,8 @@ const TABLE: &[(Description, Read)] = &[
     gauge("prkdb_stream_index_bytes", SHARD, "Bytes of memory of the index of streams",
         |it| it.of_stats(|stats| stats.stream_index_bytes)),
     gauge("prkdb_damaged_places", SHARD, "Damaged places that the last reading of a log found",
-        |it| it.by_shard(|shard| it.node.damage().of(shard.number).places)),
+        |it| it.by_shard(|shard| shard.damage().places)),
+    counter("prkdb_repairs", &["shard", "cause"], "Replicas that this node has rebuilt from the others", repair_samples),
 
     gauge("prkdb_open_connections", &[], "gRPC and Kafka connections", |it| single(Some(it.node.limits().open_connections()))),
     gauge("prkdb_kafka_connections", &[], "Kafka connections", |it| single(Some(it.node.cluster().kafka_connections().load(Relaxed)))),

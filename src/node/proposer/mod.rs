@@ -41,6 +41,7 @@ use super::{
     outcome::{Failure, Reply},
     raft::{Group, Leadership, LeadershipWatch},
     router::{Route, being_created},
+    shards::Metadata,
 };
 
 /// Time after the end of a term until unresolved writes are answered with an unknown outcome.
@@ -60,8 +61,7 @@ const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Proposer {
     pub(super) group: Arc<Group>,
     pub(super) shard: Arc<Shard>,
-    /// The shard with the catalogue of the cluster.
-    pub(super) metadata: Arc<Shard>,
+    pub(super) metadata: Metadata,
     pub(super) limits: SequencerLimits,
     pub(super) queue: QueueReceiver,
     pub(super) stop: CancellationToken,
@@ -83,7 +83,7 @@ impl Proposer {
         let group = Arc::clone(&self.group);
         tokio::select! {
             () = self.decide() => {}
-            () = group.yield_when_cut_off() => {}
+            () = group.keep() => {}
         }
     }
 
@@ -281,7 +281,8 @@ impl Proposer {
     /// Returns the failure of a write that was refused only because its partition is being created.
     fn being_created(&self, request: &WriteRequest, refused: ErrorCode) -> Option<Failure> {
         let is_missing = matches!(refused, ErrorCode::PartitionNotFound | ErrorCode::CrossShard);
-        let asked = || being_created(&self.metadata.catalog(), request.places(), self.number);
+        let asked =
+            || being_created(&self.metadata.load().catalog(), request.places(), self.number);
         if is_missing { asked() } else { None }
     }
 

@@ -3,6 +3,9 @@
 //! Vote, truncation and purge return when their control entry is synced; entries are reported when
 //! their group is, by the driver, in order. The purge mark is taken as it comes: what it must not
 //! pass is asserted where a purge is triggered.
+//!
+//! A vote and a membership count only once a SYNC entry after them is synced. A start then takes damage in them for what
+//! it is, and never cuts them as a torn tail: the replica would follow a deposed leader, or ask the wrong voters.
 
 use std::{
     fmt::Debug,
@@ -14,8 +17,6 @@ use std::{
     },
     time::Duration,
 };
-
-use arc_swap::ArcSwapOption;
 
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
@@ -32,12 +33,17 @@ use prkdb_storage::{
     },
 };
 
-use super::types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote};
+use super::{
+    damage::Damage,
+    types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote},
+};
 
 /// A reader hands out about this much at once.
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// How often a damaged entry is tried again that another replica needs.
 const DAMAGE_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of entries that are read one by one to find the end of a damaged stretch.
+const DAMAGED_ENTRIES_MAX: usize = 1024;
 
 /// The log of one shard. A clone is another handle.
 #[derive(Clone, Debug)]
@@ -48,26 +54,7 @@ pub(super) struct LogStore {
     is_starting: Arc<AtomicBool>,
     /// Set when the leader wants entries removed that are applied here.
     contradiction: Arc<OnceLock<Contradiction>>,
-    unreadable: Arc<Unreadable>,
-}
-
-/// The damage that keeps this replica from sending entries to another one.
-#[derive(Debug, Default)]
-pub(super) struct Unreadable(ArcSwapOption<String>);
-
-impl Unreadable {
-    fn meet(&self, index: u64, error: &StorageError) {
-        let reason = format!("entry {index} cannot be sent: {error}");
-        if self.reason().is_none_or(|known| known != reason) {
-            tracing::error!(reason, "a replica that needs the entry does not catch up");
-            self.0.store(Some(Arc::new(reason)));
-        }
-    }
-
-    /// Returns which entry was met last, and what is wrong with it.
-    pub(super) fn reason(&self) -> Option<String> {
-        self.0.load().as_deref().cloned()
-    }
+    damage: Arc<Damage>,
 }
 
 /// The leader lacks entries that this replica has applied.
@@ -96,15 +83,21 @@ fn storage(error: StorageError) -> io::Error {
 
 impl LogStore {
     /// Returns a view of the shard that `flusher` flushes.
-    pub(super) fn new(shard: Arc<Shard>, flusher: Flusher) -> Self {
+    pub(super) fn new(shard: Arc<Shard>, flusher: Flusher, damage: Arc<Damage>) -> Self {
         let is_starting = Arc::new(AtomicBool::new(true));
-        let (contradiction, unreadable) = (Arc::default(), Arc::default());
-        Self { shard, flusher, is_starting, contradiction, unreadable }
+        Self { shard, flusher, is_starting, contradiction: Arc::default(), damage }
     }
 
-    /// Returns where the damage is noted that replication meets.
-    pub(super) fn unreadable(&self) -> Arc<Unreadable> {
-        Arc::clone(&self.unreadable)
+    /// Reads entries one by one, up to the first that is damaged. If that is the very first, notes the damage.
+    fn read_before_damage(&self, range: Range<u64>, error: &StorageError) -> Vec<Entry> {
+        let read = |index: u64| self.shard.read(index..index + 1, READ_BYTES_MAX).ok();
+        let sound: Vec<Entry> = range.clone().map_while(read).flatten().collect();
+        if sound.is_empty() {
+            let damaged = range.clone().take(DAMAGED_ENTRIES_MAX);
+            let last = damaged.take_while(|index| read(*index).is_none()).last();
+            self.damage.meet((range.start, last.unwrap_or(range.start)), error);
+        }
+        sound
     }
 
     /// Returns the slot that is set when the leader lacks entries applied here.
@@ -117,7 +110,7 @@ impl LogStore {
     fn name_alone(&self, range: &Range<u64>, error: &StorageError) -> Option<Entry> {
         let is_alone = self.is_starting.load(Ordering::Acquire) && range.end == range.start + 1;
         let applied = self.shard.applied().0.map_or(0, |id| id.index);
-        if !is_alone || range.start > applied || !matches!(error, StorageError::Corrupt { .. }) {
+        if !is_alone || range.start > applied || error.damaged_file().is_none() {
             return None;
         }
         let id = self.shard.log_id_at(range.start)?;
@@ -190,12 +183,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
         match self.shard.read(start..end, READ_BYTES_MAX) {
             Ok(read) => read.iter().map(to_entry).collect(),
-            Err(error @ StorageError::Corrupt { .. }) => {
+            Err(error) if error.damaged_file().is_some() => {
                 // An error would end this node, which has all that is needed to lead. Without entries the other replica gets
                 // heartbeats alone.
-                self.unreadable.meet(start, &error);
-                tokio::time::sleep(DAMAGE_PAUSE).await;
-                Ok(Vec::new())
+                let sound = self.read_before_damage(start..end, &error);
+                if sound.is_empty() {
+                    tokio::time::sleep(DAMAGE_PAUSE).await;
+                }
+                sound.iter().map(to_entry).collect()
             }
             Err(error) => Err(storage(error)),
         }
@@ -239,8 +234,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if bug!(VoteForgotten) {
             return Ok(());
         }
-        let lsn = self.shard.save_vote(from_vote(vote)).map_err(storage)?;
-        self.synced(lsn).await
+        self.shard.save_vote(from_vote(vote)).map_err(storage)?;
+        self.synced(self.shard.mark().map_err(storage)?).await
     }
 
     async fn save_committed(
@@ -266,8 +261,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         self.is_starting.store(false, Ordering::Release);
         let cluster_id = self.shard.cluster_id();
-        let entries = entries.into_iter().map(|entry| from_entry(entry, cluster_id)).collect();
-        let lsn = self.shard.append(entries).map_err(storage)?;
+        let entries: Vec<Entry> =
+            entries.into_iter().map(|entry| from_entry(entry, cluster_id)).collect();
+        let changes_members = entries.iter().any(|it| matches!(it.payload, Payload::Membership(_)));
+        let mut lsn = self.shard.append(entries).map_err(storage)?;
+        if changes_members {
+            lsn = self.shard.mark().map_err(storage)?;
+        }
         self.flusher.when_synced(lsn, Box::new(move || callback.io_completed(Ok(()))));
         Ok(())
     }

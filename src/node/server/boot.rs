@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use prkdb_storage::{Shard, dir::DataDir, disk::RealDisk};
+use arc_swap::ArcSwap;
+use prkdb_storage::{dir::DataDir, disk::RealDisk};
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -11,7 +12,10 @@ use crate::{
     Node, NodeError, catalog, clock_offset, cluster,
     fatal::Fatal,
     scrub::Scrubber,
-    shards::{Host, own_replica},
+    shards::{
+        Host, own_replica,
+        recovery::{Found, Open},
+    },
     threads::off_runtime,
 };
 
@@ -27,16 +31,21 @@ pub(crate) struct Booted {
 pub(crate) async fn start(
     node: &Arc<Node>,
     directory: &Arc<DataDir>,
-    opened: Vec<(u32, Arc<Shard>)>,
+    opened: Vec<Found<Open>>,
     begins: bool,
     consensus: &Handle,
     fatal: &Fatal,
 ) -> Result<Booted, NodeError> {
-    if let Some((_, metadata)) = opened.first() {
-        cluster::check_stored_level(&metadata.catalog())?;
+    let metadata = opened.first().expect("a data directory has the metadata shard");
+    cluster::check_stored_level(&metadata.log.shard.catalog())?;
+    if node.config().trusts_log {
+        tracing::warn!(
+            "--trust-log: this node votes whatever its logs have lost; remove the option after this start"
+        );
     }
+    let data_shards = opened.last().map_or(0, |last| last.dir.shard());
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
-    let is_alone = is_alone(node, directory, &opened)? && node.config().peers.is_empty();
+    let is_alone = is_alone(node, metadata)? && node.config().peers.is_empty();
     if let Some(offset_ms) = directory.clock_offset_ms(&RealDisk) {
         // Reports of other nodes take precedence.
         let _known = node.clock_ahead_ms.set(offset_ms);
@@ -56,8 +65,9 @@ pub(crate) async fn start(
         directory: Arc::clone(directory),
         consensus: consensus.clone(),
         fatal: fatal.clone(),
+        metadata: Arc::new(ArcSwap::new(Arc::clone(&metadata.log.shard))),
         // The metadata shard has no keys: the others share the memory.
-        index_bytes_max: node.config().index_memory / opened.len().saturating_sub(1).max(1) as u64,
+        index_bytes_max: node.config().index_memory / u64::from(data_shards.max(1)),
         is_alone,
         election_timeout,
     };
@@ -67,8 +77,10 @@ pub(crate) async fn start(
             handle.group.initialize().await?;
         }
     }
+    node.cluster().resume_repairs();
     let stop = CancellationToken::new();
     let tasks = vec![
+        tokio::spawn(cluster::keep_replicas_sound(Arc::clone(node), fatal.clone(), stop.clone())),
         tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::lead_as_last_resort(Arc::clone(node), stop.clone())),
@@ -87,14 +99,10 @@ pub(crate) async fn start(
 }
 
 /// Returns whether the metadata shard has no replica but this node's.
-fn is_alone(
-    node: &Node,
-    directory: &DataDir,
-    opened: &[(u32, Arc<Shard>)],
-) -> Result<bool, NodeError> {
-    let membership = opened.first().and_then(|(_, metadata)| metadata.applied().1);
+fn is_alone(node: &Node, metadata: &Found<Open>) -> Result<bool, NodeError> {
+    let membership = metadata.log.shard.applied().1.filter(|_| metadata.filling.is_none());
     let Some((_, bytes)) = membership else { return Ok(false) };
-    let own = own_replica(node, directory);
+    let own = own_replica(node, metadata.id);
     let set = own
         .membership(&bytes)
         .map_err(|error| NodeError::Consensus { shard: 0, reason: error.to_string() })?;

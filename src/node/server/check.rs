@@ -11,7 +11,7 @@ use std::{
 use prkdb_storage::{
     LogRead, Shard, StorageError,
     clock::{Clock as _, SystemClock},
-    dir::{DataDir, DirError, Holder},
+    dir::{DataDir, DirError, Holder, ReplicaDir},
     disk::{Disk, ReadOnlyDisk, RealDisk},
     log::{
         Damaged,
@@ -65,9 +65,8 @@ pub fn check(config: &Config) -> Result<Checked, NodeError> {
             Err(error) => return Err(error.into()),
         };
     let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk)));
-    let numbers = files::existing_shards(&config.data_dir)?;
-    let logs =
-        numbers.into_iter().map(|shard| check_log(config, &disk, identity.cluster_id.0, shard));
+    let dirs = files::existing_shards(&config.data_dir)?;
+    let logs = dirs.iter().map(|dir| check_log(config, &disk, identity.cluster_id.0, dir));
     Ok(Checked::Read(logs.collect::<Result<_, _>>()?))
 }
 
@@ -75,19 +74,19 @@ fn check_log(
     config: &Config,
     disk: &Arc<dyn Disk>,
     cluster_id: [u8; 16],
-    shard: u32,
+    dir: &ReplicaDir,
 ) -> Result<CheckedLog, NodeError> {
-    let dir = files::shard_dir(&config.data_dir, shard);
+    let (shard, dir) = (dir.shard(), dir.path());
     let options = files::shard_options(config, cluster_id, shard);
-    let (rng, now_ms) = (&mut directory::random(&dir)?, SystemClock::new().wall_ms());
+    let (rng, now_ms) = (&mut directory::random(dir)?, SystemClock::new().wall_ms());
     // The clones count references.
-    match Shard::judge(Arc::clone(disk), &dir, &options, rng, now_ms) {
+    match Shard::judge(Arc::clone(disk), dir, &options, rng, now_ms) {
         Ok(judged) => {
             let (read, damaged) = judged.read_for_damage();
             Ok(CheckedLog { shard, read, damaged: named(damaged), refused: None })
         }
         Err(source @ StorageError::Corrupt { .. }) => {
-            let damaged = damaged(disk, &dir, LogOwner { shard, cluster_id })
+            let damaged = damaged(disk, dir, LogOwner { shard, cluster_id })
                 .map_err(|source| NodeError::Shard { shard, source })?;
             let refused = Some(NodeError::Shard { shard, source });
             let damaged = named(damaged);

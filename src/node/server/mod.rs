@@ -11,6 +11,7 @@ mod http;
 mod http_connections;
 mod listeners;
 mod machine;
+pub(crate) mod open;
 mod readiness;
 mod run;
 mod signals;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prkdb_types::command::PartitionPlace;
 
-use crate::{Node, cluster, raft::Replica, shards::ShardHandle};
+use crate::{Node, cluster, problems, raft::Replica, shards::ShardHandle};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -18,10 +18,12 @@ pub(super) async fn serves(node: &Node) {
         node.waits(distrusted(node).unwrap_or(reason));
         tokio::time::sleep(PAUSE).await;
     }
-    for handle in node.shards().local() {
-        // Catch up on missed writes before serving requests.
-        while let Err(failure) = handle.read_barrier().await {
-            node.waits(format!("catching up with {}", failure.message));
+    for number in node.shards().numbers() {
+        // Catch up on missed writes before serving requests. A repair may exchange the replica meanwhile.
+        while let Some(handle) = node.shards().get(number)
+            && let Err(reason) = handle.group.read_barrier().await
+        {
+            node.waits(format!("catching up with shard {number}: {reason}"));
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -47,6 +49,9 @@ fn begins(handle: &ShardHandle) -> bool {
 }
 
 fn missing(node: &Node) -> Option<String> {
+    if let Some(reason) = problems::of_lost_logs(node).into_iter().next() {
+        return Some(format!("{}; {}", reason.message, reason.hint));
+    }
     for handle in node.shards().local() {
         let number = handle.number;
         let replicas = handle.replicas();

@@ -18,7 +18,7 @@ use super::{
     boot::{self, Booted},
     directory,
     listeners::{Listeners, Sockets},
-    machine, readiness,
+    machine, open, readiness,
     signals::{Reload, Signals, dump_on_signal, exit_at_once, reload_on_signal},
 };
 use crate::{
@@ -27,8 +27,6 @@ use crate::{
     core::{Node, Phase},
     fatal::Fatal,
     security::{SecurityConfig, upkeep},
-    shards::files,
-    threads::off_runtime,
 };
 
 /// The announcement of a ready node.
@@ -210,13 +208,16 @@ pub(crate) async fn boot(
 ) -> Result<Booted, NodeError> {
     let clock = node.clock();
     let path = &node.config().data_dir;
-    let known = match DataDir::inspect(&RealDisk, path, &directory::wanted(node.config(), None)) {
+    let wanted = directory::wanted(node.config(), None);
+    let role = match DataDir::inspect(&RealDisk, path, &wanted) {
         // A process that is ending releases the lock soon.
-        Err(DirError::Locked { .. }) => true,
-        Err(DirError::Io { .. }) => false,
-        inspected => inspected?.is_some(),
+        Ok(Some(_)) | Err(DirError::Locked { .. }) => None,
+        Ok(None) | Err(DirError::Io { .. }) => Some(cluster::meet(node).await?),
+        Err(damaged @ DirError::Corrupt { .. }) => {
+            Some(open::replace_identity(node, damaged).await?)
+        }
+        Err(error) => return Err(error.into()),
     };
-    let mut role = if known { None } else { Some(cluster::meet(node).await?) };
     let joined = match role {
         Some(Role::Join { cluster_id, node_id, .. }) => Some((cluster_id, node_id)),
         _ => None,
@@ -225,27 +226,10 @@ pub(crate) async fn boot(
     machine::check_file_system(directory.path());
     // The clone needs its own copy.
     node.adopt(directory.identity().clone());
-    if known {
+    if role.is_none() {
         cluster::check_peers(node).await?;
     }
-    if role.is_none() && !files::is_begun(directory.path())? {
-        role = Some(cluster::meet(node).await?);
-    }
-    let data_shards = match role {
-        Some(Role::Join { data_shards, .. }) => data_shards,
-        _ => node.config().shards,
-    };
-    let opened = {
-        let (node, directory) = (Arc::clone(node), Arc::clone(&directory));
-        let open = move || files::open_shards(&node, &directory, data_shards);
-        off_runtime("open", open).await??
-    };
-    let is_member = opened.first().is_some_and(|(_, shard)| shard.applied().1.is_some());
-    if !is_member && role.is_none() {
-        role = Some(cluster::meet(node).await?);
-    }
-    cluster::check_directory(node, &opened).await?;
-    let begins = matches!(role, Some(Role::Begin));
+    let (opened, begins) = open::open_replicas(node, &directory, role).await?;
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
     tokio::spawn(catalog::keep(Arc::clone(node)));
     readiness::serves(node).await;

@@ -139,7 +139,7 @@ impl Context {
         method: Method,
         call: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Response<T>, Status> {
-        self.answer(method, async { call.await.map_err(of_a_read) }).await
+        self.answer(method, async { call.await.map_err(|it| self.node.read_failed(it)) }).await
     }
 
     /// As [`Context::open`], for a call that writes nothing.
@@ -151,7 +151,7 @@ impl Context {
         method: Method,
         call: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Response<T>, Status> {
-        self.open(method, async { call.await.map_err(of_a_read) }).await
+        self.open(method, async { call.await.map_err(|it| self.node.read_failed(it)) }).await
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, peer_server::Peer};
 use prkdb_storage::sequencer::WriteRequest;
-use prkdb_types::{ErrorCode, ShardCommand};
+use prkdb_types::ShardCommand;
 use prost::Message as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -71,15 +70,19 @@ impl PeerService {
         if to.cluster_id != node.cluster_id().as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
-        let group =
-            node.shards().get(to.shard).map(|handle| Arc::clone(&handle.group)).ok_or_else(
-                || Status::unavailable(format!("shard {} is not open on this node yet", to.shard)),
-            )?;
-        if group.replica() != to.replica {
-            let reason = "this node has another data directory: prkdb member replace";
-            return Err(Status::failed_precondition(format!("{reason} {}", node.node_id())));
+        if node.shards().get(to.shard).is_none() {
+            return Err(Status::unavailable(format!(
+                "shard {} is not open on this node yet",
+                to.shard
+            )));
         }
-        Ok(group)
+        let handle = node.shards().both(to.shard).find(|it| it.group.replica() == to.replica);
+        handle.map(|handle| Arc::clone(&handle.group)).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "node {} does not have this replica any more",
+                node.node_id()
+            ))
+        })
     }
 }
 
@@ -113,32 +116,15 @@ impl Peer for PeerService {
         request: Request<v1::AdmitRequest>,
     ) -> Result<Response<v1::AdmitReply>, Status> {
         self.admit(&request)?;
-        let node = &self.admission.node;
-        let request = request.into_inner();
-        let refuse = |failure: Failure| v1::AdmitReply {
-            refused: failure.message.into_owned(),
-            hint: failure.hint.into_owned(),
-            ..Default::default()
-        };
-        let remembered = node.cluster().check_remembered(&request);
-        let mut reply = match node.cluster().admit(request).await {
-            Ok(node_id) => v1::AdmitReply {
-                node_id,
-                damage: node.cluster().unreadable(),
-                ..Default::default()
-            },
-            Err(failure) if failure.code == ErrorCode::IdentityMismatch => refuse(failure),
-            // Another node leads, or no node does at present.
-            Err(failure) => match remembered {
-                // The leader that this node knows may be dead.
-                Err(old_copy) => refuse(old_copy),
-                Ok(()) => v1::AdmitReply { leader: failure.leader_address, ..Default::default() },
-            },
-        };
-        // Another node may lead the metadata shard, and this one others.
-        reply.ends = node.cluster().replica_ends();
-        reply.cluster_id = Bytes::copy_from_slice(&node.cluster_id());
-        Ok(Response::new(reply))
+        Ok(Response::new(self.admission.node.cluster().answer_admit(request.into_inner()).await))
+    }
+
+    async fn replace(
+        &self,
+        request: Request<v1::ReplaceRequest>,
+    ) -> Result<Response<v1::ReplaceReply>, Status> {
+        self.admit(&request)?;
+        Ok(Response::new(self.admission.node.cluster().answer_replace(request.into_inner()).await))
     }
 
     async fn adopt(

@@ -16,10 +16,7 @@ use super::{
     kv::{Replies, consistency, keyed, stopping},
     status::to_status,
 };
-use crate::{
-    context::{Context, of_a_read},
-    security::Action,
-};
+use crate::{context::Context, security::Action};
 use crate::{outcome::Failure, router::Route};
 
 /// A page that has this many bytes is sent. Its last row may be as large as a value can be, and the page must still fit
@@ -138,10 +135,7 @@ pub(super) async fn serve(
             // Between pages others get their turn.
             tokio::task::yield_now().await;
             let page = if stop.is_cancelled() { Err(stopping()) } else { scan.page() };
-            if let Err(failure) = &page {
-                node.damage().note_failure(failure);
-            }
-            let page = page.map_err(|failure| to_status(&of_a_read(failure)));
+            let page = page.map_err(|failure| to_status(&node.read_failed(failure)));
             scan.is_done |= page.is_err();
             Some((page, (scan, stop, node)))
         }));

@@ -16,7 +16,7 @@ use super::{
     produce::{self, BatchCall},
     status::{to_detail, to_status},
 };
-use crate::context::{Admission, Context, of_a_read};
+use crate::context::{Admission, Context};
 use crate::{
     metrics::Method,
     outcome::Failure,
@@ -208,10 +208,7 @@ impl Fetch {
         }
         let result = self.step().await.transpose()?;
         self.is_over = result.is_err();
-        if let Err(failure) = &result {
-            self.context.node.damage().note_failure(failure);
-        }
-        Some(result.map_err(|failure| to_status(&of_a_read(failure))))
+        Some(result.map_err(|failure| to_status(&self.context.node.read_failed(failure))))
     }
 
     async fn step(&mut self) -> Result<Option<v1::FetchReply>, Failure> {
@@ -284,11 +281,10 @@ impl Fetch {
 
     /// Reports why a partition cannot be read.
     fn failed(&self, number: u32, failure: Failure) -> v1::FetchReply {
-        self.context.node.damage().note_failure(&failure);
         v1::FetchReply {
             collection_id: self.collection_id,
             partition: number,
-            error: Some(to_detail(&of_a_read(failure))),
+            error: Some(to_detail(&self.context.node.read_failed(failure))),
             ..v1::FetchReply::default()
         }
     }

@@ -11,7 +11,7 @@ use super::{
     kv::{Replies, stopping},
     status::to_status,
 };
-use crate::context::{Admission, of_a_read};
+use crate::context::Admission;
 use crate::{
     metrics::Method,
     security::Action,
@@ -60,10 +60,7 @@ impl Watch for WatchService {
                 let allowed = context.check_readable(route);
                 match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
                     Ok(page) => Ok(Some((reply(page), state))),
-                    Err(failure) => {
-                        context.node.damage().note_failure(&failure);
-                        Err(to_status(&of_a_read(failure)))
-                    }
+                    Err(failure) => Err(to_status(&context.node.read_failed(failure))),
                 }
             });
             let replies: Self::WatchStream = Box::pin(replies);

@@ -1,140 +1,81 @@
-//! The shards of a data directory: created at the first start, opened at every one.
+//! The directories of a node's replicas: created at the first start, opened at every one, removed when replaced.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, io, path::Path, sync::Arc};
 
 use prkdb_storage::{
-    JudgedShard, Shard, ShardOptions, StorageError, TOMBSTONE_GRACE_MS,
-    dir::DataDir,
+    ShardOptions, TOMBSTONE_GRACE_MS,
+    dir::{DataDir, Note, ReplicaDir},
     disk::{Disk, RealDisk},
     kv::window::PRODUCER_BYTES_MAX,
     log::options::{SEGMENT_BYTES_MAX_METADATA, TAIL_CACHE_BYTES},
 };
 use tracing::{info, warn};
 
-use crate::server::directory::random;
-use crate::{Config, Node, NodeError};
+use super::recovery::{Found, Loss, Open, Site};
+use crate::{Config, Node, NodeError, server::directory::random, threads::off_runtime};
 
-/// Returns the directory of a shard.
-pub(crate) fn shard_dir(data_dir: &Path, shard: u32) -> PathBuf {
-    data_dir.join(format!("shard-{shard:010}"))
-}
+/// The prefix of a replica's directory while it is deleted, so that no start finds a part of it.
+const REMOVED: &str = "removed-";
 
-/// Opens the metadata shard and the data shards; creates them, and as many data shards as are asked
-/// for, if there are none.
-///
-/// All logs are read before the first is changed: damage in one leaves the whole directory as it is.
-pub(crate) fn open_shards(
-    node: &Node,
-    directory: &DataDir,
-    data_shards: u32,
-) -> Result<Vec<(u32, Arc<Shard>)>, NodeError> {
-    let data_dir = directory.path();
-    if !is_begun(data_dir)? {
-        create_shards(data_dir, data_shards)?;
-    }
-    let mut judged = Vec::new();
-    for number in existing_shards(data_dir)? {
-        judged.push((number, judge_shard(node, data_dir, number)?));
-    }
-    if let Err(error) = directory.make_room(&RealDisk) {
-        warn!(%error, "cannot release the disk reserve");
-    }
-    let mut shards = Vec::new();
-    for (number, (judged, started)) in judged {
-        shards.push((number, settle_shard(node, number, judged, started)?));
-    }
-    let Some((_, metadata)) = shards.first() else { return Ok(shards) };
-    let catalog = metadata.catalog();
-    if shards.len() == 1 && catalog.collections.is_empty() {
-        // A first start of an earlier release that ended here.
-        for number in 1..=data_shards {
-            create_shard(data_dir, number)?;
-            shards.push((number, open_shard(node, data_dir, number)?));
-        }
-    }
-    let hosts = |number| shards.iter().any(|(known, _)| *known == number);
-    let places = catalog.collections.values().flat_map(|row| &row.partitions);
-    if let Some(lost) = places.map(|place| place.shard).find(|shard| !hosts(*shard)) {
-        return Err(missing(data_dir, lost));
-    }
-    if let Err(error) = directory.begin_ballast(&RealDisk) {
-        warn!(%error, "no space to create the disk reserve");
-    }
-    Ok(shards)
-}
-
-/// Reads the log of one shard, and makes it ready for writes.
-pub(super) fn open_shard(
-    node: &Node,
-    data_dir: &Path,
-    number: u32,
-) -> Result<Arc<Shard>, NodeError> {
-    let (judged, started) = judge_shard(node, data_dir, number)?;
-    settle_shard(node, number, judged, started)
-}
-
-/// Returns whether the first start has created all shards: the directory of the metadata shard is created last.
-pub(crate) fn is_begun(data_dir: &Path) -> Result<bool, NodeError> {
-    let failed = |path: &Path| {
-        let path = path.to_path_buf();
-        move |source| NodeError::Io { action: "list", path, source }
+/// Works on the logs of a data directory, on a thread that may block.
+pub(crate) async fn on_site<T: Send + 'static>(
+    node: &Arc<Node>,
+    directory: &Arc<DataDir>,
+    work: impl FnOnce(&mut Site<'_>) -> Result<T, NodeError> + Send + 'static,
+) -> Result<T, NodeError> {
+    let (node, directory) = (Arc::clone(node), Arc::clone(directory));
+    let run = move || {
+        work(&mut Site {
+            disk: Arc::new(RealDisk),
+            path: directory.path(),
+            first_id: directory.identity().replica(),
+            options: &|number| shard_options(node.config(), node.cluster_id(), number),
+            clock: node.clock(),
+            rng: &mut random(directory.path())?,
+            trusts_log: node.config().trusts_log,
+        })
     };
-    let metadata = shard_dir(data_dir, 0);
-    if RealDisk.exists(&metadata).map_err(failed(&metadata))? {
-        return Ok(true);
-    }
-    for number in shard_numbers(data_dir)? {
-        let dir = shard_dir(data_dir, number);
-        if !RealDisk.list(&dir).map_err(failed(&dir))?.is_empty() {
-            return Err(missing(data_dir, 0));
+    off_runtime("open", run).await?
+}
+
+/// Returns whether the first start has ended: it creates the directory of the metadata shard last, and writes no log
+/// before.
+pub(crate) fn is_begun(data_dir: &Path) -> Result<bool, NodeError> {
+    for dir in ReplicaDir::list(&RealDisk, data_dir)? {
+        if dir.shard() == 0
+            || !RealDisk.list(dir.path()).map_err(failed("list", dir.path()))?.is_empty()
+        {
+            return Ok(true);
         }
     }
     Ok(false)
 }
 
-fn create_shards(data_dir: &Path, data_shards: u32) -> Result<(), NodeError> {
-    for number in (0..=data_shards).rev() {
-        create_shard(data_dir, number)?;
+/// Creates the directories of a first start.
+pub(crate) fn create_shards(data_dir: &Path, data_shards: u32) -> Result<(), NodeError> {
+    for shard in (0..=data_shards).rev() {
+        let dir = ReplicaDir::first(data_dir, shard);
+        match RealDisk.create_dir(dir.path()) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.map_err(failed("create directory of shard", dir.path()))?,
+        }
+        RealDisk.sync_dir(data_dir).map_err(failed("sync directory of shard", dir.path()))?;
     }
     Ok(())
 }
 
-fn shard_numbers(data_dir: &Path) -> Result<Vec<u32>, NodeError> {
-    let names = RealDisk.list(data_dir).map_err(|source| NodeError::Io {
-        action: "list",
-        path: data_dir.to_path_buf(),
-        source,
-    })?;
-    let number = |name: &std::ffi::OsString| {
-        let digits = name.to_str()?.strip_prefix("shard-")?;
-        (digits.len() == 10).then(|| digits.parse().ok()).flatten()
-    };
-    Ok(names.iter().filter_map(number).collect())
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeError + use<> {
+    let path = path.to_owned();
+    move |source| NodeError::Io { action, path, source }
 }
 
-/// Returns the numbers of the shards in a directory, which rise by one from 0.
-pub(crate) fn existing_shards(data_dir: &Path) -> Result<Vec<u32>, NodeError> {
-    let numbers = shard_numbers(data_dir)?;
-    match (0..).zip(&numbers).find(|(expected, found)| expected != *found) {
-        Some((lost, _)) => Err(missing(data_dir, lost)),
-        None => Ok(numbers),
+/// Returns one replica of each shard in a directory. Their numbers rise by one from 0.
+pub(crate) fn existing_shards(data_dir: &Path) -> Result<Vec<ReplicaDir>, NodeError> {
+    let dirs = ReplicaDir::list_current(&RealDisk, data_dir)?;
+    match (0..).zip(&dirs).find(|(expected, found)| *expected != found.shard()) {
+        Some((lost, _)) => Err(Loss::missing(data_dir, lost).error),
+        None => Ok(dirs),
     }
-}
-
-/// The error for a shard whose directory is missing.
-fn missing(data_dir: &Path, shard: u32) -> NodeError {
-    let source = StorageError::Corrupt {
-        path: shard_dir(data_dir, shard),
-        position: 0,
-        expected: "the directory of the shard".to_owned(),
-        found: "none".to_owned(),
-    };
-    NodeError::Shard { shard, source }
 }
 
 /// Returns how a shard's log is kept.
@@ -156,69 +97,69 @@ pub(crate) fn shard_options(config: &Config, cluster_id: [u8; 16], number: u32) 
     }
 }
 
-/// Creates the directory of a shard, if it is missing.
-fn create_shard(data_dir: &Path, number: u32) -> Result<(), NodeError> {
-    let dir = shard_dir(data_dir, number);
-    let failed = |action| {
-        let path = dir.clone();
-        move |source: io::Error| NodeError::Io { action, path, source }
-    };
-    match RealDisk.create_dir(&dir) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        created => created.map_err(failed("create directory of shard"))?,
-    }
-    RealDisk.sync_dir(data_dir).map_err(failed("sync directory of shard"))
-}
-
-/// Reads the log of a shard; returns when that began, too.
-fn judge_shard(
-    node: &Node,
-    data_dir: &Path,
-    number: u32,
-) -> Result<(JudgedShard, Duration), NodeError> {
-    let dir = shard_dir(data_dir, number);
-    let options = shard_options(node.config(), node.cluster_id(), number);
-    let started = node.clock().monotonic();
-    let (rng, now_ms) = (&mut random(&dir)?, node.clock().wall_ms());
-    Shard::judge(Arc::new(RealDisk), &dir, &options, rng, now_ms)
-        .map(|judged| (judged, started))
-        .map_err(|source| NodeError::Shard { shard: number, source })
-}
-
-fn settle_shard(
-    node: &Node,
-    number: u32,
-    judged: JudgedShard,
-    started: Duration,
-) -> Result<Arc<Shard>, NodeError> {
-    if let Some(file) = judged.damaged_checkpoint() {
-        warn!(
-            shard = number,
-            file = %file.display(),
-            "no checkpoint that can be used: the whole log was read"
-        );
-    }
-    let (shard, recovery) =
-        judged.settle().map_err(|source| NodeError::Shard { shard: number, source })?;
-    let took = node.clock().monotonic().saturating_sub(started);
-    node.metrics().recovered(number, took, &recovery);
+/// Logs and counts the recovery of a log.
+pub(super) fn report_recovery(node: &Node, found: &Found<Open>) {
+    let (shard, recovery) = (found.dir.shard(), &found.log.recovery);
+    node.metrics().recovered(shard, found.took, recovery);
     info!(
-        shard = number,
+        shard,
         entries = recovery.entries,
         bytes = recovery.read_bytes,
         checkpoint = recovery.checkpoint,
         checkpoint_bytes = recovery.checkpoint_bytes,
-        ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+        ms = u64::try_from(found.took.as_millis()).unwrap_or(u64::MAX),
         "log recovered"
     );
     if recovery.cut_bytes > 0 || recovery.quarantined > 0 {
         warn!(
-            shard = number,
+            shard,
             cut_bytes = recovery.cut_bytes,
             cut_entries = recovery.cut_entries,
             quarantined = recovery.quarantined,
-            "cut a torn tail: it was never acknowledged"
+            "cut a torn tail"
         );
     }
-    Ok(Arc::new(shard))
+}
+
+/// Returns the directories of a shard's replicas, except one.
+fn others_of(data_dir: &Path, kept: &ReplicaDir) -> Result<Vec<ReplicaDir>, NodeError> {
+    let mut dirs = ReplicaDir::list(&RealDisk, data_dir)?;
+    dirs.retain(|dir| dir.shard() == kept.shard() && dir != kept);
+    Ok(dirs)
+}
+
+/// Returns the bytes of the largest replica of a shard in a data directory, and those of the replica that is filled.
+pub(crate) fn sizes(data_dir: &Path, shard: u32, filling: Option<&ReplicaDir>) -> (u64, u64) {
+    let size = |path: &Path| -> u64 {
+        let files = fs::read_dir(path).into_iter().flatten().flatten();
+        files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+    };
+    let dirs = ReplicaDir::list(&RealDisk, data_dir).unwrap_or_default();
+    let largest = dirs.iter().filter(|dir| dir.shard() == shard).map(|dir| size(dir.path())).max();
+    (largest.unwrap_or(0), filling.map_or(0, |dir| size(dir.path()) + size(&dir.incoming())))
+}
+
+/// Ends a repair on the disk: deletes the old replicas of a shard, and then the new one's note.
+pub(crate) fn remove_replaced(data_dir: &Path, new: &ReplicaDir) -> Result<(), NodeError> {
+    for old in others_of(data_dir, new)? {
+        // It exists only after a snapshot that broke off.
+        let _removed = fs::remove_dir_all(old.incoming());
+        fs::rename(old.path(), old.sibling(REMOVED)).map_err(failed("remove", old.path()))?;
+    }
+    RealDisk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
+    new.erase(&RealDisk, Note::Filling)?;
+    remove_leftovers(data_dir);
+    Ok(())
+}
+
+/// Deletes the files of replicas that were replaced.
+pub(crate) fn remove_leftovers(data_dir: &Path) {
+    for name in RealDisk.list(data_dir).unwrap_or_default() {
+        let number = name.to_str().and_then(|name| name.strip_prefix(REMOVED)?.get(..10));
+        if number.is_some_and(|number| number.parse::<u32>().is_ok())
+            && let Err(error) = fs::remove_dir_all(data_dir.join(&name))
+        {
+            warn!(dir = %name.display(), %error, "cannot delete a replica that was replaced");
+        }
+    }
 }

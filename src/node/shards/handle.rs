@@ -3,14 +3,15 @@
 use std::{
     fmt,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
 
-use prkdb_driver::{Checkpointer, NoCheckpoint};
-use prkdb_storage::Shard;
+use arc_swap::ArcSwapOption;
+use prkdb_driver::{Checkpointer, NoCheckpoint, signal::lock};
+use prkdb_storage::{Shard, dir::ReplicaDir};
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::watch,
@@ -18,6 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use super::Finding;
 use crate::{
     Node,
     append_notifier::AppendNotifier,
@@ -25,11 +27,8 @@ use crate::{
     outcome::Failure,
     proposer::queue::QueueSender,
     raft::{Group, Leadership, Replica},
+    scrub::ShardDamage,
 };
-
-/// Largest lag at which a replica counts as caught up.
-const LAG_ENTRIES_MAX: u64 = 1000;
-const LAG_BYTES_MAX: u64 = 32 << 20;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long readers wait at a node that knows no leader.
@@ -42,6 +41,12 @@ pub struct ShardHandle {
     pub number: u32,
     /// Its log and applied state.
     pub shard: Arc<Shard>,
+    pub(crate) dir: ReplicaDir,
+    /// Set if the replica was new at its start: what was wrong with the old one.
+    pub(crate) begun_for: Option<Finding>,
+    pub(super) damage: Mutex<ShardDamage>,
+    /// The refusal of reads while a sound replica can serve them in place of this damaged one.
+    pub(crate) redirect: ArcSwapOption<Failure>,
     pub(crate) group: Arc<Group>,
     pub(crate) queue: QueueSender,
     /// The term its sequencer is open in; 0 = closed.
@@ -111,18 +116,47 @@ impl ShardHandle {
         matches!(self.group.leadership(), Leadership::Leading(_))
     }
 
-    /// Returns the replicas.
+    /// Returns one replica of each node. During a repair, that is the one with the vote.
     pub fn replicas(&self) -> Vec<Replica> {
-        self.group.replicas()
+        let all = self.group.replicas();
+        let rank = |it: &Replica| (it.is_voter, !it.is_leaving, it.matched, it.id);
+        let is_outranked = |one: &Replica| {
+            all.iter().any(|it| it.member.node_id == one.member.node_id && rank(it) > rank(one))
+        };
+        all.iter().filter(|one| !is_outranked(one)).cloned().collect()
     }
 
-    /// Returns whether a replica has nearly caught up: as a voter or leader, a lagging replica would delay every write
-    /// until it has. Only the leader knows.
+    /// As [`Group::is_near`].
     pub(crate) fn is_near(&self, replica: &Replica) -> bool {
-        replica.matched.is_some_and(|matched| {
-            matched + LAG_ENTRIES_MAX >= self.group.last_index()
-                && self.shard.bytes_after(matched).is_some_and(|bytes| bytes <= LAG_BYTES_MAX)
-        })
+        self.group.is_near(replica)
+    }
+
+    /// Returns the damage found so far in the log.
+    pub fn damage(&self) -> ShardDamage {
+        lock(&self.damage).clone()
+    }
+
+    /// Sets the damage that is known.
+    pub(crate) fn set_damage(&self, damage: ShardDamage) {
+        let mut known = lock(&self.damage);
+        self.group.set_damaged(damage.places > 0);
+        *known = damage;
+    }
+
+    /// Notes a damaged place, unless one is known; returns whether it is the first.
+    pub(crate) fn note_damage(&self, what: impl FnOnce() -> String) -> bool {
+        let mut known = lock(&self.damage);
+        let is_first = known.places == 0;
+        if is_first {
+            *known = ShardDamage { places: 1, first: what() };
+            self.group.set_damaged(true);
+        }
+        is_first
+    }
+
+    /// Returns whether this replica has stopped for good.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.is_cancelled()
     }
 
     /// Returns whether this replica leads without a majority.
@@ -176,8 +210,13 @@ impl ShardHandle {
     /// A shard with one voter acknowledges only applied writes, so its applied state has all of them.
     ///
     /// # Errors
-    /// [`ErrorCode::NoLeader`].
+    /// [`ErrorCode::NoLeader`]; [`ErrorCode::NotLeader`] if this replica is damaged, and the leader is not.
     pub async fn read_barrier(&self) -> Result<(), Failure> {
+        if self.group.is_damaged()
+            && let Some(redirect) = self.redirect.load_full()
+        {
+            return Err(Failure::clone(&redirect));
+        }
         self.group.read_barrier().await.map_err(|reason| {
             Failure::new(ErrorCode::NoLeader, format!("shard {}: {reason}", self.number))
         })

@@ -2,9 +2,14 @@
 //!
 //! Code that means "whatever runs here" asks [`Shards::local`]. Code that needs every shard of the cluster, such as a
 //! backup or a change of members, asks [`Shards::all`], which fails if one is missing.
+//!
+//! During a repair a shard has a *second* replica here, which takes part in consensus and serves no request: first the
+//! new one, and at the end the old one.
 
 pub(crate) mod files;
+mod finding;
 mod handle;
+pub(crate) mod recovery;
 mod running;
 #[cfg(test)]
 mod tests;
@@ -17,20 +22,28 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+pub use finding::{Cause, Finding};
 pub use handle::ShardHandle;
 use prkdb_storage::Shard;
 use prkdb_types::ErrorCode;
+use recovery::{Found, Open};
 use running::Running;
 pub(crate) use running::{Host, own_replica};
 use tokio::sync::Mutex;
 
-use crate::{Node, NodeError, outcome::Failure, threads::off_runtime};
+use crate::{Node, NodeError, outcome::Failure};
+
+/// The replica of shard 0 that serves: it has the catalogue of the cluster, and a repair may exchange it.
+pub type Metadata = Arc<ArcSwap<Shard>>;
 
 /// The owner of the local shards.
 #[derive(Default)]
 pub struct Shards {
     /// A copy of the handles in `started`, which requests read without a lock.
     handles: ArcSwap<BTreeMap<u32, Arc<ShardHandle>>>,
+    /// As `handles`, of the second replicas.
+    seconds: ArcSwap<BTreeMap<u32, Arc<ShardHandle>>>,
+    metadata: OnceLock<Metadata>,
     /// The number of shards in the cluster, once the logs are open.
     count: OnceLock<u32>,
     started: Mutex<Option<Started>>,
@@ -38,6 +51,7 @@ pub struct Shards {
 
 struct Started {
     running: BTreeMap<u32, Running>,
+    seconds: BTreeMap<u32, Running>,
     host: Host,
 }
 
@@ -96,24 +110,43 @@ impl Shards {
         self.count.get().is_some()
     }
 
-    /// Starts the shards of a data directory, the metadata shard first. Requests see all of them at once.
+    pub(crate) fn metadata(&self) -> Option<&Metadata> {
+        self.metadata.get()
+    }
+
+    /// Returns the second replica of a shard, if it has one here.
+    pub(crate) fn second(&self, number: u32) -> Option<Arc<ShardHandle>> {
+        self.seconds.load().get(&number).cloned()
+    }
+
+    /// Returns the replicas of a shard that run here, the one that serves first.
+    pub(crate) fn both(&self, number: u32) -> impl Iterator<Item = Arc<ShardHandle>> + use<> {
+        // While the two are exchanged, one may be returned twice. Other nodes try the other one again.
+        self.get(number).into_iter().chain(self.second(number))
+    }
+
+    /// Starts the replicas of a data directory, which come by shard. Requests see all of them at once.
     pub(crate) async fn start_all(
         &self,
         node: &Arc<Node>,
         host: Host,
-        opened: Vec<(u32, Arc<Shard>)>,
+        opened: Vec<Found<Open>>,
     ) -> Result<(), NodeError> {
         let mut started = self.started.lock().await;
         assert!(!self.is_open(), "a node starts once");
-        let Started { running, host } = started.insert(Started { running: BTreeMap::new(), host });
-        let (mut metadata, mut count) = (None, 0);
-        for (number, shard) in opened {
-            assert_eq!(number, count, "the shards of a directory are numbered from 0");
-            let metadata = Arc::clone(metadata.get_or_insert_with(|| Arc::clone(&shard)));
-            running.insert(number, Running::start(node, host, number, shard, metadata).await?);
-            count += 1;
+        self.metadata.get_or_init(|| Arc::clone(&host.metadata));
+        let started =
+            started.insert(Started { running: BTreeMap::new(), seconds: BTreeMap::new(), host });
+        let mut count = 0;
+        for found in opened {
+            let number = found.dir.shard();
+            assert!(number == count || number + 1 == count, "shards are numbered from 0");
+            let list = if number == count { &mut started.running } else { &mut started.seconds };
+            let earlier = list.insert(number, Running::start(node, &started.host, found).await?);
+            assert!(earlier.is_none(), "a shard has at most two replicas on a node");
+            count = number + 1;
         }
-        self.publish(running);
+        self.publish(started);
         self.count.get_or_init(|| count);
         Ok(())
     }
@@ -124,24 +157,73 @@ impl Shards {
     /// The log is missing or damaged, or the node has stopped.
     pub async fn start(&self, node: &Arc<Node>, number: u32) -> Result<(), NodeError> {
         let mut started = self.started.lock().await;
-        let (Some(Started { running, host }), Some(metadata)) = (started.as_mut(), self.get(0))
-        else {
-            return Err(refused(number, "the node does not run"));
-        };
-        if !self.numbers().contains(&number) {
-            return Err(refused(number, "the cluster has no such shard"));
-        }
-        if running.contains_key(&number) {
+        let started = started.as_mut().ok_or_else(|| refused(number, "the node does not run"))?;
+        if started.running.contains_key(&number) {
             return Ok(());
         }
-        let (owner, directory) = (Arc::clone(node), Arc::clone(&host.directory));
-        let open = move || files::open_shard(&owner, directory.path(), number);
-        let shard = off_runtime("open", open).await??;
-        let one = Running::start(node, host, number, shard, Arc::clone(&metadata.shard)).await?;
-        one.handle.group.set_drained(metadata.is_drained());
-        running.insert(number, one);
-        self.publish(running);
+        let opened = files::on_site(node, &started.host.directory, move |site| {
+            let dir =
+                files::existing_shards(site.path)?.into_iter().find(|it| it.shard() == number);
+            site.open(dir.ok_or_else(|| refused(number, "the cluster has no such shard"))?, None)
+        });
+        let one = self.start_one(node, &started.host, opened.await?).await?;
+        started.running.insert(number, one);
+        self.publish(started);
         Ok(())
+    }
+
+    /// Creates an empty replica of a shard, and starts it as the second one.
+    pub(crate) async fn start_second(
+        &self,
+        node: &Arc<Node>,
+        number: u32,
+        finding: Finding,
+    ) -> Result<Arc<ShardHandle>, NodeError> {
+        let mut started = self.started.lock().await;
+        let started = started.as_mut().ok_or_else(|| refused(number, "the node does not run"))?;
+        assert!(
+            !started.seconds.contains_key(&number),
+            "a shard has at most two replicas on a node"
+        );
+        let begin = move |site: &mut recovery::Site<'_>| site.begin_successor(number, finding);
+        let opened = files::on_site(node, &started.host.directory, begin).await?;
+        let one = self.start_one(node, &started.host, opened).await?;
+        let handle = Arc::clone(&one.handle);
+        started.seconds.insert(number, one);
+        self.publish(started);
+        Ok(handle)
+    }
+
+    async fn start_one(
+        &self,
+        node: &Arc<Node>,
+        host: &Host,
+        found: Found<Open>,
+    ) -> Result<Running, NodeError> {
+        let one = Running::start(node, host, found).await?;
+        one.handle.group.set_drained(self.get(0).is_some_and(|metadata| metadata.is_drained()));
+        Ok(one)
+    }
+
+    /// Lets the second replica of a shard serve, and makes the other one the second.
+    pub(crate) async fn exchange(&self, number: u32) {
+        let mut started = self.started.lock().await;
+        let Some(started) = started.as_mut() else { return };
+        if let (Some(first), Some(second)) =
+            (started.running.get_mut(&number), started.seconds.get_mut(&number))
+        {
+            second.handle.group.set_drained(first.handle.is_drained());
+            std::mem::swap(first, second);
+            if number == 0 {
+                started.host.metadata.store(Arc::clone(&first.handle.shard));
+            }
+            self.publish(started);
+        }
+    }
+
+    /// Stops the second replica of a shard, if there is one. Its readers go to the one that serves.
+    pub(crate) async fn stop_second(&self, number: u32) {
+        self.stop_one(|started| started.seconds.remove(&number)).await;
     }
 
     /// Stops a data shard, and returns when its pending entries are written. Does nothing if it does not run.
@@ -152,25 +234,34 @@ impl Shards {
         if number == 0 {
             return Err(refused(number, "the metadata shard stops only with the node"));
         }
+        self.stop_one(|started| started.running.remove(&number)).await;
+        Ok(())
+    }
+
+    async fn stop_one(&self, take: impl FnOnce(&mut Started) -> Option<Running>) {
         let mut started = self.started.lock().await;
-        let Some(Started { running, .. }) = started.as_mut() else { return Ok(()) };
-        if let Some(one) = running.remove(&number) {
-            self.publish(running);
+        if let Some(started) = started.as_mut()
+            && let Some(one) = take(started)
+        {
+            self.publish(started);
             one.stop().await;
         }
-        Ok(())
     }
 
     /// Stops every shard, and releases the data directory. The last requests can still read the applied state.
     pub(crate) async fn stop_all(&self) {
         let mut started = self.started.lock().await;
-        let Some(Started { running, host }) = started.take() else { return };
-        futures_util::future::join_all(running.into_values().map(Running::stop)).await;
+        let Some(Started { running, seconds, host }) = started.take() else { return };
+        let all = running.into_values().chain(seconds.into_values());
+        futures_util::future::join_all(all.map(Running::stop)).await;
         drop(host);
     }
 
-    fn publish(&self, running: &BTreeMap<u32, Running>) {
-        let handles = running.iter().map(|(number, one)| (*number, Arc::clone(&one.handle)));
-        self.handles.store(Arc::new(handles.collect()));
+    fn publish(&self, started: &Started) {
+        let handles = |list: &BTreeMap<u32, Running>| {
+            Arc::new(list.iter().map(|(number, one)| (*number, Arc::clone(&one.handle))).collect())
+        };
+        self.handles.store(handles(&started.running));
+        self.seconds.store(handles(&started.seconds));
     }
 }

@@ -2,26 +2,31 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicI64},
     },
     time::Duration,
 };
 
+use arc_swap::ArcSwapOption;
 use prkdb_driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer};
-use prkdb_storage::{Shard, dir::DataDir, disk::RealDisk, sequencer::SequencerLimits};
+use prkdb_storage::{dir::DataDir, disk::RealDisk, sequencer::SequencerLimits};
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{ShardHandle, files::shard_dir};
+use super::{
+    Metadata, ShardHandle,
+    files::report_recovery,
+    recovery::{Found, Open},
+};
 use crate::{
     Node, NodeError,
     fatal::{Fatal, ShardObserver},
     janitor::{self, ThroughRaft},
     log_time::SharedLogTime,
     proposer::{Proposer, queue},
-    raft::{Group, GroupOptions, Member, OwnReplica},
+    raft::{Group, GroupOptions, OwnReplica},
     threads::off_runtime,
 };
 
@@ -38,6 +43,7 @@ pub(crate) struct Host {
     /// The runtime of Raft and the proposers.
     pub(crate) consensus: Handle,
     pub(crate) fatal: Fatal,
+    pub(crate) metadata: Metadata,
     /// Bytes of the key index of one shard.
     pub(crate) index_bytes_max: u64,
     /// The node has been the only one, and names no peers.
@@ -55,28 +61,27 @@ pub(super) struct Running {
     consensus: Handle,
 }
 
-/// Returns the replica that this node has of every shard.
-pub(crate) fn own_replica(node: &Node, directory: &DataDir) -> OwnReplica {
-    let identity = directory.identity();
-    let address = node.advertised().to_owned();
-    let member = Member { address, node_id: identity.node_id, is_standby: false };
-    OwnReplica { id: identity.replica(), member, cluster_id: node.cluster_id() }
+/// Returns a replica of this node.
+pub(crate) fn own_replica(node: &Node, id: u64) -> OwnReplica {
+    OwnReplica { id, member: node.cluster().own_member(), cluster_id: node.cluster_id() }
 }
 
 impl Running {
-    /// Starts driver, consensus, proposer, cleaner and janitors. `metadata` is the shard with the catalogue.
+    /// Starts driver, consensus, proposer, cleaner and janitors.
     #[expect(clippy::too_many_lines, reason = "one thing after the other, each with its parts")]
     pub(super) async fn start(
         node: &Arc<Node>,
         host: &Host,
-        number: u32,
-        shard: Arc<Shard>,
-        metadata: Arc<Shard>,
+        found: Found<Open>,
     ) -> Result<Self, NodeError> {
+        report_recovery(node, &found);
+        let Found { dir, id, filling, log: Open { shard, cut_tail, .. }, .. } = found;
+        let number = dir.shard();
         let Host {
             ref directory,
             ref consensus,
             ref fatal,
+            ref metadata,
             index_bytes_max,
             is_alone,
             election_timeout,
@@ -98,7 +103,7 @@ impl Running {
         })
         .map_err(|source| NodeError::Io {
             action: "start threads of shard",
-            path: shard_dir(directory.path(), number),
+            path: dir.path().to_owned(),
             source,
         })?;
         let clock = Arc::clone(&node.clock);
@@ -108,13 +113,14 @@ impl Running {
         };
         let options = GroupOptions {
             shard: number,
-            own: own_replica(node, directory),
+            own: own_replica(node, id),
             log_time: log_time.clone(),
             connections: Arc::clone(&node.connections),
-            incoming: directory.path().join(format!("incoming-{number:010}")),
+            incoming: dir.incoming(),
             catch_up_bytes: config.catch_up_bytes,
             heartbeat: config.heartbeat,
             election_timeout,
+            cut_tail,
         };
         let started = {
             let (shard, driven) = (Arc::clone(&shard), (driver.flusher(), driver.checkpointer()));
@@ -130,7 +136,7 @@ impl Running {
         let proposer = Proposer {
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
-            metadata,
+            metadata: Arc::clone(metadata),
             limits: SequencerLimits {
                 entry_bytes_max: config.max_message as u64,
                 in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
@@ -161,12 +167,16 @@ impl Running {
         })
         .map_err(|source| NodeError::Io {
             action: "start threads of shard",
-            path: shard_dir(directory.path(), number),
+            path: dir.path().to_owned(),
             source,
         })?;
         let handle = Arc::new(ShardHandle {
             number,
             shard,
+            dir,
+            begun_for: filling,
+            damage: Mutex::default(),
+            redirect: ArcSwapOption::empty(),
             group,
             queue,
             open_term,

@@ -5596,7 +5596,18 @@ pub struct IntroduceReply {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Introduction>,
     #[prost(message, repeated, tag = "2")]
-    pub members: ::prost::alloc::vec::Vec<crate::v1::Member>,
+    pub members: ::prost::alloc::vec::Vec<Member>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Member {
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub node_id: u64,
+    #[prost(bool, tag = "4")]
+    pub is_standby: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdmitRequest {
@@ -5623,6 +5634,15 @@ pub struct AdmitReply {
     pub leader: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "5")]
     pub cluster_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    #[prost(uint64, tag = "3")]
+    pub replica: u64,
 }
 /// Generated client implementations.
 pub mod peer_client {

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -15,6 +14,10 @@ use crate::raft::{
     transfer::Transfer,
 };
 
+/// Largest lag at which a replica counts as caught up.
+const LAG_ENTRIES_MAX: u64 = 1000;
+const LAG_BYTES_MAX: u64 = 32 << 20;
+
 /// A replica of a shard, as the membership has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replica {
@@ -24,6 +27,8 @@ pub struct Replica {
     pub member: Member,
     /// Whether it votes.
     pub is_voter: bool,
+    /// It votes only until the change of voters that is in progress ends.
+    pub is_leaving: bool,
     /// The last entry that it is known to have; only the leader knows.
     pub matched: Option<u64>,
     /// Since it last answered; only the leader knows.
@@ -33,11 +38,12 @@ pub struct Replica {
 }
 
 impl Group {
-    /// Returns the replicas.
+    /// Returns the replicas. A node has two while one is replaced.
     pub(crate) fn replicas(&self) -> Vec<Replica> {
         let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         let set = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = set.voter_ids().collect();
+        let next = set.get_joint_config().last();
         let matched = |id: &u64| Some(metrics.replication.as_ref()?.get(id)?.as_ref()?.index());
         let silence = |id: &u64| Some(metrics.heartbeat.as_ref()?.get(id)?.as_ref()?.elapsed());
         let transfer = |id: &u64| self.links.transfers.of(*id);
@@ -46,11 +52,21 @@ impl Group {
                 id: *id,
                 member: member.clone(),
                 is_voter: voters.contains(id),
+                is_leaving: voters.contains(id) && next.is_some_and(|next| !next.contains(id)),
                 matched: matched(id),
                 silence: silence(id),
                 is_getting_snapshot: matches!(transfer(id), Some(Transfer::Underway(_))),
             })
             .collect()
+    }
+
+    /// Returns whether a replica has nearly caught up: as a voter or leader, a lagging replica would delay every write
+    /// until it has. Only the leader knows.
+    pub(crate) fn is_near(&self, replica: &Replica) -> bool {
+        replica.matched.is_some_and(|matched| {
+            matched + LAG_ENTRIES_MAX >= self.last_index()
+                && self.shard.bytes_after(matched).is_some_and(|bytes| bytes <= LAG_BYTES_MAX)
+        })
     }
 
     /// Returns whether no majority answers this node. Its view of the leader is then outdated, or soon will be.
@@ -155,25 +171,13 @@ impl Group {
         self.change(change, false).await
     }
 
-    async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), String> {
+    pub(super) async fn change(
+        &self,
+        change: ChangeMembers<u64, Member>,
+        retain: bool,
+    ) -> Result<(), String> {
         let changed = self.raft.change_membership(change, retain).await;
         changed.map(drop).map_err(|error| error.to_string())
-    }
-
-    /// Sets whether this replica declines elections and leadership transfers.
-    pub(crate) fn set_drained(&self, is_drained: bool) {
-        self.is_drained.store(is_drained, Ordering::Relaxed);
-        self.raft.runtime_config().elect(!is_drained);
-    }
-
-    /// Sets whether this replica may be elected although it is drained.
-    pub(crate) fn set_stands_in(&self, stands_in: bool) {
-        self.raft.runtime_config().elect(stands_in || !self.is_drained());
-    }
-
-    /// Returns whether this replica is drained.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.is_drained.load(Ordering::Relaxed)
     }
 
     /// Returns the term: each election raises it.

@@ -52,12 +52,8 @@ impl Group {
     /// For a message that cannot be read; that consensus has stopped.
     pub(crate) async fn vote(&self, request: &v1::VoteRequest) -> Result<v1::VoteReply, String> {
         let asked = messages::to_vote_request(request).map_err(failed)?;
-        let answered = if request.is_pre_vote {
-            self.raft.pre_vote(asked).await
-        } else {
-            self.raft.vote(asked).await
-        };
-        answered.map(|response| messages::from_vote_response(&response)).map_err(failed)
+        let answered = self.answer_candidate(asked, request.is_pre_vote).await;
+        answered.map(|response| messages::from_vote_response(&response))
     }
 
     /// Takes over from the leader, if it can. Returns why not.
@@ -68,8 +64,8 @@ impl Group {
         &self,
         request: &v1::TakeOverRequest,
     ) -> Result<Option<String>, String> {
-        if request.next == self.replica() && self.is_drained() {
-            return Ok(Some("the node is drained".to_owned()));
+        if let Some(reason) = self.reluctance().filter(|_| request.next == self.replica()) {
+            return Ok(Some(reason.to_owned()));
         }
         let asked = messages::to_transfer(request);
         let asked = asked.map_err(|error: io::Error| failed(error))?;

@@ -1,6 +1,6 @@
 //! Moves the purge mark, but keeps the entries that other replicas still need.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use prkdb_proto::v1;
 use prkdb_storage::log::entry::LogId;
@@ -60,6 +60,31 @@ impl Group {
         self.purge(up_to).await.map_err(|error| error.to_string())?;
         self.forget_incoming();
         Ok(())
+    }
+
+    /// Moves the purge mark past each damaged entry that replication meets. A new leader reads old entries to find out
+    /// what its followers have, and would never get past one. Never returns.
+    pub(super) async fn purge_damage(&self) {
+        let damage = &self.links.damage;
+        let mut unreadable_to = damage.unreadable_to.subscribe();
+        unreadable_to.mark_changed();
+        while unreadable_to.changed().await.is_ok() {
+            let Some(index) = *unreadable_to.borrow_and_update() else { continue };
+            self.set_damaged(true);
+            if self.is_alone() {
+                continue;
+            }
+            let covered = || self.shard.last_checkpoint().map(|(covered, _)| covered.index);
+            if covered() < Some(index) {
+                let _taken = self.links.checkpointer.ask().await;
+            }
+            let up_to = self.shard.log_id_at(index).filter(|_| covered() >= Some(index));
+            let Some(up_to) = up_to else { continue };
+            damage.purged_to.fetch_max(index, Ordering::Relaxed);
+            if let Err(error) = self.purge(up_to).await {
+                tracing::warn!(%error, "cannot move the purge mark past damage; will retry");
+            }
+        }
     }
 
     /// A replica that follows the log needs no snapshot of which a part has arrived.

@@ -29,7 +29,7 @@ impl Group {
 
     /// Stops the heartbeats whenever this leader lacks a quorum, until a majority answers a probe.
     /// Never returns.
-    pub(crate) async fn yield_when_cut_off(&self) {
+    pub(super) async fn yield_when_cut_off(&self) {
         let interval = self.options.election_timeout.0 / 2;
         loop {
             tokio::time::sleep(interval).await;

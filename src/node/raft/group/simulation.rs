@@ -1,38 +1,32 @@
 //! Replicas of one shard in one process, without threads, sockets or a clock of their own: `tests/sim` loses, delays and
 //! repeats what they send to each other, and takes their power away.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+mod home;
+mod wires;
 
+use std::{sync::Arc, time::Duration};
+
+use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use openraft::{
-    OptionalSend,
-    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-    },
-    type_config::alias::{SnapshotOf, VoteOf},
-};
 use prkdb_driver::{DriverParts, FlushMode, Inline, NoReserve};
 use prkdb_storage::{
     Shard,
-    clock::Clock,
+    dir::ReplicaDir,
     sequencer::{Sequencer, SequencerLimits, WriteRequest},
 };
 use prkdb_types::ErrorCode;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{oneshot, watch},
     task::AbortHandle,
 };
 use tokio_util::sync::CancellationToken;
 
+use self::wires::Ends;
+pub use self::{
+    home::{DATA_DIR, Home, Opened},
+    wires::{Fate, Wires},
+};
+pub use super::replace::Replacement;
 use super::{Group, GroupOptions, Leadership, Links};
 use crate::{
     core::Submission,
@@ -46,16 +40,13 @@ use crate::{
     },
     raft::{
         membership::{Member, OwnReplica},
-        messages,
-        network::unreachable,
         runtime,
-        snapshot::SnapshotData,
-        types::TypeConfig,
     },
+    shards::recovery::{Found, Open},
 };
 
-/// Shard and cluster of all replicas.
-const SHARD: u32 = 1;
+/// The shard of all replicas: the only one of their nodes.
+const SHARD: u32 = 0;
 /// The cluster that the shards are opened with.
 pub const CLUSTER_ID: [u8; 16] = [5; 16];
 const LIMITS: SequencerLimits = SequencerLimits {
@@ -64,178 +55,25 @@ const LIMITS: SequencerLimits = SequencerLimits {
     in_flight_entries_max: 16,
     index_bytes_max: u64::MAX,
 };
-/// An answer that has not come by then does not come.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(800);
 
 /// Seeds all randomness on this thread.
 pub fn seed(number: u64) {
     runtime::seed(number);
 }
 
-/// Decides the delays and losses of messages and disks.
-pub trait Fate: fmt::Debug + Send + Sync + 'static {
-    /// Returns after how long each copy of a message arrives; of one that is lost there is none.
-    fn message(&self, from: u64, to: u64) -> Vec<Duration>;
-    /// Returns how long a disk takes until its next group is synced.
-    fn sync(&self) -> Duration;
-}
-
-/// The simulated network.
-#[derive(Debug)]
-pub struct Wires {
-    fate: Arc<dyn Fate>,
-    /// Those that run, and how often each was started.
-    running: Mutex<BTreeMap<u64, (u64, Arc<Group>)>>,
-}
-
-impl Wires {
-    /// Creates a network without replicas.
-    pub fn new(fate: Arc<dyn Fate>) -> Arc<Self> {
-        Arc::new(Self { fate, running: Mutex::default() })
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, Arc<Group>)>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn group(&self, replica: u64) -> Option<(u64, Arc<Group>)> {
-        self.running().get(&replica).cloned()
-    }
-
-    fn is_running(&self, replica: u64, life: u64) -> bool {
-        // Until it has started, a replica sends requests and answers none.
-        self.running().get(&replica).is_none_or(|(running, _)| *running == life)
-    }
-}
-
-/// Asks a replica; an error is no answer.
-type Ask<T> = Arc<dyn Fn(Arc<Group>) -> BoxFuture<'static, Result<T, String>> + Send + Sync>;
-
-/// A wire from a replica to another one.
-#[derive(Clone, Debug)]
-struct Wire {
-    wires: Arc<Wires>,
-    from: u64,
-    life: u64,
-    to: u64,
-}
-
-impl Wire {
-    async fn ask<T: Send + 'static>(&self, ask: Ask<T>) -> Result<T, Unreachable<TypeConfig>> {
-        let (answer, mut answers) = mpsc::unbounded_channel();
-        for delay in self.wires.fate.message(self.from, self.to) {
-            let (wire, ask, answer) = (self.clone(), Arc::clone(&ask), answer.clone());
-            tokio::spawn(async move {
-                tokio::time::sleep(delay).await;
-                if !wire.wires.is_running(wire.from, wire.life) {
-                    return;
-                }
-                let Some((life, group)) = wire.wires.group(wire.to) else { return };
-                let Ok(answered) = ask(group).await else { return };
-                let back = wire.wires.fate.message(wire.to, wire.from);
-                let Some(delay) = back.first() else { return };
-                tokio::time::sleep(*delay).await;
-                if wire.wires.is_running(wire.to, life) {
-                    // The answer is late or a duplicate.
-                    let _sent = answer.send(answered);
-                }
-            });
-        }
-        // Keep this end open: a lost message must cause a timeout, not an error.
-        let answered = tokio::time::timeout(ANSWER_TIME_MAX, answers.recv()).await;
-        drop(answer);
-        answered.ok().flatten().ok_or_else(|| unreachable("no answer"))
-    }
-
-    async fn ask_for_vote(
-        &self,
-        rpc: VoteRequest<TypeConfig>,
-        is_pre_vote: bool,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let ask = move |group: Arc<Group>| -> BoxFuture<'static, Result<_, String>> {
-            let request = rpc.clone();
-            Box::pin(async move {
-                let answered = if is_pre_vote {
-                    group.raft.pre_vote(request).await
-                } else {
-                    group.raft.vote(request).await
-                };
-                answered.map_err(|error| error.to_string())
-            })
-        };
-        Ok(self.ask(Arc::new(ask)).await?)
-    }
-}
-
-impl RaftNetworkV2<TypeConfig> for Wire {
-    type SnapshotData = SnapshotData;
-
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let message = messages::from_append(&rpc, CLUSTER_ID);
-        Ok(self
-            .ask(Arc::new(move |group: Arc<Group>| {
-                let request = messages::to_append(message.clone());
-                Box::pin(async move {
-                    let request = request.map_err(|error| error.to_string())?;
-                    group.raft.append_entries(request).await.map_err(|error| error.to_string())
-                })
-            }))
-            .await?)
-    }
-
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(rpc, false).await
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_for_vote(rpc, true).await
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        _vote: VoteOf<TypeConfig>,
-        _snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-        _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // No log is purged here.
-        Err(unreachable("snapshots are no part of this").into())
-    }
-}
-
-/// Makes the wires of a replica.
-#[derive(Debug)]
-struct Ends {
-    wires: Arc<Wires>,
-    from: u64,
-    life: u64,
-}
-
-impl RaftNetworkFactory<TypeConfig> for Ends {
-    type Network = Wire;
-
-    async fn new_client(&mut self, to: u64, _member: &Member) -> Wire {
-        Wire { wires: Arc::clone(&self.wires), from: self.from, life: self.life, to }
-    }
+fn member_of(node_id: u64) -> Member {
+    Member { node_id, address: format!("node-{node_id}"), ..Member::default() }
 }
 
 /// A replica that runs.
 #[derive(Debug)]
 pub struct Replica {
-    /// Its id.
+    /// The id of its node.
     pub id: u64,
+    /// Its directory.
+    pub dir: ReplicaDir,
+    /// It was started to take the place of another replica.
+    pub is_successor: bool,
     /// Its log and applied state.
     pub shard: Arc<Shard>,
     group: Arc<Group>,
@@ -247,19 +85,20 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Starts a replica on a shard that was just opened. `life` rises with each start. With the defect
-    /// `acknowledges_early` its disk says that it has synced what it has not.
+    /// Starts a replica whose node's clock is `ahead_ms` ahead. With the defect `acknowledges_early` its disk says that
+    /// it has synced what it has not.
     ///
     /// # Errors
     /// Why consensus does not start.
+    #[expect(clippy::too_many_lines, reason = "one thing after the other, each with its parts")]
     pub async fn start(
         wires: &Arc<Wires>,
-        (id, life): (u64, u64),
-        shard: Shard,
-        (clock, ahead_ms): (Arc<dyn Clock>, i64),
+        (home, ahead_ms): (&Home, i64),
+        Opened(found): Opened,
         acknowledges_early: bool,
     ) -> Result<Self, String> {
-        let shard = Arc::new(shard);
+        let Found { dir, id, filling, log: Open { shard, cut_tail, .. }, .. } = found;
+        let (node, life, clock) = (home.node, home.life, Arc::clone(&home.clock));
         let fatal = Fatal::default();
         let metrics = Arc::new(Metrics::new());
         let mut disk = Inline::new(DriverParts {
@@ -288,32 +127,39 @@ impl Replica {
             ..=0 => SharedLogTime::new(clock, Some(ahead_ms)),
             last_ms => SharedLogTime::going_on(clock, last_ms),
         };
-        let member = Member { node_id: id, address: format!("replica-{id}"), ..Member::default() };
         let options = GroupOptions {
             shard: SHARD,
-            own: OwnReplica { id, member, cluster_id: CLUSTER_ID },
+            own: OwnReplica { id, member: member_of(node), cluster_id: CLUSTER_ID },
             log_time: log_time.clone(),
             connections: Arc::default(),
-            incoming: PathBuf::from("incoming"),
+            incoming: dir.incoming(),
             catch_up_bytes: u64::MAX,
             heartbeat: Duration::from_millis(100),
             election_timeout: (Duration::from_millis(500), Duration::from_millis(800)),
+            cut_tail,
         };
         let links = Links {
             shard: SHARD,
             cluster_id: CLUSTER_ID,
             connections: Arc::clone(&options.connections),
             transfers: Arc::default(),
+            damage: Arc::default(),
             checkpointer: driven.1.clone(),
         };
-        let ends = Ends { wires: Arc::clone(wires), from: id, life };
+        let ends = Ends {
+            wires: Arc::clone(wires),
+            from: id,
+            node,
+            life,
+            damage: Arc::clone(&links.damage),
+        };
         let group = Group::start_over(ends, links, options, Arc::clone(&shard), driven).await;
         let group = Arc::new(group.map_err(|error| error.to_string())?);
         let (queue, writes) = queue::new();
         let proposer = Proposer {
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
-            metadata: Arc::clone(&shard),
+            metadata: Arc::new(ArcSwap::new(Arc::clone(&shard))),
             limits: LIMITS,
             queue: writes,
             stop: CancellationToken::new(),
@@ -327,23 +173,67 @@ impl Replica {
         let tasks = [flushing.abort_handle(), tokio::spawn(proposer.run()).abort_handle()];
         wires.running().insert(id, (life, Arc::clone(&group)));
         let is_dead = CancellationToken::new();
-        Ok(Self { id, shard, group, queue, wires: Arc::clone(wires), tasks, is_dead })
+        Ok(Self {
+            id: node,
+            dir,
+            is_successor: filling.is_some(),
+            shard,
+            group,
+            queue,
+            wires: Arc::clone(wires),
+            tasks,
+            is_dead,
+        })
     }
 
     /// Makes a new shard of these replicas, all of which run; this one is its first.
     ///
     /// # Errors
     /// Why not.
-    pub async fn found(&self, others: &[u64]) -> Result<(), String> {
+    pub async fn found(&self, others: &[Arc<Self>]) -> Result<(), String> {
         self.group.initialize().await.map_err(|error| error.to_string())?;
-        let member = |id: &u64| {
-            (*id, Member { node_id: *id, address: format!("replica-{id}"), ..Member::default() })
-        };
         while !matches!(self.group.leadership(), Leadership::Leading(_)) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.group.add_learners(others.iter().map(member).collect()).await?;
-        self.group.add_voters(others.iter().copied().collect()).await
+        let members = others.iter().map(|other| (other.group.replica(), member_of(other.id)));
+        self.group.add_learners(members.collect()).await?;
+        self.group.add_voters(others.iter().map(|other| other.group.replica()).collect()).await
+    }
+
+    /// Takes the next step, as the leader, in putting a new replica in the place of its node's old one.
+    ///
+    /// # Errors
+    /// It does not lead.
+    pub async fn replace(&self, new: &Self) -> Result<Replacement, String> {
+        self.group.replace(new.id, (new.group.replica(), member_of(new.id))).await
+    }
+
+    /// Reads the whole log, as the scrubber does; returns whether the replica is damaged.
+    pub fn scrub(&self) -> bool {
+        let read = self
+            .shard
+            .read_for_damage(&mut |_| std::ops::ControlFlow::Continue(()), &mut |_, _| {});
+        if read.is_some_and(|read| read.damaged > 0) {
+            self.group.set_damaged(true);
+        }
+        self.group.is_damaged()
+    }
+
+    /// Returns whether its start has cut a tail that it may have acknowledged.
+    pub fn is_in_doubt(&self) -> bool {
+        self.group.is_in_doubt()
+    }
+
+    /// Lets a damaged replica give its leadership away, or stand for election if `is_needed`.
+    pub async fn lead_as_last_resort(&self, is_needed: bool) {
+        self.group.set_stands_in(is_needed);
+        let mut others = self.group.replicas();
+        others.retain(|it| it.is_voter && it.member.node_id != self.id && self.group.is_near(it));
+        if let Some(next) =
+            others.iter().max_by_key(|it| it.matched).filter(|_| self.group.is_damaged())
+        {
+            let _stopped = self.group.hand_over(next.id).await;
+        }
     }
 
     /// Returns the term that it leads in.
@@ -423,7 +313,7 @@ impl Replica {
 
     /// Kills the replica: it writes and sends nothing from now on.
     pub fn kill(&self) {
-        self.wires.running().remove(&self.id);
+        self.wires.running().remove(&self.group.replica());
         self.is_dead.cancel();
         for task in &self.tasks {
             task.abort();

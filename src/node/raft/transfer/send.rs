@@ -1,5 +1,10 @@
 //! The leader's side of a transfer.
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
 use openraft::{
     errors::Unreachable,
     type_config::alias::{LogIdOf, VoteOf},
@@ -63,13 +68,21 @@ pub(in crate::raft) async fn send(
     let held_bytes: u64 = held.iter().sum();
     info!(shard, replica, bytes, held_bytes, "a snapshot is sent");
     // Ends with the last piece, or when the receiver is dropped.
+    let is_read = Arc::new(AtomicBool::new(false));
+    let reading = Arc::clone(&is_read);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = read(&copy, &held, &requests) {
             warn!(shard, replica, %error, "a snapshot could not be read");
         }
+        reading.store(!requests.is_closed(), Ordering::Relaxed);
     });
     loop {
-        match next(&mut replies).await? {
+        let reply = next(&mut replies).await;
+        if reply.is_err() && is_read.load(Ordering::Relaxed) {
+            // The line has held, so this side could not read the files, or the other has not found them sound.
+            link.damage.is_suspected.store(true, Ordering::Relaxed);
+        }
+        match reply? {
             snapshot_reply::Result::Installed(ballot) => {
                 info!(shard, replica, bytes, "a snapshot is installed");
                 begun.done();

@@ -10,12 +10,7 @@ use prkdb_proto::v1::{self, exchange_reply};
 use tokio::sync::{Mutex, Semaphore};
 
 use super::{Responder, share};
-use crate::{
-    context::{Context, of_a_read},
-    outcome::Failure,
-    router::Route,
-    service::kv,
-};
+use crate::{context::Context, outcome::Failure, router::Route, service::kv};
 
 /// A read request.
 pub(super) enum Read {
@@ -57,7 +52,7 @@ impl Reads {
         if let Ok(result) = &read {
             responder.share = share(&self.bytes, result.encoded_len()).await;
         }
-        responder.send(read.map_err(of_a_read));
+        responder.send(read.map_err(|failure| self.context.node.read_failed(failure)));
     }
 
     /// Waits until this replica is fresh enough for the read; returns its route.

@@ -1,0 +1,206 @@
+//! The leader adds joining nodes to every shard: first as learners, then as voters.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use prkdb_storage::bug::bug;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use super::{
+    addresses::find_replica,
+    admission::{Candidate, VOTERS_MAX},
+};
+use crate::{
+    Node,
+    raft::{Member, Replica},
+    shards::ShardHandle,
+};
+
+/// Interval of checks for candidates that are not replicas yet.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long finishing a change of the voters of one shard may take: a majority must answer.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Adds the nodes that ask for membership to every shard that this node leads, until it stops.
+pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
+    let mut goals = Goals::new();
+    while !stop.is_cancelled() {
+        // Skip this while an operator changes the members.
+        if let Ok(_turn) = node.cluster().member_changes.try_lock() {
+            finish_changes(&node).await;
+            let candidates = missing(&node);
+            if candidates.is_empty() && !has_moved(&node) {
+                pause(&stop).await;
+                continue;
+            }
+            if !candidates.is_empty()
+                && let Err(failure) = node.cluster().lead_all().await
+            {
+                debug!(%failure, "cannot add joining nodes; will retry");
+                pause(&stop).await;
+                continue;
+            }
+            let reached = reached(&node, candidates).await;
+            let caught_up = caught_up(&node, &reached, &mut goals);
+            for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+                if let Err(reason) = take_in(&node, &handle, &reached, &caught_up).await {
+                    // Another change is in progress, or the leader changed: the next round retries.
+                    debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
+                }
+            }
+        }
+        pause(&stop).await;
+    }
+}
+
+async fn pause(stop: &CancellationToken) {
+    tokio::select! {
+        () = tokio::time::sleep(PAUSE) => {}
+        () = stop.cancelled() => {}
+    }
+}
+
+/// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
+async fn finish_changes(node: &Node) {
+    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+        if handle.group.is_half_changed() {
+            info!(shard = handle.number, "finished an interrupted change of voters");
+            let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
+            if let Err(reason) = finished.unwrap_or_else(|_| Err("no majority answered".into())) {
+                debug!(
+                    shard = handle.number,
+                    reason, "cannot finish the change of voters; will retry"
+                );
+            }
+        }
+    }
+}
+
+/// Returns whether the membership has an outdated address of this leader.
+fn has_moved(node: &Node) -> bool {
+    let led = node.shards().local().filter(|handle| handle.leads_group());
+    led.filter(|handle| !handle.group.is_alone()).any(|handle| {
+        let replicas = handle.replicas();
+        let known = replicas.iter().find(|replica| replica.id == handle.group.replica());
+        known.is_some_and(|known| known.member.address != node.advertised())
+    })
+}
+
+/// Returns whether nodes are joining.
+pub(super) fn has_missing(node: &Node) -> bool {
+    !missing(node).is_empty()
+}
+
+/// Returns the replica that a node has in a membership.
+fn of_node(replicas: &[Replica], node_id: u64) -> Option<&Replica> {
+    replicas.iter().find(|replica| replica.member.node_id == node_id)
+}
+
+/// Returns the candidates that lack their final role in some shard.
+fn missing(node: &Node) -> Vec<Candidate> {
+    let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
+    let mut candidates = node.cluster().candidates.current(term);
+    candidates.retain(|candidate| {
+        let is_done = |handle: &ShardHandle| {
+            let replicas = handle.replicas();
+            let voters = replicas.iter().filter(|replica| replica.is_voter).count();
+            of_node(&replicas, candidate.member.node_id).is_some_and(|replica| {
+                // A replica with another id is being replaced, and passes its role on.
+                replica.id != candidate.id_in(handle.number)
+                    || (replica.member.address == candidate.member.address
+                        && (replica.is_voter || replica.member.is_standby || voters >= VOTERS_MAX))
+            })
+        };
+        !node.shards().are_all(is_done)
+    });
+    candidates
+}
+
+/// Returns those candidates that answer at their announced address.
+async fn reached(node: &Node, candidates: Vec<Candidate>) -> Vec<Candidate> {
+    let asked = candidates.into_iter().map(async |candidate| {
+        // Another machine may now have this address.
+        let places =
+            [node.connections().address(&candidate.member), candidate.member.address.clone()];
+        let found = find_replica(node, candidate.replica, &places).await?;
+        node.connections().set_address(candidate.member.node_id, found);
+        Some(candidate)
+    });
+    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// By shard and replica, the entry that a replica must have before it gets a vote: the leader's last entry when the
+/// replica had first nearly caught up. A replica that cannot be sent some entry never reaches it, and as a voter it
+/// would delay every write.
+type Goals = BTreeMap<(u32, u64), u64>;
+
+/// Returns the nodes that have caught up in every shard. A vote in one shard alone would make the cluster depend on
+/// a node that is not ready, and that its operator may abandon.
+fn caught_up(node: &Node, reached: &[Candidate], goals: &mut Goals) -> BTreeSet<u64> {
+    goals.retain(|(shard, id), _| reached.iter().any(|candidate| candidate.id_in(*shard) == *id));
+    let mut has_caught_up = |handle: &ShardHandle, replica: &Replica| {
+        handle.is_near(replica) && {
+            let goal = goals.entry((handle.number, replica.id));
+            replica.matched >= Some(*goal.or_insert(handle.group.last_index()))
+        }
+    };
+    let mut nodes: BTreeSet<u64> = reached.iter().map(|it| it.member.node_id).collect();
+    let Ok(shards) = node.shards().all() else { return BTreeSet::new() };
+    for handle in shards {
+        let mut replicas = handle.replicas();
+        replicas.retain(|replica| replica.is_voter || has_caught_up(&handle, replica));
+        nodes.retain(|id| of_node(&replicas, *id).is_some());
+    }
+    nodes
+}
+
+/// Takes the next step with a shard's replicas.
+async fn take_in(
+    node: &Node,
+    handle: &ShardHandle,
+    reached: &[Candidate],
+    caught_up: &BTreeSet<u64>,
+) -> Result<(), String> {
+    let replicas = handle.replicas();
+    let mut running: BTreeMap<u64, Member> =
+        reached.iter().map(|it| (it.id_in(handle.number), it.member.clone())).collect();
+    let mut new = running.clone();
+    new.retain(|id, member| {
+        of_node(&replicas, member.node_id).is_none() && replicas.iter().all(|it| it.id != *id)
+    });
+    if !new.is_empty() {
+        let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
+        info!(shard = handle.number, ?nodes, "replicas are added");
+        return handle.group.add_learners(new).await;
+    }
+    // A replica that was registered alone has no node id yet.
+    running.insert(handle.group.replica(), node.cluster().own_member());
+    let moved = replicas.iter().filter_map(|replica| {
+        let Member { address, node_id, .. } = running.get(&replica.id)?.clone();
+        let member = Member { address, node_id, is_standby: replica.member.is_standby };
+        (member != replica.member).then_some((replica.id, member))
+    });
+    let moved: BTreeMap<u64, Member> = moved.collect();
+    if !moved.is_empty() {
+        info!(shard = handle.number, replicas = ?moved, "replicas have another address");
+        return handle.group.rename(moved).await;
+    }
+    let voters = replicas.iter().filter(|replica| replica.is_voter).count();
+    let ready: BTreeSet<u64> = replicas
+        .iter()
+        .filter(|replica| !replica.is_voter && !replica.member.is_standby)
+        .filter(|replica| caught_up.contains(&replica.member.node_id))
+        .take(VOTERS_MAX.saturating_sub(voters))
+        .map(|replica| replica.id)
+        .collect();
+    if ready.is_empty() || (bug!(VoteInOneShard) && handle.number != 0) {
+        return Ok(());
+    }
+    info!(shard = handle.number, replicas = ready.len(), "replicas get a vote");
+    handle.group.add_voters(ready).await
+}

@@ -1,0 +1,310 @@
+//! A node rebuilds a damaged or lost replica from the other nodes.
+//!
+//! It starts an empty replica with a new id, and asks the shard's leader to put that in the old one's place. A damaged
+//! replica serves and votes meanwhile. Only when a majority has stored the change are the old files deleted.
+
+mod state;
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use prkdb_proto::v1::{self, replace_reply::State};
+use prkdb_storage::disk::{Disk as _, RealDisk};
+use prkdb_types::ErrorCode;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::state::{Repair, Repairs};
+use super::{
+    Cluster, bootstrap::refuse, levels::LEVEL_OF_REPAIRS, replacing::STEP_TIME_MAX,
+    reports::Fitness,
+};
+use crate::{
+    Node, NodeError,
+    fatal::Fatal,
+    outcome::Failure,
+    raft::Purpose,
+    shards::{Cause, Finding, ShardHandle, files},
+    threads::off_runtime,
+};
+
+/// Interval at which a replica is checked, and a repair asks for its next step.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The pause of a repair that is blocked.
+const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
+
+/// Repairs every replica that needs it, until the node stops.
+pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
+    let repairs = node.shards().numbers().map(async |shard| {
+        let mut pause = Duration::ZERO;
+        while stop.run_until_cancelled(sleep(pause)).await.is_some() {
+            match step(&node, shard, &stop).await {
+                Ok(next) => pause = next,
+                Err(error) => return fatal.raise(error),
+            }
+        }
+    });
+    // A step can wait for a leader for seconds, and reads must not.
+    let watching = async {
+        while stop.run_until_cancelled(sleep(PAUSE)).await.is_some() {
+            node.shards().local().for_each(|handle| node.cluster().watch_damage(&handle));
+        }
+    };
+    tokio::join!(join_all(repairs), watching);
+}
+
+/// Takes the next step in the repair of a shard, if it has one; returns the pause before the next.
+async fn step(
+    node: &Arc<Node>,
+    shard: u32,
+    stop: &CancellationToken,
+) -> Result<Duration, NodeError> {
+    let (cluster, shards) = (node.cluster(), node.shards());
+    let Some(finding) = cluster.repairs.finding(shard) else { return Ok(PAUSE) };
+    let new = shards.both(shard).find(|handle| cluster.repairs.is_filling(handle));
+    if let Some(new) = &new
+        && let Some(old) = shards.get(shard).filter(|old| !Arc::ptr_eq(old, new))
+        && new.group.has_vote()
+        // No reader may go back in time.
+        && (new.shard.revision() >= old.shard.revision() || new.leads_group())
+    {
+        shards.exchange(shard).await;
+    }
+    let blocked = |reason| {
+        cluster.repairs.block(shard, Some(reason));
+        Ok(BLOCKED_PAUSE)
+    };
+    if let Some(reason) = cluster.own_obstacle(shard, new.as_deref()) {
+        return blocked(reason);
+    }
+    let id = new.as_ref().map_or(0, |new| new.group.replica());
+    let Some(reply) = stop.run_until_cancelled(cluster.ask_leader(shard, id)).await.flatten()
+    else {
+        return Ok(PAUSE);
+    };
+    match (reply.state(), new) {
+        (State::Unspecified, _) | (State::Done, None) => {}
+        (State::Blocked, _) => return blocked(reply.reason),
+        (State::Refused, _) => {
+            let hint = "stop one of the two".to_owned();
+            return Err(refuse(ErrorCode::IdentityMismatch, reply.reason, hint));
+        }
+        (State::Underway, Some(_)) => cluster.repairs.block(shard, None),
+        (State::Underway, None) => match shards.start_second(node, shard, finding).await {
+            Ok(new) => cluster.repairs.fills(&new),
+            // The old replica goes on, so this must not end the node.
+            Err(error) => {
+                cluster.repairs.block(shard, Some(format!("cannot start a new replica: {error}")));
+                return Ok(STEP_TIME_MAX);
+            }
+        },
+        (State::Done, Some(new)) => finish(node, &new).await?,
+    }
+    Ok(PAUSE)
+}
+
+/// Lets a new replica serve that is the node's only member now, and deletes the old one.
+async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeError> {
+    let (shard, shards) = (new.number, node.shards());
+    if new.group.read_barrier().await.is_err() {
+        return Ok(());
+    }
+    if shards.second(shard).is_some_and(|second| Arc::ptr_eq(&second, new)) {
+        shards.exchange(shard).await;
+    }
+    shards.stop_second(shard).await;
+    let (owner, dir) = (Arc::clone(node), new.dir.clone());
+    let remove = move || {
+        files::remove_replaced(&owner.config().data_dir, &dir)?;
+        owner.cluster().repairs.finish(&owner, shard);
+        Ok(())
+    };
+    off_runtime("repair", remove).await?
+}
+
+impl Cluster<'_> {
+    /// Takes up the repairs that the start has begun or found unfinished.
+    pub(crate) fn resume_repairs(self) {
+        let (shards, now_ms) = (self.node.shards(), self.node.clock().wall_ms());
+        self.repairs.load_history(&self.node.config().data_dir);
+        for handle in shards.numbers().flat_map(|shard| shards.both(shard)) {
+            if let Some(finding) = &handle.begun_for {
+                self.repairs.begin(handle.number, finding, now_ms);
+                self.repairs.fills(&handle);
+                if shards.second(handle.number).is_some() {
+                    // The old replica does not remember where it is damaged.
+                    self.node.damage().scrub_soon();
+                }
+            }
+        }
+    }
+
+    /// Returns the number of the cluster's shards if a starting node may repair a lost replica; `None` if it must end.
+    /// The number is 0 if no other node says it, unless `needs_number` waits for one.
+    pub(crate) async fn shards_for_repair(
+        self,
+        others: &[String],
+        needs_number: bool,
+    ) -> Option<u32> {
+        if !self.node.config().repairs || others.is_empty() {
+            return None;
+        }
+        loop {
+            let replies = join_all(others.iter().map(|address| self.introduce(address))).await;
+            let mut peers: Vec<_> =
+                replies.into_iter().filter_map(|reply| reply.ok()?.from).collect();
+            peers.retain(|peer| peer.cluster_id == self.node.cluster_id().as_slice());
+            if peers.iter().any(|peer| peer.level < LEVEL_OF_REPAIRS) {
+                return None;
+            }
+            match peers.iter().map(|peer| peer.data_shards).max() {
+                Some(data_shards @ 1..) => return Some(data_shards + 1),
+                _ if !needs_number => return Some(0),
+                _ => self
+                    .node
+                    .waits("shard 0 is lost here: waiting for a node that has it".to_owned()),
+            }
+            sleep(BLOCKED_PAUSE).await;
+        }
+    }
+
+    /// Replaces a replica of which a leader says that it is no member any more. `asked` is what the leader was told.
+    ///
+    /// # Errors
+    /// The node does not repair.
+    pub(super) fn note_replaced(
+        self,
+        shard: u32,
+        asked: &v1::AdmitRequest,
+    ) -> Result<(), NodeError> {
+        let id = self.node.node_id();
+        let reason = format!(
+            "the cluster knows node {id} with another replica of shard {shard}: this one is an old copy"
+        );
+        if !self.node.config().repairs {
+            return Err(refuse(
+                ErrorCode::IdentityMismatch,
+                reason,
+                format!("prkdb member replace {id}"),
+            ));
+        }
+        let reported =
+            asked.from.as_ref().and_then(|from| super::reports::serving(&from.replicas, shard));
+        // A repair may have begun and ended since the question.
+        if self
+            .node
+            .shards()
+            .get(shard)
+            .is_some_and(|handle| Some(handle.group.replica()) == reported)
+        {
+            self.repairs.begin(
+                shard,
+                &Finding::new(Cause::OldCopy, &reason),
+                self.node.clock().wall_ms(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Acts on the damage of a replica that serves: begins its repair, and sends its readers to a sound leader.
+    pub(crate) fn watch_damage(self, handle: &ShardHandle) {
+        if handle.group.take_suspicion() {
+            self.node.damage().scrub_soon();
+            // The scrubber does not read the checkpoint.
+            drop(handle.checkpointer.ask());
+        }
+        if !handle.group.is_damaged() {
+            self.repairs.forget_unbegun(handle.number);
+            return;
+        }
+        if handle.note_damage(|| handle.group.unreadable().unwrap_or_default()) {
+            // So that the operator sees all damage.
+            self.node.damage().scrub_soon();
+        }
+        if !handle.group.is_alone() {
+            let finding = Finding::new(Cause::DamagedRecord, &handle.damage().first);
+            self.repairs.begin(handle.number, &finding, self.node.clock().wall_ms());
+        }
+        // The catalogue is read from memory, and every request needs it.
+        let leader = self.sound_leader(handle).filter(|_| handle.number != 0);
+        handle.redirect.store(leader.map(Arc::new));
+    }
+
+    /// Returns the refusal that sends a reader of a damaged replica to a leader whose replica is sound.
+    fn sound_leader(self, handle: &ShardHandle) -> Option<Failure> {
+        let leader = self.node.leader_elsewhere(handle.number)?;
+        let message =
+            format!("shard {} is damaged here, and led by node {}", handle.number, leader.node_id);
+        (self.fitness(leader.node_id, handle.number) != Fitness::Damaged).then(|| Failure {
+            leader_address: leader.advertised,
+            ..Failure::new(ErrorCode::NotLeader, message)
+        })
+    }
+
+    /// Returns the refusal that makes a client repeat a read which has met damage, if another replica can answer it.
+    pub(crate) fn read_elsewhere(self, handle: &ShardHandle) -> Option<Failure> {
+        self.sound_leader(handle).or_else(|| {
+            let message =
+                format!("shard {} is damaged here, and is being handed over", handle.number);
+            self.fitter_voter(handle).map(|_| Failure::new(ErrorCode::NoLeader, message))
+        })
+    }
+
+    /// Returns why this node does not repair a shard at present.
+    fn own_obstacle(self, shard: u32, new: Option<&ShardHandle>) -> Option<String> {
+        let config = self.node.config();
+        if new.is_none() && !config.repairs {
+            return Some("the node runs with --no-repair".to_owned());
+        }
+        // Whatever a leader has begun to fill is finished.
+        if new.is_some_and(|new| new.shard.log_state().last.is_some()) {
+            return None;
+        }
+        let count = self.repairs.earlier_today(shard, self.node.clock().wall_ms());
+        if count >= config.repairs_per_day {
+            return Some(format!(
+                "the node has had {count} repairs in 24 hours (--repairs-per-day): replace its disk"
+            ));
+        }
+        let (needed, taken) = files::sizes(&config.data_dir, shard, new.map(|new| &new.dir));
+        let free = RealDisk.space(&config.data_dir).map_or(u64::MAX, |space| space.free);
+        (needed.saturating_sub(taken) > free).then(|| {
+            format!(
+                "a second copy needs {needed} bytes: free space, or stop the node and empty its data directory"
+            )
+        })
+    }
+
+    /// Asks all nodes for the next step in putting the replica `new` in the place of the old one; returns the answer
+    /// of the one that leads the shard.
+    async fn ask_leader(self, shard: u32, new: u64) -> Option<v1::ReplaceReply> {
+        let request = v1::ReplaceRequest { from: Some(self.introduction()), shard, replica: new };
+        if let Some(own) = self.node.shards().both(shard).find(|handle| handle.leads_group()) {
+            let hands_over = own.group.replica() != new && self.fitter_voter(&own).is_some();
+            return if hands_over { None } else { Some(self.answer_replace(request).await) };
+        }
+        let request = &request;
+        let ask = |address: String| async move {
+            let mut client = self.node.connections().at(&address, Purpose::Control).ok()?;
+            let reply = timeout(STEP_TIME_MAX * 2, client.replace(request.clone())).await;
+            Some(reply.ok()?.ok()?.into_inner())
+        };
+        let mut addresses = self.others();
+        let mut asked: FuturesUnordered<_> = addresses.iter().cloned().map(ask).collect();
+        let mut until = Instant::now() + STEP_TIME_MAX * 2;
+        while let Ok(Some(reply)) = tokio::time::timeout_at(until, asked.next()).await {
+            let Some(reply) = reply else { continue };
+            if reply.state() != State::Unspecified {
+                return Some(reply);
+            }
+            if reply.leader.is_empty() {
+                // An election may be under way: a node that is frozen must not hold up the next round.
+                until = until.min(Instant::now() + STEP_TIME_MAX / 4);
+            } else if !addresses.contains(&reply.leader) {
+                addresses.push(reply.leader.clone());
+                asked.push(ask(reply.leader));
+            }
+        }
+        None
+    }
+}

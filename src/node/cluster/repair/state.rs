@@ -1,0 +1,148 @@
+//! The repairs of a node: those in progress, those that have ended, and how many there were in the last day.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    sync::Mutex,
+};
+
+use prkdb_driver::signal::lock;
+use tracing::{info, warn};
+
+use crate::{
+    Node,
+    shards::{Cause, Finding, ShardHandle},
+};
+
+/// The file in the data directory that has the times of the last day's repairs, in milliseconds since 1970.
+const HISTORY: &str = "REPAIRS";
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Repairs(Mutex<Known>);
+
+#[derive(Debug, Default)]
+struct Known {
+    open: BTreeMap<u32, Repair>,
+    /// How many have ended since the start.
+    ended: BTreeMap<(u32, Cause), u64>,
+    /// When those that have ended began. Shards that one start has found lost have one time, and count once.
+    history: BTreeSet<i64>,
+}
+
+/// A repair that has not ended.
+#[derive(Clone, Debug)]
+pub(crate) struct Repair {
+    pub(crate) finding: Finding,
+    /// Why it does not go on, and what helps.
+    pub(crate) obstacle: Option<String>,
+    /// The id of the new replica, once there is one.
+    new: Option<u64>,
+    began_ms: i64,
+}
+
+impl Repairs {
+    /// Notes that a shard needs a repair, unless it has one.
+    pub(super) fn begin(&self, shard: u32, finding: &Finding, began_ms: i64) {
+        lock(&self.0).open.entry(shard).or_insert_with(|| {
+            warn!(
+                shard,
+                cause = finding.cause.name(),
+                detail = finding.detail,
+                "a replica needs a repair"
+            );
+            Repair { finding: finding.clone(), obstacle: None, new: None, began_ms }
+        });
+    }
+
+    /// Forgets a repair of damage that a later reading has not found, if there is no new replica yet.
+    pub(super) fn forget_unbegun(&self, shard: u32) {
+        let is_unbegun = |it: &Repair| it.new.is_none() && it.finding.cause == Cause::DamagedRecord;
+        lock(&self.0).open.retain(|number, repair| *number != shard || !is_unbegun(repair));
+    }
+
+    /// Notes the new replica of a repair.
+    pub(super) fn fills(&self, new: &ShardHandle) {
+        if let Some(repair) = lock(&self.0).open.get_mut(&new.number) {
+            (repair.new, repair.obstacle) = (Some(new.group.replica()), None);
+        }
+    }
+
+    /// Sets why a repair does not go on; `None` if it does.
+    pub(super) fn block(&self, shard: u32, obstacle: Option<String>) {
+        if let Some(repair) = lock(&self.0).open.get_mut(&shard) {
+            if let Some(reason) = obstacle.as_ref().filter(|_| repair.obstacle != obstacle) {
+                warn!(shard, reason, "a repair has to wait");
+            }
+            repair.obstacle = obstacle;
+        }
+    }
+
+    /// Ends a repair, and stores its time. Blocks.
+    pub(super) fn finish(&self, node: &Node, shard: u32) {
+        let (mut known, now_ms) = (lock(&self.0), node.clock().wall_ms());
+        let Some(Repair { finding, began_ms, .. }) = known.open.remove(&shard) else { return };
+        *known.ended.entry((shard, finding.cause)).or_default() += 1;
+        known.history.retain(|at| at.abs_diff(now_ms) < DAY_MS);
+        known.history.insert(began_ms);
+        let lines: Vec<String> = known.history.iter().map(i64::to_string).collect();
+        drop(known);
+        info!(shard, cause = finding.cause.name(), ms = now_ms - began_ms, "a replica is repaired");
+        // Not synced: to forget a repair only allows one more.
+        if let Err(error) = fs::write(node.config().data_dir.join(HISTORY), lines.join("\n") + "\n")
+        {
+            warn!(%error, "the next start will not count this repair");
+        }
+    }
+
+    /// Reads the times of the repairs before the start.
+    pub(super) fn load_history(&self, data_dir: &Path) {
+        let text = fs::read_to_string(data_dir.join(HISTORY)).unwrap_or_default();
+        lock(&self.0).history = text.lines().filter_map(|line| line.parse().ok()).collect();
+    }
+
+    /// Returns the number of repairs in the last 24 hours, without the one that a shard has now.
+    pub(super) fn earlier_today(&self, shard: u32, now_ms: i64) -> u32 {
+        let known = lock(&self.0);
+        let own = known.open.get(&shard).map(|repair| repair.began_ms);
+        let earlier =
+            known.history.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS && Some(**at) != own);
+        u32::try_from(earlier.count()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the repair of a shard, if it has one.
+    pub(crate) fn of(&self, shard: u32) -> Option<Repair> {
+        lock(&self.0).open.get(&shard).cloned()
+    }
+
+    pub(super) fn finding(&self, shard: u32) -> Option<Finding> {
+        self.of(shard).map(|repair| repair.finding)
+    }
+
+    /// Returns whether a replica is the new one of a repair that has not ended.
+    pub(crate) fn is_filling(&self, handle: &ShardHandle) -> bool {
+        let known = lock(&self.0);
+        known.open.get(&handle.number).is_some_and(|it| it.new == Some(handle.group.replica()))
+    }
+
+    /// Returns how many repairs of a shard have ended since the start.
+    pub(crate) fn count(&self, shard: u32, cause: Cause) -> u64 {
+        lock(&self.0).ended.get(&(shard, cause)).copied().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shards_of_one_start_count_once_and_for_a_day() {
+        let (repairs, dir) = (Repairs::default(), tempfile::tempdir().unwrap());
+        fs::write(dir.path().join(HISTORY), "1000\nd\u{e4}maged\n2000\n5000\n").unwrap();
+        repairs.load_history(dir.path());
+        repairs.begin(1, &Finding::new(Cause::Missing, &""), 5000);
+        assert_eq!([1, 2].map(|shard| repairs.earlier_today(shard, 6000)), [2, 3]);
+        assert_eq!(repairs.earlier_today(2, 2000 + DAY_MS.cast_signed()), 1);
+    }
+}

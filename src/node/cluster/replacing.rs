@@ -1,0 +1,123 @@
+//! The leader's side of a repair: it checks the node that asks, and takes the next step in its shard.
+
+use std::time::Duration;
+
+use prkdb_proto::v1::{self, replace_reply::State};
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::{Cluster, addresses::find_replica, levels::LEVEL_OF_REPAIRS};
+use crate::{
+    raft::{Member, Replacement},
+    shards::ShardHandle,
+};
+
+/// How long one step may take: a majority must answer.
+pub(super) const STEP_TIME_MAX: Duration = Duration::from_secs(10);
+
+fn reply(state: State, reason: String) -> v1::ReplaceReply {
+    v1::ReplaceReply { state: state.into(), reason, leader: String::new() }
+}
+
+impl Cluster<'_> {
+    /// Answers a node that wants a new replica in the place of its old one.
+    pub(crate) async fn answer_replace(self, asks: v1::ReplaceRequest) -> v1::ReplaceReply {
+        let from = asks.from.unwrap_or_default();
+        if from.cluster_id != self.node.cluster_id().as_slice() {
+            return v1::ReplaceReply::default();
+        }
+        let Some(handle) = self.node.shards().both(asks.shard).find(|it| it.leads_group()) else {
+            let leader = self.node.leader_elsewhere(asks.shard).map(|leader| leader.advertised);
+            return v1::ReplaceReply { leader: leader.unwrap_or_default(), ..Default::default() };
+        };
+        let member =
+            Member { address: from.address.clone(), node_id: from.node_id, is_standby: false };
+        if let Err(refusal) = self.check_asker(&handle, &from, &member, asks.replica).await {
+            return refusal;
+        }
+        if !self.has_level(LEVEL_OF_REPAIRS) {
+            let reason =
+                "a repair needs this release on every node, and every node must have run it once";
+            return reply(State::Blocked, reason.to_owned());
+        }
+        // An operator's change comes first.
+        let Ok(_turn) = timeout(STEP_TIME_MAX / 10, self.member_changes.lock()).await else {
+            return reply(State::Underway, String::new());
+        };
+        let step =
+            timeout(STEP_TIME_MAX, handle.group.replace(from.node_id, (asks.replica, member)))
+                .await;
+        match step.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
+            Ok(Replacement::Underway) => reply(State::Underway, String::new()),
+            Ok(Replacement::Blocked(reason)) => reply(State::Blocked, reason),
+            Ok(Replacement::Done) => reply(State::Done, String::new()),
+            Err(reason) => {
+                debug!(shard = asks.shard, reason, "cannot go on with a repair; will retry");
+                v1::ReplaceReply::default()
+            }
+        }
+    }
+
+    /// Makes sure that a replica which is no member yet runs at its address, and that its node runs nowhere else.
+    async fn check_asker(
+        self,
+        handle: &ShardHandle,
+        from: &v1::Introduction,
+        member: &Member,
+        new: u64,
+    ) -> Result<(), v1::ReplaceReply> {
+        let replicas = handle.group.replicas();
+        let old = replicas.iter().find(|replica| replica.member.node_id == member.node_id);
+        let Some(old) = old.filter(|_| new != 0 && replicas.iter().all(|it| it.id != new)) else {
+            return Ok(());
+        };
+        let known = self.node.connections().address(&old.member);
+        let there = self.introduce(&known).await.ok().and_then(|reply| reply.from);
+        if there.is_some_and(|there| {
+            (&there.cluster_id, there.node_id) == (&from.cluster_id, from.node_id)
+                && there.incarnation != from.incarnation
+                && there.replica != 0
+        }) {
+            let reason =
+                format!("node {} runs at {known}, with another data directory", from.node_id);
+            return Err(reply(State::Refused, reason));
+        }
+        // A request may also arrive after its replica was given up.
+        let found = find_replica(self.node, new, &[known, member.address.clone()]).await;
+        let Some(found) = found else {
+            let reason = format!("the leader does not reach the node at {}", member.address);
+            return Err(reply(State::Blocked, reason));
+        };
+        self.node.connections().set_address(member.node_id, found);
+        Ok(())
+    }
+
+    /// Returns the shards that this node leads, and in which a running node is a member, but with none of the replicas
+    /// that it runs. Its directory is a copy from before a repair.
+    pub(super) async fn replaced_in(self, asks: &v1::AdmitRequest) -> Vec<u32> {
+        let Some(from) = &asks.from else { return Vec::new() };
+        let is_replaced = |handle: &ShardHandle| {
+            let running = from.replicas.iter().filter(|it| it.shard == handle.number);
+            let mut own = handle.group.replicas();
+            own.retain(|replica| replica.member.node_id == from.node_id);
+            let is_known = |it: &v1::ReplicaReport| {
+                it.is_filling || own.iter().any(|own| own.id == it.replica)
+            };
+            handle.leads_group()
+                && !own.is_empty()
+                && running.clone().next().is_some()
+                && !running.clone().any(is_known)
+        };
+        let mut shards = Vec::new();
+        for handle in self.node.shards().local() {
+            // A deposed leader has an outdated membership.
+            if is_replaced(&handle)
+                && handle.group.read_barrier().await.is_ok()
+                && is_replaced(&handle)
+            {
+                shards.push(handle.number);
+            }
+        }
+        shards
+    }
+}

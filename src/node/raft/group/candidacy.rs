@@ -1,0 +1,81 @@
+//! Whether a replica stands for election. One that is drained or damaged leads only if no other can.
+
+use std::sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering};
+
+use super::Group;
+
+/// The reasons of a replica not to lead.
+#[derive(Debug, Default)]
+pub(super) struct Candidacy(Mutex<Reasons>);
+
+#[derive(Debug, Default)]
+struct Reasons {
+    is_drained: bool,
+    /// No other replica leads, so this one stands although it is reluctant.
+    stands_in: bool,
+}
+
+impl Candidacy {
+    fn reasons(&self) -> MutexGuard<'_, Reasons> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Group {
+    /// Tells consensus whether to start elections, after something that decides it has changed.
+    pub(super) fn update_candidacy(&self) {
+        // Held to the end, so that the last change is the one that stays.
+        let reasons = self.candidacy.reasons();
+        let is_willing = reasons.stands_in || !(reasons.is_drained || self.is_damaged());
+        self.raft.runtime_config().elect(is_willing && !self.is_in_doubt());
+    }
+
+    /// Returns why this replica declines a leadership that is handed to it.
+    pub(crate) fn reluctance(&self) -> Option<&'static str> {
+        let reasons = [
+            (self.is_drained(), "the node is drained"),
+            (self.is_damaged(), "its log is damaged"),
+            (self.is_in_doubt(), "the end of its log was cut"),
+        ];
+        reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+    }
+
+    /// Sets whether an operator has asked this replica not to lead.
+    pub(crate) fn set_drained(&self, is_drained: bool) {
+        *self.candidacy.reasons() = Reasons { is_drained, stands_in: false };
+        self.update_candidacy();
+    }
+
+    /// Returns whether this replica is drained.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.candidacy.reasons().is_drained
+    }
+
+    /// Sets whether this replica may be elected although it is drained or damaged.
+    pub(crate) fn set_stands_in(&self, stands_in: bool) {
+        self.candidacy.reasons().stands_in = stands_in;
+        self.update_candidacy();
+    }
+
+    /// Sets whether the log has damaged entries. The replica still votes and appends: it has forgotten no vote, and the
+    /// term of no entry.
+    pub(crate) fn set_damaged(&self, is_damaged: bool) {
+        self.links.damage.is_known.store(is_damaged, Ordering::Relaxed);
+        self.update_candidacy();
+    }
+
+    /// Returns whether the log is known to have damaged entries.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.links.damage.is_known.load(Ordering::Relaxed)
+    }
+
+    /// Returns why entries cannot be sent to another replica, if some could not.
+    pub(crate) fn unreadable(&self) -> Option<String> {
+        self.links.damage.reason()
+    }
+
+    /// Returns whether a snapshot was refused since the last call. Its files may be damaged.
+    pub(crate) fn take_suspicion(&self) -> bool {
+        self.links.damage.is_suspected.swap(false, Ordering::Relaxed)
+    }
+}
