@@ -279,3 +279,19 @@ tests:
       - expr: count(ALERTS{alertname="PrkdbCritical",alertstate="firing"})
         eval_time: 23m
         exp_samples: [{labels: "{}", value: 1}]
+
+  - interval: 1m
+    input_series:
+      - series: prkdb_repairs_total{job="prkdb",instance="bad",shard="1",cause="damaged_record"}
+        values: 0 0 1+0x5
+      - series: prkdb_repairs_total{job="prkdb",instance="good",shard="1",cause="damaged_record"}
+        values: 0+0x7
+    alert_rule_test:
+      - alertname: PrkdbReplicaRepaired
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: prkdb, instance: bad, cause: damaged_record, severity: warning}
+            exp_annotations:
+              summary: "bad has rebuilt a replica in the last 24 hours: damaged_record"
+              description: Nothing is lost. Check the disk of the node, and replace it if this happens again.
+              runbook: prkdb doctor

@@ -136,3 +136,11 @@ groups:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
           description: Renew the certificate, and reload the node.
           runbook: prkdb status
+
+      - alert: PrkdbReplicaRepaired
+        expr: sum by (job, instance, cause) (increase(prkdb_repairs_total[1d])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has rebuilt a replica in the last 24 hours: {{ $labels.cause }}"
+          description: Nothing is lost. Check the disk of the node, and replace it if this happens again.
+          runbook: prkdb doctor
