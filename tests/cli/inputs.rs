@@ -144,11 +144,21 @@ fn row_10_utf_16() {
 #[test]
 fn row_11_carriage_returns_alone() {
     let node = Node::start();
-    node.write("cr-only.csv", "id,name\r1,Ann\r2,Bob\r");
-    let said = node.run("batch-put cr-only.csv --key-column id");
-    assert_eq!(said.code, 2, "{}", said.stderr);
-    let hint = "tr '\\r' '\\n' < cr-only.csv | prkdb batch-put -c default --format csv";
-    assert!(said.stderr.contains(hint), "{}", said.stderr);
+    let rows = "{\"id\":\"1\"}\n{\"id\":\"2\"}\n";
+    node.stores("cr-only.csv", b"id\r1\r2\r", &[], rows);
+    node.refuses("cr-only.txt", b"a\rb\r", (2, "tr '\\r' '\\n' < cr-only.txt | prkdb produce"));
+}
+
+#[test]
+fn rows_of_units_and_totals_are_named() {
+    let node = Node::start();
+    node.write("sheet.csv", "item,weight\n-,kg\nTotal,1\nnails,2\nTotal,3\n");
+    let said = node.run("batch-put sheet.csv --key-column item");
+    assert_eq!(said.code, 0, "{}", said.stderr);
+    assert!(said.stderr.contains("line 2 looks like a row of units"), "{}", said.stderr);
+    assert!(said.stderr.contains("line 5 looks like a row of totals"), "{}", said.stderr);
+    node.write("words.csv", "word,count\ntotal,1\nnails,2\n");
+    assert!(!node.run("batch-put words.csv --key-column word").stderr.contains("warning"));
 }
 
 #[test]

@@ -30,12 +30,16 @@ impl LineFormat {
         if let Err(error) = std::str::from_utf8(line) {
             return Err(format!("not UTF-8 at column {}{FROM_WINDOWS}", error.valid_up_to() + 1));
         }
-        match self {
+        let parsed = match self {
             Self::Keys => keys::parse(line).or_else(|why| or_printed(line, why, hint)),
             Self::Events(times) => {
                 envelope::parse(line, times).or_else(|why| or_printed(line, why, hint))
             }
             Self::Objects(fields) => objects::parse(line, fields),
-        }
+        };
+        let has_return = || line.trim_ascii().windows(2).any(|pair| pair == b"\r{");
+        parsed.map_err(
+            |why| if has_return() { "it ends with CR alone, not with LF".into() } else { why },
+        )
     }
 }

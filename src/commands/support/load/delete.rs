@@ -96,6 +96,7 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     let mut source = Source {
         chunks,
         skipped,
+        doubt: Arc::default(),
         header_row: None,
         warnings: Vec::new(),
         size: None,

@@ -66,6 +66,7 @@ pub(crate) fn inspect(
                 warnings.extend(choose_separator(begin, options, job.input));
                 refuse_title(name, begin, options, job.input)?;
                 warnings.extend(table(name, begin, options, job.input)?);
+                warnings.extend(units(begin, options, job.input));
             }
         },
         Parsing::Delimited { .. } if job.is_guessed => {
@@ -107,6 +108,16 @@ fn refuse_title(name: &str, begin: &[u8], options: &TableOptions, input: &InputA
         line - 1
     );
     Err(Failure::usage(message).hint(hint).into())
+}
+
+/// Returns a warning if the row below the header has the units of the columns.
+fn units(begin: &[u8], options: &TableOptions, input: &InputArgs) -> Option<Warning> {
+    let sample = Sample::of(begin, options.separator, &options.comment);
+    let line = input.skip_lines + sample.units_row().filter(|_| options.has_header)?;
+    Some(Warning {
+        message: format!("line {line} looks like a row of units, and is taken for a record").into(),
+        hint: "remove the line if it is no record",
+    })
 }
 
 /// Inspects a table whose first row may be a record or a header.

@@ -88,6 +88,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let tally = pipeline.tally();
     let offsets = pipeline.take_offsets();
     drop(pipeline);
+    source.doubt.get().into_iter().for_each(|doubt| session.stderr.warning(doubt));
     let printed = offsets.map_or(Ok(()), |offsets| offsets.end(session.stderr));
     conclude(session, job, &tally, started.elapsed(), ended?, printed)
 }

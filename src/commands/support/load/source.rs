@@ -6,7 +6,7 @@ use std::{
     os::fd::AsFd as _,
     path::Path,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -20,7 +20,7 @@ use super::{
     parsing::Parsing,
     read::{
         Input, InputPosition, Item, Reader, Scanner, Shape, Table, buffered, decoded, skip_lines,
-        spaced_name,
+        spaced_name, with_line_feeds,
     },
 };
 
@@ -48,6 +48,8 @@ pub(crate) struct Source {
     pub chunks: mpsc::Receiver<Chunk>,
     /// Number of skipped lines: empty ones and comments.
     pub skipped: Arc<AtomicU64>,
+    /// A warning about the end of the input, once that is read.
+    pub doubt: Arc<OnceLock<String>>,
     /// The header row, if there is one.
     pub header_row: Option<Vec<u8>>,
     /// Warnings about the input.
@@ -124,7 +126,7 @@ impl Source {
             warnings.push(Warning { message: message.into(), hint: "" });
         }
         let (sender, chunks) = mpsc::channel(CHUNKS);
-        let skipped = Arc::new(AtomicU64::new(0));
+        let (skipped, doubt) = (Arc::default(), Arc::default());
         let ahead = Ahead {
             reader,
             // The thread can outlive `job`.
@@ -132,10 +134,11 @@ impl Source {
             needs_key: matches!(job.kind, Kind::Puts { .. }),
             sender,
             skipped: Arc::clone(&skipped),
+            doubt: Arc::clone(&doubt),
             is_live,
         };
         spawn(job.kind, move || ahead.run())?;
-        Ok(Self { chunks, skipped, header_row, warnings, size, is_live })
+        Ok(Self { chunks, skipped, doubt, header_row, warnings, size, is_live })
     }
 }
 
@@ -158,8 +161,10 @@ fn open(from: &From<'_>, job: &Job<'_>, offset: u64) -> io::Result<Opened> {
     let (input, size) = open_bytes(from, 0)?;
     let is_live = size.is_none();
     let has_lines = job.parsing.terminator() == Some(b'\n');
-    let (mut input, is_decoded) = if has_lines { decoded(input)? } else { (input, false) };
-    if is_decoded {
+    let (input, is_decoded) = if has_lines { decoded(input)? } else { (input, false) };
+    let is_table = matches!(job.parsing, Parsing::Table(_));
+    let (mut input, had_returns) = if is_table { with_line_feeds(input)? } else { (input, false) };
+    if is_decoded || had_returns {
         io::copy(&mut input.by_ref().take(offset), &mut io::sink())?;
     } else if offset > 0 {
         input = open_bytes(from, offset)?.0;
@@ -229,6 +234,7 @@ struct Ahead {
     needs_key: bool,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
+    doubt: Arc<OnceLock<String>>,
     is_live: bool,
 }
 
@@ -277,7 +283,10 @@ impl Ahead {
                         return (chunk, Ended::Chunk);
                     }
                 }
-                Ok(None) => return (chunk, Ended::Input),
+                Ok(None) => {
+                    let _set_once = self.reader.doubt().map(|doubt| self.doubt.set(doubt));
+                    return (chunk, Ended::Input);
+                }
                 Err(error) => return (chunk, Ended::Error(error)),
             }
         }

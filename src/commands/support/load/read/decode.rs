@@ -42,6 +42,31 @@ pub(crate) fn decoded(input: Input) -> io::Result<(Input, bool)> {
     Ok((buffered(Utf16 { input, unit, rest: Vec::new(), text: io::Cursor::default() }), true))
 }
 
+/// Turns the line ends of a table into LF if they are CR alone, as in files of old Macs. Returns whether they are.
+///
+/// # Errors
+/// Errors of the input.
+pub(crate) fn with_line_feeds(mut input: Input) -> io::Result<(Input, bool)> {
+    let begin = input.fill_buf()?;
+    // The last byte may be the first half of CR LF, and a CR in quotes is part of a field.
+    let first_row = memchr::memchr(b'\r', begin).filter(|at| at + 1 < begin.len());
+    let quotes = first_row.map(|end| begin.iter().take(end).filter(|byte| **byte == b'"').count());
+    if quotes.is_none_or(|count| count % 2 == 1) || begin.contains(&b'\n') {
+        return Ok((input, false));
+    }
+    Ok((buffered(Returns(input)), true))
+}
+
+struct Returns(Input);
+
+impl Read for Returns {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(bytes)?;
+        bytes.iter_mut().take(count).filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+        Ok(count)
+    }
+}
+
 /// Returns the first of some marks that the input begins with. Waits for a pipe only while one could still match.
 fn starting(
     mut input: Input,

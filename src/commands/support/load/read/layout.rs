@@ -77,6 +77,23 @@ impl Sample {
         (is_even && !is_header && has_names).then_some(header.line)
     }
 
+    /// Returns the line below the header if it has no digit, and text only in columns that have numbers further down.
+    pub(crate) fn units_row(&self) -> Option<u64> {
+        let [_, units, records @ ..] = self.0.as_slice() else { return None };
+        let field =
+            |row: &'_ Row, at| row.text.split(|byte| *byte == b'\t').nth(at).map(<[u8]>::to_vec);
+        let is_number = |field: Vec<u8>| {
+            field.iter().any(u8::is_ascii_digit) && !field.iter().any(u8::is_ascii_alphabetic)
+        };
+        let is_unit = |(at, text): (usize, &[u8])| {
+            matches!(text.trim_ascii(), b"" | b"-")
+                || records.iter().all(|record| field(record, at).is_some_and(is_number))
+        };
+        let has_units = units.text.split(|byte| *byte == b'\t').enumerate().all(is_unit);
+        let has_digit = units.text.iter().any(u8::is_ascii_digit);
+        (has_units && !has_digit && !records.is_empty()).then_some(units.line)
+    }
+
     /// Returns whether the rows all have the same number of fields, and more than one.
     fn is_table(&self, may_have_title: bool) -> bool {
         let start = self.header_below_title().filter(|_| may_have_title).unwrap_or(0);
@@ -129,6 +146,19 @@ mod tests {
             assert_eq!(other_separator(text.as_bytes(), b"", true), separator, "{text}");
         }
         assert_eq!(other_separator(b"k1,a|b\nk2,c|d,e\n", b"", false), None);
+    }
+
+    #[test]
+    fn a_row_of_units_is_told_from_a_record_with_gaps() {
+        for (text, line) in [
+            ("id,weight,price\n,kg,$\na,1.5,2\nb,3,4\n", Some(2)),
+            ("time,speed\ns,m/s\n1,2\n", Some(2)),
+            ("id,weight\nann,n/a\nbob,3\n", None),
+            ("id,weight\n,7\nbob,3\n", None),
+            ("id,name\nann,Ann\n", None),
+        ] {
+            assert_eq!(Sample::of(text.as_bytes(), b',', b"").units_row(), line, "{text}");
+        }
     }
 
     #[test]

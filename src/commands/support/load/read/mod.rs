@@ -35,7 +35,7 @@ pub use shape::Shape;
 pub use table::{ColumnName, Table, TableOptions};
 pub use timestamp::TimestampFormat;
 
-pub(crate) use decode::decoded;
+pub(crate) use decode::{decoded, with_line_feeds};
 pub(crate) use kind::{Foreign, foreign};
 pub(crate) use layout::{Sample, other_separator};
 pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
@@ -80,6 +80,11 @@ pub trait Reader: Send {
 
     /// Returns the number of skipped lines: empty ones and comments.
     fn skipped(&self) -> u64;
+
+    /// Returns a warning about the last record, once the input has ended.
+    fn doubt(&self) -> Option<String> {
+        None
+    }
 
     /// Returns whether the next item may not be available yet.
     fn may_wait(&self) -> bool;

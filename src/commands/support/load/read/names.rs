@@ -1,4 +1,4 @@
-//! Guesses whether the first row of a table is a header row.
+//! Tells the names of a table's columns and its totals from records, and checks the names.
 
 /// Form of a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -132,6 +132,43 @@ pub(crate) fn spaced_name(row: &[u8], separator: u8) -> Option<String> {
     let names = row.trim_ascii_end().split(|byte| *byte == separator);
     let mut spaced = names.filter(|name| name.starts_with(b" ") || name.ends_with(b" "));
     spaced.next().map(|name| String::from_utf8_lossy(name).into_owned())
+}
+
+/// Returns whether the first field of a row labels it as a total.
+pub(super) fn is_total(field: &[u8]) -> bool {
+    const LABELS: [&str; 8] =
+        ["total", "totals", "grand total", "sum", "summe", "gesamt", "totaal", "totale"];
+    let label = field.trim_ascii();
+    let label = label.strip_suffix(b":").unwrap_or(label);
+    LABELS.iter().any(|known| label.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+/// Refuses a name that several columns have.
+pub(super) fn check_once(name: &str, names: &[String]) -> Result<(), String> {
+    let mut places = (1..).zip(names).filter(|(_, other)| *other == name).map(|(at, _)| at);
+    match (places.next(), places.next()) {
+        (Some(one), Some(other)) => Err(format!(
+            "column '{name}' appears twice, at {one} and {other}; name columns by their numbers"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a table with one column that would have several with another separator.
+pub(super) fn check_single(row: &[u8]) -> Result<(), String> {
+    let is_quoted = row.starts_with(b"\"");
+    for separator in [b';', b'\t', b'|', b','] {
+        let columns = memchr::memchr_iter(separator, row).count() + 1;
+        if columns > 1 && !is_quoted {
+            let shown =
+                if separator == b'\t' { "\\t".into() } else { char::from(separator).to_string() };
+            return Err(format!(
+                "the table has one column; --separator '{shown}' would give {columns}. If it is one, put its name \
+                 into quotes"
+            ));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

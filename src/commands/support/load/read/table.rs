@@ -3,8 +3,11 @@
 use std::io;
 
 use super::{
-    InputPosition, Item, Reader, Record, Scanner, TimestampFormat, delimited::too_long,
-    json::FROM_WINDOWS, names::alike, scanner::Ends,
+    InputPosition, Item, Reader, Record, Scanner, TimestampFormat,
+    delimited::too_long,
+    json::FROM_WINDOWS,
+    names::{alike, check_once, check_single, is_total},
+    scanner::Ends,
 };
 
 /// Largest number of columns: each one takes memory, even if it is empty.
@@ -58,6 +61,8 @@ pub struct Table {
     is_open: bool,
     fields: Fields,
     skipped: u64,
+    /// The line of the last row, if it is labelled as a total.
+    total_line: Option<u64>,
 }
 
 /// The header row.
@@ -128,6 +133,7 @@ impl Table {
             is_open: false,
             fields: Fields::default(),
             skipped: 0,
+            total_line: None,
             options,
         };
         if table.options.has_header && table.next_row()? {
@@ -315,34 +321,6 @@ impl Table {
     }
 }
 
-/// Refuses a name that several columns have.
-fn check_once(name: &str, names: &[String]) -> Result<(), String> {
-    let mut places = (1..).zip(names).filter(|(_, other)| *other == name).map(|(at, _)| at);
-    match (places.next(), places.next()) {
-        (Some(one), Some(other)) => Err(format!(
-            "column '{name}' appears twice, at {one} and {other}; name columns by their numbers"
-        )),
-        _ => Ok(()),
-    }
-}
-
-/// Refuses a table with one column that would have several with another separator.
-fn check_single(row: &[u8]) -> Result<(), String> {
-    let is_quoted = row.starts_with(b"\"");
-    for separator in [b';', b'\t', b'|', b','] {
-        let columns = memchr::memchr_iter(separator, row).count() + 1;
-        if columns > 1 && !is_quoted {
-            let shown =
-                if separator == b'\t' { "\\t".into() } else { char::from(separator).to_string() };
-            return Err(format!(
-                "the table has one column; --separator '{shown}' would give {columns}. If it is one, put its name \
-                 into quotes"
-            ));
-        }
-    }
-    Ok(())
-}
-
 impl Fields {
     /// Ends the current field; beyond the limit, one more field is enough to refuse the row.
     fn end(&mut self) {
@@ -427,12 +405,19 @@ impl Reader for Table {
         };
         self.scanner.place.record += 1;
         let content = self.parse();
+        self.total_line =
+            (content.is_ok() && is_total(self.fields.get(0))).then_some(start.line + 1);
         let raw = std::mem::take(&mut self.scanner.raw);
         Ok(Some(Item { start, end: self.scanner.place, content, raw }))
     }
 
     fn skipped(&self) -> u64 {
         self.skipped
+    }
+
+    fn doubt(&self) -> Option<String> {
+        let line = self.total_line?;
+        Some(format!("line {line} looks like a row of totals, and is taken for a record"))
     }
 
     fn may_wait(&self) -> bool {
