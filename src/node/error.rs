@@ -169,9 +169,19 @@ impl NodeError {
                 "name the directory of this node, or leave --node-id out: the directory knows its node"
             }
             Self::FewFiles { .. } => "raise it: ulimit -n 65536, or LimitNOFILE= of the service",
+            _ if is_read_only(self) => {
+                "under systemd, allow the directory with: systemctl edit prkdb, and ReadWritePaths=DIR; \
+                 else mount it writable"
+            }
             _ => "",
         })
     }
+}
+
+/// Returns whether the cause of an error is a file system that is read-only.
+fn is_read_only(error: &(dyn std::error::Error + 'static)) -> bool {
+    let kind = error.downcast_ref().map(io::Error::kind);
+    kind == Some(io::ErrorKind::ReadOnlyFilesystem) || error.source().is_some_and(is_read_only)
 }
 
 /// Returns the data directory that a shard's directory, or a file in one, belongs to.
@@ -181,4 +191,17 @@ fn data_dir_of(path: &Path) -> Option<&Path> {
         name.is_some_and(|name| name.starts_with("shard-"))
     };
     path.ancestors().find(is_shards)?.parent()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_only_directory_names_the_setting_of_the_unit() {
+        let source = io::ErrorKind::ReadOnlyFilesystem.into();
+        let error =
+            NodeError::from(DirError::Io { action: "create", path: "/mnt/d".into(), source });
+        assert!(error.hint().contains("ReadWritePaths"), "{}", error.hint());
+    }
 }
