@@ -15,13 +15,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
-    CLUSTER_NAME, Certificate, ClusterKey, Holder, Identity, Invalid, Stream, stream::buffered,
+    CLUSTER_NAME, Certificate, ClusterKey, Holder, Identity, Invalid, Stream, refusal::Witness,
+    stream::buffered,
 };
 
 /// Accepts encrypted connections.
 #[derive(Debug)]
 pub struct Acceptor {
-    config: ServerConfig,
+    own: Arc<ByName>,
     /// Trusts only the cluster key.
     cluster: Arc<dyn ClientCertVerifier>,
     /// Trusts the clients' authorities too.
@@ -41,29 +42,30 @@ impl Acceptor {
         client_authorities: &[Certificate],
     ) -> Result<Self, Invalid> {
         let all = verifier(&[key.chain(), client_authorities].concat())?;
-        let mut config = ServerConfig::builder_with_provider(crate::provider())
-            .with_safe_default_protocol_versions()
-            .map_err(Invalid::new)?
-            .with_client_cert_verifier(Arc::clone(&all))
-            .with_cert_resolver(Arc::new(ByName { node, public }));
-        // A resumed session would skip the check of the client's certificate.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        Ok(Self { config, cluster: verifier(key.chain())?, all })
+        Ok(Self { own: Arc::new(ByName { node, public }), cluster: verifier(key.chain())?, all })
     }
 
     /// Does the handshake, in which it offers `protocols`. Returns the client's certificates, if it showed any.
     ///
     /// # Errors
-    /// The handshake failed.
+    /// The handshake failed. If a certificate was refused, the cause is a [`crate::Refusal`].
     pub async fn accept(
         &self,
         tcp: TcpStream,
         protocols: &[&[u8]],
     ) -> io::Result<(Stream, Vec<Certificate>)> {
-        let mut config = self.config.clone();
+        let witness = Witness::new(Arc::clone(&self.all));
+        let mut config = ServerConfig::builder_with_provider(crate::provider())
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_client_cert_verifier(witness.clone())
+            .with_cert_resolver(self.own.clone());
+        // A resumed session would skip the check of the client's certificate.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-        let tls = TlsAcceptor::from(Arc::new(config)).accept(buffered(tcp)).await?;
+        let accepted = TlsAcceptor::from(Arc::new(config)).accept(buffered(tcp)).await;
+        let tls = accepted.map_err(|error| witness.explain(error))?;
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         Ok((Stream::new(tls), chain))
     }

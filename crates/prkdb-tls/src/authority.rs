@@ -124,10 +124,26 @@ impl ClusterKey {
 
     /// Returns [`Self::chain`] as PEM.
     pub fn certificates_pem(&self) -> String {
+        self.sections().collect()
+    }
+
+    fn sections(&self) -> impl Iterator<Item = String> {
         const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
         const END: &str = "-----END CERTIFICATE-----";
         let bodies = self.pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
-        bodies.flat_map(|(body, _)| [BEGIN, body, END, "\n"]).collect()
+        bodies.map(|(body, _)| [BEGIN, body, END, "\n"].concat())
+    }
+
+    /// Returns the path to the oldest authority as PEM. Java wants each certificate followed by its issuer, so the
+    /// self-signed ones of renewed keys are left out.
+    fn path_pem(&self) -> String {
+        let is_on_path = |der: &Certificate| {
+            let is_root =
+                parse_x509_certificate(der).is_ok_and(|(_, it)| it.subject() == it.issuer());
+            !is_root || Some(der) == self.chain.last()
+        };
+        let sections = self.chain.iter().zip(self.sections());
+        sections.filter_map(|(der, section)| is_on_path(der).then_some(section)).collect()
     }
 
     /// Returns the fingerprint for new tokens.
@@ -168,7 +184,10 @@ impl ClusterKey {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let key = KeyPair::generate().map_err(Invalid::new)?;
-        Ok([key.serialize_pem(), self.sign(&params, &key)?, self.certificates_pem()].concat())
+        // A token knows the authority by its self-signed certificate, so a node shows all of them.
+        let issuers =
+            if *holder == Holder::Node { self.certificates_pem() } else { self.path_pem() };
+        Ok([key.serialize_pem(), self.sign(&params, &key)?, issuers].concat())
     }
 
     fn sign(&self, params: &CertificateParams, key: &KeyPair) -> Result<String, Invalid> {

@@ -7,7 +7,8 @@ use std::{
 };
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
@@ -17,7 +18,7 @@ use rustls::{
     server::ParsedCertificate,
     sign::SingleCertAndKey,
 };
-use tokio::net::TcpStream;
+use tokio::{io::AsyncReadExt as _, net::TcpStream};
 use tokio_rustls::TlsConnector;
 
 use crate::{CLUSTER_NAME, Fingerprint, HTTP2, Identity, Invalid, Stream, stream::buffered};
@@ -41,27 +42,27 @@ pub enum ConnectError {
 
 impl From<io::Error> for ConnectError {
     fn from(error: io::Error) -> Self {
-        let shown = |time: &UnixTime| {
-            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
-        };
-        let clock = |verb: &str, bound, now| {
-            let (bound, now) = (shown(bound), shown(now));
-            Self::Clock(format!("{verb} at {bound}, and this machine's clock says {now}"))
-        };
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(Error::InvalidMessage(_)) => Self::NotEncrypted,
-            Some(Error::InvalidCertificate(problem)) => match problem {
-                CertificateError::NotValidYetContext { time, not_before } => {
-                    clock("begins", not_before, time)
-                }
-                CertificateError::ExpiredContext { time, not_after } => {
-                    clock("ended", not_after, time)
-                }
-                _ => Self::OtherAuthority,
-            },
+            Some(Error::InvalidCertificate(problem)) => {
+                wrong_time(problem).map_or(Self::OtherAuthority, Self::Clock)
+            }
             _ => Self::Io(error),
         }
     }
+}
+
+/// Describes a certificate that is not valid at this machine's time; `None` for other problems.
+pub(crate) fn wrong_time(problem: &CertificateError) -> Option<String> {
+    let (verb, bound, now) = match problem {
+        CertificateError::NotValidYetContext { time, not_before } => ("begins", not_before, time),
+        CertificateError::ExpiredContext { time, not_after } => ("expired", not_after, time),
+        _ => return None,
+    };
+    let [bound, now] = [bound, now].map(|time| {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs()))
+    });
+    Some(format!("{verb} at {bound}, and this machine's clock says {now}"))
 }
 
 /// Opens an unencrypted connection to `HOST:PORT`.
@@ -109,6 +110,21 @@ impl Connector {
         let name = ServerName::try_from(CLUSTER_NAME).map_err(io::Error::other)?;
         let tcp = buffered(connect_plain(address).await?);
         Ok(Stream::new(TlsConnector::from(Arc::clone(&self.0)).connect(name, tcp).await?))
+    }
+
+    /// Connects only to learn whether the node refuses this connector's certificate, and returns why.
+    ///
+    /// In TLS 1.3 the refusal comes after the client's handshake has ended, and HTTP/2 reports it as a closed connection.
+    pub async fn refusal(&self, address: &str) -> Option<&'static str> {
+        let error = self.connect(address).await.ok()?.read_u8().await.err()?;
+        let Error::AlertReceived(alert) = error.get_ref()?.downcast_ref()? else { return None };
+        Some(match alert {
+            AlertDescription::CertificateExpired => "it has expired, or is not valid yet",
+            AlertDescription::UnknownCA => {
+                "its issuer is neither the cluster key nor in the node's --tls-client-ca"
+            }
+            _ => "the log of the node says why",
+        })
     }
 }
 

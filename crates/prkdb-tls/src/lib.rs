@@ -10,8 +10,13 @@
 mod accept;
 #[cfg(feature = "authority")]
 mod authority;
+#[cfg(feature = "authority")]
+mod chain;
 mod connect;
+mod formats;
 mod pem;
+#[cfg(feature = "authority")]
+mod refusal;
 mod stream;
 #[cfg(test)]
 #[cfg(feature = "authority")]
@@ -24,8 +29,12 @@ use std::sync::Arc;
 pub use accept::Acceptor;
 #[cfg(feature = "authority")]
 pub use authority::{ClusterKey, Holder, expiry_ms};
+#[cfg(feature = "authority")]
+pub use chain::{Validity, flaws, validity};
 pub use connect::{ConnectError, Connector, connect_plain};
 pub use pem::{Certificate, FileError, Identity, Invalid, certificates, read_file};
+#[cfg(feature = "authority")]
+pub use refusal::Refusal;
 use rustls::crypto::CryptoProvider;
 pub use stream::Stream;
 pub use token::{Fingerprint, Token, hide_tokens};

@@ -86,12 +86,47 @@ async fn another_authority_vouches_for_users_only() {
 #[tokio::test]
 async fn a_wrong_clock_is_named() {
     let key = key();
-    for (days, words) in [(3, "begins at"), (-3, "ended at")] {
+    for (days, words) in [(3, "begins at"), (-3, "expired at")] {
         let pem = key.issue(&Holder::Node, &[], now_ms() + days * DAY_MS, HOUR).unwrap();
         let server = Acceptor::new(&key, Identity::parse(&pem).unwrap(), None, &[]).unwrap();
         let said = meet(&server, key.fingerprints(), None).await.unwrap_err();
         assert!(said.contains(words) && said.contains("this machine's clock says"), "{said}");
     }
+}
+
+#[tokio::test]
+async fn a_users_file_has_one_ordered_chain_that_old_and_new_nodes_accept() {
+    let first = key();
+    let second = ClusterKey::generate(Some(&first), now_ms()).unwrap();
+    let third = ClusterKey::generate(Some(&second), now_ms()).unwrap();
+    let ann = Holder::User("ann".to_owned());
+    let shown = identity(&third, &ann);
+    let parse = |der| x509_parser::parse_x509_certificate(der).unwrap().1;
+    assert_eq!(shown.chain().len(), 4);
+    for pair in shown.chain().windows(2) {
+        assert_eq!(parse(&pair[0]).issuer(), parse(&pair[1]).subject());
+    }
+    let trusted: Vec<_> = shown.chain().iter().map(|der| Fingerprint::of(der)).collect();
+    for server in [&first, &second, &third] {
+        let seen = meet(&node(server), trusted.clone(), Some(shown.clone())).await;
+        assert_eq!(seen, Ok(Some(ann.clone())));
+    }
+}
+
+#[test]
+fn no_section_of_a_pem_text_is_passed_over() {
+    let (first, second) = (key().certificates_pem(), key().certificates_pem());
+    let indented = second.lines().flat_map(|line| ["    ", line, "\r\n"]).collect::<String>();
+    for text in [
+        format!("{}{second}", first.trim_end()),
+        format!("issuer: {first}# root\n{indented}"),
+        format!("{first}{}", second.trim_end()),
+    ] {
+        assert_eq!(certificates(&text), certificates(&format!("{first}{second}")), "{text}");
+        assert_eq!(certificates(&text).unwrap().len(), 2);
+    }
+    let cut = format!("{}\n{second}", &first[..100]);
+    assert!(certificates(&cut).unwrap_err().to_string().starts_with("certificate 1 is cut short"));
 }
 
 #[test]
