@@ -37,6 +37,8 @@ pub struct Endpoint {
     credentials: Option<Credentials>,
     /// The HTTP/2 window of a stream, if it is not the usual one.
     pub(crate) window_bytes: Option<u32>,
+    /// Connections are greeted with a health check, which needs no credentials.
+    pub(crate) is_probed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +72,14 @@ impl Endpoint {
             None => DEFAULT_PORT,
             Some(digits) => parse_port(digits).map_err(refuse)?,
         };
-        Ok(Self { host: host.to_owned(), port, scheme, credentials: None, window_bytes: None })
+        Ok(Self {
+            host: host.to_owned(),
+            port,
+            scheme,
+            credentials: None,
+            window_bytes: None,
+            is_probed: false,
+        })
     }
 
     /// Returns the host without brackets.
@@ -159,6 +168,7 @@ impl Default for Endpoint {
             scheme: None,
             credentials: None,
             window_bytes: None,
+            is_probed: false,
         }
     }
 }

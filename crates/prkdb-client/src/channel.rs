@@ -12,7 +12,7 @@ use tonic::{
     body::Body,
     codegen::{
         Service,
-        http::{HeaderValue, Request, header::AUTHORIZATION},
+        http::{Request, header::AUTHORIZATION},
     },
     transport,
 };
@@ -27,7 +27,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     inner: transport::Channel,
-    authorization: Option<HeaderValue>,
+    credentials: Option<Credentials>,
 }
 
 impl Channel {
@@ -35,6 +35,9 @@ impl Channel {
         settings: &transport::Endpoint,
         endpoint: &Endpoint,
     ) -> Result<Self, NotOpened> {
+        let credentials =
+            endpoint.credentials().map(|it| it.replaced().unwrap_or_else(|| it.clone()));
+        let endpoint = &endpoint.clone().with_credentials(credentials.clone());
         let inner = match endpoint.connector().cloned() {
             None => settings.connect().await,
             Some(connector) => {
@@ -46,9 +49,12 @@ impl Channel {
                 settings.connect_with_connector(connect).await
             }
         };
-        let inner = inner.map_err(|error| NotOpened::of(endpoint, &error))?;
-        let authorization = endpoint.credentials().and_then(Credentials::authorization).cloned();
-        Ok(Self { inner, authorization })
+        Ok(Self { inner: inner.map_err(|error| NotOpened::of(endpoint, &error))?, credentials })
+    }
+
+    /// Returns whether the file of its credentials has other ones by now.
+    pub(crate) fn has_old_credentials(&self) -> bool {
+        self.credentials.as_ref().and_then(Credentials::replaced).is_some()
     }
 }
 
@@ -62,7 +68,8 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = self.credentials.as_ref().and_then(Credentials::authorization)
+        {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
         self.inner.call(request)
@@ -75,11 +82,17 @@ pub(crate) struct NotOpened {
     pub(crate) attempt: Attempt,
     /// Set if the server and the credentials do not fit together: a retry cannot help.
     pub(crate) mismatch: Option<ClientError>,
+    /// The failure came before the end of the TLS handshake.
+    is_early: bool,
 }
 
 impl NotOpened {
     pub(crate) fn new(endpoint: &Endpoint, reason: String) -> Self {
-        Self { attempt: Attempt { address: endpoint.to_string(), reason }, mismatch: None }
+        Self {
+            attempt: Attempt { address: endpoint.to_string(), reason },
+            mismatch: None,
+            is_early: false,
+        }
     }
 
     /// Takes the reason from the innermost cause, which has the message of the system.
@@ -89,7 +102,20 @@ impl NotOpened {
             cause = source;
         }
         let mismatch = cause.downcast_ref().and_then(|error| mismatch(endpoint, error));
-        Self { mismatch, ..Self::new(endpoint, cause.to_string()) }
+        let is_early = cause.is::<ConnectError>();
+        Self { mismatch, is_early, ..Self::new(endpoint, cause.to_string()) }
+    }
+
+    /// Names the reason if the server has closed the connection because of the client's certificate.
+    pub(crate) async fn explained(self, endpoint: &Endpoint) -> Self {
+        let shown = endpoint.credentials().filter(|it| !it.is_token() && !self.is_early);
+        let Some(shown) = shown.filter(|_| endpoint.connector().is_some()) else { return self };
+        let shown = shown.replaced().unwrap_or_else(|| shown.clone());
+        let Some(why) = shown.connector().refusal(&endpoint.to_string()).await else { return self };
+        let reason = format!("refuses the client's certificate: {why}");
+        let message = format!("{endpoint} {reason}");
+        let mismatch = Some(ClientError::Request { code: ErrorCode::Unauthenticated, message });
+        Self { mismatch, ..Self::new(endpoint, reason) }
     }
 }
 

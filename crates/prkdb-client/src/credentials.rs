@@ -1,6 +1,11 @@
 //! How a client authenticates itself, and how it recognises its cluster.
 
-use std::{env, fmt, panic::AssertUnwindSafe, path::Path, sync::Arc};
+use std::{
+    env, fmt,
+    panic::AssertUnwindSafe,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use prkdb_tls::{Connector, FileError, Fingerprint, Identity, Invalid, Token};
 use prkdb_types::ErrorCode;
@@ -28,6 +33,15 @@ struct Inner {
     connector: AssertUnwindSafe<Connector>,
     authorization: Option<HeaderValue>,
     token: Option<Token>,
+    /// The files that the credentials were read from, and the text of the first one.
+    origin: Option<(Files, String)>,
+}
+
+#[derive(Clone)]
+enum Files {
+    Token(PathBuf),
+    /// The certificate with its key, and the cluster's authority.
+    Certificate(PathBuf, Option<PathBuf>),
 }
 
 impl Credentials {
@@ -39,13 +53,49 @@ impl Credentials {
         Self::token_from("the token", text)
     }
 
-    /// Uses the token in a file.
+    /// Uses the token in a file. Each new connection reads the file again, so a running client gets a replaced token.
     ///
     /// # Errors
     /// `Io` if the file cannot be read, `Unauthenticated` if it has no token.
     pub fn token_file(path: impl AsRef<Path>) -> Result<Self, ClientError> {
-        let text = prkdb_tls::read_file(path.as_ref()).map_err(|error| unreadable(&error))?;
-        Self::token_from(path.as_ref().display(), &text)
+        Self::read(Files::Token(path.as_ref().to_owned()))
+    }
+
+    /// As [`Credentials::certificate`], with files that each new connection reads again.
+    ///
+    /// # Errors
+    /// As there, and `Io` if a file cannot be read.
+    pub fn certificate_file(
+        path: impl AsRef<Path>,
+        cluster_authority: Option<&Path>,
+    ) -> Result<Self, ClientError> {
+        Self::read(Files::Certificate(path.as_ref().to_owned(), cluster_authority.map(Into::into)))
+    }
+
+    fn read(files: Files) -> Result<Self, ClientError> {
+        let read = |path: &Path| prkdb_tls::read_file(path).map_err(|error| unreadable(&error));
+        let (Files::Token(path) | Files::Certificate(path, _)) = &files;
+        let text = read(path)?;
+        let (mut credentials, authority) = match &files {
+            Files::Token(_) => (Self::token_from(path.display(), &text)?, None),
+            Files::Certificate(_, authority) => {
+                let pem = authority.as_deref().map(read).transpose()?;
+                (Self::certificate(&text, pem.as_deref())?, authority.as_ref())
+            }
+        };
+        // A pipe can be read only once.
+        let are_files = path.is_file() && authority.is_none_or(|path| path.is_file());
+        if let Some(inner) = Arc::get_mut(&mut credentials.0).filter(|_| are_files) {
+            inner.origin = Some((files, text));
+        }
+        Ok(credentials)
+    }
+
+    /// Returns the credentials that their files have now, if those are valid and others than these.
+    pub(crate) fn replaced(&self) -> Option<Self> {
+        let (files, text) = self.0.origin.as_ref()?;
+        let now = Self::read(files.clone()).ok()?;
+        now.0.origin.as_ref().is_some_and(|(_, now)| now != text).then_some(now)
     }
 
     /// Uses the token of `PRKDB_TOKEN`, or of the file that `PRKDB_TOKEN_FILE` names; `None` if neither is set.
@@ -93,7 +143,12 @@ impl Credentials {
     }
 
     fn new(connector: Connector, authorization: Option<HeaderValue>, token: Option<Token>) -> Self {
-        Self(Arc::new(Inner { connector: AssertUnwindSafe(connector), authorization, token }))
+        Self(Arc::new(Inner {
+            connector: AssertUnwindSafe(connector),
+            authorization,
+            token,
+            origin: None,
+        }))
     }
 
     pub(crate) fn connector(&self) -> &Connector {

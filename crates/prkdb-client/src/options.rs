@@ -90,6 +90,14 @@ impl ClientOptions {
         self
     }
 
+    /// Returns the same settings for a client that only checks health. A secured node has nothing to refuse it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_probes(mut self) -> Self {
+        self.servers.iter_mut().for_each(|server| server.is_probed = true);
+        self
+    }
+
     /// Returns the same settings and credentials for one node of the cluster.
     #[must_use]
     pub fn for_server(&self, server: &Endpoint) -> Self {
