@@ -40,6 +40,7 @@ use prkdb_node::{
     Node,
     context::{Admission, Context},
     groups::reset,
+    last_backup,
     metrics::Method,
     outcome::Failure,
     security::{Action, Resource},
@@ -176,6 +177,19 @@ impl Admin for AdminService {
         context.answer_read(Method::Metrics, read).await
     }
 
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryReply>, Status> {
+        let (context, age_max_ms) = (self.admission.of(&request), request.get_ref().age_max_ms);
+        let read = async {
+            context.authorise(Action::Monitor, Resource::Cluster)?;
+            let points = context.node.metrics().history.points(|_, age_ms| age_ms <= age_max_ms);
+            Ok(v1::HistoryReply { points: points.into_iter().map(|(_, point)| point).collect() })
+        };
+        context.answer_read(Method::History, read).await
+    }
+
     async fn version(
         &self,
         request: Request<v1::VersionRequest>,
@@ -224,17 +238,30 @@ impl Admin for AdminService {
             let is_stale = request.into_inner().is_stale;
             if is_stale && context.node.shards().is_open() {
                 // A node that starts without a majority never serves, and may be the last one.
-                context.permits(Action::Administer, Resource::Cluster)?;
+                context.permits(Action::BackUp, Resource::Cluster)?;
             } else {
-                context.authorise(Action::Administer, Resource::Cluster)?;
+                context.authorise(Action::BackUp, Resource::Cluster)?;
             }
             let backup = Backup::begin(&context.node, is_stale, self.stop.clone()).await?;
             let replies: Self::BackupStream = Box::pin(backup.replies());
             Ok(context.while_allowed(replies, |context| {
-                context.permits(Action::Administer, Resource::Cluster)
+                context.permits(Action::BackUp, Resource::Cluster)
             }))
         };
         context.open_read(Method::Backup, opened).await
+    }
+
+    async fn confirm_backup(
+        &self,
+        request: Request<v1::ConfirmBackupRequest>,
+    ) -> Result<Response<v1::ConfirmBackupReply>, Status> {
+        let context = self.admission.of(&request);
+        let noted = async {
+            context.authorise(Action::BackUp, Resource::Cluster)?;
+            last_backup::note(&context.node, request.get_ref().created_ms).await?;
+            Ok(v1::ConfirmBackupReply {})
+        };
+        context.answer(Method::ConfirmBackup, noted).await
     }
 
     async fn plan_offset_reset(

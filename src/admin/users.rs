@@ -117,13 +117,15 @@ fn add_token(
     }
     let token = loop {
         let token = Token::new(random()?, random()?, authority);
-        if !context.node.security().users().by_token.contains_key(token.id()) {
+        if context.node.security().users().by_token.get(token.id()).is_none() {
             break token;
         }
     };
     let wanted_ms = lifetime_ms.map(|ms| created_ms.saturating_add_unsigned(ms));
     let expires_ms = wanted_ms.into_iter().chain(own_end_ms(context)).min();
-    let stored = TokenRow { hash: token.hash(), created_ms, expires_ms, note: note.clone() };
+    let authority = authority.as_bytes().to_vec();
+    let stored =
+        TokenRow { hash: token.hash(), created_ms, expires_ms, note: note.clone(), authority };
     let info = Some(describe_token(user, token.id(), &stored));
     row.tokens.insert(token.id().to_owned(), stored);
     context.changes(format_args!("token {}", token.id()));
@@ -161,7 +163,7 @@ pub(super) fn who_am_i(context: &Context) -> Result<v1::WhoAmIReply, Failure> {
 pub(super) async fn list(context: &Context) -> Result<v1::ListUsersReply, Failure> {
     admit(context, None)?;
     let users = Users::latest(&context.node).await?;
-    let users = users.by_name.iter().map(|(name, user)| describe(name, &user.row)).collect();
+    let users = users.by_name.entries().map(|(name, user)| describe(name, &user.row)).collect();
     Ok(v1::ListUsersReply { users })
 }
 
@@ -175,6 +177,7 @@ pub(super) async fn create(
     context.changes(format_args!("user '{name}'"));
     let mut row = UserRow { created_ms: context.node.clock().wall_ms(), ..UserRow::default() };
     grant(&mut row, &roles)?;
+    Users::check_level(&context.node, &roles).await?;
     row.roles.iter().for_each(|role| context.changes(format_args!("grant {role}")));
     let first = v1::CreateTokenRequest { user, note: String::new(), lifetime_ms };
     let token =
@@ -197,6 +200,7 @@ pub(super) async fn alter(
     context.changes(format_args!("user '{name}'"));
     granted.iter().for_each(|role| context.changes(format_args!("grant {role}")));
     revoke.iter().for_each(|role| context.changes(format_args!("revoke {role}")));
+    Users::check_level(&context.node, &granted).await?;
     let password = match password.as_deref().inspect(|_| context.changes("password")) {
         None => None,
         Some("") => Some(None),
@@ -249,14 +253,22 @@ pub(super) async fn list_tokens(
     };
     admit(context, only)?;
     let users = Users::latest(&context.node).await?;
-    if let Some(name) = only.filter(|name| !users.by_name.contains_key(*name)) {
+    if let Some(name) = only.filter(|name| users.by_name.get(*name).is_none()) {
         return Err(not_found(name));
     }
-    let listed = users.by_name.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
-    let tokens = listed.flat_map(|(name, user)| {
-        user.row.tokens.iter().map(move |(id, token)| describe_token(name, id, token))
-    });
-    Ok(v1::ListTokensReply { tokens: tokens.collect() })
+    let listed = users.by_name.entries().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let (mut reply, keys) = (v1::ListTokensReply::default(), context.node.security().keys());
+    for (name, user) in listed {
+        for (id, token) in &user.row.tokens {
+            reply.tokens.push(describe_token(name, id, token));
+            if !token.authority.is_empty()
+                && keys.as_ref().is_some_and(|it| !it.trusts(&token.authority))
+            {
+                reply.of_other_key.push(id.clone());
+            }
+        }
+    }
+    Ok(reply)
 }
 
 pub(super) async fn create_token(
@@ -282,7 +294,7 @@ pub(super) async fn revoke_token(
     let users = Users::latest(&context.node).await.map_err(|failure| {
         context.permits(Action::Observe, Resource::Cluster).err().unwrap_or(failure)
     })?;
-    let owner = users.by_token.get(&id).map(String::as_str);
+    let owner = users.by_token.get(&id).map(|name| &**name);
     admit(context, owner)?;
     let unknown = || {
         let message = prkdb_tls::hide_tokens(&format!("no token has the id '{id}'"));

@@ -70,8 +70,6 @@ const MAPS_WANTED: u64 = 65_530;
 const PROBES: usize = 16;
 const PROBE_BYTES: usize = 4096;
 const SYNC_SLOW: Duration = Duration::from_millis(20);
-/// Default path of a node's configuration file.
-const SERVER_FILE: &str = "/etc/prkdb/server.toml";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
@@ -162,7 +160,7 @@ pub fn run(session: &mut Session, args: &Args, server: &Server) -> Result {
 /// Returns one check for each problem that the nodes report.
 fn cluster(session: &Session) -> Result<Vec<Check>> {
     const NAME: &str = "cluster";
-    let (nodes, reasons) = match runtime()?.block_on(status::examine(&session.options)) {
+    let (asked, reasons) = match runtime()?.block_on(status::examine(&session.options)) {
         Ok(examined) => examined,
         Err(error) if error.code() == ErrorCode::Unreachable => {
             let found = "no node answers";
@@ -171,7 +169,7 @@ fn cluster(session: &Session) -> Result<Vec<Check>> {
         Err(error) => return Ok(vec![Check::failed(NAME, &session::failure(&error))]),
     };
     if reasons.is_empty() {
-        let plural = if nodes == 1 { "" } else { "s" };
+        let (nodes, plural) = (asked.len(), if asked.len() == 1 { "" } else { "s" });
         return Ok(vec![Check::new(NAME, Status::Ok, format!("{nodes} node{plural}, all well"))]);
     }
     let check = |reason: wire::Reason| {
@@ -188,9 +186,9 @@ fn cluster(session: &Session) -> Result<Vec<Check>> {
 /// Checks the configuration file of a node, if there is one. The client's own file was read before.
 fn config(server: &Server) -> Check {
     let named = serve::named_config_file();
-    let file = named.clone().unwrap_or_else(|| SERVER_FILE.into());
+    let file = named.clone().unwrap_or_else(|| serve::DEFAULT_FILE.into());
     if named.is_none() && !file.exists() {
-        return Check::unknown("server-config", format!("there is no {SERVER_FILE}"));
+        return Check::unknown("server-config", format!("there is no {}", file.display()));
     }
     match (server.check_file)(&file) {
         Ok(()) => Check::new("server-config", Status::Ok, format!("{} is read", file.display())),

@@ -10,11 +10,14 @@ use prkdb_documents::{
 use prkdb_types::{ErrorCode, ErrorKind};
 use tokio::time::Instant;
 
-use crate::support::{
-    collection_arg::CollectionArg,
-    diagnosis,
-    output::Object,
-    session::{self, Session},
+use crate::{
+    access::credentials::Source,
+    support::{
+        collection_arg::CollectionArg,
+        diagnosis,
+        output::Object,
+        session::{self, Session},
+    },
 };
 
 const EXAMPLES: &str = "\
@@ -48,7 +51,11 @@ pub struct Args {
 enum Answer {
     Yes,
     No(String),
+    /// No, and the caller may not ask why.
+    Unexplained,
 }
+
+pub(crate) const UNEXPLAINED: &str = "the node does not serve; its /readyz says why";
 
 /// Runs `health`.
 ///
@@ -69,18 +76,17 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         Some(wait) => wait_for(session, &options, &args, wait).await?,
     };
     let word = if args.live { "live" } else { "ready" };
-    match answer {
-        Answer::Yes => print(session, word, None),
-        Answer::No(mut reason) => {
-            let why = diagnosis::why(&options).await;
-            if let Some(why) = why.filter(|why| !reason.contains(why.as_str())) {
-                reason = format!("{reason}; {why}");
-            }
-            print(session, word, Some(&reason))?;
-            session.output.flush()?;
-            Err(Failure::unhealthy(format!("not {word}: {reason}")).into())
-        }
-    }
+    let reason = match answer {
+        Answer::Yes => return print(session, word, None),
+        Answer::Unexplained => UNEXPLAINED.to_owned(),
+        Answer::No(reason) => match diagnosis::why(&options).await {
+            Some(why) if !reason.contains(&why) => format!("{reason}; {why}"),
+            _ => reason,
+        },
+    };
+    print(session, word, Some(&reason))?;
+    session.output.flush()?;
+    Err(Failure::unhealthy(format!("not {word}: {reason}")).into())
 }
 
 async fn wait_for(
@@ -95,6 +101,7 @@ async fn wait_for(
         match tokio::time::timeout_at(deadline, ask(session, options, args)).await {
             Ok(Ok(Answer::Yes)) => return Ok(Answer::Yes),
             Ok(Ok(Answer::No(reason))) => last = reason,
+            Ok(Ok(Answer::Unexplained)) => UNEXPLAINED.clone_into(&mut last),
             Ok(Err(error)) => last = error.to_string(),
             Err(_) => {}
         }
@@ -112,22 +119,26 @@ async fn ask(
     options: &ClientOptions,
     args: &Args,
 ) -> std::result::Result<Answer, ClientError> {
-    let client = Client::connect(options.clone()).await?;
-    if client.health("").await? == Health::NotServing && args.live {
+    let probe = Client::connect(options.clone().for_probes()).await?;
+    if probe.health("").await? == Health::NotServing && args.live {
         return Ok(Answer::No("the process is stopping".to_owned()));
     }
     if args.live {
         return Ok(Answer::Yes);
     }
-    // Only a secured node reports its readiness in this way: a probe may have no right to read there.
-    if client.health(prkdb_proto::READINESS_SERVICE).await? == Health::Serving {
-        return Ok(Answer::Yes);
+    match probe.latest().readiness().await? {
+        Some(true) => return Ok(Answer::Yes),
+        // A secured node would refuse the read, and write that to its audit log.
+        Some(false) if matches!(session.credentials, Source::None) => {
+            return Ok(Answer::Unexplained);
+        }
+        _ => {}
     }
-    match read(session, &client).await {
+    match read(session, &Client::connect(options.clone()).await?).await {
         Err(error)
             if matches!(error.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) =>
         {
-            Ok(Answer::No("the node does not serve; its /readyz says why".to_owned()))
+            Ok(Answer::Unexplained)
         }
         answer => answer,
     }

@@ -12,7 +12,7 @@ use crate::support::{
     repeat::{WatchArgs, repeat},
     session::{self, Session},
 };
-pub(super) use prkdb_documents::status::{Asked, State, reasons, says_no_leader};
+pub(super) use prkdb_documents::status::{Asked, State, reasons, says_no_leader, summary};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -79,17 +79,18 @@ async fn show(session: &mut Session, args: &Args) -> Result {
     Err(Stop::Quiet(code))
 }
 
-/// Returns the number of nodes of a cluster, and its problems.
+/// Returns the nodes of a cluster, and its problems.
 ///
 /// # Errors
 /// Those of the first node that is asked.
 pub(super) async fn examine(
     options: &ClientOptions,
-) -> std::result::Result<(usize, Vec<wire::Reason>), ClientError> {
+) -> std::result::Result<(Vec<Asked>, Vec<wire::Reason>), ClientError> {
     let client = Client::connect(options.clone()).await?;
     let first = client.latest().status().await?;
     let asked = ask_others(options, &client, first).await;
-    Ok((asked.len(), reasons(&asked)))
+    let reasons = reasons(&asked);
+    Ok((asked, reasons))
 }
 
 fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state: State) -> Result {

@@ -43,6 +43,29 @@ pub fn token_row(token: wire::TokenInfo) -> Vec<Cell> {
     ]
 }
 
+/// The list of tokens. Its last column says why a token is refused.
+pub const LISTED_TOKENS: Listing = Listing {
+    columns: &[
+        Column::new("ID", "id", Kind::Text),
+        Column::new("USER", "user", Kind::Text),
+        Column::new("CREATED", "created", Kind::Time),
+        Column::new("EXPIRES", "expires", Kind::Time),
+        Column::new("NOTE", "note", Kind::Text),
+        Column::new("ENDED", "ended", Kind::Text),
+    ],
+    ..TOKENS
+};
+
+pub fn listed_token_row(token: wire::TokenInfo, is_of_other_key: bool) -> Vec<Cell> {
+    let mut row = token_row(token);
+    row.push(if is_of_other_key {
+        Cell::from("with the former cluster key")
+    } else {
+        Cell::Absent
+    });
+    row
+}
+
 pub fn caller_row(caller: wire::WhoAmIReply) -> Vec<Cell> {
     vec![
         Cell::Text(caller.name),

@@ -1,12 +1,16 @@
 //! The status of a cluster: asks all its nodes, and makes the document.
 
 mod reasons;
+mod summary;
 
 use std::collections::BTreeMap;
 
 use prkdb_client::{Client, ClientOptions, Endpoint, latest::wire};
 
-pub use self::reasons::{reasons, says_no_leader};
+pub use self::{
+    reasons::{reasons, says_no_leader},
+    summary::summary,
+};
 use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle},
@@ -195,8 +199,9 @@ pub fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> O
         object
     };
     let nodes: Vec<Object> = asked.iter().map(node_object).collect();
-    let reasons: Vec<Object> = reasons.iter().map(reason_object).collect();
+    let objects = |reasons: &[wire::Reason]| reasons.iter().map(reason_object).collect::<Vec<_>>();
     let mut document = Object::document(NODES.schema);
-    document.add("cluster", about).add("nodes", nodes).add("reasons", reasons);
+    document.add("cluster", about).add("nodes", nodes).add("reasons", objects(reasons));
+    document.add("summary", objects(&summary(asked, reasons)));
     document
 }

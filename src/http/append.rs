@@ -11,7 +11,6 @@ use std::{
     },
 };
 
-use hyper::header::CONTENT_TYPE;
 use prkdb_client::{
     BatchAnswer, BatchAnswers, BatchWriter, ClientError, Partitions, Purpose, WriterOptions, wire,
 };
@@ -108,7 +107,7 @@ fn read(call: &Call) -> Result<Vec<Line>> {
         record.partition = record.partition.or(partition);
         Line { number, record, partition: 0 }
     };
-    if !call.has_json_lines(CONTENT_TYPE) {
+    if !call.has_json_lines() {
         call.query
             .only(&["key", "partition", "create"], "a body that is not application/x-ndjson")?;
         return Ok(vec![line(1, Record::event(call.body.to_vec()))]);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hyper::{
     HeaderMap,
-    header::{ACCEPT, HeaderName},
+    header::{ACCEPT, CONTENT_TYPE},
 };
-use prkdb_client::Client;
+use mediatype::{MediaType, MediaTypeList, ReadParams as _, names::Q};
+use prkdb_client::{Client, ClientOptions};
 use prkdb_documents::{Listing, nearest::suggestion, object::Object};
 use prkdb_node::{HttpResponse, security::Caller};
 use serde::{Serialize, de::DeserializeOwned};
@@ -15,9 +16,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Api, Query, Result,
     clients::Connected,
+    cluster::NODE_TIME_MAX,
     page::Page,
     query,
-    reply::{self, JSON, invalid},
+    reply::{self, EVENTS, JSON, invalid},
 };
 
 pub(super) struct Call {
@@ -34,6 +36,15 @@ pub(super) struct Call {
     pub(super) body: Bytes,
 }
 
+/// JSON lines have no registered media type, and several usual ones.
+fn is_json_lines(kind: &str) -> bool {
+    let name = kind.strip_prefix("application/").or(kind.strip_prefix("text/"));
+    matches!(
+        name.unwrap_or_default().trim_start_matches("x-"),
+        "ndjson" | "jsonl" | "jsonlines" | "json-lines" | "ldjson" | "stream+json"
+    )
+}
+
 impl Call {
     pub(super) fn client(&self) -> &Client {
         &self.connected.client
@@ -43,25 +54,48 @@ impl Call {
         self.headers.get(name).map(|value| value.to_str().unwrap_or("?"))
     }
 
-    /// Returns the first media type of a header, in lower case.
-    fn media_type(&self, header: HeaderName) -> String {
-        let value = self.header(header).and_then(|value| value.split(';').next());
-        value.unwrap_or_default().trim().to_ascii_lowercase()
+    /// Returns the options for one attempt at one node, with a short time limit.
+    pub(super) fn direct_options(&self) -> ClientOptions {
+        let (timeout, connect_timeout) = (Some(NODE_TIME_MAX), NODE_TIME_MAX);
+        ClientOptions { retries: 0, timeout, connect_timeout, ..self.connected.options.clone() }
     }
 
-    /// Returns whether a header names JSON lines, which have no registered media type.
-    pub(super) fn has_json_lines(&self, header: HeaderName) -> bool {
-        let kind = self.media_type(header);
-        let name = kind.strip_prefix("application/").or(kind.strip_prefix("text/"));
-        matches!(
-            name.unwrap_or_default().trim_start_matches("x-"),
-            "ndjson" | "jsonl" | "jsonlines" | "json-lines" | "ldjson" | "stream+json"
-        )
+    /// Returns whether the body has JSON lines.
+    pub(super) fn has_json_lines(&self) -> bool {
+        let kind = self.header(CONTENT_TYPE).and_then(|value| value.split(';').next());
+        is_json_lines(&kind.unwrap_or_default().trim().to_ascii_lowercase())
     }
 
-    /// Returns whether the caller accepts this media type and no other. Libraries accept JSON and `*/*` by default.
-    pub(super) fn accepts(&self, kind: &str) -> bool {
-        self.media_type(ACCEPT) == kind
+    /// Returns the media types that the caller likes best, in lower case and in the caller's order.
+    fn favourites(&self) -> Vec<String> {
+        let lists =
+            self.headers.get_all(ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
+        let weighed = |kind: MediaType<'_>| {
+            let weight = kind.get_param(Q).map_or(Some(1.0), |q| q.as_str().parse::<f32>().ok())?;
+            (weight > 0.0).then(|| (weight, kind.essence().to_string().to_ascii_lowercase()))
+        };
+        let all: Vec<_> =
+            lists.flat_map(MediaTypeList::new).flatten().filter_map(weighed).collect();
+        let best = all.iter().map(|(weight, _)| *weight).fold(0.0, f32::max);
+        all.into_iter().filter(|(weight, _)| *weight >= best).map(|(_, kind)| kind).collect()
+    }
+
+    /// Returns the caller's first favourite that is no wildcard.
+    fn preferred(&self) -> String {
+        self.favourites().into_iter().find(|kind| !kind.ends_with('*')).unwrap_or_default()
+    }
+
+    pub(super) fn prefers_events(&self) -> bool {
+        self.preferred() == EVENTS
+    }
+
+    pub(super) fn prefers_json_lines(&self) -> bool {
+        is_json_lines(&self.preferred())
+    }
+
+    /// Returns whether the caller likes JSON better than anything else. Libraries send JSON and `*/*` by default.
+    pub(super) fn insists_on_json(&self) -> bool {
+        self.favourites() == [JSON]
     }
 
     /// Returns where a read continues. A browser that reconnects repeats its query, so the header wins.

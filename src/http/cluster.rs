@@ -1,17 +1,35 @@
 //! The status of the cluster, and the caller's session.
 
-use prkdb_client::wire;
-use prkdb_documents::{access, cell::TimeStyle, status};
+use std::time::Duration;
+
+use prkdb_client::{Client, ErrorCode, wire};
+use prkdb_documents::{
+    access,
+    cell::TimeStyle,
+    failure::Failure,
+    status::{self, Asked},
+};
 use prkdb_node::security::Proof;
+use tokio::time::sleep;
 
 use super::{Call, Result, reply::invalid};
 
 /// The lifetime of the token for which a password is exchanged: 12 hours.
 const SESSION_MS: u64 = 12 * 60 * 60 * 1000;
+/// A node that takes longer counts as down: the console must show a frozen node within seconds.
+pub(super) const NODE_TIME_MAX: Duration = Duration::from_millis(1500);
+/// While a sign-in waits, the state of the cluster is checked at this interval.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+async fn ask_all(call: &Call) -> Result<Vec<Asked>> {
+    // The caller's usual client leaves a node without a leader, and would wait for frozen ones.
+    let own = Client::connect(call.connected.options.clone()).await?;
+    let first = own.latest().status().await?;
+    Ok(status::ask_others(&call.direct_options(), &own, first).await)
+}
 
 pub(super) async fn status(call: Call) -> Result {
-    let first = call.client().latest().status().await?;
-    let asked = status::ask_others(&call.connected.options, call.client(), first).await;
+    let asked = ask_all(&call).await?;
     call.found(&status::document(&asked, &status::reasons(&asked), TimeStyle::Utc))
 }
 
@@ -26,8 +44,26 @@ pub(super) async fn sign_in(call: Call) -> Result {
         note: "session".to_owned(),
         lifetime_ms: Some(SESSION_MS),
     };
-    let created = call.client().create_token(request).await?;
+    let created = tokio::select! {
+        created = call.client().create_token(request) => created?,
+        failure = lost_majority(&call) => return Err(failure.into()),
+    };
     Ok(call.done(&access::new_token(access::TOKEN_CREATED, created, TimeStyle::Utc)))
+}
+
+/// Completes once the cluster has no majority, which a write would take its whole time limit to find out.
+async fn lost_majority(call: &Call) -> Failure {
+    loop {
+        sleep(CHECK_EVERY).await;
+        let asked = ask_all(call).await.unwrap_or_default();
+        let lines = status::summary(&asked, &status::reasons(&asked));
+        if let Some(cause) = lines.into_iter().find(|line| line.code == "no_quorum") {
+            let failure =
+                Failure::of(ErrorCode::NoLeader, format!("create token: {}", cause.message));
+            return failure
+                .hint("an existing token still works, and so does the password in each request");
+        }
+    }
 }
 
 pub(super) async fn sign_out(call: Call) -> Result {

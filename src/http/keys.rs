@@ -3,9 +3,9 @@
 use futures_util::FutureExt as _;
 use hyper::{
     StatusCode,
-    header::{ETAG, IF_MATCH, IF_NONE_MATCH},
+    header::{ETAG, IF_NONE_MATCH},
 };
-use prkdb_client::{Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
+use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
 use prkdb_documents::{
     cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
     records::preview, values,
@@ -14,9 +14,10 @@ use prkdb_node::HttpResponse;
 
 use super::{
     Call, Result,
+    conditions::{Conditions, Expected, tag},
     events::{self, Events},
     query,
-    reply::{self, EVENTS, JSON, invalid},
+    reply::{self, invalid},
 };
 
 fn key(call: &Call) -> Result<Vec<u8>> {
@@ -27,18 +28,30 @@ fn key(call: &Call) -> Result<Vec<u8>> {
     })?)
 }
 
-fn tag(version: u64) -> String {
-    format!("\"{version}\"")
-}
-
 fn tagged(response: HttpResponse, version: u64) -> HttpResponse {
     reply::with_header(response, ETAG, &tag(version))
 }
 
-/// Returns the version that `If-Match` asks for.
-fn wanted_version(call: &Call) -> Result<Option<u64>> {
-    let version = call.header(IF_MATCH).map(|tag| tag.trim_matches('"').parse()).transpose();
-    Ok(version.map_err(|_| invalid("If-Match takes one ETag, such as \"7\""))?)
+/// Runs a write under the conditions of the request.
+///
+/// The cluster compares a single version. For other conditions the key is read, and the write expects what was read.
+async fn conditional<T, F>(call: &Call, key: &[u8], write: impl Fn(Expected) -> F) -> Result<T>
+where
+    F: Future<Output = std::result::Result<T, ClientError>>,
+{
+    let conditions = Conditions::of(&call.headers)?;
+    if let Some(expected) = conditions.expected {
+        return Ok(write(expected).await?);
+    }
+    // A round fails only if another write succeeds, and the time limit of the call ends them.
+    loop {
+        let found = call.client().get(Get::new(&call.name, key.to_vec())).await?.value;
+        let expected = conditions.check(found.map(|found| found.version))?;
+        match write(expected).await {
+            Err(error) if error.code() == ErrorCode::VersionMismatch => {}
+            written => return Ok(written?),
+        }
+    }
 }
 
 pub(super) async fn get(call: Call) -> Result {
@@ -47,35 +60,35 @@ pub(super) async fn get(call: Call) -> Result {
         let message = format!("key not found: {}", escape_bytes(&key));
         return Err(Failure::of(ErrorCode::KeyNotFound, message).into());
     };
-    if wanted_version(&call)?.is_some_and(|wanted| wanted != found.version) {
-        let message = format!("the key has version {}", found.version);
-        return Err(Failure::of(ErrorCode::VersionMismatch, message).into());
-    }
-    let mut response = if call.accepts(JSON) {
+    let conditions = Conditions::of(&call.headers)?;
+    conditions.check_match(Some(found.version))?;
+    let mut response = if call.insists_on_json() {
         let mut document = Object::document(keys::GET);
         keys::add_value(&mut document, &key, Some(&found), Some(TimeStyle::Utc));
         call.found(&document)?
     } else {
         reply::bytes("application/octet-stream", call.api.limits.hold(found.value)?)
     };
-    if call.header(IF_NONE_MATCH) == Some(&tag(found.version)) {
+    if conditions.is_known(Some(found.version)) {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     }
     Ok(tagged(response, found.version))
 }
 
 pub(super) async fn put(call: Call) -> Result {
-    let put = Put::new(&call.name, key(&call)?, call.body.clone());
-    let mut put = match (wanted_version(&call)?, call.header(IF_NONE_MATCH)) {
-        (None, None) => put,
-        (Some(version), None) => put.if_version(version),
-        (None, Some("*")) => put.if_absent(),
-        _ => return Err(invalid("a put takes either If-Match, or If-None-Match: *").into()),
-    };
+    let key = key(&call)?;
+    let mut put = Put::new(&call.name, key.clone(), call.body.clone());
     if let Some(ttl) = call.query.read("ttl", values::duration)? {
         put = put.ttl(ttl);
     }
-    let written = call.client().put(put).await?;
+    let write = |expected| {
+        call.client().put(match expected {
+            Expected::Anything => put.clone(),
+            Expected::Absent => put.clone().if_absent(),
+            Expected::Version(version) => put.clone().if_version(version),
+        })
+    };
+    let written = conditional(&call, &key, write).await?;
     Ok(tagged(call.done(&keys::put(&call.name, &written)), written.offset))
 }
 
@@ -84,11 +97,14 @@ pub(super) async fn delete(call: Call) -> Result {
         return Err(invalid("a delete takes If-Match, and not If-None-Match").into());
     }
     let key = key(&call)?;
-    let mut delete = Delete::new(&call.name, key.clone());
-    if let Some(version) = wanted_version(&call)? {
-        delete = delete.if_version(version);
-    }
-    let existed = call.client().delete(delete).await?.existed;
+    let write = |expected| {
+        let delete = Delete::new(&call.name, key.clone());
+        call.client().delete(match expected {
+            Expected::Version(version) => delete.if_version(version),
+            Expected::Anything | Expected::Absent => delete,
+        })
+    };
+    let existed = conditional(&call, &key, write).await?.existed;
     Ok(call.done(&keys::deleted(existed.into(), (!existed).then_some(key).as_slice())))
 }
 
@@ -98,7 +114,7 @@ pub(super) async fn list(call: Call) -> Result {
         query.only(&["key_b64"], "key_b64")?;
         return get(call).await;
     }
-    if call.accepts(EVENTS) {
+    if call.prefers_events() {
         query.only(&["prefix", "after"], "an event stream")?;
         let watch = Watch::new(&call.name, query.bytes("prefix").unwrap_or_default());
         let changes =

@@ -18,6 +18,7 @@ mod call;
 mod clients;
 mod cluster;
 mod collections;
+mod conditions;
 mod events;
 mod files;
 mod groups;
@@ -52,7 +53,6 @@ use tokio_util::sync::CancellationToken;
 use self::{
     call::Call,
     clients::Clients,
-    history::History,
     identity::CollectionId,
     limits::{CALL_TIME_MAX, Limits},
     query::Query,
@@ -60,7 +60,7 @@ use self::{
     routes::{Found, Route},
 };
 
-/// How often figures are added to the history.
+/// How often idle clients are closed.
 const STEP: Duration = Duration::from_secs(5);
 
 /// The state that requests share.
@@ -69,7 +69,6 @@ struct Api {
     settings: Settings,
     clients: Clients,
     limits: Limits,
-    history: History,
     stop: CancellationToken,
 }
 
@@ -82,11 +81,10 @@ pub fn start(settings: Settings, port: &Port) -> Arc<dyn HttpApi> {
         );
     }
     let (clients, limits) = (Clients::new(grpc), Limits::new(Arc::clone(&node)));
-    let api = Arc::new(Api { node, settings, clients, limits, history: History::default(), stop });
+    let api = Arc::new(Api { node, settings, clients, limits, stop });
     let kept = Arc::clone(&api);
     tokio::spawn(async move {
         loop {
-            kept.history.sample(&kept.node);
             kept.clients.close_idle(clients::IDLE_MAX);
             if timeout(STEP, kept.stop.cancelled()).await.is_ok() {
                 return kept.clients.close_idle(Duration::ZERO);

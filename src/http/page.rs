@@ -1,6 +1,6 @@
 //! The rows of a list, up to the limits of an answer. They are written once, into the buffer that is sent.
 
-use hyper::header::{ACCEPT, HeaderName};
+use hyper::header::HeaderName;
 use prkdb_documents::Listing;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
@@ -32,7 +32,7 @@ impl<'a> Page<'a> {
         Ok(Self {
             call,
             head: format!("{{\"schema\":\"{}\",", listing.schema),
-            has_lines: call.has_json_lines(ACCEPT),
+            has_lines: call.prefers_json_lines(),
             left: call.query.limit()?,
             text: Vec::new(),
             room: None,

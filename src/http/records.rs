@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
+use memchr::memmem::Finder;
 use prkdb_client::{
-    Consumer, ConsumerOptions, ErrorCode, FetchedBatch, StartAt,
+    Consumer, ConsumerOptions, ErrorCode, FetchedBatch, RecordView, StartAt,
     wire::{self, position::Place},
 };
 use prkdb_documents::{
@@ -12,20 +13,50 @@ use prkdb_documents::{
     records::{AsObject, RECORDS},
     values,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{
     Call, Result,
     events::{self, Events},
     identity::{CollectionId, MARK},
     page::Page,
-    reply::{EVENTS, invalid},
+    reply::invalid,
 };
 
 /// A position of more partitions would not fit into the head of a request.
 const PARTITIONS_MAX: usize = 1024;
 /// A longer wait is cut, so that the call ends within its limit.
 const WAIT_MAX: Duration = Duration::from_secs(55);
+/// A read with a filter answers after this time with what it has found, so that its caller sees progress and can stop.
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// Which records a page has, and how much of their values.
+struct Selection {
+    key: Option<Vec<u8>>,
+    text: Option<Finder<'static>>,
+    preview: usize,
+}
+
+impl Selection {
+    fn of(call: &Call) -> Result<Self> {
+        let text = call.query.bytes("contains").map(|text| Finder::new(&text).into_owned());
+        Ok(Self { key: call.query.bytes("key"), text, preview: call.query.preview()? })
+    }
+
+    fn is_filter(&self) -> bool {
+        self.key.is_some() || self.text.is_some()
+    }
+
+    fn has(&self, record: &RecordView<'_>) -> bool {
+        let contains = |text: &Finder<'_>| {
+            let parts =
+                [record.key, record.value].into_iter().chain(record.headers().map(|it| it.1));
+            parts.flatten().any(|part| text.find(part).is_some())
+        };
+        self.key.as_deref().is_none_or(|key| record.key == Some(key))
+            && self.text.as_ref().is_none_or(contains)
+    }
+}
 
 /// The next offset in each partition: `0:120,1:88`.
 #[derive(Default)]
@@ -43,7 +74,7 @@ impl Position {
             if pair.is_none_or(|(partition, offset)| position.0.insert(partition, offset).is_some())
             {
                 return Err(invalid(
-                    "after: write partitions and their next offsets, such as 0:120,1:88",
+                    "after and until take partitions and their next offsets, such as 0:120,1:88",
                 )
                 .into());
             }
@@ -73,14 +104,18 @@ pub(super) fn place(call: &Call, text: &str) -> std::result::Result<Place, Strin
     match text {
         "earliest" => Ok(Place::Earliest(true)),
         "latest" => Ok(Place::Latest(true)),
+        // The `+` of a zone that was not percent-encoded has become a space.
         time => Moment::parse(time)
+            .or_else(|| {
+                Moment::parse(&time.rsplit_once(' ').map(|(at, zone)| format!("{at}+{zone}"))?)
+            })
             .and_then(|moment| moment.ms(call.api.node.clock().wall_ms(), Zone::Utc))
             .map(Place::TimestampMs)
             .ok_or_else(|| format!("neither earliest, latest nor a time: {FORMS}")),
     }
 }
 
-/// Returns where a read begins, and where the partitions end now.
+/// Returns where a read begins, and where it ends.
 async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
     let (client, only) = (call.client(), call.query.get::<u32>("partition")?);
     let from = call.query.read("from", |text| place(call, text))?;
@@ -120,6 +155,9 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
             .map(|item| wire::list_offsets_request::Item { partition: item.partition, position });
         items = client.list_offsets(&call.name, asked.collect()).await?;
     }
+    let until =
+        call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
+    let until = until.map(|(until, _)| until.0).unwrap_or_default();
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
     for wire::list_offsets_reply::Item { partition, log_start, log_end, offset, .. } in items {
         let next = known.get(&partition).copied().unwrap_or(if from.is_some() {
@@ -135,15 +173,22 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
             return Err(Failure::of(ErrorCode::OffsetOutOfRange, message).hint(hint).into());
         }
         position.0.insert(partition, next);
-        ends.insert(partition, log_end);
+        ends.insert(
+            partition,
+            until.get(&partition).map_or(log_end, |end| *end.clamp(&next, &log_end)),
+        );
     }
     Ok((position, ends))
 }
 
 pub(super) async fn read(call: Call) -> Result {
-    let (preview, mut page) = (call.query.preview()?, call.page(RECORDS)?);
-    let wait = call.query.read("wait", values::duration)?;
-    if call.accepts(EVENTS) {
+    let (selection, mut page) = (Selection::of(&call)?, call.page(RECORDS)?);
+    let (wait, preview) = (call.query.read("wait", values::duration)?, selection.preview);
+    if wait.is_some() {
+        call.query
+            .only(&["from", "after", "group", "partition", "limit", "preview", "wait"], "wait")?;
+    }
+    if call.prefers_events() {
         call.query.only(&["from", "after", "group", "partition", "preview"], "an event stream")?;
         let id = CollectionId::current(call.client(), &call.name).await?;
         let (position, _) = bounds(&call).await?;
@@ -155,20 +200,20 @@ pub(super) async fn read(call: Call) -> Result {
         return events::stream(&call, |events| follow(consumer, (position, id), preview, events));
     }
     let (mut position, ends) = bounds(&call).await?;
-    fill(&call, &mut position, ends, preview, &mut page).await?;
+    fill(&call, &mut position, ends, &selection, &mut page).await?;
     if let Some(wait) = wait.filter(|_| page.is_empty()) {
         page.release();
         let mut consumer = position.open(&call, BTreeMap::new()).await?;
         let first = timeout(wait.min(WAIT_MAX), consumer.next_batch()).await;
         if let Some(batch) = first.ok().transpose()?.flatten() {
             if page.try_reserve() {
-                add_batch(&batch, &mut position, preview, &mut page)?;
+                add_batch(&batch, &mut position, &selection, &mut page)?;
             } else {
                 // One batch wakes all readers. Those that must queue do so without it, and read it again.
                 let mut ends = position.0.clone();
                 ends.extend(consumer.position(batch.partition).map(|end| (batch.partition, end)));
                 drop((batch, consumer));
-                fill(&call, &mut position, ends, preview, &mut page).await?;
+                fill(&call, &mut position, ends, &selection, &mut page).await?;
             }
         }
     }
@@ -180,17 +225,22 @@ async fn fill(
     call: &Call,
     position: &mut Position,
     ends: BTreeMap<u32, u64>,
-    preview: usize,
+    selection: &Selection,
     page: &mut Page<'_>,
 ) -> Result<()> {
     if position.0 == ends {
         return Ok(());
     }
     page.reserve().await?;
-    let mut consumer = position.open(call, ends).await?;
+    let (began, mut consumer) = (Instant::now(), position.open(call, ends).await?);
     while let Some(batch) = consumer.next_batch().await? {
-        add_batch(&batch, position, preview, page)?;
-        if page.is_full() {
+        let before = position.0.get(&batch.partition).copied();
+        add_batch(&batch, position, selection, page)?;
+        // An answer with the same position would mean the end.
+        let has_moved = position.0.get(&batch.partition).copied() != before;
+        if page.is_full()
+            || (has_moved && selection.is_filter() && began.elapsed() > SEARCH_TIME_MAX)
+        {
             return Ok(());
         }
     }
@@ -205,13 +255,16 @@ async fn fill(
 fn add_batch(
     batch: &FetchedBatch,
     position: &mut Position,
-    preview: usize,
+    selection: &Selection,
     page: &mut Page<'_>,
 ) -> Result<()> {
+    let next = position.0.entry(batch.partition).or_default();
     for record in batch.records() {
         let record = record?;
-        page.add(&AsObject::new(None, batch, &record, preview));
-        position.0.insert(batch.partition, record.offset + 1);
+        if selection.has(&record) {
+            page.add(&AsObject::new(None, batch, &record, selection.preview));
+        }
+        *next = record.offset + 1;
         if page.is_full() {
             break;
         }

@@ -27,7 +27,7 @@ macro_rules! routes {
 
 const ROUTES: &[Route] = routes! {
     GET "/v1/status" "" cluster::status;
-    GET "/v1/history" "since" history::get;
+    GET "/v1/history" "since cluster" history::get;
     GET "/v1/session" "" cluster::who_am_i;
     POST "/v1/session" "" cluster::sign_in;
     DELETE "/v1/session" "" cluster::sign_out;
@@ -41,7 +41,7 @@ const ROUTES: &[Route] = routes! {
     GET "/v1/collections/{collection}/keys/{key}" "" keys::get;
     PUT "/v1/collections/{collection}/keys/{key}" "ttl" keys::put;
     DELETE "/v1/collections/{collection}/keys/{key}" "" keys::delete;
-    GET "/v1/collections/{collection}/records" "from after group partition limit wait preview" records::read;
+    GET "/v1/collections/{collection}/records" "from after until key contains group partition limit wait preview" records::read;
     POST "/v1/collections/{collection}/records" "key partition create key_field timestamp_field" append::append;
     GET "/v1/groups" "search limit after" groups::list;
     GET "/v1/groups/{group}" "name" groups::describe;

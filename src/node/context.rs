@@ -114,7 +114,7 @@ impl Context {
                 self.node.security().audit(&self.caller, &audited.call, &object, Some(failure));
             }
             (_, Action::Manage | Action::Reset | Action::Delete) => self.changes(resource),
-            (_, Action::Administer) => {
+            (_, Action::Administer | Action::BackUp) => {
                 audited.objects().get_or_insert_default();
             }
             _ => {}

@@ -32,6 +32,7 @@ pub mod fuzz;
 pub mod groups;
 mod janitor;
 mod kafka_config;
+pub mod last_backup;
 pub mod limits;
 mod log_time;
 pub mod metrics;

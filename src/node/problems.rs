@@ -57,6 +57,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
     degraded("clock_skew", "Check the machine's clock. [Values expire on time](../guide/expiry.md#what-you-can-rely-on)."),
     degraded("certificate_expiring", "Renew the certificate that `prkdb status` names."),
+    degraded("certificate_refused", "Clients would refuse the chain of `serve --tls-cert`: `prkdb status` says why."),
     degraded("insecure_callers", "Give clients a token and nodes the key, then remove `allow_insecure`."),
     degraded("audit_lines_lost", "Check the file of `serve --audit-log` and its disk."),
 ];
@@ -67,7 +68,7 @@ pub(super) struct Follower {
     pub(super) node: u64,
     /// Entries that it has not confirmed; `None` if it has answered no leader.
     pub(super) lag: Option<u64>,
-    /// `None` if it has not answered this leader yet.
+    /// The time since it last answered, or since this node began to lead if it never has.
     pub(super) silence: Option<Duration>,
     pub(super) is_down: bool,
 }
@@ -84,7 +85,9 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
                 shard: handle.number,
                 node: replica.member.node_id,
                 lag: matched.map(|matched| handle.group.last_index().saturating_sub(matched)),
-                silence: replica.silence,
+                silence: replica
+                    .silence
+                    .or_else(|| Some(handle.group.led_since.load().as_ref()?.elapsed())),
                 is_down: !replica.is_getting_snapshot
                     && replica.silence.is_none_or(|it| it > DOWN_AFTER),
             });

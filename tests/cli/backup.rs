@@ -191,8 +191,12 @@ fn what_is_there_is_not_written_over() {
     fs::write(path(&home, "full/mine"), "x").unwrap();
     let said = home.run("backup restore b.prkdb --data-dir full");
     assert_eq!((said.code, said.stderr.contains("not empty")), (9, true), "{}", said.stderr);
-    let said = home.run("backup restore - --data-dir other");
-    assert_eq!(said.code, 2, "{}", said.stderr);
+    let whole = fs::read(path(&home, "b.prkdb")).unwrap();
+    for (bytes, code) in [(&whole[..whole.len() / 2], 12), (&whole[..], 0)] {
+        let mut restore = home.command(["backup", "restore", "-", "--data-dir", "piped"]);
+        assert_eq!(crate::support::said(restore.write_stdin(bytes)).code, code);
+        assert_eq!(path(&home, "piped").exists(), code == 0);
+    }
     fs::create_dir(path(&home, "empty")).unwrap();
     ok(&home.run("backup restore b.prkdb --data-dir empty --node-id 3 --new-cluster-id"));
     // A node takes the id of its directory.
@@ -318,4 +322,32 @@ fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() 
         "down\tnew\ndown-again\tnew\nup\tnew\nup-again\tnew\n"
     );
     assert!(node.done("collection describe copy -o json").contains("\"partitioner\": \"client\""));
+}
+
+#[test]
+fn a_rotation_that_fails_removes_nothing_and_one_runs_at_a_time() {
+    let node = Node::start();
+    let listed = || {
+        let entries = fs::read_dir(path(&node.home, "kept")).unwrap();
+        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect::<Vec<_>>()
+    };
+    ok(&node.run("backup rotate kept --keep 1"));
+    let first = listed();
+    let held = fs::File::open(path(&node.home, "kept")).unwrap();
+    held.lock().unwrap();
+    assert_eq!(node.run("backup rotate kept --keep 1").code, 15);
+    held.unlock().unwrap();
+    let broken = Fake::new();
+    assert_ne!(
+        node.home.run(&format!("backup rotate kept --keep 1 -s {}", broken.address)).code,
+        0
+    );
+    assert_eq!(listed(), first);
+    assert_eq!(node.run("backup rotate d/inside").code, 2);
+
+    fs::write(path(&node.home, "kept/.prkdb-unfinished"), "left by a kill").unwrap();
+    ok(&node.run("backup rotate kept --keep 1"));
+    let [second] = listed().try_into().unwrap();
+    assert!(second > first[0], "{second}");
+    ok(&node.run(&format!("backup verify kept/{second}")));
 }

@@ -51,12 +51,6 @@ fn a_signal_ends_the_wait_for_a_pipe() {
 fn what_reads_its_input_twice_refuses_a_pipe() {
     let node = Node::start();
     pipe(&node, "pipe");
-    for line in ["batch-put pipe --checkpoint c.json", "backup restore pipe --data-dir new"] {
-        let refused = node.run(line);
-        assert!(
-            refused.code == 2 && refused.stderr.contains("a pipe cannot"),
-            "{}",
-            refused.stderr
-        );
-    }
+    let refused = node.run("batch-put pipe --checkpoint c.json");
+    assert!(refused.code == 2 && refused.stderr.contains("a pipe cannot"), "{}", refused.stderr);
 }

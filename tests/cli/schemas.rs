@@ -93,6 +93,7 @@ fn documents_have_the_fields_they_always_had() {
         ("collection truncate c --before 1 --yes", 0),
         ("collection drop c --confirm c --if-exists", 0),
         ("backup create b.backup", 7),
+        ("backup rotate kept", 0),
         ("backup verify b.backup", 0),
         ("backup inspect b.backup", 0),
         ("backup restore b.backup --data-dir q", 9),
@@ -130,8 +131,10 @@ fn documents_have_the_fields_they_always_had() {
                 _ => printed.lines().next().unwrap_or("null"),
             };
             let mut document: Value = serde_json::from_str(document).unwrap();
-            if let Some(Value::Array(reasons)) = document.get_mut("reasons") {
-                reasons.clear();
+            for name in ["reasons", "summary"] {
+                if let Some(Value::Array(reasons)) = document.get_mut(name) {
+                    reasons.clear();
+                }
             }
             writeln!(text, "\nprkdb {line} -o {format}").unwrap();
             shape(&document, "", &mut text);

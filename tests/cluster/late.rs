@@ -44,6 +44,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Collections/Rename", "", "collection rename u v", "collection rename v u", "collection list --columns name"),
     ("Collections/Drop", "", "collection drop u --confirm u", "collection create u", "collection list --columns name"),
     ("Admin/CreateSnapshot", "", "snapshot create", "put -c t k later", RECORDS),
+    ("Admin/ConfirmBackup", "", "backup create first", "backup create later", "metrics --match last_backup"),
     ("Access/CreateUser", "", "user create ann --role monitor --no-token", "user drop ann --yes", "user list"),
     ("Access/AlterUser", "user create ann --role monitor --no-token", "user grant ann admin", "user revoke ann admin", "user list"),
     ("Access/DropUser", "", "user drop ann --yes", "user create ann --role monitor --no-token", "user list"),
@@ -72,7 +73,7 @@ const READS: &[&str] = &[
     "Admin/Version", "Admin/Backup", "Admin/ListSnapshots", "Admin/PlanOffsetReset", "Collections/List",
     "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
-    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Watch/Watch",
+    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Watch/Watch", "Admin/History",
 ];
 
 #[test]

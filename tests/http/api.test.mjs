@@ -169,6 +169,72 @@ test("a header that changes the meaning of a body is followed or refused", async
   }
 });
 
+test("conditions, Accept and times are read by their grammar", async (t) => {
+  const node = await start(t);
+  const ask = (method, headers, key = "k") => node.api(`collections/default/keys/${key}`, { method, headers, body: method === "PUT" ? "v" : null });
+  await ask("PUT");
+  for (const [method, name, value, status, key] of [
+    ["GET", "If-None-Match", "W/TAG", 304], ["GET", "If-None-Match", '"999", TAG', 304], ["GET", "If-None-Match", "*", 304],
+    ["GET", "If-None-Match", '"999"', 200], ["GET", "If-Match", "*", 200], ["GET", "If-Match", '"999", "x"', 412],
+    ["PUT", "If-Match", "*", 200], ["PUT", "If-Match", "*", 412, "none"], ["PUT", "If-Match", '"999", TAG', 200], ["PUT", "If-Match", "BARE", 200],
+    ["PUT", "If-Match", '"999", W/TAG', 412], ["PUT", "If-Match", "W/TAG", 400], ["PUT", "If-Match", '"a b"', 400], ["PUT", "If-Match", "", 400],
+    ["PUT", "If-None-Match", "W/TAG", 412], ["PUT", "If-None-Match", '"999"', 200],
+    ["DELETE", "If-Match", "*", 412, "none"], ["DELETE", "If-Match", "*", 200],
+  ]) {
+    const tag = (await ask("HEAD")).headers.get("ETag");
+    const response = await ask(method, { [name]: value.replace("TAG", tag).replace("BARE", JSON.parse(tag)) }, key);
+    assert.equal(response.status, status, `${method} ${name}: ${value}`);
+    if (status === 400 && value === "W/TAG") assert.match((await response.json()).error.message, /weak/);
+  }
+  await ask("PUT");
+  const together = await Promise.all(Array.from({ length: 8 }, () => ask("PUT", { "If-Match": "*" })));
+  assert.deepEqual(new Set(together.map((response) => response.status)), new Set([200]));
+
+  for (const [path, Accept, type] of [
+    ["records", "text/event-stream, */*", "event-stream"], ["records", "*/*;q=0.1, Text/Event-Stream; charset=utf-8", "event-stream"],
+    ["records", "text/event-stream;q=0.5, application/json", "application/json"], ["records", "text/event-stream;q=0", "application/json"],
+    ["keys", "application/json;q=0.9, application/x-ndjson", "ndjson"], ["keys/k", "application/json, */*;q=0.8", "application/json"],
+    ["keys/k", "application/json, text/plain, */*", "octet-stream"], ["keys/k", "text/html, *; q=.2, */*; q=.2", "octet-stream"],
+  ]) {
+    const response = await node.api(`collections/default/${path}`, { headers: { Accept } });
+    assert.ok(response.headers.get("Content-Type").includes(type), Accept);
+    await response.body.cancel();
+  }
+  await node.append("timed/records?create=1", ["08:59", "09:00"].map((value) => ({ value, timestamp: `2024-01-15T${value}:00Z` })));
+  assert.deepEqual((await node.json("collections/timed/records?from=2024-01-15T11:00:00+02:00")).items.map((item) => item.value), ["09:00"]);
+});
+
+test("a connection takes the longest position, and outlives one that never speaks", async (t) => {
+  const node = await start(t);
+  const open = () => connect(new URL(node.url).port, "127.0.0.1").setEncoding("utf8");
+  const ask = async (socket, query) => (socket.write(`HEAD /v1/collections/wide/records${query} HTTP/1.1\r\nHost: localhost\r\n\r\n`), (await once(socket, "data"))[0]);
+  await node.prkdb("collection create wide --no-index --partitions 1024");
+  const kept = open();
+  t.after(() => kept.destroy());
+  const after = Array.from({ length: 1024 }, (_, partition) => `${partition}:${"0".repeat(20)}`).join(",");
+  assert.match(await ask(kept, `?${new URLSearchParams({ after })}`), /^HTTP\/1.1 200 [^]*keep-alive: timeout=75/);
+  const slow = open();
+  slow.write("GET /livez HT");
+  await once(slow.resume(), "close");
+  assert.equal(kept.readyState, "open");
+  assert.match(await ask(kept, ""), /^HTTP\/1.1 200/);
+});
+
+test("a read is filtered by key and text, and stops before a position", async (t) => {
+  const node = await start(t);
+  await node.append("c/records?create=1", [...numbered(30), { key: "k7", value: "again", headers: [["trace", "x29x"]] }]);
+  const values = async (query) => {
+    const { items, next } = await node.json(`collections/c/records?${query}`);
+    return [items.map((item) => item.value), next];
+  };
+  assert.deepEqual(await values("key=k7"), [["7", "again"], "0:31"]);
+  assert.deepEqual(await values("contains=29"), [["29", "again"], "0:31"]);
+  assert.deepEqual(await values("key=k2&contains=29"), [[], "0:31"]);
+  assert.deepEqual(await values("contains=k2&after=0:3&until=0:22"), [["20", "21"], "0:22"]);
+  assert.deepEqual(await values("after=0:9&until=0:4"), [[], "0:9"]);
+  assert.equal((await node.api("collections/c/records?key=k7&wait=1s")).status, 400);
+});
+
 test("limits are named, and silent connections end no stream", async (t) => {
   const node = await start(t);
   const open = () => node.api("collections/default/records", { headers: EVENTS });

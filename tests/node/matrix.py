@@ -4,7 +4,7 @@
     matrix.py PROJECT_DIR           write matrix.csv beside this file
     matrix.py --check PROJECT_DIR   exit 1 if an RPC of proto/ has no rule here, or matrix.csv is not up to date
 
-The callers: `anonymous` has no credentials; `monitor` has that role; `reader`, `writer` and `owner` have theirs for
+The callers: `anonymous` has no credentials; `monitor` and `backup` have that role; `reader`, `writer` and `owner` have theirs for
 `orders.*`; `admin` has it for the cluster; `other` is writer:billing.*; `node` shows a certificate of the cluster's key.
 Every request is about the collection `orders.eu`, or the group `orders.app`.
 
@@ -19,20 +19,21 @@ import re
 import sys
 
 HERE = pathlib.Path(__file__).resolve().parent
-CALLERS = ["anonymous", "monitor", "reader", "writer", "owner", "admin", "other", "node"]
+CALLERS = ["anonymous", "monitor", "reader", "writer", "owner", "admin", "other", "node", "backup"]
 NO, WHO = "permission_denied", "unauthenticated"
 
 # What a call needs, and who has it: every caller that is not named is refused.
 NEEDS = {
     "nothing": dict.fromkeys(CALLERS, "ok"),
-    "a user": dict.fromkeys(["monitor", "reader", "writer", "owner", "admin", "other", "node"], "ok"),
+    "a user": dict.fromkeys(["monitor", "reader", "writer", "owner", "admin", "other", "node", "backup"], "ok"),
     "list": dict.fromkeys(["monitor", "reader", "writer", "owner", "admin", "node"], "ok")
-    | {"reader": "filtered", "writer": "filtered", "owner": "filtered", "other": "filtered"},
+    | {"reader": "filtered", "writer": "filtered", "owner": "filtered", "other": "filtered", "backup": "filtered"},
     "see": dict.fromkeys(["monitor", "reader", "writer", "owner", "admin"], "ok"),
     "read": dict.fromkeys(["reader", "writer", "owner", "admin"], "ok"),
     "write": dict.fromkeys(["writer", "owner", "admin"], "ok"),
     "own": dict.fromkeys(["owner", "admin"], "ok"),
     "monitor": dict.fromkeys(["monitor", "admin", "node"], "ok"),
+    "back up": dict.fromkeys(["backup", "admin"], "ok"),
     "administer": dict.fromkeys(["admin"], "ok"),
     "be a node": dict.fromkeys(["node"], "ok"),
 }
@@ -75,7 +76,9 @@ RULES = {  # service/method: (needs, on what, note)
     "Admin/Status": ("a user", "", ""),
     "Admin/Metrics": ("monitor", "cluster", "has names of all groups and collections"),
     "Admin/Version": ("a user", "", ""),
-    "Admin/Backup": ("administer", "cluster", "has everybody's records, and the hashes of passwords"),
+    "Admin/History": ("monitor", "cluster", ""),
+    "Admin/Backup": ("back up", "cluster", "has everybody's records, and the hashes of passwords"),
+    "Admin/ConfirmBackup": ("back up", "cluster", ""),
     "Admin/CreateSnapshot": ("administer", "cluster", ""),
     "Admin/ListSnapshots": ("a user", "", ""),
     "Admin/PlanOffsetReset": ("see", "group and collections", "changes nothing"),

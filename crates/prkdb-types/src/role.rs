@@ -14,6 +14,8 @@ pub enum Role {
     Monitor,
     /// Has rights on the collections and groups whose names match a pattern.
     Scoped(Level, String),
+    /// May create backups, which contain all records, and nothing else.
+    Backup,
     /// May do everything, except act as a node.
     Admin,
 }
@@ -49,8 +51,9 @@ impl FromStr for Role {
         match levels.into_iter().find(|level| level.name() == kind) {
             None if text == "admin" => Ok(Self::Admin),
             None if text == "monitor" => Ok(Self::Monitor),
+            None if text == "backup" => Ok(Self::Backup),
             None => Err(format!(
-                "'{text}' is none of the roles monitor, reader:PATTERN, writer:PATTERN, owner:PATTERN, admin"
+                "'{text}' is none of the roles monitor, backup, reader:PATTERN, writer:PATTERN, owner:PATTERN, admin"
             )),
             Some(_) if pattern.is_empty() => {
                 Err(format!("the role {kind} needs a pattern, such as '{kind}:orders.*'"))
@@ -70,6 +73,7 @@ impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Monitor => f.write_str("monitor"),
+            Self::Backup => f.write_str("backup"),
             Self::Admin => f.write_str("admin"),
             Self::Scoped(level, pattern) => write!(f, "{}:{pattern}", level.name()),
         }

@@ -9,7 +9,7 @@ use std::{
 
 use prkdb_client::{Clock as _, Credentials, ErrorCode, SystemClock};
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_tls::{Holder, Token};
+use prkdb_tls::{Holder, Identity, Invalid, Token};
 
 use super::files;
 use crate::support::{config::Config, global::Global, session};
@@ -73,14 +73,25 @@ impl Source {
                 *self = Self::Token(parse_token(&env::var(TOKEN).unwrap_or_default(), TOKEN)?);
                 return self.read();
             }
+            // The client reads such a file again when its token is refused.
+            Self::TokenFile(path) if path != Path::new("-") && path.is_file() => {
+                read_token(path)?;
+                Credentials::token_file(path)
+            }
             Self::TokenFile(path) => {
                 *self = Self::Token(read_token(path)?);
                 return self.read();
             }
             Self::Token(token) => Credentials::token(&token.expose()),
             Self::Certificate(own, authority) => {
-                let authority = authority.as_deref().map(files::read).transpose()?;
-                Credentials::certificate(&files::read(own)?, authority.as_deref())
+                let pem = read_checked(own, Identity::parse)?;
+                let read = |path: &Path| read_checked(path, prkdb_tls::certificates);
+                let trusted = authority.as_deref().map(read).transpose()?;
+                if authority.iter().chain([&*own]).all(|path| path.is_file()) {
+                    Credentials::certificate_file(own, authority.as_deref())
+                } else {
+                    Credentials::certificate(&pem, trusted.as_deref())
+                }
             }
             // This certificate never leaves the process.
             Self::ClusterKey(path) => {
@@ -89,6 +100,17 @@ impl Source {
         };
         Ok(Some(credentials.map_err(|error| session::failure(&error))?))
     }
+}
+
+/// Reads a file of certificates. If `check` refuses it, the error names the file and the remedy.
+fn read_checked<T>(
+    path: &Path,
+    check: fn(&str) -> std::result::Result<T, Invalid>,
+) -> Result<String> {
+    let pem = files::read(path)?;
+    let Err(error) = check(&pem).map_err(|why| why.in_file(path)) else { return Ok(pem) };
+    let failure = Failure::of(ErrorCode::Unauthenticated, error.to_string());
+    Err(error.hint().into_iter().fold(failure, Failure::hint).into())
 }
 
 pub(super) fn read_token(path: &Path) -> Result<Token> {

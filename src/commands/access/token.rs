@@ -1,10 +1,10 @@
 //! `prkdb token`: creates, lists and revokes tokens.
 
-use std::time::Duration;
+use std::{collections::HashSet, time::Duration};
 
 use prkdb_client::wire;
 use prkdb_documents::{
-    access::{self, TOKENS},
+    access::{self, LISTED_TOKENS, TOKENS},
     failure::Result,
     values,
 };
@@ -70,11 +70,18 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             print(session, access::TOKEN_CREATED, created)
         }
         Command::List { user } => {
-            session.output.begin(TOKENS)?;
-            let request = wire::ListTokensRequest { user: user.unwrap_or_default() };
-            let listed = session.client().await?.list_tokens(request).await.map_err(failed)?;
-            let rows = listed.tokens.into_iter().map(access::token_row).collect();
-            session.output.list(TOKENS, rows, &session.stderr)
+            session.output.begin(LISTED_TOKENS)?;
+            let client = session.client().await?;
+            let listed =
+                client.latest().list_tokens(user.unwrap_or_default()).await.map_err(failed)?;
+            let ended = HashSet::<String>::from_iter(listed.of_other_key);
+            let shown = if ended.is_empty() { TOKENS } else { LISTED_TOKENS };
+            let row = |token: wire::TokenInfo| {
+                let has_ended = ended.contains(&token.id);
+                access::listed_token_row(token, has_ended)
+            };
+            let rows = listed.tokens.into_iter().map(row).collect();
+            session.output.list_first(LISTED_TOKENS, shown.columns.len(), rows, &session.stderr)
         }
         Command::Revoke { id } => {
             // People paste the whole token, or the beginning that a log shows.

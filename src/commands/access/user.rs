@@ -32,7 +32,7 @@ const USERS: Listing = Listing {
     empty: "(no users)",
 };
 
-const ROLES: &str = "monitor, reader:PATTERN, writer:PATTERN, owner:PATTERN or admin; \
+const ROLES: &str = "monitor, backup, reader:PATTERN, writer:PATTERN, owner:PATTERN or admin; \
     PATTERN is the name of a collection or group, or its beginning and '*'";
 
 /// Arguments of `user`.

@@ -62,14 +62,24 @@ pub(super) struct CreateArgs {
 }
 
 impl CreateArgs {
+    /// Returns the options of a backup that lacks nothing.
+    pub(super) fn complete(compress: Compress) -> Self {
+        Self {
+            file: PathBuf::new(),
+            compress,
+            consistency: Freshness::Linearizable,
+            skip_damaged: false,
+        }
+    }
+
     pub(super) fn is_stdout(&self) -> bool {
         self.file.as_os_str() == "-"
     }
 }
 
 /// Size and problems of a new backup.
-struct Written {
-    begin: Begin,
+pub(super) struct Written {
+    pub(super) begin: Begin,
     files: usize,
     bytes: u64,
     /// Damaged places.
@@ -88,7 +98,7 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
         let out = BufWriter::with_capacity(1 << 20, io::stdout());
         let (mut out, written) = receive(&client, out, args).await?;
         out.flush().map_err(|error| Failure::io("write standard output", &error))?;
-        report_missing(session, &written, args.consistency);
+        conclude(session, &client, &written, args).await;
         return Ok(());
     }
     let path = &args.file;
@@ -104,30 +114,61 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let whole = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-    if let Some(ours) = whole.ancestors().find(|above| is_data_directory(above)) {
-        let message = format!("{}: is a data directory", ours.display());
-        return Err(Failure::usage(message).hint("write the backup elsewhere").into());
-    }
+    check_directory(dir)?;
     let client = session.client().await?;
     let temporary =
         tempfile::Builder::new().prefix(".prkdb-backup-").tempfile_in(dir).map_err(failed)?;
-    let out = BufWriter::with_capacity(1 << 20, temporary.as_file().try_clone().map_err(failed)?);
-    let (mut out, written) = receive(&client, out, args).await?;
-    out.flush().map_err(failed)?;
-    temporary.as_file().sync_all().map_err(failed)?;
-    let size = temporary.as_file().metadata().map_err(failed)?.len();
+    let (written, size) = fill(&client, (temporary.as_file(), path), args).await?;
     temporary.persist_noclobber(path).map_err(|error| match error.error.kind() {
         io::ErrorKind::AlreadyExists => taken(),
         _ => failed(error.error),
     })?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
-    report_missing(session, &written, args.consistency);
+    conclude(session, &client, &written, args).await;
     report(session, path, &written, size, started)
 }
 
-fn report_missing(session: &Session, written: &Written, consistency: Freshness) {
-    if consistency == Freshness::Stale {
+/// Refuses a place inside the directory of a node.
+pub(super) fn check_directory(dir: &Path) -> Result {
+    let whole = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let Some(ours) = whole.ancestors().find(|above| is_data_directory(above)) else {
+        return Ok(());
+    };
+    let message = format!("{}: is a data directory", ours.display());
+    Err(Failure::usage(message).hint("write the backup elsewhere").into())
+}
+
+/// Writes a backup to a new file, and syncs it. Also returns the size of the file.
+pub(super) async fn fill(
+    client: &Client,
+    (file, shown): (&File, &Path),
+    args: &CreateArgs,
+) -> Result<(Written, u64)> {
+    let failed = |error: io::Error| Failure::io(format_args!("write {}", shown.display()), &error);
+    let (mut out, written) = receive(client, BufWriter::with_capacity(1 << 20, file), args).await?;
+    out.flush().and_then(|()| file.sync_all()).map_err(failed)?;
+    Ok((written, file.metadata().map_err(failed)?.len()))
+}
+
+/// Says what a stored backup lacks. If it lacks nothing, the cluster notes its time for the metric.
+pub(super) async fn conclude(
+    session: &Session,
+    client: &Client,
+    written: &Written,
+    args: &CreateArgs,
+) {
+    if args.consistency == Freshness::Linearizable && written.damaged.is_empty() {
+        let client = client.with_deadline(session.deadline());
+        // An older node has no such metric.
+        if let Err(error) = client.latest().confirm_backup(written.begin.created_ms).await
+            && error.code() != ErrorCode::Unsupported
+        {
+            session.stderr.warning(&format!(
+                "the backup is stored, and the cluster has not noted its time: {error}"
+            ));
+        }
+    }
+    if args.consistency == Freshness::Stale {
         let node = written.begin.node_id;
         session.stderr.warning(&format!(
             "the backup has what node {node} has: acknowledged writes that had not reached it are missing"

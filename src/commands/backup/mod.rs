@@ -10,6 +10,7 @@ pub mod fuzz;
 mod inspect;
 mod records;
 mod restore;
+mod rotate;
 
 use prkdb_documents::failure::Result;
 
@@ -21,6 +22,7 @@ use crate::support::{
 const EXAMPLES: &str = "\
 Examples:
   prkdb backup create nightly.backup --compress zstd
+  prkdb backup rotate ./backups --keep 7
   prkdb backup verify nightly.backup
   prkdb backup inspect nightly.backup
   prkdb backup restore nightly.backup --data-dir ./restored";
@@ -37,6 +39,8 @@ pub struct Args {
 enum Command {
     /// Write a backup of a running node to a file
     Create(create::CreateArgs),
+    /// Add a backup to a directory, verify it, and remove the oldest ones
+    Rotate(rotate::RotateArgs),
     /// Check every file of a backup, and the records in it
     Verify(inspect::VerifyArgs),
     /// Check a backup, and list its files
@@ -57,6 +61,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         }
         Command::Create(args) => {
             block_on(session, async |session| create::run(session, args).await)
+        }
+        Command::Rotate(args) => {
+            block_on(session, async |session| rotate::run(session, args).await)
         }
         Command::Verify(args) => inspect::verify(session, args),
         Command::Inspect(args) => inspect::inspect(session, args),

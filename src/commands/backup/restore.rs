@@ -1,12 +1,13 @@
 //! `backup restore`: creates a data directory from a backup, as a new cluster.
 //!
-//! The file is read twice: it is checked completely before anything is written. The directory is created beside its
-//! final place, and renamed when it is complete. If there is an empty directory already, which may be a mount point
-//! or belong to another user, the files are written into it, and the identity file last.
+//! The file is read twice: it is checked completely before anything is written. A pipe is copied to a file without a
+//! name first. The directory is created beside its final place, and renamed when it is complete. If there is an empty
+//! directory already, which may be a mount point or belong to another user, the files are written into it, and the
+//! identity file last.
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Write as _},
+    io::{self, IsTerminal as _, Read, Seek as _, Write as _},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -45,7 +46,7 @@ const PIECE_BYTES: usize = 1 << 20;
     prkdb backup restore nightly.backup --collection flights --as flights-restored"
 )]
 pub(super) struct RestoreArgs {
-    /// File to read
+    /// File to read; '-' is standard input
     pub(super) file: PathBuf,
     /// Directory to create; it must not exist, or must be empty
     #[arg(
@@ -84,9 +85,9 @@ impl Drop for Guard {
 }
 
 /// A file that returns an error once the work was stopped.
-struct Stoppable(File, Arc<AtomicBool>);
+struct Stoppable<R>(R, Arc<AtomicBool>);
 
-impl Read for Stoppable {
+impl<R: Read> Read for Stoppable<R> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         if self.1.load(Ordering::Relaxed) {
             return Err(io::Error::other("interrupted"));
@@ -98,11 +99,9 @@ impl Read for Stoppable {
 /// Runs the work on another thread. Dropping the future stops the work, which then removes its files.
 pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     session.output.refuse_special_formats()?;
-    let is_stdin = args.file.as_os_str() == "-";
-    if is_stdin || input::is_pipe(&args.file) {
-        let name = if is_stdin { "standard input" } else { "a pipe" };
-        let failure = Failure::usage(format!("backup restore: {name} cannot be read twice"));
-        return Err(failure.hint("save it to a FILE first").into());
+    if args.file.as_os_str() == "-" && io::stdin().is_terminal() {
+        let failure = Failure::usage("backup restore: standard input is a terminal");
+        return Err(failure.hint("name a FILE, or send one to it").into());
     }
     if let Some(name) = &args.collection {
         return collection::restore(session, args, name).await;
@@ -130,7 +129,8 @@ pub(super) async fn restored(
         move || -> Result<(Archive, Vec<String>, Option<ClusterId>)> {
             let dir = &dir;
             refuse_used(dir)?;
-            let input = Stoppable(open(&arguments.file)?, Arc::clone(&is_stopped));
+            let file = open_seekable(&arguments.file, dir, &is_stopped)?;
+            let input = Stoppable(&file, Arc::clone(&is_stopped));
             let mut records = Records::default();
             let archive = checked_in(&arguments.file, input, &mut records)?;
             let old = cluster_id(&archive).ok_or_else(|| {
@@ -139,7 +139,7 @@ pub(super) async fn restored(
             let new = if arguments.dry_run {
                 None
             } else {
-                Some(restore(&arguments, dir, old, &is_stopped)?)
+                Some(restore((&arguments, &file), dir, old, &is_stopped)?)
             };
             Ok((archive, records.finish(), new))
         },
@@ -150,6 +150,29 @@ pub(super) async fn restored(
         session.stderr.warning(&format!("damaged in the backup, and refused to readers: {place}"));
     }
     Ok((archive, new))
+}
+
+/// Returns the directory itself if it exists, and else the one in which it will be created.
+fn nearest(dir: &Path) -> &Path {
+    match dir.parent() {
+        _ if dir.exists() => dir,
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
+}
+
+/// Opens a backup so that it can be read twice. The copy of a pipe is on the disk of `dir`, and ends with the process.
+fn open_seekable(path: &Path, dir: &Path, is_stopped: &Arc<AtomicBool>) -> Result<File> {
+    let pipe: Box<dyn Read> = match path.as_os_str() {
+        name if name == "-" => Box::new(io::stdin()),
+        _ if input::is_pipe(path) => Box::new(open(path)?),
+        _ => return open(path),
+    };
+    let copied = tempfile::tempfile_in(nearest(dir)).and_then(|mut copy| {
+        io::copy(&mut Stoppable(pipe, Arc::clone(is_stopped)), &mut copy)?;
+        copy.rewind().map(|()| copy)
+    });
+    Ok(copied.map_err(|error| failed("copy the backup to", nearest(dir), &error))?)
 }
 
 /// Returns whether a directory is a data directory: a backup inside it would be lost together with it.
@@ -178,7 +201,7 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
 
 /// Creates the directory; returns the id of the new cluster.
 fn restore(
-    args: &RestoreArgs,
+    (args, file): (&RestoreArgs, &File),
     dir: &Path,
     old: [u8; 16],
     is_stopped: &Arc<AtomicBool>,
@@ -190,11 +213,7 @@ fn restore(
         // The directory may have changed while the file was being checked.
         refuse_used(dir)?;
     }
-    let parent = match dir.parent() {
-        _ if is_there => dir,
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    };
+    let parent = nearest(dir);
     let making = tempfile::Builder::new()
         .prefix(".prkdb-restore-")
         .tempdir_in(parent)
@@ -205,7 +224,7 @@ fn restore(
     let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
     let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     let new = data.identity().cluster_id;
-    extract(&args.file, &place, (old, new.0), is_stopped)?;
+    extract((&args.file, file), &place, (old, new.0), is_stopped)?;
     drop(data);
     if is_stopped.load(Ordering::Relaxed) {
         return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
@@ -246,12 +265,13 @@ fn move_into(place: &Path, dir: &Path) -> Result {
 }
 
 fn extract(
-    file: &Path,
+    (file, mut opened): (&Path, &File),
     place: &Path,
     clusters: ([u8; 16], [u8; 16]),
     is_stopped: &Arc<AtomicBool>,
 ) -> Result {
-    let input = Stoppable(open(file)?, Arc::clone(is_stopped));
+    opened.rewind().map_err(|error| failed("read", file, &error))?;
+    let input = Stoppable(opened, Arc::clone(is_stopped));
     let mut shards = Vec::new();
     let mut wrong: Option<storage::StorageError> = None;
     // A failed write is no problem of the backup.

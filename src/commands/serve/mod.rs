@@ -24,6 +24,8 @@ pub struct Server {
     pub read_logs: fn(&Path, u64) -> Result<Option<String>>,
 }
 
+/// The path of a node's configuration file in the package.
+pub(crate) const DEFAULT_FILE: &str = "/etc/prkdb/server.toml";
 /// Environment variable with the path of a node's configuration file.
 const CONFIG_VARIABLE: &str = "PRKDB_SERVER_CONFIG";
 

@@ -6,7 +6,7 @@ use prkdb_client::{Clock as _, SystemClock, latest::wire};
 
 use super::reading::{Reading, Series, label, p99, sum};
 use crate::{
-    status::{Asked, State, reasons},
+    status::{Asked, State, reasons, summary},
     support::output::{Column, Kind, readable_duration, readable_size},
 };
 
@@ -93,9 +93,10 @@ fn millis(seconds: f64) -> String {
 }
 
 fn of_methods<'r>(methods: [&str; 2], mut series: Series<'r>) -> Series<'r> {
-    // A request that was sent on to the leader counts there.
+    // A failure is no work. Latencies have no code, and count only successes.
     series.retain(|(labels, _)| {
-        methods.iter().any(|it| labels.contains(it)) && !labels.contains("not_leader")
+        methods.iter().any(|it| labels.contains(it))
+            && label(labels, "code").is_none_or(|code| code == "ok")
     });
     series
 }
@@ -182,7 +183,7 @@ impl Figures {
             summary: format!("{cluster_id:.8}  {}  {} node{plural}", state.name(), asked.len()),
             totals: totals.join("  "),
             time_ms: SystemClock.now_ms(),
-            problems: reasons.iter().map(problem_line).collect(),
+            problems: summary(asked, &reasons).iter().map(problem_line).collect(),
             tables: [
                 Table {
                     names: const { &[text("NODE"), text("ROLE")] },
@@ -211,6 +212,16 @@ fn problem_line(reason: &wire::Reason) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_successes_count_as_puts() {
+        let series = vec![
+            (r#"method="Kv/Put",code="ok""#, 1.0),
+            (r#"method="Kv/Put",code="no_leader""#, 6.0),
+            (r#"method="Kv/Get",code="ok""#, 9.0),
+        ];
+        assert_eq!(sum(of_methods(PUTS, series)), Some(1.0));
+    }
 
     #[test]
     fn a_problem_names_its_node_once() {

@@ -7,9 +7,12 @@ use prkdb_client::{ErrorCode, latest::wire};
 use super::{Asked, State};
 
 /// Code of the problem that too few nodes run.
-const NO_QUORUM: &str = "no_quorum";
+pub(super) const NO_QUORUM: &str = "no_quorum";
+/// Codes of problems that follow from others.
+pub(super) const SYMPTOMS: [&str; 2] = ["leaderless_shard", "leader_unreachable"];
 
-/// Returns the problems that nodes report, and the nodes that do not answer, without duplicates.
+/// Returns the problems that nodes report, and the nodes that do not answer, without duplicates. The worst come
+/// first, and among them causes before their symptoms.
 pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     let mut all: Vec<wire::Reason> = Vec::new();
     for node in asked {
@@ -61,7 +64,10 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     }
     all.extend(without_kafka(asked));
     upgrade_full(&mut all, asked.len());
-    all.sort_by_key(|reason| std::cmp::Reverse(State::of(reason.severity())));
+    all.sort_by_key(|reason| {
+        let is_symptom = SYMPTOMS.contains(&reason.code.as_str());
+        (std::cmp::Reverse(State::of(reason.severity())), is_symptom, reason.code != NO_QUORUM)
+    });
     all
 }
 

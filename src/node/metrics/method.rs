@@ -125,10 +125,14 @@ methods! {
     Status = "Admin/Status";
     /// These metrics.
     Metrics = "Admin/Metrics";
+    /// The rates of the last hour.
+    History = "Admin/History";
     /// The version.
     Version = "Admin/Version";
     /// The opening of a backup.
     Backup = "Admin/Backup";
+    /// The note that a backup is stored.
+    ConfirmBackup = "Admin/ConfirmBackup";
     /// The taking of snapshots.
     CreateSnapshot = "Admin/CreateSnapshot";
     /// The list of snapshots.

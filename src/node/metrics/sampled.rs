@@ -12,7 +12,7 @@ use super::{
     Description, process,
     scrape::{Samples, Scrape, labelled, problem_samples, single},
 };
-use crate::{COMMIT, Node, VERSION, condition::not_ready, shards::ShardHandle};
+use crate::{COMMIT, Node, VERSION, condition::not_ready, last_backup, shards::ShardHandle};
 
 type Read = fn(&Scrape<'_>) -> Samples;
 type Labels = &'static [&'static str];
@@ -51,6 +51,8 @@ const TABLE: &[(Description, Read)] = &[
     gauge("prkdb_build_info", &["version", "commit"], "Always 1", |_| labelled([([VERSION, COMMIT.unwrap_or("")], true)])),
     gauge("prkdb_certificate_expiry_timestamp_seconds", &["certificate"], "When a certificate expires: authority, node or file",
         certificate_samples),
+    gauge("prkdb_last_backup_timestamp_seconds", &[], "When the newest complete backup of the cluster began; 0 without one",
+        |it| single(Some(last_backup::began_ms(it.node).unsigned_abs() / 1000))),
 
     counter("prkdb_collection_records", COLLECTION, "Records that this node appended as leader",
         |it| it.by_collection(|figures| figures.records)),
@@ -72,7 +74,7 @@ const TABLE: &[(Description, Read)] = &[
     gauge("prkdb_leads", SHARD, "1 where this node leads the shard", |it| it.by_shard(ShardHandle::is_leading)),
     gauge("prkdb_replica_lag", &["shard", "node"], "Log entries that a follower has not confirmed to this leader",
         |it| it.by_follower(|follower| follower.lag)),
-    gauge("prkdb_replica_silent_seconds", &["shard", "node"], "Time since a follower last answered this leader",
+    gauge("prkdb_replica_silent_seconds", &["shard", "node"], "Time since a follower last answered this leader, or since it leads",
         |it| it.by_follower(|follower| follower.silence)),
     gauge("prkdb_waiting_writes", SHARD, "Writes in the queue of a shard", |it| it.by_shard(|shard| shard.queue.waiting())),
     gauge("prkdb_log_bytes", SHARD, "Bytes of a log", |it| it.of_stats(|stats| stats.log_bytes)),

@@ -8,30 +8,30 @@ use super::{Method, Metrics};
 use crate::Node;
 
 /// Upper bounds in seconds, each with the number of observations up to it. The last bound is infinite.
-pub type Buckets = Vec<(f64, u64)>;
+pub(super) type Buckets = Vec<(f64, u64)>;
 
 /// A node's totals since its start.
 #[derive(Clone, Debug, Default)]
-pub struct Totals {
+pub(super) struct Totals {
     /// Records that it appended as leader.
-    pub records_in: u64,
+    pub(super) records_in: u64,
     /// Bytes of their batches.
-    pub bytes_in: u64,
+    pub(super) bytes_in: u64,
     /// Offsets of the batches that it sent to readers.
-    pub records_out: u64,
+    pub(super) records_out: u64,
     /// Bytes of these batches.
-    pub bytes_out: u64,
+    pub(super) bytes_out: u64,
     /// Latencies of puts.
-    pub put: Buckets,
+    pub(super) put: Buckets,
     /// Latencies of gets.
-    pub get: Buckets,
+    pub(super) get: Buckets,
     /// Latencies of syncs.
-    pub sync: Buckets,
+    pub(super) sync: Buckets,
 }
 
 impl Metrics {
     /// Returns the totals.
-    pub fn totals(&self, node: &Node) -> Totals {
+    pub(super) fn totals(&self, node: &Node) -> Totals {
         let appended = node.shards().local().map(|handle| handle.group.appended.total());
         let (records_in, bytes_in) = appended.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         let (records_out, bytes_out) = self.fetched.total();

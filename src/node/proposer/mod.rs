@@ -93,6 +93,7 @@ impl Proposer {
         while !self.stop.is_cancelled() {
             match self.group.leadership() {
                 Leadership::Leading(term) => {
+                    self.group.led_since.store(Some(Instant::now().into()));
                     self.open_term.send_replace(term);
                     self.lead(term, &mut watch).await;
                     self.open_term.send_replace(0);

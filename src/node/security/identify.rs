@@ -118,10 +118,10 @@ async fn catch_up(node: &Node) -> Result<(), Failure> {
 fn by_token(node: &Node, keys: &Keys, token: &Token) -> Option<Login> {
     let users = node.security().users.load();
     let name = users.by_token.get(token.id())?;
-    let row = users.by_name.get(name)?.row.tokens.get(token.id())?;
+    let row = users.by_name.get(&**name)?.row.tokens.get(token.id())?;
     // The timing of this comparison can reveal only a part of a hash, which is useless to an attacker.
     (row.hash == token.hash() && keys.trusted.contains(&token.authority())).then(|| Login {
-        name: name.clone(),
+        name: name.to_string(),
         proof: Proof::Token(token.id().to_owned()),
         expires_ms: row.expires_ms,
     })

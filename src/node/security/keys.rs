@@ -1,6 +1,8 @@
 //! The cluster key and the certificates of a running node, and their reloading.
 
 use std::{
+    collections::BTreeSet,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -8,7 +10,7 @@ use std::{
 
 use prkdb_tls::{
     Acceptor, Certificate, ClusterKey, Connector, FileError, Fingerprint, Holder, Identity,
-    Invalid, expiry_ms, read_file,
+    Invalid, Validity, expiry_ms, read_file, validity,
 };
 use tracing::{error, info};
 
@@ -47,13 +49,12 @@ impl Files {
     fn read(key: &Path, config: &SecurityConfig, old: Option<&Self>) -> Result<Self, FileError> {
         fn or_old<T: Clone>(read: Result<T, FileError>, old: Option<&T>) -> Result<T, FileError> {
             let (Err(error), Some(old)) = (&read, old) else { return read };
-            error!(%error, "a security file was not reloaded: its previous content stays in use");
+            let hint = error.hint();
+            error!(%error, hint, "a security file was not reloaded: its previous content stays in use");
             Ok(old.clone())
         }
-        let certificate = config.certificate.as_ref().map(|(certificate, key)| {
-            let pem = [read_file(certificate)?, read_file(key)?].join("\n");
-            Identity::parse(&pem).map_err(|invalid| invalid.in_file(certificate))
-        });
+        let certificate =
+            config.certificate.as_ref().map(|(certificate, key)| Identity::read(certificate, key));
         let authorities = config.client_authorities.as_ref().map(|path| {
             prkdb_tls::certificates(&read_file(path)?).map_err(|invalid| invalid.in_file(path))
         });
@@ -89,34 +90,55 @@ pub struct Keys {
     /// Connects to other nodes with this node's certificate.
     pub connector: Connector,
     issued_ms: i64,
-    /// When each certificate expires, in milliseconds since 1970.
+    /// When each certificate expires, in milliseconds since 1970. That of a file expires with the first of its issuers.
     pub expiries: Vec<(&'static str, i64)>,
+    /// The time in which the chain of the file is valid.
+    pub(super) validity: Option<Validity>,
+    /// Why clients would refuse the chain of the file at any time.
+    pub(super) flaws: Vec<String>,
 }
 
 impl Keys {
     fn new(
         config: SecurityConfig,
         files: Files,
-        hosts: &[String],
+        (hosts, public_hosts): (&[String], &[String]),
         now_ms: i64,
     ) -> Result<Self, Invalid> {
         let Files { key, certificate, client_authorities } = &files;
         let own = Identity::parse(&key.issue(&Holder::Node, hosts, now_ms, NODE_LIFETIME)?)?;
         let of_file = certificate.as_ref().map(Identity::chain).unwrap_or_default();
-        let expiries = [("authority", key.chain()), ("node", own.chain()), ("file", of_file)]
+        let (validity, flaws) = (validity(of_file), prkdb_tls::flaws(of_file, public_hosts));
+        let expiries = [("authority", key.chain()), ("node", own.chain())]
             .into_iter()
             .filter_map(|(name, chain)| Some((name, expiry_ms(chain)?)))
+            .chain(validity.as_ref().map(|validity| ("file", validity.ends.0)))
             .collect();
         let trusted = key.fingerprints();
         let connector = Connector::new(trusted.clone(), Some(&own))?;
         let others = client_authorities.as_deref().unwrap_or_default();
         let acceptor = Acceptor::new(key, own, certificate.clone(), others)?;
-        Ok(Self { config, files, trusted, acceptor, connector, issued_ms: now_ms, expiries })
+        Ok(Self {
+            config,
+            files,
+            trusted,
+            acceptor,
+            connector,
+            issued_ms: now_ms,
+            expiries,
+            validity,
+            flaws,
+        })
     }
 
     /// Returns the cluster key.
     pub fn cluster_key(&self) -> &ClusterKey {
         &self.files.key
+    }
+
+    /// Returns whether tokens with the fingerprint of this authority are accepted.
+    pub fn trusts(&self, authority: &[u8]) -> bool {
+        self.trusted.iter().any(|trusted| trusted.as_bytes() == authority)
     }
 }
 
@@ -144,8 +166,8 @@ impl Security {
             return Ok(());
         }
         let allow_insecure = config.allow_insecure;
-        let keys =
-            Keys::new(config, files, &self.hosts, now_ms).map_err(|why| why.in_file(&path))?;
+        let keys = Keys::new(config, files, (&self.hosts, &self.public_hosts), now_ms)
+            .map_err(|why| why.in_file(&path))?;
         self.keys.store(Some(Arc::new(keys)));
         self.needs_credentials.store(!allow_insecure, Ordering::Release);
         self.keys_changed.send_replace(());
@@ -153,6 +175,20 @@ impl Security {
         info!(cluster_key = %path.display(), allow_insecure, "certificates loaded");
         Ok(())
     }
+}
+
+/// Returns an address without its port, if it has one.
+fn host_of(address: &str) -> String {
+    let is_bare = address.ends_with(']') || address.parse::<IpAddr>().is_ok();
+    let host = address.rsplit_once(':').filter(|_| !is_bare).map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']']).to_owned()
+}
+
+/// Returns the host that Kafka clients are sent to, and the names that the operator gave the HTTP port.
+pub(super) fn public_hosts(config: &Config) -> Vec<String> {
+    let kafka = config.kafka.listen.map(|bound| config.kafka_advertised(bound));
+    let hosts = kafka.iter().chain(&config.http_names).map(|address| host_of(address));
+    hosts.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the names and addresses for a node's certificate.
@@ -165,8 +201,7 @@ pub(super) fn hosts(config: &Config) -> Vec<String> {
     }
     hosts.extend(config.kafka.listen.map(|kafka| kafka.ip().to_string()));
     let advertised = config.advertise.iter().chain(&config.kafka.advertise);
-    let advertised = advertised.filter_map(|address| address.rsplit_once(':'));
-    hosts.extend(advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
+    hosts.extend(advertised.chain(&config.http_names).map(|address| host_of(address)));
     let is_name =
         |host: &str| host.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c));
     hosts.retain(|host| is_name(host) && !["", "0.0.0.0", "::"].contains(&host.as_str()));
@@ -180,12 +215,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_certificate_names_the_hosts_that_kafka_clients_use() {
+    fn the_certificate_names_the_hosts_that_clients_use() {
         let mut config = Config::new("unused".into(), 1 << 30);
         config.kafka.listen = Some(([192, 0, 2, 7], 9092).into());
         config.kafka.advertise = Some("broker.example:9092".to_owned());
+        config.http_names = ["db.example", "lb.example:443", "2001:db8::1"].map(Into::into).into();
         let hosts = hosts(&config);
-        for host in ["192.0.2.7", "broker.example"] {
+        for host in ["192.0.2.7", "broker.example", "db.example", "lb.example", "2001:db8::1"] {
             assert!(hosts.iter().any(|named| named == host), "{hosts:?}");
         }
     }

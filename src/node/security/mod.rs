@@ -20,10 +20,12 @@ use std::{
     borrow::Cow,
     collections::BTreeMap,
     fmt,
+    net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -45,14 +47,15 @@ pub struct Security {
     clock: Arc<dyn Clock>,
     /// The names in the node's certificate.
     hosts: Vec<String>,
+    /// The names that clients are told to use, which a certificate from a file must have.
+    public_hosts: Vec<String>,
     keys: ArcSwapOption<Keys>,
     /// Follows from `keys`. Every operation on an open node reads it.
     needs_credentials: AtomicBool,
     loading: Mutex<()>,
     keys_changed: watch::Sender<()>,
     users: ArcSwap<Users>,
-    /// The revision of the metadata shard at which `users` were read.
-    users_revision: Mutex<Option<u64>>,
+    users_read: Mutex<Option<store::ReadUpTo>>,
     rights_changed: watch::Sender<()>,
     /// Hashes passwords.
     pub passwords: Passwords,
@@ -60,6 +63,8 @@ pub struct Security {
     insecure_callers: Mutex<warnings::InsecureCallers>,
     /// Why other nodes are not trusted, by address.
     mismatches: Mutex<BTreeMap<String, String>>,
+    /// When refused certificates were last logged, by the client's address.
+    refusals_logged: Mutex<BTreeMap<(IpAddr, String), Duration>>,
 }
 
 impl Security {
@@ -68,17 +73,19 @@ impl Security {
         Arc::new(Self {
             clock,
             hosts: keys::hosts(config),
+            public_hosts: keys::public_hosts(config),
             keys: ArcSwapOption::empty(),
             needs_credentials: AtomicBool::new(config.security.cluster_key.is_some()),
             loading: Mutex::default(),
             keys_changed: watch::Sender::default(),
             users: ArcSwap::default(),
-            users_revision: Mutex::default(),
+            users_read: Mutex::default(),
             rights_changed: watch::Sender::default(),
             passwords: Passwords::default(),
             audit_log: audit::AuditLog::default(),
             insecure_callers: Mutex::default(),
             mismatches: Mutex::default(),
+            refusals_logged: Mutex::default(),
         })
     }
 

@@ -18,6 +18,8 @@ pub enum Action {
     Observe,
     /// Metrics are read, which name all collections and groups.
     Monitor,
+    /// A backup is created, which has all records.
+    BackUp,
     /// Full access to the cluster and its data.
     Administer,
     /// A node takes part in the cluster.

@@ -112,7 +112,7 @@ impl Credential {
         let Some(header) = header else { return Self::Connection };
         let read = || {
             let (scheme, rest) = header.to_str().ok()?.split_once(' ')?;
-            let decoded = || String::from_utf8(BASE64_STANDARD.decode(rest.trim()).ok()?).ok();
+            let decoded = || BASE64_STANDARD.decode(rest.trim()).ok().map(utf8_or_latin1);
             match scheme.to_ascii_lowercase().as_str() {
                 "bearer" => Token::parse(rest).ok().map(Self::Token),
                 "basic" => {
@@ -135,6 +135,12 @@ impl Credential {
         unauthenticated("the credentials cannot be read")
             .with_hint("send the whole token in the header: authorization: Bearer TOKEN")
     }
+}
+
+/// HTTP leaves the encoding of a password open, and some clients send Latin-1, such as Python's `requests`.
+fn utf8_or_latin1(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes)
+        .unwrap_or_else(|other| other.into_bytes().into_iter().map(char::from).collect())
 }
 
 impl fmt::Debug for Credential {

@@ -40,7 +40,7 @@ impl Users {
     /// Returns the user of a login whose credential is still valid.
     pub(super) fn find(&self, login: &Login, now_ms: i64) -> Result<&User, Failure> {
         let Login { name, proof, expires_ms } = login;
-        let user = self.by_name.get(name);
+        let user = self.by_name.get(name).map(|user| &**user);
         let user = match proof {
             Proof::Token(id) => user
                 .filter(|user| user.row.tokens.contains_key(id))
@@ -82,6 +82,7 @@ pub(super) fn denied(principal: &Principal, action: Action, resource: Resource<'
         Action::Manage => "create, change or drop",
         Action::Observe => "see",
         Action::Monitor => "read the metrics of",
+        Action::BackUp => "back up",
         Action::Administer => "administer",
         Action::Replicate => "act as a node of",
         Action::Commit => "join or commit for",

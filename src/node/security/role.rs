@@ -9,7 +9,7 @@ fn level_for(action: Action) -> Option<Level> {
         Action::Observe | Action::Read | Action::Commit => Some(Level::Reader),
         Action::Write => Some(Level::Writer),
         Action::Manage | Action::Reset | Action::Delete => Some(Level::Owner),
-        Action::Monitor | Action::Administer | Action::Replicate => None,
+        Action::Monitor | Action::BackUp | Action::Administer | Action::Replicate => None,
     }
 }
 
@@ -17,6 +17,7 @@ pub(super) fn allows(role: &Role, action: Action, resource: Resource<'_>) -> boo
     match role {
         Role::Admin => action != Action::Replicate,
         Role::Monitor => matches!(action, Action::Observe | Action::Monitor),
+        Role::Backup => action == Action::BackUp,
         Role::Scoped(level, pattern) => {
             level_for(action).is_some_and(|needed| needed <= *level) && is_match(pattern, resource)
         }
@@ -28,6 +29,7 @@ pub(super) fn needed_for(action: Action, resource: Resource<'_>) -> Option<Role>
     match (action, resource) {
         (Action::Replicate, _) => None,
         (Action::Monitor, _) => Some(Role::Monitor),
+        (Action::BackUp, _) => Some(Role::Backup),
         (_, Resource::Cluster) => Some(Role::Admin),
         (_, Resource::Collection(name) | Resource::Group(name)) => {
             Some(Role::Scoped(level_for(action)?, name.to_owned()))

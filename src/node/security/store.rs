@@ -3,19 +3,21 @@
 //! One row has a user with their roles, tokens and password, so each change is a single write.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
 };
 
 use bytes::Bytes;
-use prkdb_types::{Cleanup, CollectionSettings, role::Role};
+use prkdb_storage::{Shard, ShardSnapshot, kv::paged::PagedMap};
+use prkdb_types::{Cleanup, CollectionSettings, DecompressLimit, batch::Batches, role::Role};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{Verifier, lock};
 use crate::{
-    Node, catalog,
+    Node,
+    catalog::{self, Turn},
     outcome::Failure,
     rows::{Attempts, RowChanges},
 };
@@ -23,6 +25,10 @@ use crate::{
 /// The name of the collection.
 pub const COLLECTION: &str = "__access";
 const USER_PREFIX: &str = "user/";
+/// After more changes than fit into this, all rows are read.
+const CHANGES_BYTES_MAX: usize = 1 << 20;
+/// The level that adds the role `backup`. An older node would give its holder no right.
+const LEVEL_OF_BACKUP_ROLE: u32 = 2;
 
 /// The stored form of a user.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -56,6 +62,9 @@ pub struct TokenRow {
     /// The purpose, in its creator's words.
     #[prost(string, tag = "4")]
     pub note: String,
+    /// The fingerprint of the authority in the token; empty in a row that an older release wrote.
+    #[prost(bytes = "vec", tag = "5")]
+    pub authority: Vec<u8>,
 }
 
 /// A user's row, parsed.
@@ -68,50 +77,131 @@ pub struct User {
     version: u64,
 }
 
-/// All users, as this node's replica has them.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// All users, as this node's replica has them. A clone shares all that does not change.
+#[derive(Clone, Debug, Default)]
 pub struct Users {
     /// Users by name.
-    pub by_name: BTreeMap<String, User>,
+    pub by_name: PagedMap<String, Arc<User>>,
     /// The name of each token's user, by the token's id.
-    pub by_token: HashMap<String, String>,
+    pub by_token: PagedMap<String, Arc<str>>,
+}
+
+/// How far the users were read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadUpTo {
+    /// The revision of the metadata shard.
+    revision: u64,
+    /// The partition of the rows, and the offset of its next record; `None` while there is none.
+    next: Option<(u32, u64)>,
+}
+
+/// Returns the keys of the records from one offset to another; `None` if some of them cannot be read any more.
+fn changed_keys(shard: &Shard, partition: u32, (from, to): (u64, u64)) -> Option<Vec<Vec<u8>>> {
+    let mut keys = Vec::new();
+    for batch in Batches::new(shard.fetch(partition, from, CHANGES_BYTES_MAX).ok()?.parts) {
+        let batch = batch.ok()?;
+        batch.verify_crc().ok()?;
+        for record in &batch.records(DecompressLimit::new(CHANGES_BYTES_MAX)).ok()? {
+            let record = record.ok()?;
+            if (from..to).contains(&record.offset) {
+                keys.push(record.key?.to_vec());
+            }
+        }
+    }
+    (Some(keys.len() as u64) == to.checked_sub(from)).then_some(keys)
 }
 
 impl Users {
-    fn read(node: &Node) -> Result<Self, Failure> {
-        let mut users = Self::default();
-        let Ok(route) = node.route(COLLECTION) else { return Ok(users) };
-        let snapshot = node.shard(0)?.shard.snapshot();
-        let mut values = snapshot.values();
-        for (key, leaf) in snapshot.range(route.collection.id, Bound::Unbounded, Bound::Unbounded) {
+    /// Reads the rows of some keys again. Returns whether a user has changed.
+    fn update(&mut self, snapshot: &ShardSnapshot, collection: u32, keys: &[Vec<u8>]) -> bool {
+        let (mut values, mut has_changed) = (snapshot.values(), false);
+        for key in keys {
             let Some(name) = key.strip_prefix(USER_PREFIX.as_bytes()) else { continue };
-            let name = String::from_utf8_lossy(name).into_owned();
-            let row = values.read(leaf).ok().and_then(|found| UserRow::decode(found.value).ok());
-            let row = row.unwrap_or_else(|| {
-                tracing::error!(user = name, "the user's row is damaged: the user has no rights");
-                UserRow::default()
+            let (name, leaf) =
+                (String::from_utf8_lossy(name).into_owned(), snapshot.leaf(collection, key));
+            let user = leaf.map(|leaf| {
+                let row =
+                    values.read(leaf).ok().and_then(|found| UserRow::decode(found.value).ok());
+                let row = row.unwrap_or_else(|| {
+                    tracing::error!(
+                        user = name,
+                        "the user's row is damaged: the user has no rights"
+                    );
+                    UserRow::default()
+                });
+                let roles = row.roles.iter().filter_map(|role| role.parse().ok()).collect();
+                Arc::new(User { row, roles, version: leaf.version })
             });
-            users.by_token.extend(row.tokens.keys().map(|id| (id.clone(), name.clone())));
-            let roles = row.roles.iter().filter_map(|role| role.parse().ok()).collect();
-            users.by_name.insert(name, User { row, roles, version: leaf.version });
-        }
-        Ok(users)
-    }
-
-    /// Reads the rows again if the metadata shard has changed.
-    pub(super) fn refresh(node: &Node) -> Result<Arc<Self>, Failure> {
-        let security = node.security();
-        let mut read_at = lock(&security.users_revision);
-        let revision = Some(node.shard(0)?.shard.revision());
-        if *read_at != revision {
-            let users = Self::read(node)?;
-            *read_at = revision;
-            if **security.users.load() != users {
-                security.users.store(Arc::new(users));
-                security.rights_changed.send_replace(());
+            if user.as_ref() != self.by_name.get(&name) {
+                self.set(name, user);
+                has_changed = true;
             }
         }
+        has_changed
+    }
+
+    fn set(&mut self, name: String, user: Option<Arc<User>>) {
+        let has_token = |user: Option<&Arc<User>>, id: &String| {
+            user.is_some_and(|user| user.row.tokens.contains_key(id))
+        };
+        let old = self.by_name.remove(&name);
+        for id in old.iter().flat_map(|old| old.row.tokens.keys()) {
+            if !has_token(user.as_ref(), id) {
+                self.by_token.remove(id);
+            }
+        }
+        let Some(user) = user else { return };
+        for id in user.row.tokens.keys().filter(|id| !has_token(old.as_ref(), id)) {
+            self.by_token.insert(id.clone(), name.as_str().into());
+        }
+        self.by_name.insert(name, user);
+    }
+
+    /// Reads the rows that have changed. The log names them; if it has lost some, all rows are read.
+    pub(super) fn refresh(node: &Node) -> Result<Arc<Self>, Failure> {
+        let (security, handle) = (node.security(), node.shard(0)?);
+        let mut read = lock(&security.users_read);
+        let revision = handle.shard.revision();
+        if read.is_some_and(|read| read.revision == revision) {
+            return Ok(security.users.load_full());
+        }
+        let Ok(route) = node.route(COLLECTION) else {
+            *read = Some(ReadUpTo { revision, next: None });
+            return Ok(security.users.load_full());
+        };
+        let (collection, partition) = (route.collection.id, route.place(0)?.partition);
+        let end = handle.shard.stream_bounds(partition).high_watermark;
+        // Taken after the end was read, so that it has every change before the end.
+        let snapshot = handle.shard.snapshot();
+        let mut users = Self::clone(&security.users.load());
+        let next = read.and_then(|read| read.next).filter(|(known, _)| *known == partition);
+        let changed =
+            next.and_then(|(_, next)| changed_keys(&handle.shard, partition, (next, end)));
+        let keys = changed.unwrap_or_else(|| {
+            let stored = snapshot.range(collection, Bound::Unbounded, Bound::Unbounded);
+            let known =
+                users.by_name.keys().map(|name| format!("{USER_PREFIX}{name}").into_bytes());
+            let all: BTreeSet<_> = stored.map(|(key, _)| key).chain(known).collect();
+            all.into_iter().collect()
+        });
+        *read = Some(ReadUpTo { revision, next: Some((partition, end)) });
+        if users.update(&snapshot, collection, &keys) {
+            security.users.store(Arc::new(users));
+            security.rights_changed.send_replace(());
+        }
         Ok(security.users.load_full())
+    }
+
+    /// Refuses roles that some node of the cluster would not understand.
+    ///
+    /// # Errors
+    /// A node runs an older release, or does not answer; [`prkdb_types::ErrorCode::NotLeader`].
+    pub async fn check_level(node: &Node, roles: &[String]) -> Result<(), Failure> {
+        if !roles.iter().any(|role| role.parse() == Ok(Role::Backup)) {
+            return Ok(());
+        }
+        let turn = Turn::take(node).await?;
+        Box::pin(node.cluster().require_level(&turn, LEVEL_OF_BACKUP_ROLE, "the role backup")).await
     }
 
     /// Returns the users with every change that was acknowledged.
@@ -157,5 +247,51 @@ impl Users {
                 return Self::refresh(node).map(|_| result);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{context::deadline_after, testing::Running};
+
+    #[test]
+    fn a_change_reads_one_row_and_gives_what_a_full_read_gives() {
+        let dir = tempfile::tempdir().unwrap();
+        let running = Running::start(dir.path());
+        let node = &running.node;
+        let set = |name: &str, tokens: Option<&[&str]>| {
+            let tokens =
+                tokens.map(|ids| ids.iter().map(|id| ((*id).to_owned(), TokenRow::default())));
+            let row =
+                tokens.map(|tokens| UserRow { tokens: tokens.collect(), ..UserRow::default() });
+            let edit = |stored: &mut Option<UserRow>| {
+                stored.clone_from(&row);
+                Ok(())
+            };
+            running
+                .runtime
+                .block_on(Users::change(node, name, deadline_after(None), edit))
+                .unwrap();
+        };
+        set("ann", Some(&["a1", "a2"]));
+        set("bob", Some(&["b1"]));
+        let before = node.security().users();
+        let (partition, next) = lock(&node.security().users_read).unwrap().next.unwrap();
+        set("ann", Some(&["a2", "a3"]));
+        set("bob", None);
+        let shard = &node.shard(0).unwrap().shard;
+        assert_eq!(
+            changed_keys(shard, partition, (next, next + 2)).unwrap(),
+            [b"user/ann", b"user/bob"]
+        );
+        assert_eq!(changed_keys(shard, partition, (next, next + 3)), None);
+
+        let changed = node.security().users();
+        assert_eq!(Vec::from_iter(changed.by_token.keys()), ["a2", "a3"]);
+        node.security().users.store(before);
+        *lock(&node.security().users_read) = None;
+        let read = Users::refresh(node).unwrap();
+        assert_eq!((&read.by_name, &read.by_token), (&changed.by_name, &changed.by_token));
     }
 }

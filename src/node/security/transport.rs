@@ -1,21 +1,26 @@
 //! Accepts and opens connections, encrypted or not, and closes those that new settings do not allow.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::btree_map::Entry, io, net::IpAddr, sync::Arc, time::Duration};
 
-use prkdb_tls::{Certificate, ConnectError, Fingerprint, Stream, connect_plain, expiry_ms};
+use prkdb_tls::{
+    Certificate, ConnectError, Fingerprint, Refusal, Stream, connect_plain, expiry_ms,
+};
 use tokio::{
     io::AsyncWriteExt as _,
     net::TcpStream,
     time::{sleep, timeout},
 };
 
-use super::{Origin, Security, lock};
+use super::{Caller, Origin, Principal, Security, audit::shortened, lock, unauthenticated};
 use crate::limits::HANDSHAKE_TIME_MAX;
 
 /// The first byte of a TLS handshake. No request of HTTP, gRPC or Kafka begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// While a cluster is being secured, each connection without credentials is checked at this interval.
 const INSECURE_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// A client's refused certificate is logged once in this time, and only so many are.
+const REFUSAL_LOGGED_EVERY: Duration = Duration::from_mins(1);
+const REFUSALS_LOGGED_MAX: usize = 64;
 
 impl Security {
     /// Waits for the first byte of a connection, and does the TLS handshake if the client begins one. `protocols` are
@@ -43,7 +48,10 @@ impl Security {
         let (is_encrypted, keys) = (first == [TLS_HANDSHAKE], self.keys());
         let (stream, chain) = match &keys {
             _ if !is_encrypted => (Stream::new(tcp), Vec::new()),
-            Some(keys) => keys.acceptor.accept(tcp, protocols).await?,
+            Some(keys) => {
+                let accepted = keys.acceptor.accept(tcp, protocols).await;
+                accepted.inspect_err(|error| self.note_refusal(address, error))?
+            }
             None => {
                 tcp.write_all(b"this node runs without --cluster-key\n").await?;
                 return Err(io::Error::other(
@@ -57,6 +65,30 @@ impl Security {
         let key = keys.map(|keys| keys.cluster_key().fingerprint());
         let closing = Arc::clone(self).distrusts(Arc::clone(&origin), key, chain);
         Ok((stream.until(closing), origin))
+    }
+
+    /// Logs a handshake that failed because of a certificate, and audits it if this node refused.
+    fn note_refusal(&self, address: IpAddr, error: &io::Error) {
+        let Some(refusal) = error.get_ref().and_then(|cause| cause.downcast_ref()) else { return };
+        let (address, reason) = (address.to_canonical(), shortened(&error.to_string()));
+        let subject = match refusal {
+            Refusal::OfClient(subject, _) => {
+                // The reason may have the present time, and equal events must be equal texts to be counted as one.
+                let object = reason.split(", and this machine").next().unwrap_or_default();
+                let caller = Caller { principal: Principal::Anonymous, address: Some(address) };
+                self.audit(&caller, "TLS handshake", object, Some(&unauthenticated("")));
+                shortened(subject)
+            }
+            Refusal::ByClient(_) => String::new(),
+        };
+        let (mut logged, now) = (lock(&self.refusals_logged), self.clock.monotonic());
+        logged.retain(|_, at| now.saturating_sub(*at) < REFUSAL_LOGGED_EVERY);
+        if logged.len() < REFUSALS_LOGGED_MAX
+            && let Entry::Vacant(entry) = logged.entry((address, subject))
+        {
+            entry.insert(now);
+            tracing::warn!(client = %address, reason, "a TLS handshake failed");
+        }
     }
 
     /// Completes when an accepted connection must be closed.

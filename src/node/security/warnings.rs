@@ -62,9 +62,19 @@ impl Security {
                 "node" => ("the node", "check the machine's clock, and reload the node"),
                 _ => ("the cluster key", "prkdb auth init --renew, then copy the key to each node"),
             };
-            let message = format!("the certificate of {what} {verb} on {}", date(*at));
+            let subject = keys.validity.as_ref().filter(|_| *name == "file");
+            let subject = subject.map(|it| format!(" '{}'", it.ends.1)).unwrap_or_default();
+            let message = format!("the certificate{subject} of {what} {verb} on {}", date(*at));
             warnings.push(Warning { code: "certificate_expiring", message, hint });
         }
+        let begins = keys.validity.iter().map(|it| &it.begins).filter(|(at, _)| *at > now_ms);
+        let early =
+            begins.map(|(at, subject)| format!("'{subject}' is not valid before {}", date(*at)));
+        warnings.extend(early.chain(keys.flaws.iter().cloned()).map(|flaw| Warning {
+            code: "certificate_refused",
+            message: format!("clients refuse the certificate of --tls-cert: {flaw}"),
+            hint: "replace the file: the node reads it within a minute",
+        }));
         let (mut callers, now) = (lock(&self.insecure_callers), self.clock.monotonic());
         forget_old(&mut callers, now);
         if keys.config.allow_insecure && !callers.is_empty() {
@@ -81,7 +91,7 @@ impl Security {
             warnings.push(Warning {
                 code: "audit_lines_lost",
                 message: format!("{lost} lines of the audit log were lost since the node started"),
-                hint: "check the file of --audit-log and its disk, or find the caller who floods it",
+                hint: "check the file of --audit-log, its disk and ReadWritePaths, or find the caller who floods it",
             });
         }
         warnings

@@ -3,7 +3,11 @@
 use std::{collections::VecDeque, convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use http_body_util::BodyExt as _;
-use hyper::{server::conn::http1, service::service_fn};
+use hyper::{
+    header::{CONNECTION, HeaderName, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     net::TcpStream,
@@ -22,9 +26,14 @@ use crate::{
     limits::{HTTP_CONNECTIONS_MAX, names},
 };
 
-/// A client has this long to send the head of a request, of at most this size.
-const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
-const HEAD_BYTES_MAX: usize = 16 << 10;
+/// A client has this long to send the head of its first request.
+const FIRST_HEAD_TIME_MAX: Duration = Duration::from_secs(5);
+/// The time between two requests. Load balancers reuse a connection for a minute, and must be the ones to close it.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(75);
+const KEEP_ALIVE: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("keep-alive"), HeaderValue::from_static("timeout=75"));
+/// Enough for the position of a read twice: percent-encoded in the query, and as `Last-Event-ID`.
+const HEAD_BYTES_MAX: usize = 64 << 10;
 /// A connection is closed when its client has taken nothing for this long. It is longer than any call.
 const STALL_TIME_MAX: Duration = Duration::from_secs(90);
 /// Requests that have begun when the server stops have this long to end.
@@ -76,12 +85,17 @@ async fn answer(
 ) {
     let Ok((stream, origin)) = node.security().accept(tcp, &[b"http/1.1"]).await else { return };
     let latest = progress.subscribe();
+    let mut first_head = pin!(sleep(FIRST_HEAD_TIME_MAX));
+    let has_request = || latest.has_changed().unwrap_or(true);
     let service = service_fn(move |request| {
         let (node, api, origin) = (Arc::clone(&node), api.clone(), Arc::clone(&origin));
         let progress = Progress::clone(&progress);
         progress.send_replace(Instant::now());
         async move {
-            let response = respond(&node, api, origin, request).await;
+            let mut response = respond(&node, api, origin, request).await;
+            if !response.headers().contains_key(CONNECTION) {
+                response.headers_mut().extend([KEEP_ALIVE]);
+            }
             Ok::<_, Infallible>(response.map(|body| {
                 body.map_frame(move |frame| {
                     progress.send_replace(Instant::now());
@@ -93,7 +107,7 @@ async fn answer(
     let mut served = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIME_MAX)
+            .header_read_timeout(IDLE_TIME_MAX)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service)
     );
@@ -101,6 +115,7 @@ async fn answer(
         let Some(left) = STALL_TIME_MAX.checked_sub(latest.borrow().elapsed()) else { return };
         tokio::select! {
             _ = &mut served => return,
+            () = &mut first_head, if !has_request() => if !has_request() { return },
             () = sleep(left) => {}
             () = stop.cancelled() => break,
         }

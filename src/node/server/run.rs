@@ -150,6 +150,8 @@ async fn live(
     let node = Arc::new(Node::new(config, advertised, clock, started));
     node.security().load(Some(node.config().security.clone()))?;
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
+    let _history =
+        AbortOnDropHandle::new(tokio::spawn(crate::metrics::History::keep(Arc::clone(&node))));
     let asked = signals.dump.take();
     let reloads = signals
         .hangup

@@ -47,6 +47,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     }
     config.advertise.clone_from(&args.advertise);
     config.http = http(args, config.listen)?;
+    config.http_names = args.http_name.clone().unwrap_or_default();
     config.kafka.listen = args.kafka.as_deref().map(resolve).transpose()?;
     config.kafka.advertise.clone_from(&args.kafka_advertise);
     config.kafka.auto_create = args.kafka_auto_create.as_deref() != Some("off");

@@ -121,10 +121,10 @@ async fn each_caller_gets_the_answer_of_the_matrix_from_each_node() {
     }
     let rows: Vec<Vec<&str>> = MATRIX.lines().map(|row| row.split(',').collect()).collect();
     let mut wrong = Vec::new();
-    for (column, caller) in rows[0].iter().copied().enumerate().take(11).skip(3) {
+    for (column, caller) in rows[0].iter().copied().enumerate().take(12).skip(3) {
         let role = match caller {
             "anonymous" | "node" => None,
-            "monitor" | "admin" => Some(caller.to_owned()),
+            "monitor" | "admin" | "backup" => Some(caller.to_owned()),
             "other" => Some("writer:billing.*".to_owned()),
             level => Some(format!("{level}:orders.*")),
         };
@@ -141,7 +141,10 @@ async fn each_caller_gets_the_answer_of_the_matrix_from_each_node() {
                     Err(status) if status.code() == Code::PermissionDenied => "permission_denied",
                     // Only the leader lists groups.
                     Err(_) if expected == "filtered" => expected,
-                    Ok(Some(list)) if is_list && names(list, "orders") == (caller == "other") => {
+                    Ok(Some(list))
+                        if is_list
+                            && names(list, "orders") == matches!(caller, "other" | "backup") =>
+                    {
                         "a wrong list"
                     }
                     Ok(Some(list)) if is_list && !names(list, "hidden") => "filtered",

@@ -1,5 +1,7 @@
 //! Clusters with a cluster key: encryption, users and their rights. `curl` is the client that is not ours.
 
+mod certificates;
+mod credentials;
 mod guests;
 mod matrix;
 mod mistakes;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Client;
+use super::{Client, latest::pinned};
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -76,10 +76,7 @@ impl Client {
         &self,
         message: wire::ListTokensRequest,
     ) -> Result<wire::ListTokensReply, ClientError> {
-        let attempts = self.attempts("list tokens", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.access().list_tokens(request).await };
-        self.shared.call(attempts, message, call).await
+        Ok(pinned(&self.latest().list_tokens(message.user).await?))
     }
 
     /// Creates a token. Only this reply has its secret.

@@ -8,7 +8,7 @@ use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 use prost::Message;
 
 use super::{Client, Listing, incomplete};
-use crate::{attempts::Effect, error::ClientError, link::Link};
+use crate::{Health, attempts::Effect, error::ClientError, link::Link};
 
 pub use prkdb_proto::v1 as wire;
 
@@ -163,6 +163,36 @@ impl Latest<'_> {
         let call =
             |link: Arc<Link>, request| async move { link.groups().fetch_offsets(request).await };
         self.0.shared.call(attempts, message, call).await
+    }
+
+    /// As [`Client::list_tokens`].
+    pub async fn list_tokens(self, user: String) -> Result<wire::ListTokensReply, ClientError> {
+        let attempts = self.0.attempts("list tokens", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().list_tokens(request).await };
+        self.0.shared.call(attempts, wire::ListTokensRequest { user }, call).await
+    }
+
+    /// Returns the rates and latencies of the server that are younger than an age.
+    pub async fn history(self, age_max_ms: u64) -> Result<Vec<wire::HistoryPoint>, ClientError> {
+        let attempts = self.0.attempts("history", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.admin().history(request).await };
+        Ok(self.0.shared.call(attempts, wire::HistoryRequest { age_max_ms }, call).await?.points)
+    }
+
+    /// Tells the cluster that the backup which began at this time is stored whole.
+    pub async fn confirm_backup(self, created_ms: i64) -> Result<(), ClientError> {
+        let attempts = self.0.attempts("confirm the backup", Effect::Repeatable);
+        let message = wire::ConfirmBackupRequest { created_ms };
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().confirm_backup(request).await };
+        self.0.shared.call(attempts, message, call).await.map(drop)
+    }
+
+    /// Returns whether the server is ready, if it says so to callers without credentials: only a secured node does.
+    pub async fn readiness(self) -> Result<Option<bool>, ClientError> {
+        let status = self.0.serving_status(prkdb_proto::READINESS_SERVICE).await?;
+        Ok(status.map(|status| status == Health::Serving))
     }
 
     /// As [`Client::status`].

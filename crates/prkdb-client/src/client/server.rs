@@ -93,6 +93,14 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn health(&self, service: &str) -> Result<Health, ClientError> {
+        Ok(self.serving_status(service).await?.unwrap_or(Health::NotServing))
+    }
+
+    /// Returns `None` if the server does not know the service.
+    pub(super) async fn serving_status(
+        &self,
+        service: &str,
+    ) -> Result<Option<Health>, ClientError> {
         let attempts = self.attempts("health", Effect::None);
         let message = HealthCheckRequest { service: service.to_owned() };
         let call = |link: Arc<Link>, request| async move {
@@ -104,15 +112,15 @@ impl Client {
             Err(ClientError::Refused(refusal))
                 if !refusal.detailed && refusal.code.kind() == ErrorKind::NotFound =>
             {
-                return Ok(Health::NotServing);
+                return Ok(None);
             }
             Err(error) => return Err(error),
         };
-        Ok(match reply.status() {
+        Ok(Some(match reply.status() {
             ServingStatus::Serving => Health::Serving,
             ServingStatus::Unknown | ServingStatus::NotServing | ServingStatus::ServiceUnknown => {
                 Health::NotServing
             }
-        })
+        }))
     }
 }

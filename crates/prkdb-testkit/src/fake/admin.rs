@@ -109,6 +109,20 @@ impl admin_server::Admin for Fake {
         Ok(Response::new(v1::MetricsReply { exposition: exposition.to_owned() }))
     }
 
+    async fn history(
+        &self,
+        _: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryReply>, Status> {
+        Err(Status::unimplemented("the fake keeps no history"))
+    }
+
+    async fn confirm_backup(
+        &self,
+        _: Request<v1::ConfirmBackupRequest>,
+    ) -> Result<Response<v1::ConfirmBackupReply>, Status> {
+        Err(Status::unimplemented("the fake has no backups"))
+    }
+
     async fn version(
         &self,
         _: Request<v1::VersionRequest>,
