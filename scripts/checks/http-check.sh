@@ -12,4 +12,4 @@ export PRKDB_BIN CHROMIUM PATH="$PWD/tests/console/node_modules/.bin:$PATH"
 
 tsc --project tests/console
 eslint --config tests/console/eslint.config.js src/http/console
-node --test --test-concurrency 1 --test-timeout 600000 --test-reporter spec tests/http/api.test.mjs tests/console/console.test.js
+node --test --test-concurrency 1 --test-timeout 600000 --test-reporter spec tests/http/api.test.mjs tests/console/*.test.js

@@ -6,29 +6,12 @@ import { join } from "node:path";
 import { test } from "node:test";
 
 import axe from "axe-core";
-import { chromium } from "playwright-core";
 
+import { browse } from "./browser.js";
 import { run, start } from "./nodes.js";
 
 const here = (path) => join(import.meta.dirname, path);
 const TEXTS = readFileSync(here("texts.jsonl"), "utf8").trim().split("\n").map((line) => JSON.parse(line).text);
-
-/** Opens a page. `complaints` collects its errors, and its requests to other hosts. */
-async function browse(t, node) {
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--disable-gpu", "--disable-quic"] });
-  t.after(() => browser.close());
-  const [page, complaints] = [await browser.newPage(), []];
-  page.setDefaultTimeout(120_000);
-  page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
-  page.on("pageerror", (error) => complaints.push(error.message));
-  page.on("request", (request) => request.url().startsWith(node.url) || complaints.push(request.url()));
-  async function go(address, ready = "tbody tr") {
-    await page.goto("about:blank");
-    await page.goto(`${node.url}/#/${address}`);
-    await page.waitForSelector(ready);
-  }
-  return { page, go, complaints };
-}
 
 const scrollsSideways = (page) =>
   page.$$eval("html, dialog, .card", (boxes) => boxes.some((box) => box.scrollWidth > box.clientWidth));
@@ -103,6 +86,7 @@ test("a node with the flights, and a group that is behind", async (t) => {
     for (const [name, address, click] of [
       ["overview", ""], ["collections", "collections"], ["tail", "collections/flights/tail"],
       ["record", "collections/flights/tail", ".link"],
+      ["find", "collections/flights/find?at=2013-01-10+14:00&text=%22SFO%22"],
       ["keys", "collections/flights/keys?prefix=N14"], ["settings", "collections/flights/settings"], ["groups", "groups"],
       ["group", "groups/billing", "text=Show the plan"], ["cluster", "cluster"],
     ]) {

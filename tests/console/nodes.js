@@ -37,5 +37,6 @@ export async function start(t, { secured = false, args = [], http = "127.0.0.1:0
     headers: { "Content-Type": "application/x-ndjson" },
     body: records.map((record) => JSON.stringify(record)).join("\n"),
   });
-  return { url, grpc, cwd, pid: child.pid, prkdb, api, json, append, stop };
+  const signal = (name) => child.kill(name);
+  return { url, grpc, cwd, pid: child.pid, prkdb, api, json, append, stop, signal };
 }

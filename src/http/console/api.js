@@ -8,6 +8,11 @@
  */
 
 export const TOKEN = "prkdb-token";
+/** After this time a read is given up. A change gets longer than the node's own limit, so that its result is known. */
+const [READ_MS_MAX, CHANGE_MS_MAX] = [15_000, 65_000];
+
+/** The header with a password, kept in memory while a cluster without a majority can make no token. */
+export const inMemory = { authorization: "" };
 
 export class ApiError extends Error {
   /** @param {{ code: string, message: string, hint?: string | null, retryable?: boolean }} error */
@@ -18,6 +23,8 @@ export class ApiError extends Error {
     this.retryable = retryable;
   }
 }
+
+export const noAnswer = () => new ApiError({ code: "unreachable", message: "The node does not answer.", hint: "prkdb status", retryable: true });
 
 /** @param {Query} query */
 export function search(query) {
@@ -31,9 +38,10 @@ export const collectionPath = (name) => `collections/${encodeURIComponent(name)}
 /** @type {(path: string, query?: Query, options?: Options) => Promise<Response>} */
 export async function request(path, query = {}, options = {}) {
   const token = sessionStorage.getItem(TOKEN);
-  const headers = { ...(token && { Authorization: `Bearer ${token}` }), ...options.headers };
+  const authorization = token ? `Bearer ${token}` : inMemory.authorization;
+  const headers = { ...(authorization && { Authorization: authorization }), ...options.headers };
   const response = await fetch(`v1/${path}${search({ ...query, ints: "string" })}`, { ...options, headers }).catch(() => {
-    throw new ApiError({ code: "unreachable", message: "The node does not answer.", hint: "prkdb status", retryable: true });
+    throw noAnswer();
   });
   if (response.ok) return response;
   const other = { code: "http", message: `The answer has status ${response.status}.`, retryable: response.status >= 500 };
@@ -41,7 +49,11 @@ export async function request(path, query = {}, options = {}) {
 }
 
 /** @type {<T>(path: string, query?: Query, options?: Options) => Promise<T>} */
-export const call = async (path, query, options) => (await request(path, query, options)).json();
+export async function call(path, query, options = {}) {
+  const limit = AbortSignal.timeout(options.method ? CHANGE_MS_MAX : READ_MS_MAX);
+  const response = await request(path, query, { ...options, signal: options.signal ? AbortSignal.any([limit, options.signal]) : limit });
+  return response.json().catch(() => Promise.reject(noAnswer()));
+}
 
 /**
  * Yields the server-sent events of each chunk, with their data unparsed. `EventSource` cannot send a token.

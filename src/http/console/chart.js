@@ -1,6 +1,7 @@
 // Line charts in SVG, and figures that a page follows while it is open.
 
 import { h } from "./dom.js";
+import { clock } from "./format.js";
 
 /** @typedef {[ms: number, value: number | null][]} Series */
 
@@ -64,7 +65,7 @@ export function chart(title, format, named) {
   const all = Object.values(named);
   const legend = Object.entries(named).map(([name, series], number) =>
     h("span", { class: `legend series-${number}` }, `${name} `, h("b", {}, format(series.at(-1)?.[1]))));
-  const ends = [all[0].length > 1 ? all[0][0] : undefined, all[0].at(-1)].map((point) => point && `${new Date(point[0]).toISOString().slice(11, 19)} UTC`);
+  const ends = [all[0].length > 1 ? all[0][0] : undefined, all[0].at(-1)].map((point) => point && clock(point[0]));
   return h("section", { class: "card chart" },
     h("h2", {}, title),
     h("div", {}, ...legend),

@@ -1,15 +1,10 @@
 // The nodes of the cluster.
 
-import { call } from "./api.js";
 import { badge, facts, h, refresh, table } from "./dom.js";
 import { count, duration, size, time } from "./format.js";
-import { poll } from "./view.js";
+import { onStatus } from "./status.js";
 
-/** @typedef {{ node: string, health: string } & Record<string, string | null | undefined>} Member */
-/** @typedef {{ severity: string, node: string | null, message: string, hint: string | null }} Reason */
-/** @typedef {{ cluster: Record<"id" | "state" | "shards" | "version", string>, nodes: Member[], reasons: Reason[] }} Status */
-
-/** @param {Member} member */
+/** @param {import("./status.js").Member} member */
 const id = (member) => member.node;
 
 /** @param {import("./view.js").View} view */
@@ -33,12 +28,10 @@ export function cluster({ signal }) {
     ["Node certificate expires", (node) => time(node.node_certificate_expires)],
     ["Own certificate expires", (node) => time(node.file_certificate_expires)],
   ]);
-  const errors = poll(signal, async () => {
-    /** @type {Status} */
-    const status = await call("status");
+  onStatus(signal, (status) => {
     refresh(summary, facts([["State", badge(status.cluster.state)], ["Shards", status.cluster.shards], ["Id", status.cluster.id]]));
     nodes.show(status.nodes);
     certificates.show(status.nodes.filter((node) => node.node_certificate_expires));
   });
-  return [h("h1", {}, "Cluster"), errors, summary, h("h2", {}, "Nodes"), nodes.element, h("h2", {}, "Certificates"), certificates.element];
+  return [h("h1", {}, "Cluster"), summary, h("h2", {}, "Nodes"), nodes.element, h("h2", {}, "Certificates"), certificates.element];
 }

@@ -3,6 +3,7 @@
 import { call, collectionPath } from "./api.js";
 import { Trends } from "./chart.js";
 import { command, facts, h, refresh, table } from "./dom.js";
+import { find } from "./find.js";
 import { count, duration, quoted, size, time } from "./format.js";
 import { keys } from "./keys.js";
 import { tail } from "./tail.js";
@@ -75,7 +76,7 @@ function settings({ signal }, name) {
 
 /** @type {(view: View, name: string, tab?: string) => HTMLElement[]} */
 export function collection(view, name, tab) {
-  const tabs = Object.entries({ Tail: tail, Keys: keys, Settings: settings });
+  const tabs = Object.entries({ Tail: tail, Find: find, Keys: keys, Settings: settings });
   const [current, page] = tabs.find(([title]) => title.toLowerCase() === tab) ?? tabs[0];
   const links = tabs.map(([title]) =>
     h("a", { href: `#/${collectionPath(name)}/${title.toLowerCase()}`, "aria-current": title === current && "page" }, title));

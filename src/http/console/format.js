@@ -29,6 +29,9 @@ export const duration = inUnits([[1e-3, "µs"], [1, "ms"], [1e3, "s"], [6e4, "mi
 /** @param {string | null | undefined} utc RFC 3339 */
 export const time = (utc) => utc?.replace("T", " ").replace(/\.\d+Z$/, " UTC") ?? "–";
 
+/** @param {number} ms since 1970 */
+export const clock = (ms) => `${new Date(ms).toISOString().slice(11, 19)} UTC`;
+
 /** @param {string} word */
 export const quoted = (word) => (/^[\w.:@+/-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 

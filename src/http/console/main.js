@@ -1,13 +1,13 @@
-// The frame of the console: navigation, the problems of the cluster, and the keyboard.
+// The frame of the console: navigation, signing in, and the keyboard.
 
-import { ApiError, call } from "./api.js";
 import { cluster } from "./cluster.js";
 import { collection, collections } from "./collections.js";
-import { h, refresh, replace } from "./dom.js";
+import { h, replace } from "./dom.js";
 import { group, groups } from "./groups.js";
 import { overview } from "./overview.js";
-import { account, isSignedIn, signInForm } from "./session.js";
-import { poll, problem } from "./view.js";
+import { PASSWORD_KEPT, account, isSignedIn, signInForm } from "./session.js";
+import { followStatus, problems } from "./status.js";
+import { problem } from "./view.js";
 
 const SECTIONS = [
   { path: "", title: "Overview", key: "o", all: overview },
@@ -17,10 +17,9 @@ const SECTIONS = [
 ];
 
 const navigation = h("nav", { "aria-label": "Sections" });
-const problems = h("div", { role: "status" });
+const user = h("div", { class: "account" });
 const page = h("div", { id: "page", tabindex: -1 });
-/** Ends when the cluster asks for credentials. */
-const admitted = new AbortController();
+let isAdmitted = true;
 let shown = new AbortController();
 
 /** @param {string} part */
@@ -33,7 +32,7 @@ function decoded(part) {
 }
 
 function show() {
-  if (admitted.signal.aborted) return;
+  if (!isAdmitted) return;
   shown.abort();
   shown = new AbortController();
   document.querySelector("dialog")?.close();
@@ -47,24 +46,16 @@ function show() {
   document.title = `${section?.title ?? "Not found"} · PrkDB`;
 }
 
-/** @param {import("./cluster.js").Reason} reason */
-function banner({ severity, node, message, hint }) {
-  const place = node === null || message.startsWith(`node ${node} `) ? "" : ` on node ${node}`;
-  return problem(severity, `${severity}${place}: ${message}`, hint);
-}
-
-async function showProblems() {
-  try {
-    /** @type {import("./cluster.js").Status} */
-    const { reasons } = await call("status");
-    refresh(problems, ...reasons.map(banner));
-  } catch (error) {
-    refresh(problems);
-    if (!(error instanceof ApiError && error.code === "unauthenticated")) throw error;
-    admitted.abort();
-    shown.abort();
-    replace(page, h("h1", {}, "This cluster asks who you are"), isSignedIn() && problem("degraded", error.message), signInForm());
-  }
+/** Shows the pages while the cluster admits the caller, and then the form to sign in. */
+async function showWhileAdmitted() {
+  isAdmitted = true;
+  replace(user, ...account());
+  show();
+  const refusal = await followStatus();
+  isAdmitted = false;
+  shown.abort();
+  replace(page, h("h1", {}, "This cluster asks who you are"), isSignedIn() && problem("degraded", refusal.message), signInForm());
+  addEventListener(PASSWORD_KEPT, showWhileAdmitted, { once: true });
 }
 
 function showFromTop() {
@@ -105,10 +96,10 @@ function onKey(event) {
 const shortcut = (keys, meaning) => h("span", {}, h("kbd", {}, keys), ` ${meaning}`);
 
 document.body.append(
-  h("header", {}, h("a", { class: "brand", href: "#/" }, h("img", { src: "console/icon.svg", alt: "" }), "PrkDB"), navigation, account()),
-  h("main", {}, poll(admitted.signal, showProblems), problems, page),
+  h("header", {}, h("a", { class: "brand", href: "#/" }, h("img", { src: "console/icon.svg", alt: "" }), "PrkDB"), navigation, user),
+  h("main", {}, problems, page),
   h("footer", {}, shortcut("/", "Search"), ...SECTIONS.map(({ key, title }) => shortcut(`g ${key}`, title)), shortcut("Esc", "Close"),
     h("a", { href: "v1/openapi.json" }, "API")));
 addEventListener("keydown", onKey);
 addEventListener("hashchange", showFromTop);
-show();
+showWhileAdmitted();

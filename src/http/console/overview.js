@@ -1,9 +1,10 @@
-// The overview: this node's rates and latencies in the last hour.
+// The overview: the cluster's rates and latencies in the last hour.
 
 import { call } from "./api.js";
 import { chart } from "./chart.js";
 import { badge, facts, h, refresh } from "./dom.js";
 import { count, duration, size } from "./format.js";
+import { onStatus } from "./status.js";
 import { poll } from "./view.js";
 
 /** @typedef {"records_in" | "records_out" | "bytes_in" | "bytes_out"} Rate */
@@ -39,19 +40,20 @@ export function overview({ signal }) {
   const [summary, figures] = [h("div"), h("div")];
   /** @type {Point[]} */
   let points = [];
+  onStatus(signal, ({ cluster, nodes }) => refresh(summary, facts([
+    ["State", badge(cluster.state)],
+    ["Nodes up", cluster.state === "unknown" ? null : `${nodes.filter((node) => node.health !== "down").length} of ${nodes.length}`],
+    ["Stored on a node", size(Math.max(...nodes.map((node) => Number(node.disk_used_bytes))))],
+    ["Version", cluster.version],
+  ])));
+  const [note, missing] = [h("p", { class: "note" }), h("p", { class: "note" })];
   const errors = poll(signal, async () => {
-    /** @type {import("./cluster.js").Status} */
-    const { cluster, nodes } = await call("status");
-    refresh(summary, facts([
-      ["State", badge(cluster.state)],
-      ["Nodes up", `${nodes.filter((node) => node.health !== "down").length} of ${nodes.length}`],
-      ["Stored on a node", size(Math.max(...nodes.map((node) => Number(node.disk_used_bytes))))],
-      ["Version", cluster.version],
-    ]));
-    /** @type {{ node: string, items: Point[] }} */
-    const { node, items } = await call("history", { since: points.at(-1)?.time_ms });
+    /** @type {{ missing_nodes: string[], items: Point[] }} */
+    const { missing_nodes, items } = await call("history", { since: points.at(-1)?.time_ms, cluster: "true" });
     points = [...points, ...items].slice(-HOUR_POINTS);
-    refresh(figures, h("p", { class: "note" }, `Node ${node}, up to an hour back, in steps of 5 seconds.`), ...charts(points));
+    refresh(note, "All nodes, up to an hour back, in steps of 5 seconds. Latencies are those of the slowest node.");
+    if (items.length) refresh(missing, missing_nodes.length > 0 && `Missing in the newest figures: node ${missing_nodes.join(", node ")}.`);
+    refresh(figures, ...charts(points));
   });
-  return [h("h1", {}, "Overview"), summary, errors, figures];
+  return [h("h1", {}, "Overview"), summary, errors, note, missing, figures];
 }

@@ -1,6 +1,6 @@
 // Signing in and out. Without a user the console changes nothing, and shows commands instead.
 
-import { ApiError, TOKEN, base64, call } from "./api.js";
+import { ApiError, TOKEN, base64, call, inMemory } from "./api.js";
 import { button, command, dialog, field, h } from "./dom.js";
 import { form } from "./view.js";
 
@@ -9,6 +9,8 @@ import { form } from "./view.js";
 const USER = "prkdb-user";
 /** Set if the console got the token for a password, and so may revoke it. */
 const IS_OWN = "prkdb-token-is-own";
+/** The event after which requests carry the password itself. */
+export const PASSWORD_KEPT = "prkdb-password-kept";
 
 export const isSignedIn = () => sessionStorage.getItem(TOKEN) !== null;
 
@@ -31,7 +33,15 @@ export function signInForm() {
     let token = secret.value.trim();
     sessionStorage.clear();
     if (caller.credential === "password") {
-      ({ token } = await call("session", {}, { method: "POST", headers }));
+      try {
+        ({ token } = await call("session", {}, { method: "POST", headers }));
+      } catch (error) {
+        if (!(error instanceof ApiError && error.code === "no_leader")) throw error;
+        // A new token needs a majority. The person is here to see why there is none.
+        inMemory.authorization = headers.Authorization;
+        dispatchEvent(new Event(PASSWORD_KEPT));
+        return;
+      }
       sessionStorage.setItem(IS_OWN, "yes");
     }
     sessionStorage.setItem(TOKEN, token);
@@ -52,5 +62,5 @@ async function signOut() {
 /** The user and the button, for the top of each page. */
 export function account() {
   const action = isSignedIn() ? button("Sign out", signOut) : button("Sign in", () => dialog("Sign in", signInForm()));
-  return h("div", { class: "account" }, h("span", { class: "note" }, sessionStorage.getItem(USER) ?? "Read-only"), action);
+  return [h("span", { class: "note" }, sessionStorage.getItem(USER) ?? "Read-only"), action];
 }

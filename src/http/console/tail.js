@@ -1,21 +1,19 @@
 // The records of a collection as they arrive. Of the new ones, only those on the screen are parsed and drawn.
 
 import { ApiError, call, collectionPath, events } from "./api.js";
-import { button, dialog, field, h, refresh, table } from "./dom.js";
-import { count, quoted, time } from "./format.js";
+import { button, dialog, field, h, refresh } from "./dom.js";
+import { count, quoted } from "./format.js";
+import { PAGE_ROWS, recordTable } from "./records.js";
 import { insteadType, isSignedIn } from "./session.js";
-import { PREVIEW_BYTES, data, inspect } from "./value.js";
+import { streamTurn } from "./tabs.js";
+import { PREVIEW_BYTES } from "./value.js";
 import { REFRESH_MS, failure, form, pause } from "./view.js";
 
-/** @typedef {import("./value.js").Stored & { partition: number, offset: string, timestamp: string }} Entry */
-/** @typedef {import("./api.js").List<Entry>} Entries */
+/** @typedef {import("./records.js").Entry} Entry */
+/** @typedef {import("./records.js").Entries} Entries */
 
 const KEPT = 1000;
-const PAGE_ROWS = 50;
 const REDRAW_MS = 100;
-
-/** @param {Entry} record */
-const place = (record) => `${record.partition}:${record.offset}`;
 
 /**
  * Returns the position at which the tail starts, and the end of each partition that has records.
@@ -59,17 +57,6 @@ class Recent {
   }
 }
 
-/** @type {(path: string, record: Entry) => void} */
-function open(path, record) {
-  const { partition, offset, timestamp } = record;
-  inspect("Record", [["Partition", String(partition)], ["Offset", count(offset)], ["Time", timestamp]], record, async () => {
-    /** @type {Entries} */
-    const { items } = await call(path, { partition, after: place(record), limit: 1 });
-    if (items[0]?.offset === offset) return items[0];
-    throw new ApiError({ code: "offset_out_of_range", message: "Compaction has removed the record." });
-  });
-}
-
 /** @type {(path: string, name: string) => void} */
 function send(path, name) {
   const [key, value] = [h("input", { autofocus: true }), h("textarea", { rows: 6 })];
@@ -88,12 +75,7 @@ function send(path, name) {
 /** @type {(view: import("./view.js").View, name: string) => HTMLElement[]} */
 export function tail({ signal }, name) {
   const path = `${collectionPath(name)}/records`;
-  const list = table("No records yet. They appear here as they arrive.", place, [
-    ["Partition:offset", (record) => button(place(record), () => open(path, record), "link")],
-    ["Time", (record) => time(record.timestamp), "long"],
-    ["Key", (record) => data(record.key, record.key_b64), "key"],
-    ["Value", (record) => data(record.value, record.value_b64), "value"],
-  ]);
+  const list = recordTable(path, "No records yet. They appear here as they arrive.");
   /** @type {string[]} the last records as JSON, newest first */
   let kept = [];
   /** @type {string[] | null} the same at the moment of the pause */
@@ -122,9 +104,10 @@ export function tail({ signal }, name) {
 
   const recent = new Recent();
   let [after, ends] = ["", new Map()];
-  async function follow() {
+  /** @param {AbortSignal} turn */
+  async function follow(turn) {
     if (!after) ({ after, ends } = await nearEnd(name));
-    for await (const chunk of events(path, { after, preview: PREVIEW_BYTES }, signal)) {
+    for await (const chunk of events(path, { after, preview: PREVIEW_BYTES }, turn)) {
       const records = chunk.map((event) => event.data).filter(Boolean);
       after = chunk.at(-1)?.id ?? after;
       received += records.length;
@@ -138,8 +121,14 @@ export function tail({ signal }, name) {
   }
 
   (async () => {
-    while (!signal.aborted) {
-      const error = await follow().catch((/** @type {unknown} */ error) => error);
+    for (let turn; !signal.aborted; ) {
+      if (!turn || turn.aborted) {
+        const waiting = h("p", { class: "old" }, "Other tabs follow records now. Click on this page to continue here.");
+        turn = await streamTurn(signal, () => refresh(errors, waiting));
+        refresh(errors);
+      }
+      const error = await follow(turn).catch((/** @type {unknown} */ error) => error);
+      if (turn.aborted) continue;
       if (error instanceof ApiError) {
         refresh(errors, failure(error));
         if (!error.retryable) return;

@@ -2,11 +2,14 @@
 
 import { ApiError, call, search } from "./api.js";
 import { button, h, refresh, replace } from "./dom.js";
+import { clock } from "./format.js";
 
 /** @typedef {import("./dom.js").Child} Child */
 /** @typedef {{ signal: AbortSignal, query: URLSearchParams }} View `signal` ends when the page is left. */
 
 export const REFRESH_MS = 2000;
+/** Figures count as old when their refresh takes longer. The node itself waits 1.5 s for other nodes. */
+export const LATE_MS = 3000;
 const PAGE_ROWS = 100;
 
 /** @param {number} ms */
@@ -17,19 +20,38 @@ export const problem = (severity, message, hint) =>
   h("p", { class: "problem", "data-state": severity }, h("span", {}, message), hint && h("code", {}, hint));
 
 /** @param {unknown} error */
-export const failure = (error) =>
-  error instanceof ApiError ? problem("critical", error.message, error.hint) : problem("critical", String(error));
+export function failure(error) {
+  if (!(error instanceof ApiError)) return problem("critical", String(error));
+  const element = problem("critical", error.message, error.hint);
+  // The style sheet hides such an error of a refresh while the top of the page shows its cause.
+  element.classList.toggle("symptom", Boolean(error.retryable));
+  return element;
+}
 
 /**
- * Runs `load` now and then regularly, while the page is shown. Returns the element for its errors.
+ * Runs `load` now and then regularly, while the page is shown. Returns the element for its errors, and for the
+ * note that the figures are old.
  * @param {AbortSignal} signal
  * @param {() => Promise<unknown>} load
  */
 export function poll(signal, load) {
   const errors = h("div", { role: "alert" });
+  let updated = 0;
+  const old = () => h("p", { class: "old" }, updated ? `These figures are old: they are from ${clock(updated)}.` : "This page cannot be loaded at present.");
+  async function once() {
+    const late = setTimeout(() => errors.hasChildNodes() || refresh(errors, old()), LATE_MS);
+    try {
+      await load();
+      updated = Date.now();
+      refresh(errors);
+    } catch (error) {
+      refresh(errors, failure(error), (updated > 0 || (error instanceof ApiError && error.retryable)) && old());
+    }
+    clearTimeout(late);
+  }
   (async () => {
     for (let isFirst = true; !signal.aborted; isFirst = false) {
-      if (isFirst || !document.hidden) await load().then(() => refresh(errors), (error) => refresh(errors, failure(error)));
+      if (isFirst || !document.hidden) await once();
       await pause(REFRESH_MS);
     }
   })();
