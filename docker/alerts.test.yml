@@ -198,6 +198,41 @@ tests:
               description: Raise LimitNOFILE, or close idle connections.
               runbook: prkdb metrics --match 'fds|connections|segment_count'
 
+  - interval: 1h
+    input_series:
+      - series: prkdb_last_backup_timestamp_seconds{job="prkdb-bad",instance="a"}
+        values: 60+0x28
+      - series: process_start_time_seconds{job="prkdb-bad",instance="a"}
+        values: 90000+0x28
+      - series: prkdb_last_backup_timestamp_seconds{job="prkdb-never",instance="a"}
+        values: 0+0x28
+      - series: process_start_time_seconds{job="prkdb-never",instance="a"}
+        values: 60+0x28
+      - series: prkdb_last_backup_timestamp_seconds{job="prkdb-good",instance="behind"}
+        values: 60+0x28
+      - series: prkdb_last_backup_timestamp_seconds{job="prkdb-good",instance="a"}
+        values: 86400+0x28
+      - series: process_start_time_seconds{job="prkdb-good",instance="a"}
+        values: 60+0x28
+      - series: prkdb_last_backup_timestamp_seconds{job="prkdb-new",instance="a"}
+        values: 0+0x28
+      - series: process_start_time_seconds{job="prkdb-new",instance="a"}
+        values: 90000+0x28
+    alert_rule_test:
+      - alertname: PrkdbBackupOld
+        eval_time: 27h
+        exp_alerts:
+          - exp_labels: {job: prkdb-bad, severity: warning}
+            exp_annotations:
+              summary: prkdb-bad has no complete backup of the last 26 hours
+              description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
+              runbook: prkdb backup rotate
+          - exp_labels: {job: prkdb-never, severity: warning}
+            exp_annotations:
+              summary: prkdb-never has no complete backup of the last 26 hours
+              description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
+              runbook: prkdb backup rotate
+
   - interval: 1m
     input_series:
       - series: prkdb_certificate_expiry_timestamp_seconds{job="prkdb",instance="bad",certificate="file"}

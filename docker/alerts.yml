@@ -129,6 +129,17 @@ groups:
           description: Raise LimitNOFILE, or close idle connections.
           runbook: prkdb metrics --match 'fds|connections|segment_count'
 
+      # A cluster that was never backed up counts from the start of its oldest node.
+      - alert: PrkdbBackupOld
+        expr: |
+          time() - (max by (job) (prkdb_last_backup_timestamp_seconds) > 0
+            or min by (job) (process_start_time_seconds{job=~"prkdb.*"})) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has no complete backup of the last 26 hours"
+          description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
+          runbook: prkdb backup rotate
+
       - alert: PrkdbCertificateExpires
         expr: (prkdb_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
         labels: {severity: warning}

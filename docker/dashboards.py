@@ -41,7 +41,7 @@ def successes(methods: str, by: str = "instance") -> dict[str, str]:
 
 
 def latency(methods: str, by: str = "instance") -> dict[str, str]:
-    """Returns the quantiles of the time to answer."""
+    """Returns the quantiles of the time to answer, which counts only successes."""
     return quantiles(f"prkdb_rpc_seconds_bucket{{{methods}}}", by)
 
 
@@ -68,11 +68,11 @@ CLUSTER = [
           {"in": rate("prkdb_collection_append_bytes_total", "job"), "out": rate("prkdb_fetch_bytes_total", "job")}),
     Panel("Puts", "reqps", "Puts of single keys that succeeded.", successes(PUT)),
     Panel("Gets", "reqps", "Gets of single keys that succeeded.", successes(GET)),
-    Panel("Put latency", "s", "From request to answer, inside the node.", latency(PUT)),
-    Panel("Get latency", "s", "From request to answer, inside the node.", latency(GET)),
+    Panel("Put latency", "s", "Of successes, inside the node.", latency(PUT)),
+    Panel("Get latency", "s", "Of successes, inside the node.", latency(GET)),
     Panel("Writes by method", "reqps", "Requests that wrote, by every protocol. A batch is one request.",
           successes(WRITE, "method")),
-    Panel("Write latency by method", "s", "From request to answer, inside the node.", latency(WRITE, "method")),
+    Panel("Write latency by method", "s", "Of successes, inside the node.", latency(WRITE, "method")),
     Panel("Shards led", "short", "prkdb rebalance spreads the leaderships.", {NODE: "sum by (instance) (prkdb_leads)"}),
     Panel("Elections", "short", "By how much the term of each shard rose in the last 15 minutes.",
           {"shard {{shard}}": "max by (shard) (prkdb_term - min_over_time(prkdb_term[15m]))"}),
@@ -83,6 +83,8 @@ CLUSTER = [
     Panel("Versions", "short", "Nodes that run each version.", {"{{version}}": "count by (version) (prkdb_build_info)"}),
     Panel("Certificates", "s", "Time until the first certificate of each kind expires. Empty without a cluster key.",
           {"{{certificate}}": "min by (certificate) (prkdb_certificate_expiry_timestamp_seconds) - time()"}),
+    Panel("Last backup", "s", "Age of the newest complete backup. Empty without one.",
+          {"age": "time() - (max(prkdb_last_backup_timestamp_seconds) > 0)"}),
 ]
 
 COLLECTIONS = [

@@ -18,9 +18,9 @@ put() { install -D -m 644 /dev/stdin "$root/$1"; }
 
 install -D "$binary" $root/usr/bin/prkdb
 strip $root/usr/bin/prkdb
-put lib/systemd/system/prkdb.service < "$here/prkdb.service"
+for unit in prkdb.service prkdb-backup.{service,timer}; do put "lib/systemd/system/$unit" < "$here/$unit"; done
 put usr/lib/sysusers.d/prkdb.conf < "$here/prkdb.sysusers"
-put etc/prkdb/server.toml < "$here/server.toml"
+for file in server.toml backup.env; do put "etc/prkdb/$file" < "$here/$file"; done
 "$binary" completions bash | put usr/share/bash-completion/completions/prkdb
 "$binary" completions zsh | put usr/share/zsh/vendor-completions/_prkdb
 "$binary" completions fish | put usr/share/fish/vendor_completions.d/prkdb.fish
@@ -40,7 +40,7 @@ printf '%s\n\n%s\n' "PrkDB is licensed under /usr/share/common-licenses/Apache-2
   "$(< "$here/../LICENSE-MIT")" | put usr/share/doc/prkdb/copyright
 
 (cd $root && find lib usr -type f -exec md5sum {} +) | put DEBIAN/md5sums
-echo /etc/prkdb/server.toml | put DEBIAN/conffiles
+printf '%s\n' /etc/prkdb/{server.toml,backup.env} | put DEBIAN/conffiles
 install debian/{postinst,prerm,postrm} $root/DEBIAN
 dpkg-shlibdeps $root/usr/bin/prkdb
 dpkg-gencontrol

@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume http batches servers kafka monitoring packages)
+PARTS=(crates python root resume http batches servers kafka monitoring backups packages)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -35,6 +35,8 @@ need_crates() {
 need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*'; }
 
 need_root() { debian e2fsprogs util-linux mount strace; }
+
+need_backups() { debian rclone; }
 
 need_resume() { debian zstd; }
 

@@ -126,12 +126,15 @@ def main() -> None:
     """Runs the checks."""
     with Rig(sys.argv[1]) as rig:
         rig.start_load()
+        rig.run("backup create first.backup")
         rig.start_prometheus()
         check_expressions(rig)
         environment = {**rig.env, "PRKDB_TOKEN_FILE": str(rig.home / "monitor.token")}
         top_check.check_rate(rig.binary, environment, RECORDS_PER_SECOND)
         check_kill(rig, rig.nodes[2])
         top_check.check_down(rig.binary, environment, node=3)
+        rig.nodes[1].kill()
+        top_check.check_no_majority(rig.binary, environment)
 
 
 if __name__ == "__main__":

@@ -43,12 +43,14 @@ stop() {
 }
 
 check_package() {
-  local unit=$root/lib/systemd/system/prkdb.service serve
+  local unit=$root/lib/systemd/system/prkdb.service serve service
   inside dpkg --install /1.deb
   [ -z "$(find "$root/etc/systemd" -name prkdb.service)$(ls "$root/var/lib/prkdb")" ] || fail "the service was enabled or started"
   inside prkdb demo > "$work/log" 2>&1 || fail "the demo failed: $(tail "$work/log")"
-  systemd-analyze verify --man=no --recursive-errors=no --root="$root" prkdb.service
-  systemd-analyze security --offline=true --threshold=30 "$unit" | tail -n 1
+  systemd-analyze verify --man=no --recursive-errors=no --root="$root" prkdb.service prkdb-backup.{service,timer}
+  for service in "$unit" "${unit%.service}-backup.service"; do
+    systemd-analyze security --offline=true --threshold=30 "$service" | tail -n 1
+  done
   read -ra serve < <(sed -n 's/^ExecStart=//p' "$unit")
   start "${clean[@]}" chroot --userspec=prkdb:prkdb "$root" "${serve[@]}"
   inside prkdb put greeting hello
