@@ -69,7 +69,7 @@ class Load:
 
     def report(self) -> None:
         """Prints what the clients have seen, and fails if that was anything but success."""
-        stored = set(self.cluster.run("scan --prefix w --columns key --no-headers").split())
+        stored = set(self.cluster.run("scan w --columns key --no-headers").split())
         lost = len(set(self.acknowledged) - stored)
         print(f"{len(self.acknowledged)} puts, {lost} lost, {len(self.failed)} failed calls,", end=" ")
         print(f"longest pause of a writer {self.longest_pause:.2f} s", flush=True)

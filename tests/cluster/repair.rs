@@ -37,7 +37,7 @@ async fn a_read_that_meets_damage_is_answered_by_another_replica() {
     let calls = Calls::start(&cluster.addresses).await;
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     // The leader first, so that each kind of read meets damage on another node.
-    let reads = ["get victim", "consume default --exit-at-end", "scan --prefix victim"];
+    let reads = ["get victim", "consume default --exit-at-end", "scan victim"];
     for (turn, read) in reads.into_iter().enumerate() {
         let node = (leader + turn) % 3;
         let watch = Follower::start(&mut cluster.line(node, "watch turn --initial"));
