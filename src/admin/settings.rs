@@ -2,6 +2,7 @@
 
 use prkdb_node::outcome::Failure;
 use prkdb_proto::v1;
+use prkdb_storage::kv::compaction::{LAG_MS, Properties, TOMBSTONE_RETENTION_MS};
 use prkdb_types::{
     Cleanup, CollectionSettings, Durability, KeyIndex, Partitioner, Placement, Retention,
 };
@@ -21,6 +22,15 @@ pub(super) fn parse_cleanup(asked: i32) -> Result<Option<Cleanup>, Failure> {
         Ok(v1::Cleanup::Expire) => Ok(Some(Cleanup::Expire)),
         Err(_) => Err(unknown("cleanup", asked)),
     }
+}
+
+/// Returns the properties that store the requested times of compaction.
+pub(super) fn parse_compaction(asked: Option<v1::Compaction>) -> Properties {
+    let v1::Compaction { lag_ms, tombstone_retention_ms } = asked.unwrap_or_default();
+    let times = [(LAG_MS, lag_ms), (TOMBSTONE_RETENTION_MS, tombstone_retention_ms)];
+    // Kafka's clients read these properties as signed numbers.
+    let text = |ms: u64| ms.min(i64::MAX.cast_unsigned()).to_string();
+    times.into_iter().filter_map(|(name, ms)| Some((name.to_owned(), text(ms?)))).collect()
 }
 
 /// Returns the requested settings, with defaults for missing ones.

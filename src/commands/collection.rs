@@ -16,7 +16,8 @@ use prkdb_types::{ErrorCode, SettingsError};
 
 pub use self::settings::PartitionerArg;
 use self::settings::{
-    CleanupArg, DurabilityArg, check_retention, retention_or_none, settings, ttl_or_none,
+    CleanupArg, CompactionArgs, DurabilityArg, check_retention, retention_or_none, settings,
+    ttl_or_none,
 };
 use crate::support::{
     complete,
@@ -93,6 +94,8 @@ struct CreateArgs {
     /// Retention of each partition: an age such as 7d, or a size such as 10GiB; may be given twice for both
     #[arg(long, value_name = "DUR|SIZE", value_parser = retention)]
     pub(super) retention: Vec<RetentionArg>,
+    #[command(flatten)]
+    compaction: CompactionArgs,
     /// Default time to live of values, such as 30s or 1h
     #[arg(long, value_name = "DUR", value_parser = ttl)]
     pub(super) ttl: Option<Ttl>,
@@ -144,7 +147,7 @@ struct DropArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    group = ArgGroup::new("change").args(["partitions", "ttl", "retention", "cleanup", "partitioner"]).required(true).multiple(true),
+    group = ArgGroup::new("change").args(["partitions", "ttl", "retention", "cleanup", "partitioner", "compaction_lag", "tombstone_retention"]).required(true).multiple(true),
     after_help = "Examples:\n  prkdb collection alter events --partitions 6\n  prkdb collection alter sessions --ttl 1h\n  prkdb collection alter events --retention 7d --retention 10GiB\n  prkdb collection alter default --cleanup compact"
 )]
 struct AlterArgs {
@@ -152,9 +155,9 @@ struct AlterArgs {
     #[arg(add = complete::collections())]
     name: String,
     /// Let producers choose the partition of each key, as Kafka clients expect; cannot be undone
-    #[arg(long, value_parser = ["client"], conflicts_with_all = ["partitions", "ttl", "retention", "cleanup"])]
+    #[arg(long, value_parser = ["client"], conflicts_with_all = ["partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
     partitioner: Option<String>,
-    /// New number of partitions: more than now, and only without a key index
+    /// New number of partitions: more than now; with a key index, only if the partitioner is client
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
     /// Default time to live of values written from now on, such as 1h, or none
@@ -166,6 +169,8 @@ struct AlterArgs {
     /// Cleanup policy for old records [default: --retention decides]
     #[arg(long, value_enum)]
     cleanup: Option<CleanupArg>,
+    #[command(flatten)]
+    compaction: CompactionArgs,
 }
 
 /// Runs `collection`.
@@ -204,8 +209,9 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
     }
     check_retention(&args.retention)?;
     let client = session.client().await?;
-    let created =
-        session.writing(client.latest().create_collection(&args.name, settings(args))).await;
+    let creating =
+        client.latest().create_with_compaction(&args.name, settings(args), args.compaction.given());
+    let created = session.writing(creating).await;
     let (collection, is_changed) = match created {
         Ok(reply) => (reply.collection.unwrap_or_default(), reply.changed),
         Err(error) if args.if_not_exists && error.code() == ErrorCode::CollectionExists => {
@@ -235,14 +241,13 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             RetentionArg::Size(bytes) => changes.retention_bytes = Some(bytes),
         }
     }
-    let altered = match args.cleanup {
-        Some(cleanup) => {
-            session.writing(client.latest().set_cleanup(&args.name, cleanup.into(), changes)).await
-        }
-        None if args.partitioner.is_some() => {
-            session.writing(client.latest().use_client_partitioner(&args.name)).await
-        }
-        None => session.writing(client.latest().alter_collection(&args.name, changes)).await,
+    let altered = if args.partitioner.is_some() {
+        session.writing(client.latest().use_client_partitioner(&args.name)).await
+    } else {
+        let cleanup = args.cleanup.map_or(wire::Cleanup::Unspecified, Into::into);
+        session
+            .writing(client.latest().alter(&args.name, changes, cleanup, args.compaction.given()))
+            .await
     };
     let reply = altered.map_err(|error| session::failure(&error))?;
     let collection = reply.collection.unwrap_or_default();

@@ -287,6 +287,7 @@ impl Args {
             timestamp_ms: timestamp_ms.map_err(wrong_time)?,
             headers: self.headers.iter().map(header).collect::<Result<_>>()?,
             ttl: None,
+            is_exact: matches!(self.parsing()?, Parsing::Envelopes { .. }),
         })
     }
 }
@@ -301,5 +302,5 @@ fn header(text: &OsString) -> Result<Header> {
     if name.is_empty() {
         return Err(wrong("the name is empty").into());
     }
-    Ok((name.to_owned(), rest.get(1..).unwrap_or_default().to_vec()))
+    Ok((name.to_owned(), rest.get(1..).map(<[u8]>::to_vec)))
 }

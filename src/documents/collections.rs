@@ -162,6 +162,14 @@ pub fn add_collection(document: &mut Object, collection: &wire::Collection) {
         .add("ttl_ms", (settings.ttl_ms > 0).then_some(settings.ttl_ms))
         .add("retention_ms", (settings.retention_ms > 0).then_some(settings.retention_ms))
         .add("retention_bytes", (settings.retention_bytes > 0).then_some(settings.retention_bytes));
+    let compaction = collection.compaction.unwrap_or_default();
+    let times = [
+        ("compaction_lag_ms", compaction.lag_ms),
+        ("tombstone_retention_ms", compaction.tombstone_retention_ms),
+    ];
+    for (name, ms) in times.into_iter().filter(|(_, ms)| ms.is_some()) {
+        document.add(name, ms);
+    }
 }
 
 /// Returns the retention of a collection for a table.

@@ -9,8 +9,8 @@ use super::{
     timestamp::TimestampFormat,
 };
 
-/// Name and value of a header.
-pub type Header = (String, Vec<u8>);
+/// Name and value of a header. Kafka's clients can write one without a value.
+pub type Header = (String, Option<Vec<u8>>);
 
 /// A record to store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,10 @@ impl Record {
 
     /// Returns the size of key, value and headers.
     pub fn payload(&self) -> usize {
-        let headers = self.headers.iter().map(|(name, value)| name.len() + value.len());
+        let headers = self
+            .headers
+            .iter()
+            .map(|(name, value)| name.len() + value.as_ref().map_or(0, Vec::len));
         self.key.as_ref().map_or(0, Vec::len)
             + self.value.as_ref().map_or(0, Vec::len)
             + headers.sum::<usize>()
@@ -59,9 +62,9 @@ pub struct Envelope<'a> {
     #[serde(default)]
     value_b64: Option<String>,
     #[serde(default)]
-    headers: Option<Vec<(String, String)>>,
+    headers: Option<Vec<(String, Option<String>)>>,
     #[serde(default)]
-    headers_b64: Option<Vec<(String, String)>>,
+    headers_b64: Option<Vec<(String, Option<String>)>>,
     #[serde(default, borrow)]
     timestamp: Option<&'a RawValue>,
     #[serde(default)]
@@ -83,7 +86,7 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
     let headers = match (line.headers, line.headers_b64) {
         (Some(_), Some(_)) => return Err("both 'headers' and 'headers_b64'".to_owned()),
         (Some(headers), None) => {
-            headers.into_iter().map(|(name, value)| (name, value.into_bytes())).collect()
+            headers.into_iter().map(|(name, value)| (name, value.map(String::into_bytes))).collect()
         }
         (None, Some(headers)) => decoded(headers)?,
         (None, None) => Vec::new(),
@@ -98,9 +101,10 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
     })
 }
 
-pub fn decoded(headers: Vec<(String, String)>) -> Result<Vec<Header>, String> {
-    let one = |(name, value): (String, String)| {
-        let value = base64(&format!("headers_b64 '{name}'"), &value)?;
+pub fn decoded(headers: Vec<(String, Option<String>)>) -> Result<Vec<Header>, String> {
+    let one = |(name, value): (String, Option<String>)| {
+        let value =
+            value.map(|value| base64(&format!("headers_b64 '{name}'"), &value)).transpose()?;
         Ok((name, value))
     };
     headers.into_iter().map(one).collect()

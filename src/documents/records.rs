@@ -173,10 +173,10 @@ impl Serialize for Header<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut pair = serializer.serialize_tuple(2)?;
         pair.serialize_element(self.name)?;
-        let value = self.value.unwrap_or_default();
-        match std::str::from_utf8(value) {
-            Ok(text) if self.is_text => pair.serialize_element(text)?,
-            _ => pair.serialize_element(&AsBase64(value))?,
+        match self.value.map(|value| (value, std::str::from_utf8(value))) {
+            None => pair.serialize_element(&())?,
+            Some((_, Ok(text))) if self.is_text => pair.serialize_element(text)?,
+            Some((value, _)) => pair.serialize_element(&AsBase64(value))?,
         }
         pair.end()
     }

@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc, thread, time::Duration};
 
-use prkdb_storage::{CleanJob, CleanStep, Shard, clock::Clock, log::entry::LogId};
+use prkdb_storage::{
+    CleanJob, CleanStep, PASS_KEYS_MAX, Shard, clock::Clock, kv::catalog::Catalog,
+    log::entry::LogId,
+};
 use tracing::{debug, warn};
 
 use super::{Checkpointer, Observer, sidecars};
@@ -13,6 +16,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const READ_TIME_MAX: Duration = Duration::from_secs(5);
 /// Pause after a failed cleaning or sidecar.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
+/// Obsolete records are marked at least this often, even if there is always something to clean.
+const MARK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Bytes to read between two checks of the time.
 const PIECE_BYTES: u64 = 1 << 20;
 /// Longest pause. With little garbage, the cleaner pauses for as long as each piece took.
@@ -30,6 +35,11 @@ pub trait Purge: Send + Sync + fmt::Debug {
     fn purge(&self, up_to: LogId) -> Result<(), String>;
 }
 
+/// The source of the catalogue whose properties say how collections are compacted.
+pub trait Metadata: Send + Sync + fmt::Debug {
+    fn catalog(&self) -> Arc<Catalog>;
+}
+
 /// The cleaner of one shard.
 #[derive(Debug)]
 pub struct Cleaner {
@@ -42,6 +52,8 @@ pub struct Cleaner {
 pub struct CleanerParts {
     pub number: u32,
     pub shard: Arc<Shard>,
+    /// An embedded database has none.
+    pub metadata: Option<Box<dyn Metadata>>,
     pub checkpointer: Checkpointer,
     pub clock: Arc<dyn Clock>,
     pub purge: Box<dyn Purge>,
@@ -61,7 +73,7 @@ impl Cleaner {
         let name = format!("clean-{}", parts.number);
         let thread = thread::Builder::new().name(name).spawn(move || {
             let (mut pause, mut forgotten) = (CHECK_INTERVAL, parts.clock.monotonic());
-            let mut retried = forgotten;
+            let (mut retried, mut marked) = (forgotten, forgotten);
             // Any result but a timeout is a request to stop.
             while stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let now = parts.clock.monotonic();
@@ -77,6 +89,12 @@ impl Cleaner {
                     Ok(pause) => pause,
                     Err(Stopped) => return,
                 };
+                if !pause.is_zero() || now.saturating_sub(marked) >= MARK_INTERVAL_MAX {
+                    if parts.mark(&stopped).is_err() {
+                        return;
+                    }
+                    marked = parts.clock.monotonic();
+                }
             }
         })?;
         Ok(Self { stop, thread })
@@ -97,6 +115,9 @@ impl CleanerParts {
         self.checkpointer.wake();
         // An idle log wakes no other thread.
         sidecars::write(self.number, &self.shard);
+        if let Some(metadata) = &self.metadata {
+            self.shard.follow_metadata(metadata.catalog());
+        }
         match self.shard.next_cleaning() {
             None => Ok(CHECK_INTERVAL),
             Some(CleanStep::Purge(up_to)) => match self.purge.purge(up_to) {
@@ -116,20 +137,10 @@ impl CleanerParts {
         stop: &std::sync::mpsc::Receiver<()>,
     ) -> Result<Duration, Stopped> {
         let started = self.clock.monotonic();
-        let mut pieces = Pieces { bytes: 0, since: started };
-        let mut is_stopped = false;
-        let garbage_bytes = job.garbage_bytes;
-        let mut pace = |bytes| {
-            pieces.bytes += bytes;
-            if pieces.bytes < PIECE_BYTES || is_stopped {
-                return;
-            }
-            let took = self.clock.monotonic().saturating_sub(pieces.since);
-            is_stopped |= stop.recv_timeout(pause_after(took, garbage_bytes))
-                != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
-            pieces = Pieces { bytes: 0, since: self.clock.monotonic() };
-        };
-        let written = self.checkpointer.with_room(job.needed_bytes, || job.run(&mut pace));
+        let mut pace = Pace::new(self.clock.as_ref(), stop, job.garbage_bytes);
+        let written = self
+            .checkpointer
+            .with_room(job.needed_bytes, || job.run(&mut |bytes| pace.read(bytes)));
         let done = match written {
             Ok(done) => done,
             Err(failed) => {
@@ -148,7 +159,26 @@ impl CleanerParts {
         self.observer.cleaned(read, written, took);
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         debug!(shard = self.number, read, written, ms, "cleaned");
-        if is_stopped { Err(Stopped) } else { Ok(Duration::ZERO) }
+        if pace.is_stopped { Err(Stopped) } else { Ok(Duration::ZERO) }
+    }
+
+    /// Marks the obsolete records of the compacted partitions that are due.
+    fn mark(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<(), Stopped> {
+        let started = self.clock.monotonic();
+        let mut pace = Pace::new(self.clock.as_ref(), stop, 0);
+        let marked = self.shard.mark_obsolete(PASS_KEYS_MAX, &mut |bytes| {
+            pace.read(bytes);
+            !pace.is_stopped
+        });
+        for (partition, error) in marked.failed {
+            warn!(shard = self.number, partition, %error, "cannot compact a partition");
+        }
+        if marked.passes > 0 {
+            let took = self.clock.monotonic().saturating_sub(started);
+            let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+            debug!(shard = self.number, partitions = marked.passes, ms, "marked obsolete records");
+        }
+        if pace.is_stopped { Err(Stopped) } else { Ok(()) }
     }
 }
 
@@ -160,10 +190,36 @@ fn pause_after(took: Duration, garbage_bytes: u64) -> Duration {
     took.min(PAUSE_MAX) * calm / most
 }
 
-/// Progress since the last pause.
-struct Pieces {
+/// Pauses the thread after each piece that it has read.
+struct Pace<'a> {
+    clock: &'a dyn Clock,
+    stop: &'a std::sync::mpsc::Receiver<()>,
+    garbage_bytes: u64,
+    /// Bytes read since the last pause, and when that ended.
     bytes: u64,
     since: Duration,
+    is_stopped: bool,
+}
+
+impl<'a> Pace<'a> {
+    fn new(
+        clock: &'a dyn Clock,
+        stop: &'a std::sync::mpsc::Receiver<()>,
+        garbage_bytes: u64,
+    ) -> Self {
+        Self { clock, stop, garbage_bytes, bytes: 0, since: clock.monotonic(), is_stopped: false }
+    }
+
+    fn read(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        if self.bytes < PIECE_BYTES || self.is_stopped {
+            return;
+        }
+        let took = self.clock.monotonic().saturating_sub(self.since);
+        self.is_stopped = self.stop.recv_timeout(pause_after(took, self.garbage_bytes))
+            != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        (self.bytes, self.since) = (0, self.clock.monotonic());
+    }
 }
 
 #[cfg(test)]

@@ -31,6 +31,6 @@ pub use self::inline::{Inline, NoReserve};
 pub use self::{
     ballast::Ballast,
     checkpoints::{Checkpointer, NoCheckpoint},
-    cleaner::{Cleaner, CleanerParts, Purge},
+    cleaner::{Cleaner, CleanerParts, Metadata, Purge},
     threads::{Driver, DriverParts, FlushMode, Flusher, Observer, Reserve},
 };

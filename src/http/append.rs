@@ -200,9 +200,9 @@ async fn send(
         let slot = writer.slot(number).await?;
         let mut builder = BatchBuilder::new(slot.stamp(), Compression::None);
         for Record { key, value, headers, timestamp_ms, .. } in records {
-            let headers: Vec<(&str, &[u8])> =
-                headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-            let pushed = builder.push(
+            let headers: Vec<(&str, Option<&[u8]>)> =
+                headers.iter().map(|(name, value)| (&**name, value.as_deref())).collect();
+            let pushed = builder.push_with(
                 timestamp_ms.unwrap_or(now_ms),
                 key.as_deref(),
                 value.as_deref(),

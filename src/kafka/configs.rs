@@ -14,7 +14,7 @@ use prkdb_node::security::{Action, Resource};
 use super::{
     call::{Call, distinct, message, text},
     errors::{Code, Error, Result},
-    settings::{self, CLEANUP_POLICY, Configs, Values, source},
+    settings::{self, Configs, Values, source},
     topics,
 };
 
@@ -171,10 +171,9 @@ fn change_one(configs: &mut Configs, change: &AlterableConfig) -> Result<()> {
     match change.config_operation {
         SET => settings::set(configs, name, Some(value)),
         DELETE => settings::set(configs, name, None),
-        operation @ (APPEND | SUBTRACT)
-            if name == CLEANUP_POLICY || matches!(values, Values::List) =>
-        {
-            let before = configs.get(name).map_or(default, String::as_str).split(',');
+        operation @ (APPEND | SUBTRACT) if matches!(values, Values::List | Values::SomeOf(_)) => {
+            let before =
+                configs.get(name).map_or(default, String::as_str).split(',').map(str::trim);
             let kept = before
                 .filter(|item| !item.is_empty() && value.split(',').all(|named| named != *item));
             let list =

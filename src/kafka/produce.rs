@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
 };
 use prkdb_node::{
     batches::kafka_write_of,
+    catalog::require_kafka_level,
     core::Submission,
     limits::{REQUEST_TIME_MAX, names, size_and_limit},
     outcome::{Failure, Written},
@@ -80,7 +81,14 @@ async fn submit_batch(
         let message = format!("batch is {} (max.message.bytes)", size_and_limit(size, limit));
         return Err(Failure::new(ErrorCode::MessageTooLarge, message).into());
     }
-    let request = kafka_write_of(node, route, place, batch)?;
+    let mut request = kafka_write_of(node, route, place, batch.clone());
+    if request.as_ref().is_err_and(|failure| failure.code == ErrorCode::KeyTooLarge)
+        && route.has_client_partitioner()
+        && Box::pin(require_kafka_level(node, "a key of more than 64 KiB")).await.is_ok()
+    {
+        request = kafka_write_of(node, route, place, batch);
+    }
+    let request = request?;
     let permit = Arc::clone(&call.session.batches).acquire_owned().await;
     let (answer, answered) = oneshot::channel();
     let write = Submission {

@@ -15,11 +15,11 @@ use prkdb_node::{
     security::{Action, Resource},
     trim,
 };
-use prkdb_types::Cleanup;
 
 use super::{
     call::{Call, int32, topic_name},
     errors::{Code, Error, Result},
+    settings,
 };
 
 pub(super) async fn delete(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
@@ -49,7 +49,7 @@ async fn truncate(
 ) -> Result<u64> {
     let route = route?;
     let place = call.led(&route, asked.partition_index, -1)?;
-    if route.collection.settings.cleanup == Cleanup::Compact {
+    if !settings::allows_deletion(&route) {
         return Err(Code::PolicyViolation.into());
     }
     let handle = call.node().shard(place.shard)?;

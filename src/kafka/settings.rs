@@ -1,7 +1,6 @@
 //! Kafka's topic settings, and the settings of a collection that they stand for.
 //!
-//! Every setting that a client names is stored as a property of the collection and shown again. Only `cleanup.policy`,
-//! `retention.*` and `max.message.bytes` have an effect.
+//! Every setting that a client names is stored as a property of the collection and shown again.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +11,12 @@ use super::errors::{Code, Error, Result};
 
 pub(super) type Configs = BTreeMap<String, String>;
 
-pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
+const CLEANUP_POLICY: &str = "cleanup.policy";
 const RETENTION_MS: &str = "retention.ms";
 const RETENTION_BYTES: &str = "retention.bytes";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+/// PrkDB's own setting: whether a new topic gets a key index.
+const KEY_INDEX: &str = "prkdb.key.index";
 const NEVER: &str = "9223372036854775807";
 /// Length of a value.
 const VALUE_BYTES_MAX: usize = 255;
@@ -27,6 +28,8 @@ pub(super) enum Values {
     From(i64),
     Ratio,
     OneOf(&'static [&'static str]),
+    /// A list of these words.
+    SomeOf(&'static [&'static str]),
     List,
 }
 
@@ -34,7 +37,7 @@ const FLAG: Values = Values::OneOf(&["true", "false"]);
 
 /// Name, values and default. [`effective`] fills in the empty defaults of numbers.
 const KNOWN: &[(&str, Values, &str)] = &[
-    (CLEANUP_POLICY, Values::OneOf(&["delete", "compact"]), "delete"),
+    (CLEANUP_POLICY, Values::SomeOf(&["delete", "compact"]), "delete"),
     ("compression.gzip.level", Values::From(-1), "-1"),
     ("compression.lz4.level", Values::From(1), "9"),
     (
@@ -63,6 +66,7 @@ const KNOWN: &[(&str, Values, &str)] = &[
     ("min.compaction.lag.ms", Values::From(0), "0"),
     ("min.insync.replicas", Values::From(1), ""),
     ("preallocate", FLAG, "true"),
+    (KEY_INDEX, FLAG, "false"),
     ("remote.storage.enable", Values::OneOf(&["false"]), "false"),
     (RETENTION_BYTES, Values::From(-1), "-1"),
     (RETENTION_MS, Values::From(-1), "-1"),
@@ -102,6 +106,9 @@ pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Res
             "a number from 0 to 1".to_owned()
         }
         Values::OneOf(choices) if !choices.contains(&value) => choices.join(" or "),
+        Values::SomeOf(choices) if !items(value).all(|item| choices.contains(&item)) => {
+            format!("a list of {}", choices.join(" and "))
+        }
         _ => {
             configs.insert(name.to_owned(), value.to_owned());
             return Ok(());
@@ -110,24 +117,34 @@ pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Res
     Err(invalid(format!("{name}: PrkDB takes {expected}, not '{value}'")))
 }
 
-pub(super) fn is_compacted(configs: &Configs) -> bool {
-    configs.get(CLEANUP_POLICY).is_some_and(|policy| policy == "compact")
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn has_policy(configs: &Configs, policy: &str) -> bool {
+    items(configs.get(CLEANUP_POLICY).map_or("delete", String::as_str)).any(|item| item == policy)
+}
+
+/// Returns whether a new topic gets a key index. By default only a table does: a topic that is compacted and no more.
+pub(super) fn wants_key_index(configs: &Configs) -> bool {
+    let is_table = has_policy(configs, "compact") && !has_policy(configs, "delete");
+    configs.get(KEY_INDEX).map_or(is_table, |wanted| wanted == "true")
 }
 
 /// Returns the settings of a collection with the cleanup that `configs` ask for.
 pub(super) fn apply(configs: &Configs, settings: CollectionSettings) -> Result<CollectionSettings> {
-    let limit = |name| configs.get(name)?.parse().ok().map(|limit: u64| limit.max(1));
+    let has_index = settings.key_index == KeyIndex::On;
+    if configs.get(KEY_INDEX).is_some_and(|wanted| (wanted == "true") != has_index) {
+        return Err(invalid(format!("{KEY_INDEX} can only be chosen when a topic is created")));
+    }
+    let deletes = has_policy(configs, "delete");
+    let limit =
+        |name| configs.get(name).filter(|_| deletes)?.parse().ok().map(|limit: u64| limit.max(1));
     let retention = Retention { ms: limit(RETENTION_MS), bytes: limit(RETENTION_BYTES) };
-    let (cleanup, retention) = match (is_compacted(configs), settings.key_index) {
-        (true, KeyIndex::Off) => {
-            return Err(invalid(
-                "the topic has no key index: set cleanup.policy=compact when you create it"
-                    .to_owned(),
-            ));
-        }
-        (true, KeyIndex::On) => (Cleanup::Compact, Retention::default()),
-        (false, _) if retention.is_none() => (Cleanup::Keep, retention),
-        (false, _) => (Cleanup::Expire, retention),
+    let cleanup = match has_policy(configs, "compact") {
+        true => Cleanup::Compact,
+        false if retention.is_none() => Cleanup::Keep,
+        false => Cleanup::Expire,
     };
     Ok(CollectionSettings { cleanup, retention, ..settings })
 }
@@ -138,8 +155,9 @@ pub(super) fn explicit(route: &Route) -> Configs {
     if apply(&configs, settings).is_ok_and(|stored| stored == settings) {
         return configs;
     }
+    let policy = if settings.retention.is_none() { "compact" } else { "compact,delete" };
     for (name, value) in [
-        (CLEANUP_POLICY, (settings.cleanup == Cleanup::Compact).then(|| "compact".to_owned())),
+        (CLEANUP_POLICY, (settings.cleanup == Cleanup::Compact).then(|| policy.to_owned())),
         (RETENTION_MS, settings.retention.ms.map(|ms| ms.to_string())),
         (RETENTION_BYTES, settings.retention.bytes.map(|bytes| bytes.to_string())),
     ] {
@@ -160,18 +178,28 @@ pub(super) mod source {
 pub(super) fn effective(node: &Node, configs: &Configs) -> Vec<(&'static str, String, i8)> {
     let default = |name, fixed: &str| match name {
         MAX_MESSAGE_BYTES => node.config().max_message.to_string(),
+
         "segment.bytes" => node.config().segment_bytes.to_string(),
         "min.insync.replicas" => (node.voters_of_shard(0).len() / 2 + 1).to_string(),
         _ => fixed.to_owned(),
     };
-    let all = KNOWN.iter().map(|&(name, _, fixed)| match configs.get(name) {
-        Some(value) => (name, value.clone(), source::TOPIC),
-        None => (name, default(name, fixed), source::DEFAULT),
-    });
+    // Tools copy these settings to Kafka, which would refuse one of our own.
+    let all =
+        KNOWN.iter().filter(|(name, ..)| *name != KEY_INDEX).map(|&(name, _, fixed)| match configs
+            .get(name)
+        {
+            Some(value) => (name, value.clone(), source::TOPIC),
+            None => (name, default(name, fixed), source::DEFAULT),
+        });
     all.collect()
 }
 
 pub(super) fn batch_bytes_max(node: &Node, route: &Route) -> usize {
     let own = route.properties.get(MAX_MESSAGE_BYTES).and_then(|limit| limit.parse().ok());
     node.config().max_message.min(own.unwrap_or(usize::MAX))
+}
+
+/// Returns whether the cleanup policy of a topic lets clients delete its oldest records.
+pub(super) fn allows_deletion(route: &Route) -> bool {
+    !route.is_compacted() || has_policy(&explicit(route), "delete")
 }

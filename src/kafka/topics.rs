@@ -105,17 +105,17 @@ fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
     for config in &topic.configs {
         settings::set(&mut properties, &config.name, config.value.as_deref())?;
     }
-    let is_compacted = settings::is_compacted(&properties);
+    let is_keyed = settings::wants_key_index(&properties);
     let plain = CollectionSettings {
         partitioner: Partitioner::Kafka,
-        key_index: if is_compacted { KeyIndex::On } else { KeyIndex::Off },
-        placement: if is_compacted { Placement::Colocated } else { Placement::Spread },
+        key_index: if is_keyed { KeyIndex::On } else { KeyIndex::Off },
+        placement: if is_keyed { Placement::Colocated } else { Placement::Spread },
         ..CollectionSettings::with_partitions(partitions)
     };
     plain.check().map_err(invalid_partitions)?;
     let settings = settings::apply(&properties, plain)?;
     let definition = Definition { name, replaces: None, settings, properties };
-    Ok(if is_compacted { definition.with_client_partitioner() } else { definition })
+    Ok(if is_keyed { definition.with_client_partitioner() } else { definition })
 }
 
 fn free_name(call: &Call, name: &str) -> Result<CollectionName> {
@@ -174,7 +174,9 @@ pub(super) async fn add_partitions(
             }
             let changes =
                 CollectionChanges { partitions: Some(count), ..CollectionChanges::default() };
-            definition.settings = changes.of(&definition.settings).map_err(invalid_partitions)?;
+            definition.settings =
+                catalog::altered(&definition.settings, &definition.properties, changes, None)
+                    .map_err(invalid_partitions)?;
             Ok(())
         });
         let altered = altered.await;

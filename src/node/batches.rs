@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{
-    Cleanup, ErrorCode,
+    ErrorCode,
     batch::{CheckedBatch, InputError, KeyRules, Keyless},
     command::PartitionPlace,
-    limits::MAX_KEYED_BATCH_RECORDS,
+    limits::{MAX_DECOMPRESSED_BATCH, MAX_KEY_CEILING, MAX_KEYED_BATCH_RECORDS},
 };
 
-use super::{core::Node, outcome::Failure, router::Route};
+use super::{catalog::LEVEL_OF_KAFKA_APPLICATIONS, core::Node, outcome::Failure, router::Route};
 
 /// Maximum expansion factor of a compressed batch, within the limit of a message.
 const EXPANSION_MAX: usize = 100;
@@ -47,12 +47,12 @@ pub fn kafka_write_of(
     place: PartitionPlace,
     bytes: Bytes,
 ) -> Result<WriteRequest, Failure> {
-    let is_compacted = route.collection.settings.cleanup == Cleanup::Compact;
+    let is_compacted = route.is_compacted();
     let keyless = if is_compacted { Keyless::Refused } else { Keyless::Allowed };
     let request = checked(node, route, place, |rules| {
         // Kafka clients limit a batch by its bytes.
         let rules = KeyRules { records_max: u32::MAX, keyless, ..rules };
-        CheckedBatch::check_kafka(bytes, route.is_keyed().then_some(&rules))
+        CheckedBatch::check_kafka(bytes, (route.is_keyed() || is_compacted).then_some(&rules))
     });
     request.map_err(|failure| match failure.code {
         ErrorCode::WrongPartition => failure.with_hint(format!(
@@ -70,12 +70,24 @@ fn checked(
     PartitionPlace { partition, number, .. }: PartitionPlace,
     check: impl FnOnce(KeyRules<'_>) -> Result<CheckedBatch, InputError>,
 ) -> Result<WriteRequest, Failure> {
-    let (config, is_free) = (node.config(), route.has_client_partitioner());
+    let (config, is_free) = (node.config(), route.has_client_partitioner() || !route.is_keyed());
+    // As in Kafka, only the size of its batch limits a record of a compacted topic. Older nodes index every key.
+    let (bytes_max, value_bytes_max) = match (is_free && route.is_compacted(), route.is_keyed()) {
+        (false, _) => (config.max_key, config.max_value),
+        (true, true) if !node.cluster().has_level(LEVEL_OF_KAFKA_APPLICATIONS) => {
+            (MAX_KEY_CEILING, usize::MAX)
+        }
+        (true, _) => (usize::MAX, usize::MAX),
+    };
     let batch = check(KeyRules {
-        bytes_max: config.max_key,
-        value_bytes_max: config.max_value,
+        bytes_max,
+        value_bytes_max,
         records_max: MAX_KEYED_BATCH_RECORDS,
-        decompressed_bytes_max: config.max_message,
+        decompressed_bytes_max: if route.is_keyed() {
+            config.max_message
+        } else {
+            MAX_DECOMPRESSED_BATCH
+        },
         number,
         partition_of: &|key| if is_free { number } else { route.table.partition(key) },
         keyless: Keyless::Allowed,

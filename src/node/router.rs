@@ -10,15 +10,15 @@ use prkdb_storage::{
     bug::bug,
     kv::{
         catalog::{Catalog, CollectionEntry},
+        compaction::CLIENT_PARTITIONER,
         paged::PagedMap,
     },
 };
-use prkdb_types::{CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace};
+use prkdb_types::{
+    Cleanup, CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace,
+};
 
 use super::outcome::Failure;
-
-/// The property of a collection in which producers choose the partition of a key.
-pub(crate) const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
 
 /// The property that counts the renames of a collection.
 pub(crate) const RENAMES: &str = "renames";
@@ -142,6 +142,11 @@ impl Route {
     /// Returns whether the collection has a key index.
     pub fn is_keyed(&self) -> bool {
         self.collection.settings.key_index == KeyIndex::On
+    }
+
+    /// Returns whether the collection is compacted.
+    pub fn is_compacted(&self) -> bool {
+        self.collection.settings.cleanup == Cleanup::Compact
     }
 
     /// Returns the shards that host it, each once.

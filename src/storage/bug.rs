@@ -45,6 +45,10 @@ pub enum Bug {
     CleanKeepsReplaced,
     /// Cleaning removes recent tombstones.
     CleanForgetsTombstones,
+    /// Compaction removes records that are younger than its lag.
+    LagIgnored,
+    /// Compaction removes a tombstone while a value that it deletes is still there.
+    TombstoneBeforeValue,
     /// Cleaning does not update the positions in the key index.
     CleanForgetsKeys,
     /// Replaced segments are removed before a checkpoint commits the cleaning.

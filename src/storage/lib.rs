@@ -35,8 +35,8 @@ pub use kv::{
 };
 pub use shard::{
     CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetched, Found, Install, Installed,
-    JudgedShard, LogRead, NotCleaned, PastRetention, PreparedSnapshot, Shard, ShardCopy,
-    ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, adopt,
+    JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention, PreparedSnapshot,
+    Shard, ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, adopt,
 };
 pub use stream::{Bounds, SidecarDone, SidecarJob, TrimPoint};
 pub use values::ValueReader;

@@ -35,11 +35,11 @@ use std::{
     },
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 
 use self::checkpoint::{Checkpoints, no_streams};
 pub use self::{
-    clean::{CleanDone, CleanJob, CleanStep, NotCleaned},
+    clean::{CleanDone, CleanJob, CleanStep, Marked, NotCleaned, PASS_KEYS_MAX},
     copy::{CopyPart, ShardCopy, adopt},
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot},
@@ -141,6 +141,7 @@ impl JudgedShard {
             groups_with_readers: AtomicU32::new(0),
             log_time_ms: AtomicI64::new(i64::MIN),
             catalog: ArcSwap::default(),
+            metadata: ArcSwapOption::empty(),
         };
         shard.restore_streams()?;
         shard.fold_committed()?;
@@ -178,6 +179,8 @@ pub struct Shard {
     /// The log's applied time. Readers do not see keys that are expired at this time.
     log_time_ms: AtomicI64,
     catalog: ArcSwap<Catalog>,
+    /// The catalogue of the metadata shard. An embedded database has none.
+    metadata: ArcSwapOption<Catalog>,
 }
 
 /// Figures of a shard.

@@ -1,11 +1,9 @@
 """Records pass between Kafka clients and PrkDB's own."""
 
-import os
-
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import OffsetSpec
-from nodes import PATIENCE, read, result, until
+from nodes import PATIENCE, read, result
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -48,31 +46,31 @@ def test_a_collection_takes_any_partition_after_it_was_told_to(node):
     assert node.prkdb("scan --count").strip() == "20"
 
 
-def test_a_consumer_reaches_the_end_of_a_partition_that_compaction_has_emptied(start):
-    node = start(1, "--segment-bytes=2MiB", "--checkpoint-bytes=1MiB")
-    node.create("t", 2, {"cleanup.policy": "compact"})
-    for partition in (0, 1):
-        node.produce("t", [{"key": "k", "value": os.urandom(500_000), "partition": partition}] * 20)
-    until("compaction", lambda: node.prkdb("snapshot create") and not node.prkdb("consume t --partition 0 --exit-at-end -f %o"))
-    member = node.member("t", {"enable.partition.eof": True, "check.crcs": True})
-    (end,) = until("the end", lambda: [one for one in member.consume(1, 0.1) if one.partition() == 0])
-    assert (end.error().code(), end.offset()) == (KafkaError._PARTITION_EOF, 20)
-
-
 def test_topics_are_restored_from_a_backup_with_records_that_only_kafka_clients_write(node):
     node.create("events", 2)
     node.create("table", 2, {"cleanup.policy": "compact"})
     assert not node.produce("events", [{"key": "", "value": "v"}, {"key": None, "value": None}])
     assert not node.produce("table", [{"key": f"k{number}", "value": "v", "partition": 1} for number in range(20)])
+    large = [{"key": "", "value": "v"}, {"key": "k" * 70_000, "value": "v" * 2_000_000}]
+    assert not node.produce("table", large, {"message.max.bytes": 4_000_000})
     assert not node.produce("default", [{"key": "", "value": "v"}])
     node.prkdb("backup create b")
     for topic in ("events", "table", "default"):
         node.prkdb(f"backup restore b --collection {topic} --as {topic}2")
     columns = "--exit-at-end --columns partition,offset,timestamp,key,value"
-    for topic, count in (("events", 2), ("table", 20)):
+    for topic, count in (("events", 2), ("table", 22)):
         before, after = (sorted(node.rows(f"consume {name} {columns}"), key=str) for name in (topic, f"{topic}2"))
         assert (after, len(after)) == (before, count)
-    assert [(row["key"], row["value"]) for row in node.rows(f"consume default2 {columns}")] == [(None, "v")]
+    assert [(row["key"], row["value"]) for row in node.rows(f"consume default2 {columns}")] == [("", "v")]
+
+
+def test_whatever_consume_prints_can_be_produced(node):
+    node.create("t")
+    records = [{"key": "", "value": "v", "headers": [("none", None), ("empty", b"")]}, {"key": None, "value": None}]
+    assert not node.produce("t", records)
+    node.prkdb("produce copy --create=1 --format jsonl", input=node.prkdb("consume t --exit-at-end -o ndjson"))
+    first, second = read(node.member("copy"), 2)
+    assert (first.key(), first.headers(), second.key(), second.value()) == (b"", records[0]["headers"], None, None)
 
 
 def test_transactions_are_refused_for_good(node):

@@ -12,7 +12,11 @@ use tonic::Code;
 use crate::rig::{Rig, Settings, put, refused};
 
 async fn create(rig: &Rig, name: &str, settings: CollectionSettings) {
-    let request = CreateCollectionRequest { name: name.to_owned(), settings: Some(settings) };
+    let request = CreateCollectionRequest {
+        name: name.to_owned(),
+        compaction: None,
+        settings: Some(settings),
+    };
     rig.collections().create(request).await.unwrap();
 }
 
@@ -205,14 +209,16 @@ async fn a_dropped_collection_gives_its_room_back() {
 async fn settings_that_contradict_each_other_are_refused() {
     let rig = Rig::start().await;
     let expire = Cleanup::Expire.into();
-    let compact = Cleanup::Compact.into();
-    let off = prkdb_proto::v1::KeyIndex::Off.into();
+    let keep = Cleanup::Keep.into();
     for settings in [
         CollectionSettings { cleanup: expire, ..Default::default() },
-        CollectionSettings { cleanup: compact, retention_ms: 5, ..Default::default() },
-        CollectionSettings { cleanup: compact, key_index: off, ..Default::default() },
+        CollectionSettings { cleanup: keep, retention_ms: 5, ..Default::default() },
     ] {
-        let request = CreateCollectionRequest { name: "c".to_owned(), settings: Some(settings) };
+        let request = CreateCollectionRequest {
+            name: "c".to_owned(),
+            compaction: None,
+            settings: Some(settings),
+        };
         let status = rig.collections().create(request).await.unwrap_err();
         refused(&status, Code::InvalidArgument, "invalid_argument");
     }

@@ -20,7 +20,7 @@ async fn create(
     name: &str,
     settings: Option<CollectionSettings>,
 ) -> Result<CreateCollectionReply, Status> {
-    let request = CreateCollectionRequest { name: name.to_owned(), settings };
+    let request = CreateCollectionRequest { name: name.to_owned(), compaction: None, settings };
     rig.collections().create(request).await.map(tonic::Response::into_inner)
 }
 
@@ -83,7 +83,8 @@ async fn of_many_who_create_one_collection_one_does() {
     let mut tries = tokio::task::JoinSet::new();
     for _ in 0..8 {
         let mut collections = rig.collections();
-        let request = CreateCollectionRequest { name: "one".into(), settings: None };
+        let request =
+            CreateCollectionRequest { name: "one".into(), compaction: None, settings: None };
         tries.spawn(async move { collections.create(request).await.unwrap().into_inner() });
     }
     let replies = tries.join_all().await;

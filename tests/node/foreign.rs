@@ -36,7 +36,11 @@ async fn what_is_acknowledged_can_be_read() {
         key_index: KeyIndex::Off.into(),
         ..CollectionSettings::default()
     };
-    let create = CreateCollectionRequest { name: "events".to_owned(), settings: Some(settings) };
+    let create = CreateCollectionRequest {
+        name: "events".to_owned(),
+        compaction: None,
+        settings: Some(settings),
+    };
     rig.collections().create(create).await.unwrap();
     let open = Open { collection: "events".to_owned(), collection_id: 0 };
     let sent = Sent { id: 1, partition: 0, batch: zeros().into() };

@@ -31,7 +31,11 @@ pub(crate) async fn create(rig: &Rig, partitions: u32) {
         key_index: KeyIndex::Off.into(),
         ..CollectionSettings::default()
     };
-    let request = CreateCollectionRequest { name: EVENTS.to_owned(), settings: Some(settings) };
+    let request = CreateCollectionRequest {
+        name: EVENTS.to_owned(),
+        compaction: None,
+        settings: Some(settings),
+    };
     rig.collections().create(request).await.unwrap();
 }
 

@@ -47,9 +47,6 @@ impl AlterError {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::Keyed => "create another collection with the partitions wanted, and copy",
-            Self::Settings(SettingsError::RetentionWithoutExpire(Cleanup::Compact)) => {
-                "compaction keeps the latest record of each key, whatever its age: remove the retention"
-            }
             Self::Fewer { .. } | Self::Settings(_) => "",
         }
     }
@@ -137,7 +134,8 @@ mod tests {
         let compacted = compacted.unwrap();
         assert_eq!(compacted, CollectionSettings { cleanup: Cleanup::Compact, ..known });
         let week = CollectionChanges { retention_ms: Some(604_800_000), ..Default::default() };
-        assert!(week.of(&compacted).is_err(), "a retention alone does not end a compaction");
+        let both = week.of(&compacted).unwrap();
+        assert_eq!((both.cleanup, both.retention.ms), (Cleanup::Compact, Some(604_800_000)));
         let expiring = week.with_cleanup(Some(Cleanup::Expire), &compacted).unwrap();
         assert_eq!((expiring.cleanup, expiring.retention.is_none()), (Cleanup::Expire, false));
     }

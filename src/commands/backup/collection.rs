@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prkdb_client::{
     Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Listing, Producer,
-    ProducerOptions, Put, Record, Scan, wire::KeyIndex,
+    ProducerOptions, Put, Record, Scan,
 };
 use prkdb_documents::failure::{Failure, Result};
 
@@ -59,7 +59,11 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
     let settings = partitions.collection().settings.unwrap_or_default();
     // Copying a large backup took a while.
     let cluster = cluster.with_deadline(session.deadline());
-    let created = session.writing(cluster.create_collection(target, settings)).await;
+    let described = backup.latest().describe_collection(name).await.map_err(failed)?;
+    let compaction = described.collection.and_then(|collection| collection.compaction);
+    let created = session
+        .writing(cluster.latest().create_with_compaction(target, settings, compaction))
+        .await;
     created.map_err(failed)?;
     let unlimited = cluster.with_deadline(None);
     let records = Box::pin(copy((&backup, name), (&unlimited, target))).await.map_err(|error| {
@@ -74,7 +78,6 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
 async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, ClientError> {
     let ((backup, name), (cluster, target)) = (from, to);
     let partitions = backup.partitions(name).await?;
-    let is_keyed = partitions.collection().settings.unwrap_or_default().key_index() == KeyIndex::On;
     if partitions.has_client_partitioner() {
         cluster.use_client_partitioner(target).await?;
     }
@@ -87,8 +90,7 @@ async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, Client
         let headers: Vec<_> =
             record.headers().map(|(name, value)| (name, value.unwrap_or_default())).collect();
         let copied = Record {
-            // Kafka clients may send an empty key, which a key index takes for no key.
-            key: record.key.as_deref().filter(|key| !(is_keyed && key.is_empty())),
+            key: record.key.as_deref(),
             value: record.value.as_deref(),
             headers: &headers,
             timestamp_ms: Some(record.timestamp_ms),

@@ -1,9 +1,12 @@
 //! Settings of a collection as options, as text and in JSON.
 
-use prkdb_client::{Ttl, wire};
+use std::time::Duration;
+
+use prkdb_client::{Ttl, latest::wire::Compaction, wire};
 use prkdb_documents::{
     collections::{RetentionArg, retention, ttl},
     failure::{self, Failure},
+    values,
 };
 
 use super::CreateArgs;
@@ -51,10 +54,33 @@ pub(super) enum DurabilityArg {
 pub(super) enum CleanupArg {
     /// Keep all records.
     Keep,
-    /// Keep the latest record of each key.
+    /// Keep the latest record of each key in each partition, within --retention if that is given.
     Compact,
     /// Remove records beyond --retention.
     Expire,
+}
+
+/// When compaction may remove records.
+#[derive(Debug, clap::Args)]
+pub(super) struct CompactionArgs {
+    /// Age below which records are not compacted, such as 1h [default: 0]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    compaction_lag: Option<Duration>,
+    /// Time for which compaction keeps a tombstone after removing the values that it deletes [default: 1d]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    tombstone_retention: Option<Duration>,
+}
+
+impl CompactionArgs {
+    /// Returns the times that were given; `None` if there are none.
+    pub(super) fn given(&self) -> Option<Compaction> {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let given = Compaction {
+            lag_ms: self.compaction_lag.map(ms),
+            tombstone_retention_ms: self.tombstone_retention.map(ms),
+        };
+        (given != Compaction::default()).then_some(given)
+    }
 }
 
 impl From<CleanupArg> for wire::Cleanup {

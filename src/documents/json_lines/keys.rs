@@ -51,7 +51,7 @@ pub(super) fn ttl_header(ttl_ms: u64) -> Result<Header, String> {
     if ttl_ms > MAX_TTL_MS {
         return Err(format!("'ttl_ms' is {ttl_ms}, limit {MAX_TTL_MS}"));
     }
-    Ok((TTL_MS.to_owned(), TtlText::new(Ttl::Ms(ttl_ms)).as_bytes().to_vec()))
+    Ok((TTL_MS.to_owned(), Some(TtlText::new(Ttl::Ms(ttl_ms)).as_bytes().to_vec())))
 }
 
 pub(super) fn parse(line: &[u8]) -> Result<Record, String> {

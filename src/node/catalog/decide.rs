@@ -2,9 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use prkdb_storage::kv::catalog::{Catalog, CollectionEntry, NumbersGone};
+use prkdb_storage::kv::{
+    catalog::{Catalog, CollectionEntry, NumbersGone},
+    compaction::{self, CLIENT_PARTITIONER, Properties, STAYS_MARKED},
+};
 use prkdb_types::{
-    CollectionName, CollectionSettings, ErrorCode, Placement, command::PartitionPlace,
+    AlterError, Cleanup, CollectionChanges, CollectionName, CollectionSettings, ErrorCode,
+    KeyIndex, Placement, command::PartitionPlace,
 };
 
 use super::{Change, Definition};
@@ -34,28 +38,28 @@ pub(super) fn decide(
     let (catalog, route) = (node.catalog(), node.route(name.as_str()));
     let known = catalog.by_name(name);
     match change {
-        Change::Create(settings) => match known {
-            None => Ok(Decision::Write(new_row(node, name, settings)?, None)),
-            Some(known) if known.settings == settings => Ok(Decision::Unchanged(known.clone())),
-            Some(_) => {
-                let message = format!("collection '{name}' exists with other settings");
-                Err(Failure::new(ErrorCode::CollectionExists, message)
-                    .with_hint(format!("prkdb collection describe {name}")))
-            }
-        },
-        Change::Alter { changes, cleanup, client_partitioner } => {
+        Change::Create(settings) => create(node, name, settings, Properties::new()),
+        Change::CreateWith(settings, properties) => create(node, name, settings, properties),
+        Change::Alter { changes, cleanup, client_partitioner, properties: set } => {
             let route = route?;
             let known = &route.collection;
+            let mut properties = route.properties.clone();
+            if client_partitioner && route.is_keyed() {
+                check_one_shard(&route)?;
+                properties = Definition::of(&route).with_client_partitioner().properties;
+            }
+            properties.extend(set);
+            let settings =
+                altered(&known.settings, &properties, changes, cleanup).map_err(|error| {
+                    let failure =
+                        Failure::new(error.code(), format!("collection '{name}': {error}"));
+                    if error.hint().is_empty() { failure } else { failure.with_hint(error.hint()) }
+                })?;
             let properties =
-                if client_partitioner { with_client_partitioner(&route)? } else { None };
-            let settings = changes.with_cleanup(cleanup, &known.settings).map_err(|error| {
-                let failure = Failure::new(error.code(), format!("collection '{name}': {error}"));
-                if error.hint().is_empty() { failure } else { failure.with_hint(error.hint()) }
-            })?;
+                (properties != route.properties).then(|| with_own(properties, Some(&route)));
             if settings == known.settings && properties.is_none() {
                 return Ok(Decision::Unchanged(known.clone()));
             }
-            let properties = properties.map(|properties| with_renames(properties, route.renames));
             Ok(Decision::Write(next_row(node, known, settings)?, properties))
         }
         Change::Define(Definition { replaces, settings, properties, .. }) => {
@@ -70,10 +74,7 @@ pub(super) fn decide(
                     return Err(Failure::new(ErrorCode::VersionMismatch, message));
                 }
             };
-            Ok(Decision::Write(
-                row,
-                Some(with_renames(properties, route.map_or(0, |route| route.renames))),
-            ))
+            Ok(Decision::Write(row, Some(with_own(properties, route.ok().as_deref()))))
         }
         Change::Rename(new_name) => {
             let route = route?;
@@ -91,6 +92,47 @@ pub(super) fn decide(
         }
         Change::Drop => drop_row(&catalog, name, route),
     }
+}
+
+fn create(
+    node: &Node,
+    name: &CollectionName,
+    settings: CollectionSettings,
+    properties: Properties,
+) -> Result<Decision, Failure> {
+    let Ok(known) = node.route(name.as_str()) else {
+        let properties = (!properties.is_empty()).then_some(properties);
+        return Ok(Decision::Write(new_row(node, name, settings)?, properties));
+    };
+    let has_properties =
+        properties.iter().all(|(name, value)| known.properties.get(name) == Some(value));
+    if known.collection.settings == settings && has_properties {
+        return Ok(Decision::Unchanged(known.collection.clone()));
+    }
+    let message = format!("collection '{name}' exists with other settings");
+    Err(Failure::new(ErrorCode::CollectionExists, message)
+        .with_hint(format!("prkdb collection describe {name}")))
+}
+
+/// Returns the settings of a collection after a change. Where producers choose the partition of a key, partitions can
+/// be added in spite of a key index.
+///
+/// # Errors
+/// As [`CollectionChanges::with_cleanup`].
+pub fn altered(
+    known: &CollectionSettings,
+    properties: &Properties,
+    mut changes: CollectionChanges,
+    cleanup: Option<Cleanup>,
+) -> Result<CollectionSettings, AlterError> {
+    let is_free = properties.contains_key(CLIENT_PARTITIONER.0);
+    let Some(partitions) = changes.partitions.take_if(|_| is_free) else {
+        return changes.with_cleanup(cleanup, known);
+    };
+    if partitions < known.partitions {
+        return Err(AlterError::Fewer { partitions: known.partitions });
+    }
+    changes.with_cleanup(cleanup, &CollectionSettings { partitions, ..*known })
 }
 
 fn drop_row(
@@ -115,6 +157,14 @@ fn drop_row(
     }
 }
 
+/// Adds the properties that the node itself keeps to those that users set.
+fn with_own(mut properties: Properties, before: Option<&Route>) -> Properties {
+    if before.is_some_and(|route| compaction::has_own_times(&route.properties)) {
+        properties.insert(STAYS_MARKED.0.to_owned(), STAYS_MARKED.1.to_owned());
+    }
+    with_renames(properties, before.map_or(0, |route| route.renames))
+}
+
 /// Adds the number of renames, which a route keeps apart from the properties that users set.
 fn with_renames(
     mut properties: BTreeMap<String, String>,
@@ -130,11 +180,8 @@ fn exists(name: &CollectionName) -> Failure {
     Failure::new(ErrorCode::CollectionExists, format!("collection '{name}' exists"))
 }
 
-/// Returns the properties with which producers choose the partition of a key; `None` if they do already.
-fn with_client_partitioner(route: &Route) -> Result<Option<BTreeMap<String, String>>, Failure> {
-    if route.has_client_partitioner() || !route.is_keyed() {
-        return Ok(None);
-    }
+/// Refuses the partitioner `client` for a collection that has a key index in several shards.
+fn check_one_shard(route: &Route) -> Result<(), Failure> {
     if route.shards().len() > 1 {
         let name = &route.collection.name;
         let message = format!(
@@ -143,7 +190,7 @@ fn with_client_partitioner(route: &Route) -> Result<Option<BTreeMap<String, Stri
         return Err(Failure::new(ErrorCode::AlterRefused, message)
             .with_hint("create a collection with --colocate, and copy"));
     }
-    Ok(Some(Definition::of(route).with_client_partitioner().properties))
+    Ok(())
 }
 
 fn numbers_gone(gone: NumbersGone) -> Failure {
@@ -181,6 +228,12 @@ fn next_row(
     if !added.is_empty() {
         catalog.check_partitions_left(added.end - added.start).map_err(numbers_gone)?;
     }
+    // A collection with a key index grows only with the partitioner `client`, which needs all keys in one index.
+    let keyed_shard = known
+        .partitions
+        .first()
+        .filter(|_| settings.key_index == KeyIndex::On)
+        .map(|place| place.shard);
     let shard = |number: u32| match settings.placement {
         // Every node needs users and repeats, and every node has the metadata shard.
         _ if [security::COLLECTION, repeats::COLLECTION].contains(&known.name.as_str()) => 0,
@@ -192,7 +245,7 @@ fn next_row(
     row.partitions.extend(places.map(|(number, partition)| PartitionPlace {
         partition,
         number,
-        shard: shard(number),
+        shard: keyed_shard.unwrap_or_else(|| shard(number)),
     }));
     Ok(row)
 }

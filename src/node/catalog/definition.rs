@@ -5,6 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_proto::v1;
+use prkdb_storage::kv::compaction::CLIENT_PARTITIONER;
 use prkdb_types::{
     CollectionName, CollectionSettings,
     command::{CollectionProperties, CollectionPut},
@@ -12,11 +13,7 @@ use prkdb_types::{
 use prost::Message as _;
 
 use super::{Change, change};
-use crate::{
-    Node, forward,
-    outcome::Failure,
-    router::{CLIENT_PARTITIONER, Route},
-};
+use crate::{Node, forward, outcome::Failure, router::Route};
 
 /// The requested state of a collection.
 #[derive(Clone, Debug)]

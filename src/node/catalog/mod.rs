@@ -13,27 +13,35 @@ mod upkeep;
 
 use std::sync::Arc;
 
+pub use decide::altered;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
-use prkdb_storage::kv::catalog::CollectionEntry;
-use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
+use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties};
+use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings, KeyIndex};
 pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};
 
 use self::decide::Decision;
 use crate::{Node, cluster::LEVEL_OF_PROPERTIES, outcome::Failure};
 
+/// The level that adds compaction without a key index or with a retention, and what else Kafka's applications store.
+pub(crate) const LEVEL_OF_KAFKA_APPLICATIONS: u32 = 2;
+
 /// A change of one collection.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// Creates the collection, unless it exists with these settings.
     Create(CollectionSettings),
+    /// As `Create`, with some properties.
+    CreateWith(CollectionSettings, Properties),
     /// Changes some settings.
     Alter {
         changes: CollectionChanges,
         cleanup: Option<Cleanup>,
         /// Lets producers choose the partition of a key.
         client_partitioner: bool,
+        /// Properties to set; the others stay.
+        properties: Properties,
     },
     /// Sets all settings and properties, if the row is still the one that the caller has read.
     Define(Definition),
@@ -73,6 +81,18 @@ pub async fn change(
         }
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
+                let CollectionSettings { cleanup, key_index, retention, .. } = row.settings;
+                if cleanup == Cleanup::Compact
+                    && (key_index == KeyIndex::Off || !retention.is_none())
+                {
+                    let what = "compaction with a retention, or without a key index,";
+                    Box::pin(node.cluster().require_level(
+                        &turn,
+                        LEVEL_OF_KAFKA_APPLICATIONS,
+                        what,
+                    ))
+                    .await?;
+                }
                 turn.write_change(&row, properties).await?;
                 Ok((row, true))
             }
@@ -97,6 +117,29 @@ pub async fn create(
     settings: CollectionSettings,
 ) -> Result<(CollectionEntry, bool), Failure> {
     change(node, name, Change::Create(settings)).await
+}
+
+/// Refuses `what` unless every member understands what Kafka's applications store. A single node raises its level for
+/// it; in a cluster the leader does so by itself after an upgrade.
+///
+/// # Errors
+/// A member runs an older release.
+pub async fn require_kafka_level(node: &Arc<Node>, what: &'static str) -> Result<(), Failure> {
+    if node.cluster().has_level(LEVEL_OF_KAFKA_APPLICATIONS) {
+        return Ok(());
+    }
+    if node.check_leads(0).is_err() {
+        let message = format!("{what} needs this release on every node");
+        return Err(Failure::new(prkdb_types::ErrorCode::NoLeader, message));
+    }
+    let node = Arc::clone(node);
+    // A task of its own: the lock must be held while an entry is pending.
+    let raising = tokio::spawn(async move {
+        node.cluster()
+            .require_level(&Turn::take(&node).await?, LEVEL_OF_KAFKA_APPLICATIONS, what)
+            .await
+    });
+    raising.await.unwrap_or_else(|_| Err(Failure::unknown("the node is stopping")))
 }
 
 /// Creates an internal collection, unless it exists.

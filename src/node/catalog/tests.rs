@@ -58,7 +58,12 @@ fn a_write_by_an_old_name_is_refused_and_one_with_old_settings_is_not() {
         change(
             node,
             name("a"),
-            Change::Alter { changes, cleanup: None, client_partitioner: false },
+            Change::Alter {
+                changes,
+                cleanup: None,
+                client_partitioner: false,
+                properties: [].into(),
+            },
         )
         .await
         .unwrap();

@@ -6,10 +6,13 @@
 mod expiry;
 mod retention;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use prkdb_driver::Purge;
-use prkdb_storage::log::entry::LogId;
+use prkdb_driver::{Metadata, Purge};
+use prkdb_storage::{kv::catalog::Catalog, log::entry::LogId};
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +34,16 @@ pub(super) struct ThroughRaft {
 impl Purge for ThroughRaft {
     fn purge(&self, up_to: LogId) -> Result<(), String> {
         self.consensus.block_on(self.group.purge_shared(up_to))
+    }
+}
+
+/// The catalogue of a node. It is empty before the shards run and after the node has ended, and nothing is compacted then.
+#[derive(Debug)]
+pub(super) struct CatalogOf(pub(super) Weak<Node>);
+
+impl Metadata for CatalogOf {
+    fn catalog(&self) -> Arc<Catalog> {
+        self.0.upgrade().map(|node| node.catalog()).unwrap_or_default()
     }
 }
 

@@ -151,6 +151,7 @@ impl Running {
         let cleaner = Cleaner::start(CleanerParts {
             number,
             shard: Arc::clone(&shard),
+            metadata: Some(Box::new(janitor::CatalogOf(Arc::downgrade(node)))),
             checkpointer: checkpointer.clone(),
             clock: Arc::clone(&node.clock),
             purge: Box::new(ThroughRaft {

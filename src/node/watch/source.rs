@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_storage::{Bounds, Shard};
+use prkdb_storage::{
+    Bounds, Shard, TOMBSTONE_GRACE_MS,
+    kv::{compaction, state::is_indexed},
+};
 use prkdb_types::{
     BatchError, DecompressLimit, ErrorCode, RecordView, batch::Batches, headers::Operation,
     limits::MAX_DECOMPRESSED_BATCH,
@@ -15,11 +18,12 @@ use crate::{Node, outcome::Failure, router::Route, scrub, shards::ShardHandle};
 /// One read decodes about this many bytes.
 pub(super) const READ_BYTES: usize = 256 << 10;
 
-/// A collection with a key index; the number of its partitions never changes.
+/// A collection with a key index, and the partitions that it had when the watch began.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) route: Arc<Route>,
     pub(super) shards: BTreeMap<u32, Arc<ShardHandle>>,
+    metadata: Arc<ShardHandle>,
 }
 
 /// The result of one read.
@@ -33,7 +37,32 @@ impl Source {
     pub(super) fn new(node: &Node, route: Arc<Route>) -> Result<Self, Failure> {
         let handle = |number| Ok((number, node.shard(number)?));
         let shards = route.shards().into_iter().map(handle).collect::<Result<_, Failure>>()?;
-        Ok(Self { route, shards })
+        Ok(Self { route, shards, metadata: node.shard(0)? })
+    }
+
+    /// Fails if the collection has got more partitions. The client then opens the watch again with its token.
+    pub(super) fn check_partitions(&self) -> Result<(), Failure> {
+        self.metadata.check_running()?;
+        let (own, catalog) = (&self.route.collection, self.metadata.shard.catalog());
+        if catalog
+            .collections
+            .get(&own.id)
+            .is_some_and(|row| row.partitions.len() > own.partitions.len())
+        {
+            let message = format!("collection '{}' has got more partitions", self.name());
+            return Err(Failure::new(ErrorCode::NoLeader, message));
+        }
+        Ok(())
+    }
+
+    /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it. The margin,
+    /// an hour of a day, covers clocks of nodes that differ.
+    pub(super) fn token_age_max_s(&self) -> u64 {
+        let catalog = self.metadata.shard.catalog();
+        let properties = catalog.properties.get(&self.route.collection.id);
+        let own = properties
+            .and_then(|all| compaction::milliseconds(all, compaction::TOMBSTONE_RETENTION_MS));
+        own.unwrap_or(TOMBSTONE_GRACE_MS) / 24 * 23 / 1000
     }
 
     pub(super) fn name(&self) -> &str {
@@ -108,7 +137,7 @@ impl Source {
                     read.gap_end = Some(record.offset);
                 }
                 expected = record.offset + 1;
-                if let Some(key) = record.key.filter(|key| !key.is_empty()) {
+                if let Some(key) = record.key.filter(|key| is_indexed(key)) {
                     visit(key, &record);
                 }
             }

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_storage::{TOMBSTONE_GRACE_MS, bug::bug};
+use prkdb_storage::bug::bug;
 use prkdb_types::{ErrorCode, crc::crc32c};
 use tokio::time::{Instant, timeout_at};
 
@@ -19,8 +19,6 @@ use crate::{Node, outcome::Failure, router::Route};
 
 /// A page is full with this many bytes.
 const PAGE_BYTES: usize = 512 << 10;
-/// After a token of this age, compaction may have removed deletions. The hour covers clocks of nodes that differ.
-const TOKEN_AGE_MAX_S: u64 = TOMBSTONE_GRACE_MS / 1000 - 3600;
 
 /// A watch of the keys with a prefix. It reads only when its caller asks, so a slow caller delays nobody else.
 #[derive(Debug)]
@@ -109,6 +107,7 @@ impl Watcher {
     pub async fn next(&mut self) -> Result<Page, Failure> {
         let Some((last, was_synced)) = self.last_page else { return Ok(self.page(Vec::new())) };
         let progress_at = last + PROGRESS_INTERVAL;
+        self.source.check_partitions()?;
         loop {
             tokio::task::coop::consume_budget().await;
             let is_live = self.initial.is_none() && self.unsent.is_empty() && self.read()?;
@@ -146,7 +145,7 @@ impl Watcher {
         if read.gap_end.is_some() {
             let (shard, _) = self.source.place(number)?;
             let now_s = u64::try_from(shard.log_time_ms() / 1000).unwrap_or_default();
-            if now_s.saturating_sub(self.token.time_s) >= TOKEN_AGE_MAX_S {
+            if now_s.saturating_sub(self.token.time_s) >= self.source.token_age_max_s() {
                 return Err(self.source.too_old(number, "compaction"));
             }
             self.is_compacted = true;
@@ -213,7 +212,11 @@ impl Watcher {
 }
 
 /// Refuses a token that the collection cannot continue.
-fn checked(token: Token, now: &Token, source: &Source) -> Result<Token, Failure> {
+fn checked(mut token: Token, now: &Token, source: &Source) -> Result<Token, Failure> {
+    if token.offsets.len() < now.offsets.len() && source.route.has_client_partitioner() {
+        // Partitions that were added since are read from their beginning.
+        token.offsets.resize(now.offsets.len(), 0);
+    }
     let origin = |token: &Token| (token.cluster, token.collection, token.offsets.len());
     if origin(&token) != origin(now) || !now.has_reached(&token.offsets) {
         let message = format!(

@@ -2,6 +2,7 @@
 //! key's latest record. No value is kept in memory.
 
 pub mod catalog;
+pub mod compaction;
 pub mod due;
 pub mod paged;
 pub mod range;

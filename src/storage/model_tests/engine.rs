@@ -35,7 +35,7 @@ const LIMITS: SequencerLimits = SequencerLimits {
 
 /// A shard with its driver. Raft is replaced by the rule that synced entries are committed.
 pub(super) struct Engine {
-    disk: SimDisk,
+    pub(super) disk: SimDisk,
     pub(super) shard: Shard,
     pub(super) sequencer: Sequencer,
     term: u64,
@@ -47,11 +47,15 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    pub(super) fn new() -> Self {
+    pub(super) fn without_partitions() -> Self {
         let disk = SimDisk::new();
         disk.create_dir(Path::new(DIR)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        let mut engine = Self::open(disk, 1);
+        Self::open(disk, 1)
+    }
+
+    pub(super) fn new() -> Self {
+        let mut engine = Self::without_partitions();
         let commands = (1..=PARTITIONS)
             .map(|partition| ShardCommand {
                 id: partition.into(),
@@ -206,7 +210,13 @@ impl Engine {
     }
 
     pub(super) fn crash(self) -> Self {
-        let engine = Self::open(self.disk.clone_image(), self.term + 1);
+        let disk = self.disk.clone_image();
+        self.start_on(disk)
+    }
+
+    /// Starts again on what a crash has left.
+    pub(super) fn start_on(self, disk: SimDisk) -> Self {
+        let engine = Self::open(disk, self.term + 1);
         Self { now_ms: self.now_ms, commits: self.commits, cleanings: self.cleanings, ..engine }
     }
 

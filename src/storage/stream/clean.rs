@@ -135,6 +135,12 @@ impl StreamIndex {
     pub(crate) fn replace(&mut self, replacement: Replacement) {
         let Replacement { run, number, tracks, mut usage } = replacement;
         for (partition_number, partition) in &mut self.partitions {
+            for segment in &run {
+                partition.sizes.remove(segment);
+                if let Some(marking) = &mut partition.marking {
+                    marking.obsolete.remove(segment);
+                }
+            }
             let is_gone = |(segment, _): &(u64, u64)| run.contains(segment);
             let Some(at) = partition.segments.iter().position(is_gone) else { continue };
             partition.segments.retain(|it| !is_gone(it));

@@ -11,6 +11,7 @@ use std::{
 
 use super::{
     marks::Marks,
+    obsolete::Marking,
     sidecar::{SegmentTracks, SidecarDone, SidecarJob},
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
@@ -62,6 +63,10 @@ pub(super) struct Partition {
     pub(super) cleaned_end: u64,
     /// Append times, if retention needs them.
     pub(super) marks: Option<Marks>,
+    /// Its obsolete records, if a pass marks them.
+    pub(super) marking: Option<Marking>,
+    /// Its bytes in the finished segments that were measured.
+    pub(super) sizes: BTreeMap<u64, u64>,
 }
 
 impl Partition {
@@ -215,7 +220,7 @@ impl StreamIndex {
         Frames::default()
     }
 
-    fn view<T>(
+    pub(super) fn view<T>(
         &self,
         segment: u64,
         partition: u32,

@@ -9,6 +9,7 @@
 //! - `sidecar`: the file.
 //! - `index`: all segments of a shard, and which of them a partition is in.
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
+//! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition after compaction.
 //! - `clean`: updates all of these after a cleaning.
 //!
 //! Does not know: readers, or the source of the batches' bytes.
@@ -16,7 +17,9 @@
 mod clean;
 mod index;
 mod marks;
+mod obsolete;
 mod sidecar;
+mod sizes;
 mod track;
 mod usage;
 
@@ -24,6 +27,7 @@ pub(super) use clean::Replacement;
 pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
 pub use marks::TrimPoint;
+pub(super) use obsolete::{BySegment, Findings, Pass};
 pub use sidecar::{SidecarDone, SidecarJob};
 pub(super) use track::{FrameRef, Track};
 pub(super) use usage::Usage;

@@ -9,6 +9,8 @@ pub(crate) struct Usage {
     pub(crate) records: u64,
     /// Number of records that are garbage.
     pub(crate) superseded: u64,
+    /// Number of records that a pass has marked as obsolete. It is not saved.
+    pub(crate) obsolete: u64,
     /// The number of tombstones that compaction removes once they are old.
     pub(crate) tombstones: u64,
     /// When the last of them was appended.
@@ -19,7 +21,7 @@ impl Usage {
     /// Returns how many records a cleaning would remove, including tombstones if they are old.
     pub(crate) fn garbage(&self, tombstones_go: bool) -> u64 {
         let tombstones = if tombstones_go { self.tombstones } else { 0 };
-        self.superseded.saturating_add(tombstones).min(self.records)
+        self.superseded.saturating_add(self.obsolete).saturating_add(tombstones).min(self.records)
     }
 
     /// Estimates how many bytes a cleaning would remove, assuming that all records have the same size.
@@ -46,6 +48,7 @@ impl Usage {
         Ok(Self {
             records: from.number()?,
             superseded: from.number()?,
+            obsolete: 0,
             tombstones: from.number()?,
             last_ms: from.signed()?,
         })

@@ -29,6 +29,18 @@ pub(crate) fn pinned<T: Message + Default>(message: &impl Message) -> T {
     T::decode(message.encode_to_vec().as_slice()).expect("a pinned type has a subset of the fields")
 }
 
+/// Fails if the node has ignored the times of compaction, as older nodes do.
+fn check_compaction(
+    asked: Option<wire::Compaction>,
+    now: Option<&wire::Collection>,
+) -> Result<(), ClientError> {
+    if asked.is_some() && now.is_none_or(|collection| collection.compaction.is_none()) {
+        let message = "the node is too old to set the times of compaction".to_owned();
+        return Err(ClientError::Request { code: ErrorCode::Unsupported, message });
+    }
+    Ok(())
+}
+
 impl Latest<'_> {
     /// As [`Client::list_collections`].
     pub async fn list_collections(
@@ -47,12 +59,27 @@ impl Latest<'_> {
         name: &str,
         settings: wire::CollectionSettings,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
+        self.create_with_compaction(name, settings, None).await
+    }
+
+    /// As [`Client::create_collection`], with times of compaction.
+    pub async fn create_with_compaction(
+        self,
+        name: &str,
+        settings: wire::CollectionSettings,
+        compaction: Option<wire::Compaction>,
+    ) -> Result<wire::CreateCollectionReply, ClientError> {
         let attempts = self.0.attempts("create collection", Effect::Repeatable);
-        let message =
-            wire::CreateCollectionRequest { name: name.to_owned(), settings: Some(settings) };
+        let message = wire::CreateCollectionRequest {
+            name: name.to_owned(),
+            settings: Some(settings),
+            compaction,
+        };
         let call =
             |link: Arc<Link>, request| async move { link.collections().create(request).await };
-        self.0.shared.call(attempts, message, call).await
+        let reply = self.0.shared.call(attempts, message, call).await?;
+        check_compaction(compaction, reply.collection.as_ref())?;
+        Ok(reply)
     }
 
     /// As [`Client::describe_collection`].
@@ -74,7 +101,7 @@ impl Latest<'_> {
         name: &str,
         changes: CollectionChanges,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        self.alter(name, changes, wire::Cleanup::Unspecified).await
+        self.alter(name, changes, wire::Cleanup::Unspecified, None).await
     }
 
     /// As [`Client::set_cleanup`].
@@ -84,14 +111,7 @@ impl Latest<'_> {
         cleanup: wire::Cleanup,
         others: CollectionChanges,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
-        let reply = self.alter(name, others, cleanup).await?;
-        let settings = reply.collection.as_ref().and_then(|collection| collection.settings);
-        if settings.is_none_or(|settings| settings.cleanup() != cleanup) {
-            // Older nodes ignore the field.
-            let message = "the node is too old to change the cleanup of a collection".to_owned();
-            return Err(ClientError::Request { code: ErrorCode::Unsupported, message });
-        }
-        Ok(reply)
+        self.alter(name, others, cleanup, None).await
     }
 
     /// As [`Client::use_client_partitioner`].
@@ -107,11 +127,13 @@ impl Latest<'_> {
         self.send_alter(name, message).await
     }
 
-    async fn alter(
+    /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
+    pub async fn alter(
         self,
         name: &str,
         changes: CollectionChanges,
         cleanup: wire::Cleanup,
+        compaction: Option<wire::Compaction>,
     ) -> Result<wire::AlterCollectionReply, ClientError> {
         let CollectionChanges { partitions, ttl, retention_ms, retention_bytes } = changes;
         let ttl_ms = match ttl {
@@ -132,8 +154,19 @@ impl Latest<'_> {
             retention_bytes,
             cleanup: cleanup.into(),
             client_partitioner: false,
+            compaction,
         };
-        self.send_alter(name, message).await
+        let reply = self.send_alter(name, message).await?;
+        let settings = reply.collection.as_ref().and_then(|collection| collection.settings);
+        if cleanup != wire::Cleanup::Unspecified
+            && settings.is_none_or(|settings| settings.cleanup() != cleanup)
+        {
+            // Older nodes ignore the field.
+            let message = "the node is too old to change the cleanup of a collection".to_owned();
+            return Err(ClientError::Request { code: ErrorCode::Unsupported, message });
+        }
+        check_compaction(compaction, reply.collection.as_ref())?;
+        Ok(reply)
     }
 
     async fn send_alter(

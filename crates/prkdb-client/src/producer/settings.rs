@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use prkdb_proto::v1::{KeyIndex, Limits};
+use prkdb_proto::v1::{Cleanup, KeyIndex, Limits};
 use prkdb_types::{
     Compression, ErrorCode,
     batch::{InputError, check_key, check_partition, check_value},
@@ -50,6 +50,8 @@ impl Settings {
         let record_bytes_max = message_bytes.saturating_sub(ENVELOPE_BYTES);
         let settings = partitions.collection().settings.unwrap_or_default();
         let is_keyed = settings.key_index() == KeyIndex::On;
+        // Only the size of its batch limits a record of a compacted Kafka topic.
+        let is_topic = partitions.has_client_partitioner && settings.cleanup() == Cleanup::Compact;
         let records_max = match reported.max_keyed_batch_records {
             _ if !is_keyed => u32::MAX,
             0 => limits::MAX_KEYED_BATCH_RECORDS,
@@ -63,7 +65,7 @@ impl Settings {
             in_flight: options.in_flight.clamp(1, limits::PRODUCER_WINDOW_BATCHES),
             compression: options.compression,
             buffer_bytes: options.buffer_bytes,
-            is_keyed,
+            is_keyed: is_keyed && !is_topic,
             record_bytes_max,
             key_bytes_max: limit(reported.max_key_bytes, limits::MAX_KEY_CEILING),
             value_bytes_max: limit(reported.max_value_bytes, limits::MAX_VALUE_CEILING),
@@ -95,7 +97,7 @@ impl Settings {
     }
 
     fn check_keyed(&self, record: &Record<'_>) -> Result<(), InputError> {
-        if let Some(key) = record.key {
+        if let Some(key) = record.key.filter(|key| !key.is_empty()) {
             check_key(key, self.key_bytes_max)?;
             if let Some(partition) = record.partition
                 && !self.partitions.has_client_partitioner

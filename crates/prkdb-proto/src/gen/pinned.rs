@@ -1463,6 +1463,13 @@ pub struct ListCollectionsReply {
     #[prost(message, repeated, tag = "1")]
     pub collections: ::prost::alloc::vec::Vec<CollectionState>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateCollectionRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<crate::v1::CollectionSettings>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCollectionReply {
     #[prost(message, optional, tag = "1")]
@@ -1635,7 +1642,7 @@ pub mod collections_client {
         }
         pub async fn create(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::CreateCollectionRequest>,
+            request: impl tonic::IntoRequest<super::CreateCollectionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CreateCollectionReply>,
             tonic::Status,
@@ -1776,7 +1783,7 @@ pub mod collections_server {
         >;
         async fn create(
             &self,
-            request: tonic::Request<crate::v1::CreateCollectionRequest>,
+            request: tonic::Request<super::CreateCollectionRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CreateCollectionReply>,
             tonic::Status,
@@ -1936,7 +1943,7 @@ pub mod collections_server {
                     struct CreateSvc<T: Collections>(pub Arc<T>);
                     impl<
                         T: Collections,
-                    > tonic::server::UnaryService<crate::v1::CreateCollectionRequest>
+                    > tonic::server::UnaryService<super::CreateCollectionRequest>
                     for CreateSvc<T> {
                         type Response = super::CreateCollectionReply;
                         type Future = BoxFuture<
@@ -1945,7 +1952,7 @@ pub mod collections_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::CreateCollectionRequest>,
+                            request: tonic::Request<super::CreateCollectionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {

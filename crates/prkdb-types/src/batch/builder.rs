@@ -86,6 +86,20 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&str, &[u8])],
     ) -> Result<(), BatchError> {
+        self.push_with(timestamp_ms, key, value, headers)
+    }
+
+    /// As [`BatchBuilder::push`], with headers whose value may be `None`, as Kafka's clients can write them.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn push_with<'v, V: Copy + Into<Option<&'v [u8]>>>(
+        &mut self,
+        timestamp_ms: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(&str, V)],
+    ) -> Result<(), BatchError> {
         let is_first = self.count == 0;
         let base_timestamp = if is_first { timestamp_ms } else { self.base_timestamp };
         let record = NewRecord {
@@ -193,7 +207,9 @@ impl Batch {
 }
 
 /// Returns the length of a record's body and that of the whole record.
-fn record_len(record: &NewRecord<'_>) -> Result<(i32, usize), BatchError> {
+fn record_len<'v, V: Copy + Into<Option<&'v [u8]>>>(
+    record: &NewRecord<'_, V>,
+) -> Result<(i32, usize), BatchError> {
     let too_large = BatchError::TooLarge { limit: BATCH_LEN_MAX };
     let Some(body_len) = record.body_len() else { return Err(too_large) };
     let Ok(body) = usize::try_from(body_len) else { return Err(too_large) };

@@ -122,7 +122,7 @@ impl CheckedBatch {
     }
 
     /// As [`CheckedBatch::check`], with what Kafka also allows: an epoch and a sequence without a producer, which are
-    /// removed, and an empty key, which counts as none.
+    /// removed, and an empty key where a key is demanded.
     ///
     /// # Errors
     /// As there.
@@ -150,8 +150,7 @@ impl CheckedBatch {
                 let record = record?;
                 max_timestamp = max_timestamp.max(record.timestamp_ms);
                 let in_record = |error: InputError| error.in_record(number);
-                let key = record.key.filter(|key| !(is_from_kafka && key.is_empty()));
-                rules.check_record(key, record.value).map_err(in_record)?;
+                rules.check_record(record.key, record.value, is_from_kafka).map_err(in_record)?;
                 headers::ttl(&record).map_err(|error| {
                     in_record(InputError::new(ErrorCode::BatchInvalid, error.to_string()))
                 })?;
@@ -237,12 +236,20 @@ impl KeyRules<'_> {
         Ok(())
     }
 
-    fn check_record(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), InputError> {
+    fn check_record(
+        &self,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        is_from_kafka: bool,
+    ) -> Result<(), InputError> {
         check_value(value.map_or(0, <[u8]>::len), self.value_bytes_max)?;
-        if key.is_none() && self.keyless == Keyless::Allowed {
+        // An empty key is stored, and not indexed.
+        let takes_events = self.keyless == Keyless::Allowed;
+        if key.map_or(takes_events, |key| key.is_empty() && (takes_events || is_from_kafka)) {
             return Ok(());
         }
-        let key = key.unwrap_or_default();
+        let missing = || InputError::new(ErrorCode::KeyEmpty, "the record has no key");
+        let key = key.ok_or_else(missing)?;
         check_key(key, self.bytes_max)?;
         check_partition(self.number, (self.partition_of)(key))
     }

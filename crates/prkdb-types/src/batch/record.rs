@@ -376,15 +376,16 @@ fn decode_header<'a>(fields: &mut Cursor<'a>) -> Result<Header<'a>, RecordProble
 
 /// The fields of a record that is to be encoded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NewRecord<'a> {
+pub(super) struct NewRecord<'a, V> {
     pub(super) timestamp_delta: i64,
     pub(super) offset_delta: i32,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
-    pub(super) headers: &'a [(&'a str, &'a [u8])],
+    /// A header's value is a slice, or an optional one.
+    pub(super) headers: &'a [(&'a str, V)],
 }
 
-impl NewRecord<'_> {
+impl<'v, V: Copy + Into<Option<&'v [u8]>>> NewRecord<'_, V> {
     /// Returns how many bytes follow the length field; `None` if the number does not fit into that field.
     pub(super) fn body_len(&self) -> Option<i32> {
         let mut length = 1
@@ -395,7 +396,7 @@ impl NewRecord<'_> {
             + varint_len(i64::try_from(self.headers.len()).ok()?);
         for (name, value) in self.headers {
             length = length.checked_add(nullable_len(Some(name.as_bytes()))?)?;
-            length = length.checked_add(nullable_len(Some(value))?)?;
+            length = length.checked_add(nullable_len((*value).into())?)?;
         }
         i32::try_from(length).ok()
     }
@@ -412,7 +413,7 @@ impl NewRecord<'_> {
         put_varint(to, i32::try_from(self.headers.len()).unwrap_or(i32::MAX));
         for (name, value) in self.headers {
             put_nullable(to, Some(name.as_bytes()));
-            put_nullable(to, Some(value));
+            put_nullable(to, (*value).into());
         }
     }
 }

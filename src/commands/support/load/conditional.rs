@@ -24,7 +24,7 @@ pub(crate) struct Puts {
 /// Returns the time to live, which a put has in a separate field.
 fn ttl(record: &Record) -> Option<Duration> {
     let (_, text) = record.headers.iter().rfind(|(name, _)| name == TTL_MS)?;
-    str::from_utf8(text).ok()?.parse().ok().map(Duration::from_millis)
+    str::from_utf8(text.as_ref()?).ok()?.parse().ok().map(Duration::from_millis)
 }
 
 impl Puts {

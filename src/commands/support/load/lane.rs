@@ -67,12 +67,12 @@ impl Batch {
         let mut builder = BatchBuilder::with_capacity(stamp, compression, self.bytes);
         for Entry { record, timestamp_ms, .. } in &self.entries {
             let (key, value) = (record.key.as_deref(), record.value.as_deref());
-            let headers: Vec<(&str, &[u8])> = record
+            let headers: Vec<(&str, Option<&[u8]>)> = record
                 .headers
                 .iter()
-                .map(|(name, value)| (name.as_str(), value.as_slice()))
+                .map(|(name, value)| (name.as_str(), value.as_deref()))
                 .collect();
-            builder.push(*timestamp_ms, key, value, &headers)?;
+            builder.push_with(*timestamp_ms, key, value, &headers)?;
         }
         Ok(builder.finish()?.to_bytes())
     }

@@ -62,7 +62,7 @@ impl Link {
         if named >= partitions.count() {
             return Some(format!("partition {named}: there are {}", partitions.count()));
         }
-        let own = partitions.of(record.key.as_ref()?);
+        let own = partitions.of(record.key.as_ref().filter(|key| !key.is_empty())?);
         let settings = partitions.collection().settings.unwrap_or_default();
         let is_keyed = settings.key_index() != wire::KeyIndex::Off;
         (is_keyed && own != named && !partitions.has_client_partitioner())

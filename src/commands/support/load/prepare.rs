@@ -59,6 +59,13 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     let failed = |error| session::failure(&error);
     let partitions = client.partitions(&job.collection).await.map_err(failed)?;
     check_partition(job, partitions.count())?;
+    let settings = partitions.collection().settings.unwrap_or_default();
+    if partitions.has_client_partitioner() && settings.cleanup() == wire::Cleanup::Compact {
+        // Only the size of its batch limits a record of a compacted Kafka topic.
+        let most = limits.max_message_bytes.saturating_sub(MESSAGE_OVERHEAD);
+        (options.max_key, options.max_value) =
+            (options.max_key.max(most), options.max_value.max(most));
+    }
     let bytes = batch_bytes(job, &limits, partitions.count())?;
     options.cut.bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     options.cut.records = batch_records(job, &limits, partitions.collection());

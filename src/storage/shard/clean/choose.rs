@@ -1,7 +1,12 @@
 //! Which segments are cleaned next.
 
+use crate::stream::Usage;
+
 /// A segment is worth cleaning if this share of its records is garbage.
 const GARBAGE_PERCENT: u64 = 40;
+/// A smaller share of marked records is enough. Their partition shares its segments with others that may keep everything,
+/// and its readers would otherwise read its whole history.
+const MARKED_PERCENT: u64 = 5;
 /// This many full segments are cleaned at once, at most.
 const RUN_SEGMENTS_MAX: u64 = 8;
 /// The most bytes that are cleaned at once: all of them may be live, and positions in a segment have 32 bits.
@@ -30,6 +35,11 @@ impl Candidate {
     fn left_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.garbage_bytes)
     }
+}
+
+/// Returns the number of garbage records that the marked records of a segment count as.
+pub(super) fn weight_of_marked(usage: Usage) -> u64 {
+    usage.obsolete.saturating_mul(GARBAGE_PERCENT / MARKED_PERCENT).min(usage.records)
 }
 
 /// Estimates the free space that cleaning a run needs: for its live records, with a margin.

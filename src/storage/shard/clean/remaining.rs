@@ -7,18 +7,20 @@ use std::{
 
 use prkdb_types::{DecompressLimit, RecordView, batch::Retained};
 
+use super::Shard;
 use crate::{
     StorageError,
     bug::bug,
     kv::{
         catalog::CONTROL_PARTITION,
-        state::{DECOMPRESSED_BYTES_MAX, State},
+        state::{DECOMPRESSED_BYTES_MAX, State, is_indexed},
         tree::Root,
     },
     log::{
         LogPosition,
         entry::{Entry, Frame, Payload, Write, batch_positions},
     },
+    stream::BySegment,
 };
 
 /// The shard as it was when a cleaning began. Garbage never becomes live again.
@@ -27,6 +29,8 @@ pub(super) struct CleaningView {
     /// Collections with a key index.
     indexed: BTreeSet<u32>,
     partitions: BTreeMap<u32, Hosted>,
+    /// The obsolete records of the marked partitions.
+    marked: BTreeMap<u32, BySegment>,
     /// Tombstones that were appended at this time or before may be removed; none for `None`.
     tombstones_before_ms: Option<i64>,
 }
@@ -35,6 +39,7 @@ pub(super) struct CleaningView {
 struct Hosted {
     collection: u32,
     log_start: u64,
+    /// The key index says which of its records are obsolete.
     is_compacted: bool,
 }
 
@@ -81,6 +86,21 @@ pub(super) struct Remaining {
     pub(super) tombstones: u64,
 }
 
+impl Shard {
+    /// Returns the view for a cleaning, and the key indexes; `None` while the rules of compaction are not known.
+    pub(super) fn cleaning_view(
+        &self,
+        tombstones_go: bool,
+    ) -> Option<(CleaningView, BTreeMap<u32, Root>)> {
+        let state = self.state();
+        let rules = self.marked_partitions(&state)?;
+        let mut stream = self.stream();
+        stream.follow_rules(&rules);
+        let marked = rules.into_keys().map(|partition| (partition, stream.obsolete(partition)));
+        Some(CleaningView::of(&state, marked.collect(), self.tombstone_grace_ms, tombstones_go))
+    }
+}
+
 impl CleaningView {
     /// Returns where a partition began.
     pub(super) fn log_start(&self, partition: u32) -> u64 {
@@ -88,8 +108,9 @@ impl CleaningView {
     }
 
     /// Returns the view of a state, and its key indexes.
-    pub(super) fn of(
+    fn of(
         state: &State,
+        marked: BTreeMap<u32, BySegment>,
         grace_ms: u64,
         tombstones_go: bool,
     ) -> (Self, BTreeMap<u32, Root>) {
@@ -100,7 +121,7 @@ impl CleaningView {
             let hosted = Hosted {
                 collection: put.collection,
                 log_start: stats.map_or(0, |stats| stats.log_start),
-                is_compacted: put.compact && put.key_index,
+                is_compacted: put.compact && !marked.contains_key(&put.partition),
             };
             (put.partition, hosted)
         });
@@ -108,12 +129,13 @@ impl CleaningView {
         let view = Self {
             indexed: roots.keys().copied().collect(),
             partitions: hosted.collect(),
+            marked,
             tombstones_before_ms: tombstones_go.then_some(cut_ms),
         };
         (view, roots)
     }
 
-    /// Returns the collection of a partition that has a key index, and whether it is compacted.
+    /// Returns the collection of a partition that has a key index, and whether that index compacts it.
     pub(super) fn keyed(&self, partition: u32) -> Option<(u32, bool)> {
         let hosted = self.partitions.get(&partition)?;
         let is_indexed = self.indexed.contains(&hosted.collection);
@@ -186,12 +208,18 @@ impl CleaningView {
         if frame.base_offset + u64::from(frame.record_count) <= hosted.log_start {
             return Ok(None);
         }
+        if let Some(marked) = self.marked.get(&frame.partition) {
+            return match marked.get(&place.segment.into()) {
+                Some(obsolete) => retained(frame, |_, record| !obsolete.contains(record.offset)),
+                None => Ok(Some(frame.clone())),
+            };
+        }
         if !hosted.is_compacted || !self.indexed.contains(&hosted.collection) {
             return Ok(Some(frame.clone()));
         }
         let are_old = self.tombstones_before_ms.is_some_and(|cut| write.append_time_ms <= cut);
         let keeps = |start: u32, record: &RecordView<'_>| {
-            if record.key.is_none_or(<[u8]>::is_empty) {
+            if !record.key.is_some_and(is_indexed) {
                 return true;
             }
             if record.value.is_none() {
@@ -200,14 +228,21 @@ impl CleaningView {
             }
             bug!(CleanKeepsReplaced) || latest.contains((place.segment, place.position, start))
         };
-        let limit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
-        Ok(match frame.batch.retain(limit, keeps)? {
-            Retained::All => Some(frame.clone()),
-            Retained::Some(batch) => {
-                let Frame { partition, record_count, base_offset, .. } = *frame;
-                Some(Frame { partition, record_count, base_offset, batch })
-            }
-            Retained::None => None,
-        })
+        retained(frame, keeps)
     }
+}
+
+/// Returns a frame with the records that `keeps` accepts; `None` if there are none.
+fn retained(
+    frame: &Frame,
+    keeps: impl FnMut(u32, &RecordView<'_>) -> bool,
+) -> Result<Option<Frame>, prkdb_types::BatchError> {
+    Ok(match frame.batch.retain(DecompressLimit::new(DECOMPRESSED_BYTES_MAX), keeps)? {
+        Retained::All => Some(frame.clone()),
+        Retained::Some(batch) => {
+            let Frame { partition, record_count, base_offset, .. } = *frame;
+            Some(Frame { partition, record_count, base_offset, batch })
+        }
+        Retained::None => None,
+    })
 }

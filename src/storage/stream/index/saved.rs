@@ -81,7 +81,8 @@ impl StreamIndex {
             }
             let cleaned_end = from.number()?;
             let marks = if from.flag()? { Some(Marks::load(&mut from)?) } else { None };
-            let partition = Partition { bounds, segments, cleaned_end, marks };
+            let partition =
+                Partition { bounds, segments, cleaned_end, marks, ..Partition::default() };
             index.partitions.insert(number, partition);
         }
         for _ in 0..from.count()? {

@@ -41,14 +41,14 @@ fn a_line_is_a_value_without_a_key() {
 #[test]
 fn an_envelope_has_key_value_headers_time_and_partition() {
     let line = r#"{"schema":"prkdb.consume/1","collection":"c","partition":2,"offset":7,
-        "timestamp":"2013-01-01T00:00:00.001Z","key":"k","value":"v","headers":[["a","1"],["a",""]]}"#;
+        "timestamp":"2013-01-01T00:00:00.001Z","key":"k","value":"v","headers":[["a","1"],["a",null]]}"#;
     let record = envelope(&line.replace('\n', "")).unwrap();
     assert_eq!(
         record,
         Record {
             key: Some(b"k".to_vec()),
             value: Some(b"v".to_vec()),
-            headers: vec![("a".into(), b"1".to_vec()), ("a".into(), Vec::new())],
+            headers: vec![("a".into(), Some(b"1".to_vec())), ("a".into(), None)],
             timestamp_ms: Some(1_356_998_400_001),
             partition: Some(2),
         }
@@ -56,7 +56,7 @@ fn an_envelope_has_key_value_headers_time_and_partition() {
     let bytes = r#"{"key_b64":"AP8K","value_b64":"AA==","headers_b64":[["a","/w=="]],"timestamp":1356998400}"#;
     let record = envelope(bytes).unwrap();
     assert_eq!((record.key.unwrap(), record.value.unwrap()), (vec![0, 0xff, 10], vec![0]));
-    assert_eq!(record.headers, [("a".to_owned(), vec![0xff])]);
+    assert_eq!(record.headers, [("a".to_owned(), Some(vec![0xff]))]);
     assert_eq!(record.timestamp_ms, Some(1_356_998_400_000));
 }
 
@@ -128,7 +128,7 @@ fn what_is_said_of_every_record_is_added() {
     let shape = Shape {
         null_key: Some(b"NA".to_vec()),
         tombstone: Some(b"-".to_vec()),
-        headers: vec![("all".into(), b"1".to_vec())],
+        headers: vec![("all".into(), Some(b"1".to_vec()))],
         ..Shape::default()
     };
     let items = read(Delimited::new(scanner(b"NA,1\nk,-\nk,NA\n"), b",".to_vec(), b'\n'));

@@ -21,6 +21,8 @@ pub struct Shape {
     pub headers: Vec<Header>,
     /// Time to live of records that have none.
     pub ttl: Option<Ttl>,
+    /// The input spells out each key and value, as `consume` does, so an empty or missing one is no mistake.
+    pub is_exact: bool,
 }
 
 impl Shape {
@@ -44,11 +46,12 @@ impl Shape {
         if let Some(ttl) = self.ttl.filter(|_| record.value.is_some()) {
             // Added at the front: if the record has its own, the last one counts.
             let text = TtlText::new(ttl).as_bytes().to_vec();
-            record.headers.insert(0, (TTL_MS.to_owned(), text));
+            record.headers.insert(0, (TTL_MS.to_owned(), Some(text)));
         }
         record.partition = self.partition.or(record.partition);
         record.timestamp_ms = self.timestamp_ms.or(record.timestamp_ms);
         match (&record.key, &record.value) {
+            _ if self.is_exact => Ok(record),
             (Some(key), _) if key.is_empty() => Err("empty key".to_owned()),
             (None, None) => Err("neither a key nor a value".to_owned()),
             _ => Ok(record),

@@ -1,0 +1,89 @@
+//! How the partitions of a collection are compacted, according to its properties.
+//!
+//! A key index shows which records are obsolete only if each key is in one partition, and if a record may be removed as
+//! soon as it is replaced. In all other compacted partitions a pass over the records *marks* the obsolete ones.
+
+use std::collections::BTreeMap;
+
+use super::catalog::Catalog;
+
+/// The property that keeps records for so many milliseconds before they are compacted.
+pub const LAG_MS: &str = "min.compaction.lag.ms";
+/// The property that keeps a tombstone for so many milliseconds after the values that it deletes are removed.
+pub const TOMBSTONE_RETENTION_MS: &str = "delete.retention.ms";
+/// The property with the share of a partition's bytes that must be new before it is marked again.
+pub const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+/// The property of a collection in which producers choose the partition of a key.
+pub const CLIENT_PARTITIONER: (&str, &str) = ("partitioner", "client");
+/// The property of a collection that has had compaction times of its own. It stays marked, because its key index has
+/// not counted the replaced records meanwhile.
+pub const STAYS_MARKED: (&str, &str) = ("compaction", "marked");
+
+const DIRTY_PERCENT_DEFAULT: u64 = 40;
+
+/// The properties of a collection.
+pub type Properties = BTreeMap<String, String>;
+
+/// The rules for a partition whose obsolete records are marked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rules {
+    pub(crate) lag_ms: u64,
+    pub(crate) tombstone_retention_ms: u64,
+    pub(crate) dirty_percent: u64,
+}
+
+/// Returns the value of a property that is a number of milliseconds.
+pub fn milliseconds(properties: &Properties, name: &str) -> Option<u64> {
+    properties.get(name)?.parse().ok()
+}
+
+/// Returns whether a collection has, or had, a lag or a retention of tombstones of its own.
+pub fn has_own_times(properties: &Properties) -> bool {
+    [LAG_MS, TOMBSTONE_RETENTION_MS, STAYS_MARKED.0]
+        .iter()
+        .any(|name| properties.contains_key(*name))
+}
+
+fn has_client_partitioner(properties: &Properties) -> bool {
+    properties.get(CLIENT_PARTITIONER.0).is_some_and(|value| value == CLIENT_PARTITIONER.1)
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to 100")]
+fn dirty_percent(properties: &Properties) -> u64 {
+    let ratio = properties.get(DIRTY_RATIO).and_then(|ratio| ratio.parse::<f64>().ok());
+    ratio.map_or(DIRTY_PERCENT_DEFAULT, |ratio| (ratio.clamp(0.0, 1.0) * 100.0).round() as u64)
+}
+
+/// Returns the rules of the marked partitions of a shard. `metadata` is the catalogue with the properties, if there is
+/// one. Returns `None` while it is behind the shard: a rule may have become stricter.
+pub(crate) fn marked_partitions(
+    own: &Catalog,
+    metadata: Option<&Catalog>,
+    tombstone_retention_ms: u64,
+) -> Option<BTreeMap<u32, Rules>> {
+    let (mut marked, none) = (BTreeMap::new(), Properties::new());
+    for put in own.partitions.values().filter(|put| put.compact) {
+        let mut properties = &none;
+        if let Some(metadata) = metadata {
+            let row = metadata.collections.get(&put.collection)?;
+            if row.version < own.partition_version(put.partition) {
+                return None;
+            }
+            // A dropped collection has lost its properties, and its partitions are about to be removed.
+            if row.is_dropped {
+                return None;
+            }
+            properties = metadata.properties.get(&put.collection).unwrap_or(&none);
+        }
+        if !put.key_index || has_client_partitioner(properties) || has_own_times(properties) {
+            let rules = Rules {
+                lag_ms: milliseconds(properties, LAG_MS).unwrap_or(0),
+                tombstone_retention_ms: milliseconds(properties, TOMBSTONE_RETENTION_MS)
+                    .unwrap_or(tombstone_retention_ms),
+                dirty_percent: dirty_percent(properties),
+            };
+            marked.insert(put.partition, rules);
+        }
+    }
+    Some(marked)
+}

@@ -1,0 +1,218 @@
+//! Marks the obsolete records of compacted partitions, without a key index.
+//!
+//! A pass reads a partition twice. It notes the last offset of each key among the new records, and then marks every
+//! record before that offset. Keys are held as hashes, and their number is limited: the next pass continues.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::{BuildHasher as _, BuildHasherDefault, Hasher, RandomState},
+    sync::Arc,
+};
+
+use prkdb_types::{DecompressLimit, RecordView, Records};
+
+use super::Shard;
+use crate::{
+    StorageError,
+    kv::{
+        catalog::Catalog,
+        compaction::{Rules, marked_partitions},
+        state::{DECOMPRESSED_BYTES_MAX, State},
+    },
+    stream::{Findings, Pass},
+};
+
+/// The number of keys in one pass (`compaction-keys`). Their table takes 50 MiB.
+pub const PASS_KEYS_MAX: usize = 1_800_000;
+/// The frames of this many bytes are looked up at once.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// A round of passes, one for each partition that was due.
+#[derive(Debug, Default)]
+pub struct Marked {
+    /// The number of passes.
+    pub passes: usize,
+    /// The partitions that could not be read. Each is tried again when it has grown by a segment.
+    pub failed: Vec<(u32, StorageError)>,
+}
+
+/// Why a pass ended early.
+enum Ended {
+    Stopped,
+    Failed(StorageError),
+}
+
+/// The last offset of each key, by a hash of 128 bits. The hash has a random key, so nobody can make keys collide.
+#[derive(Default)]
+struct LastOffsets {
+    hashes: [RandomState; 2],
+    offsets: HashMap<[u64; 2], u64, BuildHasherDefault<AlreadyHashed>>,
+}
+
+/// Takes the last eight bytes of a hash as they are.
+#[derive(Default)]
+struct AlreadyHashed(u64);
+
+impl Hasher for AlreadyHashed {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.last_chunk().map_or(self.0, |last| u64::from_ne_bytes(*last));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+impl LastOffsets {
+    fn hash(&self, key: &[u8]) -> [u64; 2] {
+        self.hashes.each_ref().map(|hash| hash.hash_one(key))
+    }
+
+    fn note(&mut self, record: &RecordView<'_>) {
+        if let Some(key) = record.key {
+            self.offsets.insert(self.hash(key), record.offset);
+        }
+    }
+
+    fn replaces(&self, key: &[u8], offset: u64) -> bool {
+        self.offsets.get(&self.hash(key)).is_some_and(|last| *last > offset)
+    }
+}
+
+impl Shard {
+    /// Sets the catalogue of the metadata shard, whose properties say how partitions are compacted.
+    pub fn follow_metadata(&self, catalog: Arc<Catalog>) {
+        self.metadata.store(Some(catalog));
+    }
+
+    /// Returns the rules of the marked partitions; `None` while they are not known.
+    pub(super) fn marked_partitions(&self, state: &State) -> Option<BTreeMap<u32, Rules>> {
+        marked_partitions(state.catalog(), self.metadata.load().as_deref(), self.tombstone_grace_ms)
+    }
+
+    /// Passes changed rules on to the parts that count garbage, and returns all rules.
+    pub(super) fn follow_rules(&self) -> Option<BTreeMap<u32, Rules>> {
+        let (own, metadata) = (self.catalog(), self.metadata.load_full());
+        let marked = marked_partitions(&own, metadata.as_deref(), self.tombstone_grace_ms)?;
+        self.stream().follow_rules(&marked);
+        let partitions = marked.keys().copied().collect();
+        self.state().set_marked(partitions);
+        Some(marked)
+    }
+
+    /// Makes one pass over each marked partition that is due, with at most `keys_max` keys. `pace` is called with the
+    /// bytes read since its last call; it may wait, and returns false to stop. No cleaning may run meanwhile.
+    pub fn mark_obsolete(&self, keys_max: usize, pace: &mut dyn FnMut(u64) -> bool) -> Marked {
+        let mut marked = Marked::default();
+        let installs = || {
+            let known = self.checkpoints();
+            (!known.is_installing()).then_some(known.installs)
+        };
+        let Some(began) = installs() else { return marked };
+        for partition in self.follow_rules().unwrap_or_default().into_keys() {
+            let Some(pass) = self.stream().next_pass(partition, self.log_time_ms()) else {
+                continue;
+            };
+            let result = self.pass(partition, &pass, keys_max, pace);
+            // A snapshot of another replica has other segments. The lock keeps it from being prepared meanwhile.
+            let known = self.checkpoints();
+            if known.is_installing() || known.installs != began {
+                break;
+            }
+            match result {
+                Ok(findings) => self.stream().passed(partition, findings),
+                Err(Ended::Failed(error)) => marked.failed.push((partition, error)),
+                Err(Ended::Stopped) => break,
+            }
+            marked.passes += 1;
+        }
+        marked
+    }
+
+    fn pass(
+        &self,
+        partition: u32,
+        pass: &Pass,
+        keys_max: usize,
+        pace: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Findings, Ended> {
+        let (mut last, mut marked_to) = (LastOffsets::default(), pass.end);
+        self.for_each_record(partition, (pass.new_from, pass.end), pace, |_, record| {
+            let is_full = last.offsets.len() >= keys_max;
+            if is_full {
+                marked_to = record.offset;
+            } else {
+                last.note(record);
+            }
+            !is_full
+        })?;
+        let mut found = Findings { marked_to, ..Findings::default() };
+        self.for_each_record(partition, (pass.log_start, marked_to), pace, |segment, record| {
+            // A record without a key is an event, and stays.
+            let (Some(key), offset) = (record.key, record.offset) else { return true };
+            let is_tombstone = record.value.is_none();
+            if (is_tombstone && offset < pass.tombstones_before)
+                || last.replaces(key, offset)
+                || pass.known.get(&segment).is_some_and(|known| known.contains(offset))
+            {
+                found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);
+            } else if is_tombstone {
+                found.first_tombstone.get_or_insert(offset);
+            }
+            true
+        })?;
+        Ok(found)
+    }
+
+    /// Calls `visit` with the records from one offset up to another, and their segments, until it returns false.
+    fn for_each_record(
+        &self,
+        partition: u32,
+        (from, to): (u64, u64),
+        pace: &mut dyn FnMut(u64) -> bool,
+        mut visit: impl FnMut(u64, &RecordView<'_>) -> bool,
+    ) -> Result<(), Ended> {
+        let mut next = from;
+        while next < to {
+            let frames = self.stream().frames_from(partition, next, PIECE_BYTES);
+            if frames.frames.is_empty() {
+                break;
+            }
+            for frame in frames.frames.iter().take_while(|frame| frame.base_offset < to) {
+                if !pace(frame.bytes.into()) {
+                    return Err(Ended::Stopped);
+                }
+                let records =
+                    self.records_at(frames.segment, frame.position).map_err(Ended::Failed)?;
+                for record in &records {
+                    let record = record.map_err(|error| {
+                        let reason = format!("partition {partition}: {error}");
+                        Ended::Failed(StorageError::Discontinuous {
+                            index: frame.base_offset,
+                            reason,
+                        })
+                    })?;
+                    if (from..to).contains(&record.offset) && !visit(frames.segment, &record) {
+                        return Ok(());
+                    }
+                }
+            }
+            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset);
+        }
+        Ok(())
+    }
+
+    /// Reads a batch and verifies it: a damaged key could make the record of another key look obsolete.
+    fn records_at(&self, segment: u64, position: u32) -> Result<Records, StorageError> {
+        let segment = self.segments.get(segment).ok_or_else(|| StorageError::Discontinuous {
+            index: 0,
+            reason: format!("segment {segment} is not part of the log"),
+        })?;
+        let batch = segment.read_batch(position.into())?;
+        let limit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
+        let records = batch.verify_crc().and_then(|()| batch.records(limit));
+        records.map_err(|error| {
+            segment.corrupt(position.into(), "a batch that verifies", &error.to_string())
+        })
+    }
+}
