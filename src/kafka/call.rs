@@ -80,7 +80,7 @@ impl Call {
             Failure::new(ErrorCode::CollectionNotFound, format!("topic '{name}' does not exist"))
         };
         let route = self.look_up(exact).await?.ok_or_else(missing)?;
-        if route.collection.name.is_reserved() && matches!(action, Action::Write | Action::Manage) {
+        if route.collection.name.is_system() && matches!(action, Action::Write | Action::Manage) {
             return Err(Error::Kafka(
                 Code::InvalidTopicException,
                 format!("topic '{name}' is internal"),

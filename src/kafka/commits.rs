@@ -36,6 +36,9 @@ const METADATA_BYTES_MAX: usize = 4096;
 /// Commits are merged up to this many partitions, so that the result still fits into one write.
 const MERGED_PARTITIONS_MAX: usize = 256;
 
+/// The offset by which `KafkaJS` resets a group to the beginning.
+const EARLIEST: i64 = -2;
+
 type Offsets = BTreeMap<CommitKey, Offset>;
 
 /// Consecutive commits of one member, which share a write. A client that commits without waiting would otherwise queue
@@ -106,6 +109,14 @@ fn key_of(route: &Result<Arc<Route>>, index: i32) -> Result<CommitKey> {
     })
 }
 
+/// Returns where a partition begins on this node.
+fn log_start(call: &Call, route: &Result<Arc<Route>>, index: i32) -> u64 {
+    let place = route.as_ref().ok().and_then(|route| route.place(index.cast_unsigned()).ok());
+    place
+        .and_then(|place| call.node().shard(place.shard).ok()?.shard.log_start(place.partition))
+        .unwrap_or(0)
+}
+
 /// Both steps at once. A connection takes them separately, and reads on between them.
 pub(super) async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
     submit(call, request).await.finish(call).await
@@ -123,10 +134,14 @@ pub(super) async fn submit(call: &Call, request: OffsetCommitRequest) -> Submitt
                 _ => Err(Code::OffsetMetadataTooLarge.into()),
             };
             let code = call.code(&key);
-            let note =
-                CommitNote { metadata, leader_epoch: asked.committed_leader_epoch.try_into().ok() };
-            // Clients read a negative offset as "none".
-            offsets.extend(key.map(|key| (key, (asked.committed_offset.try_into().ok(), note))));
+            let is_earliest = asked.committed_offset == EARLIEST;
+            let leader_epoch = asked.committed_leader_epoch.try_into().ok();
+            let note = CommitNote { metadata, leader_epoch, is_earliest };
+            // Clients read any other negative offset as "none".
+            let offset = asked.committed_offset.try_into().ok();
+            let offset = offset
+                .or_else(|| is_earliest.then(|| log_start(call, &route, asked.partition_index)));
+            offsets.extend(key.map(|key| (key, (offset, note))));
             OffsetCommitResponsePartition::default()
                 .with_partition_index(asked.partition_index)
                 .with_error_code(code)
@@ -207,7 +222,11 @@ async fn fetch_group(
             match key_of(&route, index).ok().and_then(|key| group.commits.get(&key)) {
                 None => answer.with_committed_offset(-1),
                 Some(commit) => answer
-                    .with_committed_offset(commit.offset.cast_signed())
+                    .with_committed_offset(if commit.note.is_earliest {
+                        EARLIEST
+                    } else {
+                        commit.offset.cast_signed()
+                    })
                     .with_committed_leader_epoch(commit.note.leader_epoch.map_or(-1, int32))
                     .with_metadata(Some(text(&commit.note.metadata))),
             }

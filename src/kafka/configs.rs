@@ -94,7 +94,7 @@ fn of_broker(call: &Call, name: &str) -> Result<Vec<(&'static str, String, i8)>>
         ("log.retention.ms", "-1".to_owned()),
         ("message.max.bytes", config.max_message.to_string()),
         ("node.id", name.to_owned()),
-        ("num.partitions", topics::DEFAULT_PARTITIONS.to_string()),
+        ("num.partitions", config.kafka.partitions.to_string()),
     ];
     Ok(all.map(|(name, value)| (name, value, source::BROKER)).into())
 }
@@ -167,10 +167,13 @@ pub(super) async fn change(
 
 fn change_one(configs: &mut Configs, change: &AlterableConfig) -> Result<()> {
     let (name, value) = (change.name.as_str(), change.value.as_deref().unwrap_or_default());
+    if change.config_operation == DELETE {
+        return settings::set(configs, name, None);
+    }
     let (values, default) = settings::known(name)?;
     match change.config_operation {
         SET => settings::set(configs, name, Some(value)),
-        DELETE => settings::set(configs, name, None),
+
         operation @ (APPEND | SUBTRACT) if matches!(values, Values::List | Values::SomeOf(_)) => {
             let before =
                 configs.get(name).map_or(default, String::as_str).split(',').map(str::trim);

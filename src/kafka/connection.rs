@@ -3,6 +3,7 @@
 use std::{
     io,
     net::IpAddr,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -12,12 +13,13 @@ use std::{
 
 use bytes::{BufMut as _, Bytes};
 use prkdb_node::{
+    Node,
     context::{Admission, Context},
     limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
     security::{Action, Caller, Origin, Resource},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
+    io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
     sync::{Semaphore, mpsc},
     time::{sleep, timeout},
 };
@@ -29,6 +31,7 @@ use super::{
     frame::Frame,
     login::{Login, State},
     requests::{Pending, Request},
+    sequences::OpenSequences,
 };
 
 /// Requests of a connection that are read and not answered (`kafka-requests`).
@@ -51,6 +54,9 @@ pub(super) struct Session {
     place: Connection,
     fetches: AtomicUsize,
     pub(super) host: IpAddr,
+    /// Which of the node's Kafka listeners the client has reached, from 0.
+    pub(super) listener: usize,
+    pub(super) sequences: OpenSequences,
     pub(super) login: Login,
     pub(super) batches: Arc<Semaphore>,
     pub(super) commits: OpenCommits,
@@ -63,6 +69,7 @@ impl Session {
         admission: Admission,
         place: Connection,
         origin: Arc<Origin>,
+        listener: usize,
         closing: CancellationToken,
     ) -> Self {
         Self {
@@ -70,6 +77,8 @@ impl Session {
             place,
             fetches: AtomicUsize::new(0),
             host: origin.address(),
+            listener,
+            sequences: OpenSequences::default(),
             login: Login::new(origin),
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
             commits: OpenCommits::default(),
@@ -111,6 +120,22 @@ impl Session {
     }
 }
 
+/// Waits for a client to speak. Go's clients connect long before they do, so a silent one stays while the node has half
+/// of its connections free.
+pub(super) async fn first_bytes<T>(
+    node: &Node,
+    reading: impl Future<Output = io::Result<T>>,
+) -> io::Result<()> {
+    let has_room = || node.limits().open_connections() <= node.config().max_connections as u64 / 2;
+    let mut reading = pin!(within(IDLE_TIME_MAX, reading));
+    loop {
+        match timeout(HANDSHAKE_TIME_MAX, &mut reading).await {
+            Err(_) if has_room() => {}
+            read => return read?.map(drop),
+        }
+    }
+}
+
 pub(super) async fn serve(
     session: &Arc<Session>,
     socket: impl AsyncRead + AsyncWrite,
@@ -127,9 +152,11 @@ pub(super) async fn serve(
 
 async fn read_requests(
     session: &Arc<Session>,
-    mut input: impl AsyncRead + Unpin,
+    mut input: impl AsyncBufRead + Unpin,
     queue: mpsc::Sender<(Pending, HeldBytes)>,
 ) -> Result<(), Closed> {
+    let speaks = first_bytes(&session.admission.node, input.fill_buf());
+    session.closing.run_until_cancelled(speaks).await.transpose()?;
     let mut patience = HANDSHAKE_TIME_MAX;
     while let Ok(slot) = queue.reserve().await {
         let reading = read_frame(session, &mut input, patience);

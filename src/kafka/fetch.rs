@@ -107,6 +107,10 @@ async fn open(
     confirmed: &mut Confirmed,
 ) -> Result<(Arc<Route>, PartitionPlace)> {
     let route = route?;
+    if route.collection.name.as_str() == prkdb_node::groups::COLLECTION {
+        // Its rows are not in Kafka's format, and a lag monitor would show no lag without an error.
+        return Err(Code::InvalidTopicException.into());
+    }
     let place = call.led(&route, asked.partition, asked.current_leader_epoch)?;
     let bounds = call.node().shard(place.shard)?.shard.stream_bounds(place.partition);
     if asked.fetch_offset > bounds.high_watermark.cast_signed() {

@@ -36,7 +36,8 @@ fn state(group: &Group) -> &'static str {
 }
 
 fn protocol_type(group: &Group) -> StrBytes {
-    text(group.roster.classic.as_ref().map_or("consumer", |classic| &classic.protocol_type))
+    let other = if group.version.is_some() { "consumer" } else { "" };
+    text(group.roster.classic.as_ref().map_or(other, |classic| &classic.protocol_type))
 }
 
 /// Lists the groups that this node coordinates: clients ask every node.

@@ -36,6 +36,7 @@ mod metadata;
 mod produce;
 mod records;
 mod requests;
+mod sequences;
 mod settings;
 mod shape;
 mod shapes;

@@ -17,8 +17,9 @@ use super::{
 /// Pause after a failed accept, such as for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves Kafka clients until the node stops, and then until the requests that were read are answered.
-pub async fn serve(port: Port) {
+/// Serves Kafka clients until the node stops, and then until the requests that were read are answered. `number` says
+/// which of the node's Kafka listeners this is, from 0.
+pub async fn serve(port: Port, number: usize) {
     let Port { node, socket: listener, stop, .. } = port;
     let (admission, node) = (Admission::of_node(&node), &node);
     let mut connections = JoinSet::new();
@@ -47,12 +48,15 @@ pub async fn serve(port: Port) {
             connections.spawn(async move {
                 node.cluster().kafka_connections().fetch_add(1, Relaxed);
                 let served = async {
-                    let accepting = admission.node.security().accept(socket, &[]);
+                    let accepting = async {
+                        connection::first_bytes(&node, socket.peek(&mut [0])).await?;
+                        node.security().accept(socket, &[]).await
+                    };
                     let Some(accepted) = closing.run_until_cancelled(accepting).await else {
                         return Ok(());
                     };
                     let (socket, origin) = accepted?;
-                    let session = Session::new(admission, place, origin, closing);
+                    let session = Session::new(admission, place, origin, number, closing);
                     connection::serve(&Arc::new(session), socket).await
                 };
                 match served.await {
@@ -66,8 +70,12 @@ pub async fn serve(port: Port) {
             });
         }
     };
-    stop.run_until_cancelled(async { tokio::join!(accepting, node.cluster().track_brokers()) })
-        .await;
+    let tracking = async {
+        if number == 0 {
+            node.cluster().track_brokers().await;
+        }
+    };
+    stop.run_until_cancelled(async { tokio::join!(accepting, tracking) }).await;
     drop(listener);
     while connections.join_next().await.is_some() {}
 }

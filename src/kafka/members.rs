@@ -26,7 +26,7 @@ use super::{
 /// Session timeouts, in milliseconds.
 const SESSION_MS: RangeInclusive<u32> = 1000..=30 * 60 * 1000;
 /// A member's metadata for one protocol, or its assignment (`kafka-member-bytes`).
-const MEMBER_BYTES_MAX: usize = 64 << 10;
+const MEMBER_BYTES_MAX: usize = 4 << 20;
 /// Protocols of a member.
 const PROTOCOLS_MAX: usize = 16;
 /// Length of an instance id or the name of a protocol.
@@ -88,6 +88,9 @@ pub(super) async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupRes
 }
 
 fn join_of(call: &Call, request: &JoinGroupRequest, caller: &Caller) -> Result<Join> {
+    if request.group_id.is_empty() {
+        return Err(Code::InvalidGroupId.into());
+    }
     let session_ms = request.session_timeout_ms.cast_unsigned();
     if !SESSION_MS.contains(&session_ms) {
         return Err(Code::InvalidSessionTimeout.into());

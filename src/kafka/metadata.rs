@@ -30,16 +30,23 @@ use super::{
 /// Topics that one request creates automatically (`kafka-auto-creations`); the client asks again for the others.
 const CREATIONS_MAX: usize = 100;
 
-/// Host and port of the nodes that serve Kafka clients and are up, by id.
+/// Host and port of the nodes that are up, by id, as the clients of one listener reach them.
 struct Brokers(BTreeMap<BrokerId, (StrBytes, i32)>);
 
 impl Brokers {
-    fn of(node: &Node) -> Self {
+    fn of(call: &Call) -> Self {
         let parse = |(id, address): (u64, String)| {
             let (host, port) = address.rsplit_once(':')?;
             Some((BrokerId(int32(id)), (text(host.trim_matches(['[', ']'])), port.parse().ok()?)))
         };
-        Self(node.cluster().brokers().into_iter().filter_map(parse).collect())
+        Self(
+            call.node()
+                .cluster()
+                .brokers(call.session.listener)
+                .into_iter()
+                .filter_map(parse)
+                .collect(),
+        )
     }
 
     /// Returns the id of a node if clients can reach it.
@@ -115,7 +122,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             ),
         }
     }
-    let (brokers, mut shards) = (Brokers::of(node), BTreeMap::new());
+    let (brokers, mut shards) = (Brokers::of(call), BTreeMap::new());
     let found = distinct(routes, |route| route.collection.id).into_iter().map(|route| {
         let partitions = route.collection.partitions.iter().map(|place| {
             let common =
@@ -125,7 +132,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         MetadataResponseTopic::default()
             .with_name(Some(topic_name(&route)))
             .with_topic_id(call.topic_id(&route))
-            .with_is_internal(route.collection.name.is_internal())
+            .with_is_internal(route.collection.name.is_hidden())
             .with_partitions(partitions.collect())
     });
     let broker = |(id, (host, port))| {
@@ -156,7 +163,7 @@ pub(super) async fn cluster(
             .with_error_code(Code::MismatchedEndpointType.code());
     }
     call.refresh_catalog().await;
-    let brokers = Brokers::of(call.node());
+    let brokers = Brokers::of(call);
     let broker = |(id, (host, port))| {
         DescribeClusterBroker::default().with_broker_id(id).with_host(host).with_port(port)
     };
@@ -171,7 +178,7 @@ pub(super) async fn coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     call.refresh_catalog().await;
-    let brokers = Brokers::of(call.node());
+    let brokers = Brokers::of(call);
     let find = |key: &str| match request.key_type {
         0 => {
             call.context.authorise(Action::Observe, Resource::Group(key))?;

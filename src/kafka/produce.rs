@@ -12,10 +12,11 @@ use prkdb_node::{
     catalog::require_kafka_level,
     core::Submission,
     limits::{REQUEST_TIME_MAX, names, size_and_limit},
-    outcome::{Failure, Written},
+    outcome::{Failure, Written, WrittenKind},
     router::Route,
     security::Action,
 };
+use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::{
     sync::oneshot,
@@ -25,13 +26,21 @@ use tokio::{
 use super::{
     call::{Call, message, random},
     errors::{Closed, Code, Error, Result},
+    sequences::First,
     settings,
 };
 
 /// Minimum time limit of a write: with `acks=1`, clients count on Kafka ignoring the timeout.
 const WRITE_TIME_MIN: Duration = Duration::from_secs(5);
 
-type UnderWay = (PartitionPlace, oneshot::Receiver<Result<Written, Failure>>);
+/// A batch that is with its shard.
+struct UnderWay {
+    place: PartitionPlace,
+    answered: oneshot::Receiver<Result<Written, Failure>>,
+    first: Option<First>,
+    /// The time that its records got, with `LogAppendTime`.
+    append_time_ms: Option<i64>,
+}
 
 /// A request whose batches are with their shards.
 pub(super) struct Submitted {
@@ -55,8 +64,10 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for partition in topic.partition_data {
             let batch = partition.records.unwrap_or_default();
+            let first =
+                call.session.sequences.open((&topic.name, topic.topic_id, partition.index), &batch);
             let submitted =
-                async { submit_batch(call, &route.clone()?, partition.index, batch).await };
+                async { submit_batch(call, &route.clone()?, partition.index, batch, first).await };
             partitions.push((partition.index, submitted.await));
         }
         let response =
@@ -72,6 +83,7 @@ async fn submit_batch(
     route: &Arc<Route>,
     index: i32,
     batch: Bytes,
+    first: Option<First>,
 ) -> Result<UnderWay> {
     let node = call.node();
     let place = call.led(route, index, -1)?;
@@ -88,7 +100,17 @@ async fn submit_batch(
     {
         request = kafka_write_of(node, route, place, batch);
     }
-    let request = request?;
+    let (mut request, mut append_time_ms) = (request?, None);
+    if let WriteRequest::Batch { partition, collection, mut batch } = request {
+        if first.is_some() {
+            batch = batch.with_any_first_sequence();
+        }
+        if settings::has_append_time(route) {
+            let now_ms = *append_time_ms.insert(node.clock().wall_ms());
+            batch = batch.with_append_time(now_ms).map_err(Failure::from)?;
+        }
+        request = WriteRequest::Batch { partition, collection, batch };
+    }
     let permit = Arc::clone(&call.session.batches).acquire_owned().await;
     let (answer, answered) = oneshot::channel();
     let write = Submission {
@@ -102,7 +124,7 @@ async fn submit_batch(
         reply: Box::new(move |result| drop((answer.send(result), permit))),
     };
     node.submit(place.shard, write);
-    Ok((place, answered))
+    Ok(UnderWay { place, answered, first, append_time_ms })
 }
 
 impl Submitted {
@@ -111,16 +133,23 @@ impl Submitted {
         let mut response = ProduceResponse::default();
         for (mut topic, partitions) in self.topics {
             for (index, submitted) in partitions {
-                let mut log_start = -1;
+                let (mut log_start, mut append_time) = (-1, None);
                 let written = async {
-                    let (place, answered) = submitted?;
+                    let UnderWay { place, answered, first, append_time_ms } = submitted?;
                     let answer =
                         timeout_at(self.deadline, answered).await.ok().and_then(Result::ok);
                     let bounds =
                         call.node().shard(place.shard)?.shard.stream_bounds(place.partition);
                     log_start = bounds.log_start.cast_signed();
-                    Ok(answer
-                        .ok_or_else(|| Failure::unknown("the batch may or may not be stored"))??)
+                    let written = answer
+                        .ok_or_else(|| Failure::unknown("the batch may or may not be stored"))??;
+                    if let Some(first) = &first {
+                        call.session.sequences.close(first);
+                    }
+                    let is_repeat = written.kind == WrittenKind::Duplicate;
+                    append_time = append_time_ms
+                        .map(|own| if is_repeat { written.append_time_ms } else { own });
+                    Ok(written)
                 };
                 let written: Result<Written> = written.await;
                 topic.partition_responses.push(
@@ -129,6 +158,7 @@ impl Submitted {
                         .with_error_code(call.code(&written))
                         .with_error_message(message(&written))
                         .with_log_start_offset(log_start)
+                        .with_log_append_time_ms(append_time.unwrap_or(-1))
                         .with_base_offset(
                             written.map_or(-1, |written| written.base_offset.cast_signed()),
                         ),

@@ -24,7 +24,7 @@ use super::{
     errors::{Closed, Code, Role},
     fetch,
     frame::{Body as _, Frame},
-    groups, list_offsets, login, members, metadata, produce, records,
+    groups, list_offsets, login, members, metadata, produce, records, settings,
     shape::{Field, Walk},
     shapes, topics,
 };
@@ -234,7 +234,7 @@ fn versions() -> ApiVersionsResponse {
 
 /// Returns the reference page of the supported requests.
 pub fn reference_page() -> String {
-    let mut page = "# Kafka requests\n\nThe requests that the [Kafka listener](../guide/kafka.md) serves. This page is \
+    let mut page = "# Kafka requests and settings\n\nThe requests that the [Kafka listener](../guide/kafka.md) serves. This page is \
                     generated from its code.\n\n| key | request | versions | `method` in metrics |\n|---|---|---|---|\n"
         .to_owned();
     for Api { key, versions, method, .. } in APIS {
@@ -242,5 +242,5 @@ pub fn reference_page() -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(page, "| {} | {key:?} | {first} to {last} | `{label}` |", *key as i16);
     }
-    page
+    page + &settings::reference()
 }

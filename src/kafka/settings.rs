@@ -2,9 +2,10 @@
 //!
 //! Every setting that a client names is stored as a property of the collection and shown again.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt::Write as _};
 
 use prkdb_node::{Node, router::Route};
+use prkdb_storage::kv::compaction::{DIRTY_RATIO, LAG_MS, TOMBSTONE_RETENTION_MS};
 use prkdb_types::{Cleanup, CollectionSettings, KeyIndex, Retention};
 
 use super::errors::{Code, Error, Result};
@@ -17,6 +18,8 @@ const RETENTION_BYTES: &str = "retention.bytes";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 /// PrkDB's own setting: whether a new topic gets a key index.
 const KEY_INDEX: &str = "prkdb.key.index";
+const TIMESTAMP_TYPE: &str = "message.timestamp.type";
+const FORMAT_VERSION: &str = "message.format.version";
 const NEVER: &str = "9223372036854775807";
 /// Length of a value.
 const VALUE_BYTES_MAX: usize = 255;
@@ -46,7 +49,8 @@ const KNOWN: &[(&str, Values, &str)] = &[
         "producer",
     ),
     ("compression.zstd.level", Values::From(-131_072), "3"),
-    ("delete.retention.ms", Values::From(0), "86400000"),
+    (TOMBSTONE_RETENTION_MS, Values::From(0), "86400000"),
+    ("errors.deadletterqueue.group.enable", FLAG, "false"),
     ("file.delete.delay.ms", Values::From(0), "60000"),
     ("flush.messages", Values::From(1), "1"),
     ("flush.ms", Values::From(0), "0"),
@@ -58,15 +62,20 @@ const KNOWN: &[(&str, Values, &str)] = &[
     ("max.compaction.lag.ms", Values::From(1), NEVER),
     (MAX_MESSAGE_BYTES, Values::From(0), ""),
     ("message.downconversion.enable", FLAG, "false"),
+    (FORMAT_VERSION, Values::List, "3.0-IV1"),
     ("message.timestamp.after.max.ms", Values::From(0), NEVER),
     ("message.timestamp.before.max.ms", Values::From(0), NEVER),
     ("message.timestamp.difference.max.ms", Values::From(0), NEVER),
-    ("message.timestamp.type", Values::OneOf(&["CreateTime"]), "CreateTime"),
-    ("min.cleanable.dirty.ratio", Values::Ratio, "0.4"),
-    ("min.compaction.lag.ms", Values::From(0), "0"),
+    (TIMESTAMP_TYPE, Values::OneOf(&["CreateTime", "LogAppendTime"]), "CreateTime"),
+    (DIRTY_RATIO, Values::Ratio, "0.4"),
+    (LAG_MS, Values::From(0), "0"),
     ("min.insync.replicas", Values::From(1), ""),
     ("preallocate", FLAG, "true"),
     (KEY_INDEX, FLAG, "false"),
+    ("remote.copy.lag.bytes", Values::From(-1), "-1"),
+    ("remote.copy.lag.ms", Values::From(-1), "0"),
+    ("remote.log.copy.disable", FLAG, "false"),
+    ("remote.log.delete.on.disable", FLAG, "false"),
     ("remote.storage.enable", Values::OneOf(&["false"]), "false"),
     (RETENTION_BYTES, Values::From(-1), "-1"),
     (RETENTION_MS, Values::From(-1), "-1"),
@@ -76,6 +85,39 @@ const KNOWN: &[(&str, Values, &str)] = &[
     ("segment.ms", Values::From(1), NEVER),
     ("unclean.leader.election.enable", FLAG, "false"),
 ];
+
+/// The settings that have an effect, and which.
+const EFFECTS: &[(&str, &str)] = &[
+    (CLEANUP_POLICY, "`delete` applies the retention, `compact` compacts each partition"),
+    (TOMBSTONE_RETENTION_MS, "the least time for which compaction keeps a tombstone"),
+    (MAX_MESSAGE_BYTES, "the largest batch of a Kafka client, up to `--max-message`"),
+    (TIMESTAMP_TYPE, "`LogAppendTime` gives the records of Kafka clients the node's time"),
+    (DIRTY_RATIO, "the share of a partition's bytes that must be new before it is compacted again"),
+    (LAG_MS, "the age, since their append, below which records are not compacted"),
+    (
+        KEY_INDEX,
+        "whether a new topic gets a key index; by default only with the policy `compact` alone",
+    ),
+    (RETENTION_BYTES, "the size of a partition beyond which its oldest records are removed"),
+    (RETENTION_MS, "the age, since their append, at which records are removed"),
+];
+
+/// Returns the part of the reference page that lists the settings.
+pub(super) fn reference() -> String {
+    let mut page = "\n## Topic settings\n\nOther names are refused with `INVALID_CONFIG`, unless a request only resets them.\n\n\
+                    | setting | effect |\n|---|---|\n"
+        .to_owned();
+    for (name, ..) in KNOWN {
+        let effect = EFFECTS.iter().find(|(known, _)| known == name);
+        // Writing to a string cannot fail.
+        let _ = writeln!(
+            page,
+            "| `{name}` | {} |",
+            effect.map_or("none: it is stored and shown", |(_, effect)| effect)
+        );
+    }
+    page
+}
 
 pub(super) fn invalid(message: String) -> Error {
     Error::Kafka(Code::InvalidConfig, message)
@@ -92,11 +134,14 @@ pub(super) fn known(name: &str) -> Result<(Values, &'static str)> {
 
 /// Checks a setting and adds it; without a value, removes it.
 pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<()> {
-    let (values, _) = known(name)?;
     let Some(value) = value.map(str::trim) else {
-        configs.remove(name);
+        // Each release of Kafka adds names, which MirrorMaker resets. The other properties are the node's own.
+        if known(name).is_ok() {
+            configs.remove(name);
+        }
         return Ok(());
     };
+    let (values, _) = known(name)?;
     let expected = match values {
         _ if value.len() > VALUE_BYTES_MAX => format!("at most {VALUE_BYTES_MAX} bytes"),
         Values::From(least) if !value.parse().is_ok_and(|number: i64| number >= least) => {
@@ -183,13 +228,15 @@ pub(super) fn effective(node: &Node, configs: &Configs) -> Vec<(&'static str, St
         "min.insync.replicas" => (node.voters_of_shard(0).len() / 2 + 1).to_string(),
         _ => fixed.to_owned(),
     };
-    // Tools copy these settings to Kafka, which would refuse one of our own.
+    // Tools copy these settings to Kafka, which would refuse our own and one that it has removed.
+    let is_shown =
+        |name: &str| name != KEY_INDEX && (name != FORMAT_VERSION || configs.contains_key(name));
     let all =
-        KNOWN.iter().filter(|(name, ..)| *name != KEY_INDEX).map(|&(name, _, fixed)| match configs
-            .get(name)
-        {
-            Some(value) => (name, value.clone(), source::TOPIC),
-            None => (name, default(name, fixed), source::DEFAULT),
+        KNOWN.iter().filter(|(name, ..)| is_shown(name)).map(|&(name, _, fixed)| {
+            match configs.get(name) {
+                Some(value) => (name, value.clone(), source::TOPIC),
+                None => (name, default(name, fixed), source::DEFAULT),
+            }
         });
     all.collect()
 }
@@ -202,4 +249,9 @@ pub(super) fn batch_bytes_max(node: &Node, route: &Route) -> usize {
 /// Returns whether the cleanup policy of a topic lets clients delete its oldest records.
 pub(super) fn allows_deletion(route: &Route) -> bool {
     !route.is_compacted() || has_policy(&explicit(route), "delete")
+}
+
+/// Returns whether the records of a topic get the node's time.
+pub(super) fn has_append_time(route: &Route) -> bool {
+    route.properties.get(TIMESTAMP_TYPE).is_some_and(|kind| kind == "LogAppendTime")
 }

@@ -127,6 +127,7 @@ async fn answer(node: &Arc<Node>, mut request: Bytes) -> Option<Bytes> {
         admission,
         node.limits().connect(host).unwrap(),
         Origin::new(host, false, None),
+        0,
         closing.clone(),
     );
     let mut pending =
@@ -153,7 +154,7 @@ fn every_answer_can_be_encoded_in_every_advertised_version() {
     let dir = tempfile::tempdir().unwrap();
     let running = Running::start(dir.path());
     let (node, mut generator, mut fetched) = (&running.node, Generator::new(), 0);
-    node.cluster().advertise_kafka(([127, 0, 0, 1], 1).into());
+    node.cluster().advertise_kafka(&[([127, 0, 0, 1], 1).into()]);
     running.runtime.block_on(async {
         for (api, version) in every_version() {
             // An earlier request may have deleted the topic, or made another of its name.

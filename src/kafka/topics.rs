@@ -1,5 +1,7 @@
 //! `CreateTopics`, `CreatePartitions` and `DeleteTopics`.
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse,
@@ -24,8 +26,6 @@ use super::{
     settings::{self, Configs},
 };
 
-/// Partitions of a topic for which the client names no number.
-pub(super) const DEFAULT_PARTITIONS: u32 = 3;
 /// Topics of one request to create (`kafka-creations`).
 const CREATIONS_MAX: usize = 10_000;
 /// Attempts to change a topic while others change it.
@@ -39,8 +39,17 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
     let node = call.node();
     call.refresh_catalog().await;
     let mut response = CreateTopicsResponse::default();
+    let mut names = BTreeSet::new();
+    let named = request.topics.iter().map(|topic| topic.name.clone());
+    let repeated: BTreeSet<_> = named.filter(|name| !names.insert(name.clone())).collect();
     for topic in distinct(request.topics, |topic| topic.name.clone()) {
         let created = async {
+            if repeated.contains(&topic.name) {
+                return Err(Error::Kafka(
+                    Code::InvalidRequest,
+                    "the request names the topic twice".to_owned(),
+                ));
+            }
             if response.topics.len() >= CREATIONS_MAX {
                 let message =
                     format!("a request creates at most {CREATIONS_MAX} topics (kafka-creations)");
@@ -97,7 +106,7 @@ fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
         return Err(Error::Kafka(Code::InvalidReplicationFactor, message));
     }
     let partitions = match (topic.num_partitions, topic.assignments.len()) {
-        (-1, 0) => DEFAULT_PARTITIONS,
+        (-1, 0) => call.node().config().kafka.partitions,
         (-1, assigned) => assigned.try_into().unwrap_or(u32::MAX),
         (count, _) => count.try_into().unwrap_or(0),
     };
@@ -128,8 +137,8 @@ fn free_name(call: &Call, name: &str) -> Result<CollectionName> {
         Some(row) => {
             Err(invalid(format!("topic '{name}' differs from '{}' only in case", row.name)))
         }
-        None if name.is_reserved() => {
-            Err(invalid(format!("topic '{name}': names that begin with __ are reserved")))
+        None if name.is_system() => {
+            Err(invalid(format!("topic '{name}': PrkDB keeps this name for itself")))
         }
         None => Ok(name),
     }

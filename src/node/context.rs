@@ -265,7 +265,7 @@ impl Context {
     pub fn route(&self, action: Action, collection: &str) -> Result<Arc<Route>, Failure> {
         self.authorise(action, Resource::Collection(collection))?;
         let route = self.node.route(collection)?;
-        if action == Action::Write && route.collection.name.is_reserved() {
+        if action == Action::Write && route.collection.name.is_system() {
             let message = format!("collection '{collection}' is written by the node alone");
             return Err(Failure::new(ErrorCode::InvalidArgument, message));
         }

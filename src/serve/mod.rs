@@ -30,10 +30,12 @@ fn run_with_api(
             prkdb_node::serve_http(port, api).await;
             Ok(())
         }),
-        kafka: Listener::new(async |port| {
-            prkdb_kafka::serve(port).await;
-            Ok(())
-        }),
+        kafka: |number| {
+            Listener::new(async move |port| {
+                prkdb_kafka::serve(port, number).await;
+                Ok(())
+            })
+        },
     };
     prkdb_node::run(config, process, listeners)
 }

@@ -50,12 +50,15 @@ class Cluster:
         self.environment = {**os.environ, "HOME": str(home), "PRKDB_SERVER": ",".join(self.grpc.values())}
         self._admin = None
 
+    def launch(self, node, kafka=True):
+        peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
+        options = [f"--node-id={node}", f"--peers={peers}", "--log-level=error,prkdb::kafka=warn", *self.options]
+        options += [f"--kafka={self.kafka[node]}"] if kafka else []
+        self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()
+
     def start(self, *nodes, kafka=True):
         for node in nodes:
-            peers = ",".join(f"{other}={address}" for other, address in self.grpc.items() if other != node)
-            options = [f"--node-id={node}", f"--peers={peers}", "--log-level=error,prkdb::kafka=warn", *self.options]
-            options += [f"--kafka={self.kafka[node]}"] if kafka else []
-            self.nodes[node] = Node(PRKDB, self.home, *options, name=f"node{node}", listen=self.grpc[node], http="none").start()
+            self.launch(node, kafka)
         for node in nodes:
             self.nodes[node].ready()
 

@@ -4,6 +4,7 @@ import subprocess
 
 import pytest
 from confluent_kafka import KafkaError, TopicPartition
+from confluent_kafka.admin import NewTopic
 from nodes import PATIENCE, PRKDB, read, result, run, until
 
 
@@ -69,3 +70,21 @@ def test_a_member_that_never_returns_expires_at_the_next_coordinator(node):
     node.kill(1)
     node.start(1)
     node.prkdb("consumer wait g --state empty")
+
+
+def test_a_member_subscribes_to_70_kb_of_names(node):
+    node.create("t")
+    assert not node.produce("t", [{"value": "x"}])
+    member = node.member("t")
+    names = [f"{number:03}".ljust(240, "x") for number in range(300)]
+    for created in node.admin.create_topics([NewTopic(name, 1) for name in names], request_timeout=PATIENCE).values():
+        created.result(PATIENCE)
+    member.subscribe(["t", *names])
+    read(member, 1)
+    share([member], 301)
+
+
+def test_the_offsets_topic_is_refused_and_not_misread(node):
+    node.create("t")
+    share([node.member("t")], 1)
+    assert node.member("__consumer_offsets", {"group.id": "monitor"}).poll(PATIENCE).error().code() == KafkaError.TOPIC_EXCEPTION

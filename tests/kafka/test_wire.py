@@ -37,16 +37,19 @@ def test_batches_of_a_connection_are_judged_and_answered_in_order(node):
         (batch(7, 0, 5), 45, -1),
         (batch(7, 1, 0), 0, 1),
         (batch(7, 0, 1), 47, -1),
-        (batch(8, 0, 3), 59, -1),
+        (batch(8, 0, 3).replace(b"value", b"Value"), 2, -1),
+        (batch(8, 0, 4), 59, -1),  # It must not overtake the batch that failed.
         (batch(-1, 0, 0), 0, 2),  # A sequence without a producer.
         (batch(-1, 0, 0).replace(b"value", b"Value"), 2, -1),
         *((batch(9, 0, number), 0, 3 + number) for number in range(100)),
+        (batch(8, 0, 3), 0, 103),  # A producer that the partition does not know starts anywhere.
+        (batch(8, 0, 4), 0, 104),
     ]
     head = struct.pack(">hhiih1sii", -1, -1, 60_000, 1, 1, b"t", 1, 0)
     sent = b"".join(request(0, 3, number, head + len(data).to_bytes(4) + data) for number, (data, *_) in enumerate(cases))
     answers = [struct.unpack_from(">i15xhq", answer) for answer in exchange(node, sent)]
     assert answers == [(number, error, offset) for number, (_, error, offset) in enumerate(cases)]
-    assert len(node.rows("consume t --exit-at-end")) == 103
+    assert len(node.rows("consume t --exit-at-end")) == 105
 
 
 def test_consecutive_commits_share_a_write_and_keep_their_order(node):
@@ -60,9 +63,10 @@ def test_consecutive_commits_share_a_write_and_keep_their_order(node):
     # The commit of an unknown generation and that of a missing partition fail alone. A later commit may go back.
     requests = [commit(offset % 2, offset) for offset in range(200)]
     requests += [fetch(0), commit(0, 5), commit(0, 9, generation=3), commit(7, 1), commit(1, 8), commit(1, 6), fetch(0), fetch(1)]
+    requests += [commit(0, -2), fetch(0), commit(0, -1), fetch(0)]
     answers = exchange(node, b"".join(request(key, version, 0, body) for key, version, body in requests))
-    assert [int.from_bytes(answer[-2:]) for answer in answers] == [0] * 202 + [25, 3, 0, 0, 0, 0]
-    assert [int.from_bytes(answers[index][-12:-4]) for index in (200, 206, 207)] == [198, 5, 6]
+    assert [int.from_bytes(answer[-2:]) for answer in answers] == [0] * 202 + [25, 3] + [0] * 8
+    assert [int.from_bytes(answers[index][-12:-4], signed=True) for index in (200, 206, 207, 209, 211)] == [198, 5, 6, -2, -1]
     assert len(node.rows("consume __consumer_offsets --exit-at-end")) < 200
 
 

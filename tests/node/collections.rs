@@ -97,7 +97,7 @@ async fn of_many_who_create_one_collection_one_does() {
 #[tokio::test]
 async fn what_is_out_of_bounds_is_named() {
     let rig = Rig::start().await;
-    for name in ["", ".", "..", "a/b", "a b", "\u{202e}x", &"x".repeat(250), "__mine"] {
+    for name in ["", ".", "..", "a/b", "a b", "\u{202e}x", &"x".repeat(250), "__prkdb_mine"] {
         let error = create(&rig, name, None).await.unwrap_err();
         refused(&error, Code::InvalidArgument, "invalid_argument");
     }

@@ -20,27 +20,36 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The advertised Kafka addresses.
 #[derive(Debug, Default)]
 pub(crate) struct Brokers {
-    own: OnceLock<String>,
+    /// One for each listener.
+    own: OnceLock<Vec<String>>,
     connections: AtomicU64,
     /// By node id, with the time of the last answer.
-    others: Mutex<BTreeMap<u64, (String, Instant)>>,
+    others: Mutex<BTreeMap<u64, (Vec<String>, Instant)>>,
 }
 
 impl Brokers {
-    fn others(&self) -> MutexGuard<'_, BTreeMap<u64, (String, Instant)>> {
+    fn others(&self) -> MutexGuard<'_, BTreeMap<u64, (Vec<String>, Instant)>> {
         self.others.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl<'a> Cluster<'a> {
-    /// Notes where the Kafka listener is bound.
-    pub fn advertise_kafka(self, bound: SocketAddr) {
-        self.brokers.own.get_or_init(|| self.node.config().kafka_advertised(bound));
+    /// Notes where the Kafka listeners are bound.
+    pub fn advertise_kafka(self, bound: &[SocketAddr]) {
+        let advertised = |(number, bound): (usize, &SocketAddr)| {
+            self.node.config().kafka_advertised(number, *bound)
+        };
+        self.brokers.own.get_or_init(|| bound.iter().enumerate().map(advertised).collect());
     }
 
-    /// Returns this node's advertised Kafka address; empty without a listener.
+    /// Returns the advertised address of each Kafka listener of this node.
+    pub(super) fn kafka_addresses(self) -> &'a [String] {
+        self.brokers.own.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the advertised address of this node's first Kafka listener; empty without one.
     pub fn kafka_address(self) -> &'a str {
-        self.brokers.own.get().map_or("", String::as_str)
+        self.kafka_addresses().first().map_or("", String::as_str)
     }
 
     /// Returns the count of open Kafka connections.
@@ -48,11 +57,12 @@ impl<'a> Cluster<'a> {
         &self.brokers.connections
     }
 
-    /// Returns the Kafka addresses of the nodes that are up, by node id.
-    pub fn brokers(self) -> BTreeMap<u64, String> {
+    /// Returns the address of one Kafka listener of each node that is up and has it, by node id.
+    pub fn brokers(self, listener: usize) -> BTreeMap<u64, String> {
         let others = self.brokers.others();
-        let others = others.iter().map(|(id, (address, _))| (*id, address.clone()));
-        let all = others.chain([(self.node.node_id(), self.kafka_address().to_owned())]);
+        let others = others.iter().map(|(id, (addresses, _))| (*id, addresses.as_slice()));
+        let all = others.chain([(self.node.node_id(), self.kafka_addresses())]);
+        let all = all.filter_map(|(id, addresses)| Some((id, addresses.get(listener)?.clone())));
         all.filter(|(_, address)| !address.is_empty()).collect()
     }
 
@@ -73,7 +83,8 @@ impl<'a> Cluster<'a> {
     async fn ask_broker(self, address: &str) {
         let answer = self.introduce(address).await.ok().and_then(|reply| reply.from);
         if let Some(from) = answer.filter(|from| *from.cluster_id == self.node.cluster_id()) {
-            self.brokers.others().insert(from.node_id, (from.kafka_address, Instant::now()));
+            let addresses = [vec![from.kafka_address], from.further_kafka_addresses].concat();
+            self.brokers.others().insert(from.node_id, (addresses, Instant::now()));
         }
     }
 }

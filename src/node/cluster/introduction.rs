@@ -43,7 +43,7 @@ impl Cluster<'_> {
             awaits_adoption: self.adoption.is_awaited(),
             level: LEVEL,
             kafka_address: self.kafka_address().to_owned(),
-            further_kafka_addresses: Vec::new(),
+            further_kafka_addresses: self.kafka_addresses().iter().skip(1).cloned().collect(),
             links: Some(v1::Links { down: self.down().into_iter().collect() }),
             ready_ms: self.ready_ms(),
         }

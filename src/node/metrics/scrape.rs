@@ -141,8 +141,7 @@ fn collections(node: &Node) -> BTreeMap<String, CollectionFigures> {
         node.shards().local().map(|handle| handle.group.appended.sums(is_dropped)).collect();
     let fetched = node.metrics().fetched.sums(is_dropped);
     let mut all = BTreeMap::<String, CollectionFigures>::new();
-    for entry in catalog.collections.values().filter(|it| !it.is_dropped && !it.name.is_reserved())
-    {
+    for entry in catalog.collections.values().filter(|it| !it.is_dropped && !it.name.is_system()) {
         let name = if all.len() + 1 < COLLECTIONS_MAX { entry.name.as_str() } else { "" };
         let figures = all.entry(name.to_owned()).or_default();
         for (records, bytes) in appended.iter().filter_map(|sums| sums.get(&entry.id)) {

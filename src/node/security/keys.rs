@@ -163,7 +163,7 @@ pub(super) fn hosts(config: &Config) -> Vec<String> {
     if let HttpListen::At(http) = config.http {
         hosts.push(http.ip().to_string());
     }
-    hosts.extend(config.kafka.listen.map(|kafka| kafka.ip().to_string()));
+    hosts.extend(config.kafka.listen.iter().map(|kafka| kafka.ip().to_string()));
     let advertised = config.advertise.iter().chain(&config.kafka.advertise);
     let advertised = advertised.filter_map(|address| address.rsplit_once(':'));
     hosts.extend(advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
@@ -182,8 +182,8 @@ mod tests {
     #[test]
     fn the_certificate_names_the_hosts_that_kafka_clients_use() {
         let mut config = Config::new("unused".into(), 1 << 30);
-        config.kafka.listen = Some(([192, 0, 2, 7], 9092).into());
-        config.kafka.advertise = Some("broker.example:9092".to_owned());
+        config.kafka.listen = vec![([192, 0, 2, 7], 9092).into()];
+        config.kafka.advertise = vec!["broker.example:9092".to_owned()];
         let hosts = hosts(&config);
         for host in ["192.0.2.7", "broker.example"] {
             assert!(hosts.iter().any(|named| named == host), "{hosts:?}");

@@ -43,14 +43,15 @@ impl fmt::Debug for Listener {
 pub struct Listeners {
     pub grpc: Listener,
     pub http: Listener,
-    pub kafka: Listener,
+    /// Returns the Kafka listener with a number, from 0.
+    pub kafka: fn(usize) -> Listener,
 }
 
 /// The bound sockets of a node, each with its address.
 pub(super) struct Sockets {
     pub(super) grpc: (TcpListener, SocketAddr),
     pub(super) http: Option<(TcpListener, SocketAddr)>,
-    pub(super) kafka: Option<(TcpListener, SocketAddr)>,
+    pub(super) kafka: Vec<(TcpListener, SocketAddr)>,
 }
 
 impl Sockets {
@@ -66,10 +67,10 @@ impl Sockets {
             HttpListen::Off => None,
             HttpListen::At(address) => Some(listen(address).await?),
         };
-        let kafka = match config.kafka.listen {
-            None => None,
-            Some(address) => Some(listen(address).await?),
-        };
+        let mut kafka = Vec::new();
+        for address in &config.kafka.listen {
+            kafka.push(listen(*address).await?);
+        }
         Ok(Self { grpc, http, kafka })
     }
 
@@ -82,11 +83,9 @@ impl Sockets {
     ) -> JoinSet<Result<(), NodeError>> {
         let grpc = self.grpc.1;
         let mut tasks = JoinSet::new();
-        for (bound, Listener(serve)) in [
-            (Some(self.grpc), listeners.grpc),
-            (self.http, listeners.http),
-            (self.kafka, listeners.kafka),
-        ] {
+        let kafka = self.kafka.into_iter().map(Some).zip((0..).map(listeners.kafka));
+        let others = [(Some(self.grpc), listeners.grpc), (self.http, listeners.http)];
+        for (bound, Listener(serve)) in others.into_iter().chain(kafka) {
             if let Some((socket, _)) = bound {
                 tasks.spawn(serve(Port {
                     node: Arc::clone(node),

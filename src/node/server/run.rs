@@ -40,7 +40,7 @@ pub struct Ready {
     pub grpc: SocketAddr,
     /// Where HTTP listens, if it does.
     pub http: Option<SocketAddr>,
-    /// Where the Kafka listener is, if there is one.
+    /// Where the first Kafka listener is, if there is one.
     pub kafka: Option<SocketAddr>,
 }
 
@@ -146,7 +146,8 @@ async fn live(
     machine::check(&config, clock.as_ref())?;
     let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc.1.to_string());
     let (grpc, http) = (sockets.grpc.1, sockets.http.as_ref().map(|(_, at)| *at));
-    let kafka = sockets.kafka.as_ref().map(|(_, at)| *at);
+    let all_kafka: Vec<SocketAddr> = sockets.kafka.iter().map(|(_, at)| *at).collect();
+    let kafka = all_kafka.first().copied();
     let node = Arc::new(Node::new(config, advertised, clock, started));
     node.security().load(Some(node.config().security.clone()))?;
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
@@ -155,9 +156,7 @@ async fn live(
         .hangup
         .take()
         .map(|hangup| tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup)));
-    if let Some(bound) = kafka {
-        node.cluster().advertise_kafka(bound);
-    }
+    node.cluster().advertise_kafka(&all_kafka);
     let stop_listening = CancellationToken::new();
     // A node that ends early must acknowledge nothing more, so it skips the drain.
     let _stop_on_return = stop_listening.clone().drop_guard();

@@ -47,8 +47,10 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     }
     config.advertise.clone_from(&args.advertise);
     config.http = http(args, config.listen)?;
-    config.kafka.listen = args.kafka.as_deref().map(resolve).transpose()?;
-    config.kafka.advertise.clone_from(&args.kafka_advertise);
+    config.kafka.listen =
+        args.kafka.iter().flatten().map(|address| resolve(address)).collect::<Result<_>>()?;
+    set(&mut config.kafka.advertise, args.kafka_advertise.clone());
+    set(&mut config.kafka.partitions, args.kafka_partitions);
     config.kafka.auto_create = args.kafka_auto_create.as_deref() != Some("off");
     set(&mut config.shards, args.shards);
     set(&mut config.partitions, args.partitions);

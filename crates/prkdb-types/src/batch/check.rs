@@ -109,6 +109,7 @@ pub struct CheckedBatch {
     header: BatchHeader,
     is_from_kafka: bool,
     has_keys_of_any_partition: bool,
+    takes_any_first_sequence: bool,
 }
 
 impl CheckedBatch {
@@ -164,7 +165,13 @@ impl CheckedBatch {
             batch = Batch::parse(whole.into())?;
             header = batch.header();
         }
-        Ok(Self { batch, header, is_from_kafka, has_keys_of_any_partition: false })
+        Ok(Self {
+            batch,
+            header,
+            is_from_kafka,
+            has_keys_of_any_partition: false,
+            takes_any_first_sequence: false,
+        })
     }
 
     /// Returns whether a Kafka client sent it. Such a client may encode a repeat anew, with another checksum.
@@ -181,6 +188,36 @@ impl CheckedBatch {
     /// Returns whether its keys may also be in other partitions of its collection.
     pub fn has_keys_of_any_partition(&self) -> bool {
         self.has_keys_of_any_partition
+    }
+
+    /// Marks a batch that may have any sequence if its partition does not know its producer, as in Kafka.
+    #[must_use]
+    pub fn with_any_first_sequence(self) -> Self {
+        Self { takes_any_first_sequence: true, ..self }
+    }
+
+    /// Returns whether it may have any sequence if its partition does not know its producer.
+    pub fn takes_any_first_sequence(&self) -> bool {
+        self.takes_any_first_sequence
+    }
+
+    /// Gives all records the server's time, in milliseconds since 1970, in place of the producer's.
+    ///
+    /// # Errors
+    /// None for a batch that was checked; it is parsed again.
+    pub fn with_append_time(self, time_ms: i64) -> Result<Self, InputError> {
+        let attributes = self.header.attributes | super::header::APPEND_TIME;
+        // Earlier releases ignore the attribute, and add each record's distance from the first to the base.
+        let header = BatchHeader {
+            attributes,
+            base_timestamp: time_ms,
+            max_timestamp: time_ms,
+            ..self.header
+        };
+        let mut whole = Vec::from(self.batch.to_bytes());
+        Batch::seal(&header, &mut whole);
+        let batch = Batch::parse(whole.into())?;
+        Ok(Self { header: batch.header(), batch, ..self })
     }
 
     /// Returns the batch.

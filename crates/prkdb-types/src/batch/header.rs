@@ -40,6 +40,8 @@ const FIELDS_LEN: usize = HEADER_LEN - HEAD_LEN;
 const RECORD_LEN_MIN: usize = 7;
 
 pub(super) const COMPRESSION_MASK: i16 = 0b111;
+/// The attribute that gives every record the largest timestamp of its batch, which the server has set.
+pub(super) const APPEND_TIME: i16 = 0b1000;
 
 /// One whole batch.
 ///

@@ -35,6 +35,8 @@ pub struct Records {
 struct Base {
     offset: u64,
     timestamp: i64,
+    /// No bits if the server has set the time of the batch, so that the records' own times do not count; else all.
+    timestamp_mask: i64,
     last_offset_delta: i32,
 }
 
@@ -57,9 +59,11 @@ pub struct RecordView<'a> {
 
 impl Base {
     fn of(header: &BatchHeader) -> Self {
+        let has_append_time = header.attributes & super::header::APPEND_TIME != 0;
         Self {
             offset: u64::try_from(header.base_offset).unwrap_or_default(),
-            timestamp: header.base_timestamp,
+            timestamp: if has_append_time { header.max_timestamp } else { header.base_timestamp },
+            timestamp_mask: if has_append_time { 0 } else { -1 },
             last_offset_delta: header.last_offset_delta,
         }
     }
@@ -183,7 +187,7 @@ fn decode<'a>(
         // The header's check keeps the last offset below 2^63.
         offset: base.offset.saturating_add(delta),
         // Times are added as they were subtracted: modulo 2^64, so that any pair round-trips.
-        timestamp_ms: base.timestamp.wrapping_add(timestamp_delta),
+        timestamp_ms: base.timestamp.wrapping_add(timestamp_delta & base.timestamp_mask),
         key,
         value,
         header_count,
@@ -259,7 +263,8 @@ impl Walk {
             && (self.offset_delta_min..=records.base.last_offset_delta).contains(&deltas.offset)
         {
             (rest, self.offset_delta_min) = (after, deltas.offset + 1);
-            latest = latest.max(records.base.timestamp.wrapping_add(deltas.timestamp));
+            let delta = deltas.timestamp & records.base.timestamp_mask;
+            latest = latest.max(records.base.timestamp.wrapping_add(delta));
             self.index += 1;
         }
         self.position = records.payload.len() - rest.len();

@@ -11,6 +11,8 @@ use super::{Answer, Caller, ClassicGroup, ClassicMember, Join, Phase, Refusal, R
 
 /// Members of one group (`kafka-group-members`).
 const MEMBERS_MAX: usize = 1000;
+/// The subscriptions of all members of one group (`kafka-group-bytes`).
+const GROUP_BYTES_MAX: usize = 256 << 20;
 /// Wait before the first generation of an empty group, like Kafka's `group.initial.rebalance.delay.ms`. Clients rely on
 /// it: a kafka-python consumer that leads before it has the metadata of its topics can stay without partitions.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
@@ -121,6 +123,14 @@ impl<Ticket> Machine<Ticket> {
         self.check_protocols(replaced.as_ref().unwrap_or(&caller.member), &join)?;
         let Join { mut member, protocol_type, new_id, confirms_id, can_skip_assignment } = join;
         if is_new && replaced.is_none() && self.sessions.len() + self.waiting.len() >= MEMBERS_MAX {
+            return Err(Refusal::Full);
+        }
+        let bytes = |member: &ClassicMember| {
+            member.protocols.iter().map(|one| one.metadata.len()).sum::<usize>()
+        };
+        let own = replaced.as_ref().unwrap_or(&caller.member);
+        let others = self.group.members.iter().filter(|(id, _)| *id != own);
+        if others.map(|(_, other)| bytes(other)).sum::<usize>() + bytes(&member) > GROUP_BYTES_MAX {
             return Err(Refusal::Full);
         }
         if is_new && confirms_id && caller.instance.is_empty() {
