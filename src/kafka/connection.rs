@@ -163,9 +163,10 @@ async fn read_requests(
         let Some(read) = session.closing.run_until_cancelled(reading).await else { break };
         let (mut bytes, held) = read?;
         let pending: Pending =
-            if matches!(*session.login.state(), State::Handshaken { is_bare: true }) {
-                session.login.plain(&session.admission.node, &bytes).await?;
-                Box::pin(async { Ok(Some(Frame::default())) })
+            if matches!(*session.login.state(), State::Handshaken { is_bare: true, .. }) {
+                let mut frame = Frame::default();
+                frame.append(session.login.step(&session.admission.node, &bytes).await?);
+                Box::pin(async { Ok(Some(frame)) })
             } else {
                 Request::read(&mut bytes)?.begin(session).await?
             };

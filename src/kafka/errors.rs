@@ -103,6 +103,11 @@ impl Error {
     }
 }
 
+/// Refuses a request for which PrkDB has a command of its own.
+pub(super) fn use_command(reason: &str, command: &str) -> Result<()> {
+    Err(Error::Kafka(Code::PolicyViolation, format!("{reason}; use: prkdb {command}")))
+}
+
 fn code_of(code: ErrorCode, role: Role) -> Code {
     use ErrorCode as E;
     let is_transient = matches!(code.kind(), ErrorKind::Retry | ErrorKind::Unavailable);

@@ -21,6 +21,7 @@ use prkdb_node::{
 };
 
 use super::{
+    access::operations,
     call::{Call, distinct, int32, text},
     errors::{Code, Error},
 };
@@ -88,8 +89,12 @@ pub(super) async fn describe(
             }
             read => read.map_err(Error::from),
         };
-        let answer =
-            DescribedGroup::default().with_group_id(name).with_error_code(call.code(&group));
+        let allowed =
+            operations(call, request.include_authorized_operations, Resource::Group(&name));
+        let answer = DescribedGroup::default()
+            .with_authorized_operations(allowed)
+            .with_group_id(name)
+            .with_error_code(call.code(&group));
         let group = group.unwrap_or_default();
         let visible = groups::visible_part(&call.context, group.clone()).roster;
         let (roster, is_whole) = (&visible, visible == group.roster);

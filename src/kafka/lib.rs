@@ -4,7 +4,7 @@
 //! - `requests`: the one table of supported requests. `shape`, `shapes`: the check of a request before it is decoded.
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
 //! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `commits`,
-//!   `groups`, `topics`, `configs`, `records`.
+//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`.
 //!
 //! Does not know: gRPC, consensus, terminals.
 
@@ -17,6 +17,7 @@
 // The streams of entries between nodes have deeply nested types.
 #![recursion_limit = "256"]
 
+mod access;
 mod call;
 mod commits;
 mod configs;
@@ -33,6 +34,7 @@ mod listener;
 mod login;
 mod members;
 mod metadata;
+mod operations;
 mod produce;
 mod records;
 mod requests;

@@ -7,13 +7,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use bytes::Bytes;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 use prkdb_node::{
     Node,
     outcome::Failure,
-    security::{Caller, Credential, Origin, Users},
+    security::{Caller, Credential, Origin, Scram, ScramHash, Users},
 };
 use prkdb_types::ErrorCode;
 
@@ -22,7 +23,12 @@ use super::{
     errors::{Closed, Code, Error},
 };
 
-const MECHANISM: &str = "PLAIN";
+/// The mechanisms, each with its hash function if it is one of SCRAM.
+const MECHANISMS: [(&str, Option<ScramHash>); 3] = [
+    ("PLAIN", None),
+    ("SCRAM-SHA-256", Some(ScramHash::Sha256)),
+    ("SCRAM-SHA-512", Some(ScramHash::Sha512)),
+];
 
 /// The login of a connection.
 pub(super) struct Login {
@@ -36,9 +42,18 @@ pub(super) enum State {
     /// The credentials come next: in a request, or as a bare frame after version 0 of the handshake.
     Handshaken {
         is_bare: bool,
+        step: Step,
     },
     Known(Caller),
     Failed(Failure),
+}
+
+/// The message that a login waits for.
+#[derive(Clone)]
+pub(super) enum Step {
+    Plain,
+    ScramFirst(ScramHash),
+    ScramProof(Box<Scram>),
 }
 
 impl Login {
@@ -62,7 +77,7 @@ impl Login {
             State::New => {
                 self.identify(node, Credential::Connection, call).await.map_err(|failure| {
                     Closed::new(format!(
-                        "{failure}: Kafka clients log in with SASL_SSL and the mechanism PLAIN"
+                        "{failure}: Kafka clients log in with SASL_SSL and PLAIN or SCRAM"
                     ))
                 })
             }
@@ -72,8 +87,30 @@ impl Login {
         }
     }
 
+    /// Takes the next message of the login, and returns the answer.
+    pub(super) async fn step(&self, node: &Node, message: &[u8]) -> Result<Bytes, Failure> {
+        let State::Handshaken { is_bare, step } = self.state().clone() else {
+            return Err(Failure::new(ErrorCode::Unauthenticated, "no login has begun"));
+        };
+        match step {
+            Step::Plain => self.plain(node, message).await.map(|_| Bytes::new()),
+            Step::ScramFirst(hash) => {
+                let begun = Scram::begin(node, hash, message).await;
+                let (scram, challenge) =
+                    begun.inspect_err(|failure| *self.state() = State::Failed(failure.clone()))?;
+                *self.state() =
+                    State::Handshaken { is_bare, step: Step::ScramProof(Box::new(scram)) };
+                Ok(challenge.into())
+            }
+            Step::ScramProof(scram) => {
+                let (credential, last) = scram.finish(message);
+                self.identify(node, credential, "Kafka/SaslAuthenticate").await.map(|_| last.into())
+            }
+        }
+    }
+
     /// Checks a message of SASL/PLAIN (RFC 4616).
-    pub(super) async fn plain(&self, node: &Node, message: &[u8]) -> Result<Caller, Failure> {
+    async fn plain(&self, node: &Node, message: &[u8]) -> Result<Caller, Failure> {
         let parts: Vec<&str> =
             str::from_utf8(message).unwrap_or_default().splitn(4, '\0').collect();
         let credential = match *parts {
@@ -112,21 +149,20 @@ pub(super) fn handshake(
     call: &Call,
     request: SaslHandshakeRequest,
 ) -> impl Future<Output = SaslHandshakeResponse> {
-    let is_supported = request.mechanism.into_bytes() == MECHANISM;
+    let asked = request.mechanism.into_bytes();
+    let mechanism = MECHANISMS.into_iter().find(|(name, _)| asked == name);
     let mut state = call.session.login.state();
-    let code = match *state {
-        State::New if is_supported => {
-            *state = State::Handshaken { is_bare: call.version == 0 };
+    let code = match (&*state, mechanism) {
+        (State::New, Some((_, hash))) => {
+            let step = hash.map_or(Step::Plain, Step::ScramFirst);
+            *state = State::Handshaken { is_bare: call.version == 0, step };
             0
         }
-        State::New => Code::UnsupportedSaslMechanism.code(),
+        (State::New, None) => Code::UnsupportedSaslMechanism.code(),
         _ => Code::IllegalSaslState.code(),
     };
-    ready(
-        SaslHandshakeResponse::default()
-            .with_error_code(code)
-            .with_mechanisms(vec![MECHANISM.into()]),
-    )
+    let names = MECHANISMS.map(|(name, _)| name.into()).into();
+    ready(SaslHandshakeResponse::default().with_error_code(code).with_mechanisms(names))
 }
 
 pub(super) async fn authenticate(
@@ -139,9 +175,12 @@ pub(super) async fn authenticate(
         return response.with_error_code(Code::IllegalSaslState.code());
     }
     // The hints are for PrkDB's own clients.
-    let known = login
-        .plain(call.node(), &request.auth_bytes)
+    let answer = login
+        .step(call.node(), &request.auth_bytes)
         .await
         .map_err(|failure| Error::from(failure.with_hint("")));
-    response.with_error_code(call.code(&known)).with_error_message(message(&known))
+    response
+        .with_error_code(call.code(&answer))
+        .with_error_message(message(&answer))
+        .with_auth_bytes(answer.unwrap_or_default())
 }

@@ -8,6 +8,7 @@ use kafka_protocol::{
         FindCoordinatorResponse, MetadataRequest, MetadataResponse,
         describe_cluster_response::DescribeClusterBroker,
         find_coordinator_response::Coordinator,
+        metadata_request::MetadataRequestTopic,
         metadata_response::{
             MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
         },
@@ -21,6 +22,7 @@ use prkdb_node::{
 };
 
 use super::{
+    access::operations,
     call::{Call, distinct, int32, message, text, topic_name},
     errors::{Code, Error, Result},
     produce::no_transactions,
@@ -88,15 +90,55 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         // Clients keep asking a node that answers. Without its connection they try another one.
         call.session.closing.cancel();
     }
+    let (routes, failed) =
+        asked_topics(call, request.topics, request.allow_auto_topic_creation).await;
+    let (brokers, mut shards) = (Brokers::of(call), BTreeMap::new());
+    let found = distinct(routes, |route| route.collection.id).into_iter().map(|route| {
+        let partitions = route.collection.partitions.iter().map(|place| {
+            let common =
+                shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
+            common.clone().with_partition_index(int32(place.number))
+        });
+        MetadataResponseTopic::default()
+            .with_name(Some(topic_name(&route)))
+            .with_topic_id(call.topic_id(&route))
+            .with_is_internal(route.collection.name.is_hidden())
+            .with_topic_authorized_operations(operations(
+                call,
+                request.include_topic_authorized_operations,
+                Resource::Collection(route.collection.name.as_str()),
+            ))
+            .with_partitions(partitions.collect())
+    });
+    let broker = |(id, (host, port))| {
+        MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port)
+    };
+    MetadataResponse::default()
+        .with_topics(found.chain(failed).collect())
+        .with_cluster_id(Some(cluster_id(node)))
+        .with_cluster_authorized_operations(operations(
+            call,
+            request.include_cluster_authorized_operations,
+            Resource::Cluster,
+        ))
+        .with_controller_id(brokers.controller(node))
+        .with_brokers(brokers.0.into_iter().map(broker).collect())
+}
+
+/// Returns the topics that a request names, or all, and the answers for those that cannot be shown.
+async fn asked_topics(
+    call: &Call,
+    named: Option<Vec<MetadataRequestTopic>>,
+    may_create: bool,
+) -> (Vec<Arc<Route>>, Vec<MetadataResponseTopic>) {
     let (mut routes, mut failed) = (Vec::new(), Vec::new());
     // Version 0 asks for all topics with an empty list.
-    let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
-    if named.is_none() {
-        routes = call.visible_topics();
-    }
-    let creates = request.allow_auto_topic_creation && node.config().kafka.auto_create;
+    let Some(named) = named.filter(|topics| call.version > 0 || !topics.is_empty()) else {
+        return (call.visible_topics(), failed);
+    };
+    let creates = may_create && call.node().config().kafka.auto_create;
     let mut creations = 0;
-    for asked in named.unwrap_or_default() {
+    for asked in named {
         let name = asked.name.as_ref().map_or("", |name| name.as_str());
         let mut route = call.topic_of(Action::Observe, name, asked.topic_id).await;
         if creates
@@ -122,27 +164,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             ),
         }
     }
-    let (brokers, mut shards) = (Brokers::of(call), BTreeMap::new());
-    let found = distinct(routes, |route| route.collection.id).into_iter().map(|route| {
-        let partitions = route.collection.partitions.iter().map(|place| {
-            let common =
-                shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
-            common.clone().with_partition_index(int32(place.number))
-        });
-        MetadataResponseTopic::default()
-            .with_name(Some(topic_name(&route)))
-            .with_topic_id(call.topic_id(&route))
-            .with_is_internal(route.collection.name.is_hidden())
-            .with_partitions(partitions.collect())
-    });
-    let broker = |(id, (host, port))| {
-        MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port)
-    };
-    MetadataResponse::default()
-        .with_topics(found.chain(failed).collect())
-        .with_cluster_id(Some(cluster_id(node)))
-        .with_controller_id(brokers.controller(node))
-        .with_brokers(brokers.0.into_iter().map(broker).collect())
+    (routes, failed)
 }
 
 async fn create(call: &Call, name: &str) -> Result<Arc<Route>> {
@@ -169,6 +191,11 @@ pub(super) async fn cluster(
     };
     DescribeClusterResponse::default()
         .with_cluster_id(cluster_id(call.node()))
+        .with_cluster_authorized_operations(operations(
+            call,
+            request.include_cluster_authorized_operations,
+            Resource::Cluster,
+        ))
         .with_controller_id(brokers.controller(call.node()))
         .with_brokers(brokers.0.into_iter().map(broker).collect())
 }

@@ -18,13 +18,14 @@ use prkdb_node::{metrics::Method, security::Principal};
 use tokio::sync::OnceCell;
 
 use super::{
+    access,
     call::Call,
     commits, configs,
     connection::Session,
     errors::{Closed, Code, Role},
     fetch,
     frame::{Body as _, Frame},
-    groups, list_offsets, login, members, metadata, produce, records, settings,
+    groups, list_offsets, login, members, metadata, operations, produce, records, settings,
     shape::{Field, Walk},
     shapes, topics,
 };
@@ -88,14 +89,24 @@ requests! {
     DeleteRecords(DeleteRecordsRequest) 0..=2, DELETE_RECORDS, Leader, KafkaAdmin => records::delete;
     InitProducerId(InitProducerIdRequest) 0..=5, INIT_PRODUCER_ID, Any, KafkaHandshake => produce::init_producer;
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4, EPOCH_END, Leader, KafkaListOffsets => list_offsets::epoch_end;
+    DescribeAcls(DescribeAclsRequest) 1..=3, ACL, Any, KafkaAdmin => access::describe_acls;
+    CreateAcls(CreateAclsRequest) 1..=3, ACLS, Any, KafkaAdmin => access::create_acls;
+    DeleteAcls(DeleteAclsRequest) 1..=3, ACLS, Any, KafkaAdmin => access::delete_acls;
     DescribeConfigs(DescribeConfigsRequest) 1..=4, DESCRIBE_CONFIGS, Any, KafkaAdmin => configs::describe;
     AlterConfigs(AlterConfigsRequest) 0..=2, ALTER_CONFIGS, Controller, KafkaAdmin => configs::replace;
     DescribeLogDirs(DescribeLogDirsRequest) 1..=4, DESCRIBE_LOG_DIRS, Any, KafkaAdmin => records::log_dirs;
     SaslAuthenticate(SaslAuthenticateRequest) 0..=2, SASL_AUTHENTICATE, Any, KafkaHandshake => login::authenticate;
     CreatePartitions(CreatePartitionsRequest) 0..=3, CREATE_PARTITIONS, Controller, KafkaAdmin => topics::add_partitions;
     DeleteGroups(DeleteGroupsRequest) 0..=2, DELETE_GROUPS, Coordinator, KafkaAdmin => groups::delete;
+    ElectLeaders(ElectLeadersRequest) 0..=2, ELECT_LEADERS, Any, KafkaAdmin => operations::elect;
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest) 0..=1, CHANGE_CONFIGS, Controller, KafkaAdmin => configs::change;
+    AlterPartitionReassignments(AlterPartitionReassignmentsRequest) 0..=1, REASSIGN, Any, KafkaAdmin => operations::reassign;
+    ListPartitionReassignments(ListPartitionReassignmentsRequest) 0..=0, REASSIGNMENTS, Any, KafkaAdmin => operations::reassignments;
     OffsetDelete(OffsetDeleteRequest) 0..=0, OFFSET_DELETE, Coordinator, KafkaAdmin => commits::delete;
+    DescribeClientQuotas(DescribeClientQuotasRequest) 0..=1, QUOTAS, Any, KafkaAdmin => operations::quotas;
+    AlterClientQuotas(AlterClientQuotasRequest) 0..=1, SET_QUOTAS, Any, KafkaAdmin => operations::set_quotas;
+    DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) 0..=0, SCRAM_USERS, Any, KafkaAdmin => access::describe_passwords;
+    AlterUserScramCredentials(AlterUserScramCredentialsRequest) 0..=0, SET_SCRAM_USERS, Any, KafkaAdmin => access::alter_passwords;
     DescribeCluster(DescribeClusterRequest) 0..=2, DESCRIBE_CLUSTER, Any, KafkaMetadata => metadata::cluster;
 }
 

@@ -78,3 +78,14 @@ pub(super) const OFFSET_DELETE: Shape = &[Text, PARTITIONS];
 pub(super) const DESCRIBE_CLUSTER: Shape = &[I8, Since(1, &I8), Since(2, &I8)];
 pub(super) const SASL_HANDSHAKE: Shape = &[Text];
 pub(super) const SASL_AUTHENTICATE: Shape = &[Blob];
+pub(super) const ACL: Shape = &[I8, Text, I8, Text, Text, I8, I8];
+pub(super) const ACLS: Shape = &[Structs(ACL)];
+pub(super) const SCRAM_USERS: Shape = &[Structs(&[Text])];
+pub(super) const SET_SCRAM_USERS: Shape =
+    &[Structs(&[Text, I8]), Structs(&[Text, I8, I32, Blob, Blob])];
+pub(super) const ELECT_LEADERS: Shape = &[Since(1, &I8), PARTITIONS, I32];
+pub(super) const REASSIGN: Shape =
+    &[I32, Since(1, &I8), Structs(&[Text, Structs(&[I32, List(&I32)])])];
+pub(super) const REASSIGNMENTS: Shape = &[I32, PARTITIONS];
+pub(super) const QUOTAS: Shape = &[Structs(&[Text, I8, Text]), I8];
+pub(super) const SET_QUOTAS: Shape = &[Structs(&[SETTINGS, Structs(&[Text, I64, I8])]), I8];

@@ -12,7 +12,7 @@ clients=$tools
 
 # Maven has the classes of Kafka's tools, and not their scripts.
 for tool in topics=TopicCommand console-producer=ConsoleProducer console-consumer=consumer.ConsoleConsumer \
-  consumer-groups=consumer.group.ConsumerGroupCommand; do
+  consumer-groups=consumer.group.ConsumerGroupCommand acls=AclCommand; do
   printf '#!/bin/sh\nexec java org.apache.kafka.tools.%s "$@"\n' "${tool#*=}" >"$clients/bin/kafka-${tool%=*}"
   chmod +x "$clients/bin/kafka-${tool%=*}"
 done

@@ -1,9 +1,12 @@
 """Logins and roles on a secured node."""
 
 import pytest
-from confluent_kafka import KafkaError, KafkaException
-from nodes import PATIENCE, PRKDB, read, result, run
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicCollection
+from confluent_kafka.admin import AclOperation, ScramMechanism, UserScramCredentialDeletion
+from nodes import PATIENCE, PRKDB, read, result, run, until
 from test_wire import exchange, request
+
+import kafka
 
 
 @pytest.fixture
@@ -62,3 +65,62 @@ def test_nothing_is_answered_without_a_login(node):
     assert errors(new, request(36, 0, 2, plain("wrong"))) == [0, 58]
     assert errors(old, plain("wrong")) == [0]
     assert errors(new, request(36, 0, 2, right)) == errors(old, right) == [0, 0, 0]
+
+
+def refusal(config):
+    errors = []
+    client = Producer(config | {"error_cb": errors.append, "log_level": 0})
+    client.produce("t", "x")
+    return until("a refusal", lambda: client.poll(0.05) and errors)[0].str()
+
+
+@pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])
+def test_scram_takes_only_the_current_password(node, tmp_path, mechanism):
+    token = node.config["sasl.password"]
+    node.prkdb("user password shop", input="first secret, with = and ,\n")
+    node.config |= {"sasl.mechanism": mechanism, "sasl.password": "first secret, with = and ,"}
+    assert not node.produce("t", [{"value": "x"}])
+    assert node.produce("default", [{"value": "x"}])[0].code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    login = {"sasl_mechanism": mechanism, "sasl_plain_username": "shop", "sasl_plain_password": node.config["sasl.password"]}
+    pure = kafka.KafkaProducer(
+        bootstrap_servers=node.bootstrap, security_protocol="SASL_SSL", ssl_cafile=str(tmp_path / "ca.pem"), **login
+    )
+    assert pure.send("t", b"y").get(PATIENCE).offset == 1
+    pure.close()
+    for wrong in ({"sasl.password": token}, {"sasl.username": "nobody"}):
+        assert "the user or the password is wrong" in refusal(node.config | wrong)
+    node.prkdb("user password shop", input="second secret, longer\n")
+    assert "the user or the password is wrong" in refusal(node.config)
+
+
+def test_roles_are_listed_as_acls_and_changed_only_by_prkdb(node, tmp_path):
+    (described,) = (
+        future.result(PATIENCE)
+        for future in node.admin.describe_topics(TopicCollection(["t"]), include_authorized_operations=True).values()
+    )
+    assert set(described.authorized_operations) == {
+        AclOperation[name] for name in ("READ", "WRITE", "DESCRIBE", "DESCRIBE_CONFIGS")
+    }
+    with pytest.raises(KafkaException, match="CLUSTER_AUTHORIZATION_FAILED"):
+        node.admin.describe_user_scram_credentials().result(PATIENCE)
+    node.prkdb("user create root --role admin")
+    node.prkdb("user grant shop owner:logs.*")
+    node.prkdb("user password root", input="the admin's secret\n")
+    (tmp_path / "root.properties").write_text(
+        "security.protocol=SASL_SSL\nssl.truststore.type=PEM\nssl.truststore.location=ca.pem\nsasl.mechanism=SCRAM-SHA-512\n"
+        "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required "
+        'username="root" password="the admin\'s secret";\n'
+    )
+    acls = ["kafka-acls", "--bootstrap-server", node.bootstrap, "--command-config", "root.properties"]
+    listed = " ".join(run(*acls, "--list", "--topic", "logs.web", "--resource-pattern-type", "match", cwd=tmp_path).split())
+    assert "name=logs., patternType=PREFIXED)`: (principal=User:shop, host=*, operation=ALL, permissionType=ALLOW)" in listed
+    assert "User:root" in listed and "name=t," not in listed
+    refused = run(
+        *acls, "--add", "--allow-principal", "User:shop", "--operation", "Write", "--topic", "u", cwd=tmp_path, code=None
+    )
+    assert "prkdb user grant shop writer:u" in refused
+    node.prkdb("user grant shop admin")
+    (root,) = node.admin.describe_user_scram_credentials().result(PATIENCE).values()
+    assert (root.user, len(root.scram_credential_infos)) == ("root", 2)
+    with pytest.raises(KafkaException, match="prkdb user password"):
+        result(node.admin.alter_user_scram_credentials([UserScramCredentialDeletion("root", ScramMechanism.SCRAM_SHA_256)]))

@@ -70,7 +70,10 @@ async fn principal(
     origin: &Origin,
     credential: Credential,
 ) -> Result<Principal, Failure> {
-    let has_secret = matches!(credential, Credential::Token(_) | Credential::Password(..));
+    let has_secret = matches!(
+        credential,
+        Credential::Token(_) | Credential::Password(..) | Credential::Scram(_)
+    );
     if !origin.is_private() && (has_secret || !keys.config.allow_insecure) {
         return Err(unauthenticated(
             "this cluster takes only encrypted connections from other machines",
@@ -95,6 +98,7 @@ async fn principal(
         },
         (_, _) if is_user && node.phase() == Phase::Replaying => return Err(node.not_open()),
         (Credential::Password(name, password), _) => by_password(node, name, &password).await?,
+        (Credential::Scram(proof), _) => proof.login(node).await?,
         (_, Some((Holder::User(name), expires_ms))) => {
             Login { name: name.clone(), proof: Proof::Certificate, expires_ms: *expires_ms }
         }
@@ -105,7 +109,7 @@ async fn principal(
     Ok(Principal::User(Box::new(login)))
 }
 
-async fn catch_up(node: &Node) -> Result<(), Failure> {
+pub(super) async fn catch_up(node: &Node) -> Result<(), Failure> {
     Users::refresh(node)?;
     if node.phase() == Phase::Replaying {
         return Err(node.not_open());

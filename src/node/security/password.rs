@@ -1,24 +1,26 @@
-//! Passwords, stored as SCRAM-SHA-256 verifiers (RFC 5802).
+//! Passwords, stored as verifiers of SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802).
 
 use std::{
     collections::BTreeMap,
-    num::NonZeroU32,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use prkdb_types::ErrorCode;
-use ring::{digest, hmac, pbkdf2};
+use ring::hmac;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{sleep, timeout},
 };
 
-use super::{lock, random};
+use super::{
+    lock, random,
+    scram::{ScramHash, ScramKeys},
+};
 use crate::{limits::names, outcome::Failure};
 
 /// The most that Kafka's clients accept.
-const ROUNDS: u32 = 16_384;
+pub(super) const ROUNDS: u32 = 16_384;
 /// Passwords that are hashed at the same time.
 const CHECKS_MAX: usize = 8;
 /// A check waits this long for its turn.
@@ -32,22 +34,43 @@ pub struct Verifier {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) salt: Vec<u8>,
     #[prost(uint32, tag = "2")]
-    rounds: u32,
+    pub rounds: u32,
     #[prost(bytes = "vec", tag = "3")]
     stored_key: Vec<u8>,
     #[prost(bytes = "vec", tag = "4")]
     server_key: Vec<u8>,
+    /// The same for SHA-512; empty in a password that an earlier release has stored.
+    #[prost(bytes = "vec", tag = "5")]
+    stored_key_512: Vec<u8>,
+    #[prost(bytes = "vec", tag = "6")]
+    server_key_512: Vec<u8>,
 }
 
 impl Verifier {
     fn derive(password: &str, salt: Vec<u8>, rounds: u32) -> Self {
-        let mut salted = [0; digest::SHA256_OUTPUT_LEN];
-        let count = NonZeroU32::new(rounds).unwrap_or(NonZeroU32::MIN);
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, count, &salt, password.as_bytes(), &mut salted);
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
-        let stored_key = digest::digest(&digest::SHA256, hmac::sign(&key, b"Client Key").as_ref());
-        let server_key = hmac::sign(&key, b"Server Key").as_ref().to_vec();
-        Self { salt, rounds, stored_key: stored_key.as_ref().to_vec(), server_key }
+        let ScramKeys { stored: stored_key, server: server_key } =
+            ScramHash::Sha256.keys(password, &salt, rounds);
+        let ScramKeys { stored: stored_key_512, server: server_key_512 } =
+            ScramHash::Sha512.keys(password, &salt, rounds);
+        Self { salt, rounds, stored_key, server_key, stored_key_512, server_key_512 }
+    }
+
+    fn is_of(&self, password: &str) -> bool {
+        Some(ScramHash::Sha256.keys(password, &self.salt, self.rounds))
+            == self.keys(ScramHash::Sha256)
+    }
+
+    pub(super) fn keys(&self, hash: ScramHash) -> Option<ScramKeys> {
+        let (stored, server) = match hash {
+            ScramHash::Sha256 => (&self.stored_key, &self.server_key),
+            ScramHash::Sha512 => (&self.stored_key_512, &self.server_key_512),
+        };
+        (!stored.is_empty()).then(|| ScramKeys { stored: stored.clone(), server: server.clone() })
+    }
+
+    /// Returns whether the password can be used with a mechanism of SCRAM.
+    pub fn offers(&self, hash: ScramHash) -> bool {
+        self.keys(hash).is_some()
     }
 }
 
@@ -95,7 +118,8 @@ impl Passwords {
         let password = password.to_owned();
         // A task of its own, so that a caller cannot skip the penalty by hanging up.
         let checked = tokio::spawn(async move {
-            let is_right = derive(password, stored.salt.clone(), stored.rounds).await == Ok(stored);
+            let is_right =
+                tokio::task::spawn_blocking(move || stored.is_of(&password)).await.unwrap_or(false);
             if !is_right {
                 sleep(PENALTY).await;
             }
@@ -109,6 +133,19 @@ impl Passwords {
             lock(&self.remembered).insert(user.to_owned(), (key, tag));
         }
         Ok(is_right)
+    }
+
+    /// Gives a proof of SCRAM the same turn and the same penalty as a password, so that guesses are as slow.
+    pub(super) async fn delay_if_wrong(&self, is_right: bool) -> Result<(), Failure> {
+        let turn = self.turn().await?;
+        if !is_right {
+            let penalty = tokio::spawn(async move {
+                sleep(PENALTY).await;
+                drop(turn);
+            });
+            let _served = penalty.await;
+        }
+        Ok(())
     }
 
     async fn turn(&self) -> Result<OwnedSemaphorePermit, Failure> {

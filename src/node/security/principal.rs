@@ -100,6 +100,8 @@ pub enum Credential {
     Token(Token),
     /// A user's name and password.
     Password(String, String),
+    /// The outcome of an exchange by SCRAM.
+    Scram(super::ScramProof),
     /// A caller that another node has authenticated.
     Forwarded(Caller),
     /// Text that is none of these.

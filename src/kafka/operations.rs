@@ -1,0 +1,96 @@
+//! Elections, reassignments and quotas. PrkDB has none of Kafka's kind, so their lists are empty, and a change is
+//! refused with the command that comes nearest.
+
+use std::future::ready;
+
+use kafka_protocol::messages::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, AlterPartitionReassignmentsRequest,
+    AlterPartitionReassignmentsResponse, DescribeClientQuotasRequest, DescribeClientQuotasResponse,
+    ElectLeadersRequest, ElectLeadersResponse, ListPartitionReassignmentsRequest,
+    ListPartitionReassignmentsResponse,
+    alter_client_quotas_response::{EntityData, EntryData},
+    elect_leaders_response::{PartitionResult, ReplicaElectionResult},
+};
+
+use super::{
+    call::{Call, int32, message, topic_name},
+    errors::use_command,
+};
+
+pub(super) async fn elect(call: &Call, request: ElectLeadersRequest) -> ElectLeadersResponse {
+    call.refresh_catalog().await;
+    // Only a partition's answer has room for a message.
+    let refused = use_command("PrkDB elects a leader for each shard", "rebalance");
+    let result = PartitionResult::default()
+        .with_error_code(call.code(&refused))
+        .with_error_message(message(&refused));
+    let asked: Vec<(_, Vec<i32>)> = match request.topic_partitions {
+        Some(topics) => topics.into_iter().map(|one| (one.topic, one.partitions)).collect(),
+        None => {
+            let all = call.visible_topics().into_iter();
+            all.map(|route| (topic_name(&route), (0..int32(route.table.partitions())).collect()))
+                .collect()
+        }
+    };
+    let topics = asked.into_iter().map(|(name, indexes)| {
+        let partitions = indexes.into_iter().map(|index| result.clone().with_partition_id(index));
+        ReplicaElectionResult::default()
+            .with_topic(name)
+            .with_partition_result(partitions.collect())
+    });
+    ElectLeadersResponse::default().with_replica_election_results(topics.collect())
+}
+
+pub(super) fn reassign(
+    call: &Call,
+    _: AlterPartitionReassignmentsRequest,
+) -> impl Future<Output = AlterPartitionReassignmentsResponse> {
+    let refused = use_command(
+        "in PrkDB every member has every partition",
+        "member add, or prkdb member remove",
+    );
+    let response =
+        AlterPartitionReassignmentsResponse::default().with_error_code(call.code(&refused));
+    ready(response.with_error_message(message(&refused)))
+}
+
+pub(super) fn reassignments(
+    _: &Call,
+    _: ListPartitionReassignmentsRequest,
+) -> impl Future<Output = ListPartitionReassignmentsResponse> {
+    ready(ListPartitionReassignmentsResponse::default().with_error_message(None))
+}
+
+pub(super) fn quotas(
+    _: &Call,
+    _: DescribeClientQuotasRequest,
+) -> impl Future<Output = DescribeClientQuotasResponse> {
+    ready(
+        DescribeClientQuotasResponse::default()
+            .with_error_message(None)
+            .with_entries(Some(Vec::new())),
+    )
+}
+
+pub(super) fn set_quotas(
+    call: &Call,
+    request: AlterClientQuotasRequest,
+) -> impl Future<Output = AlterClientQuotasResponse> {
+    let refused = use_command(
+        "PrkDB has no quotas: it serves its clients in turn, within the limits of the node",
+        "serve --help",
+    );
+    let entries = request.entries.into_iter().map(|entry| {
+        let entity = entry.entity.into_iter();
+        let entity = entity.map(|one| {
+            EntityData::default()
+                .with_entity_type(one.entity_type)
+                .with_entity_name(one.entity_name)
+        });
+        EntryData::default()
+            .with_error_code(call.code(&refused))
+            .with_error_message(message(&refused))
+            .with_entity(entity.collect())
+    });
+    ready(AlterClientQuotasResponse::default().with_entries(entries.collect()))
+}
