@@ -99,8 +99,7 @@ impl Call {
         if id.is_nil() {
             return self.topic(action, name).await;
         }
-        let [.., a, b, c, d] = id.into_bytes();
-        let number = u32::from_be_bytes([a, b, c, d]);
+        let number = collection_of(id);
         let name = || self.node().catalog().collections.get(&number).map(|row| row.name.clone());
         let route =
             || self.node().route(name()?.as_str()).ok().filter(|route| self.topic_id(route) == id);
@@ -171,6 +170,12 @@ impl Confirmed {
         };
         confirmed.clone().and_then(|()| node.check_route(route, shard))
     }
+}
+
+/// Returns the id of the collection in the id of a topic.
+pub(super) fn collection_of(topic_id: Uuid) -> u32 {
+    let [.., a, b, c, d] = topic_id.into_bytes();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 /// Returns the error message of a result.

@@ -24,6 +24,7 @@ use super::{
     access::operations,
     call::{Call, distinct, int32, text},
     errors::{Code, Error},
+    polled,
 };
 
 fn state(group: &Group) -> &'static str {
@@ -55,15 +56,15 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
                 continue;
             }
             let group = groups::read_commits(node, &name, &[]).await?;
-            if passes(&request.states_filter, state(&group))
-                && passes(&request.types_filter, "classic")
-            {
+            let (kind, state) = polled::state(call, &group)
+                .map_or(("classic", state(&group)), |state| ("consumer", state));
+            if passes(&request.states_filter, state) && passes(&request.types_filter, kind) {
                 listed.push(
                     ListedGroup::default()
                         .with_group_id(text(&name).into())
                         .with_protocol_type(protocol_type(&group))
-                        .with_group_state(state(&group).into())
-                        .with_group_type("classic".into()),
+                        .with_group_state(state.into())
+                        .with_group_type(kind.into()),
                 );
             }
         }

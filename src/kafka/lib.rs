@@ -3,7 +3,7 @@
 //! - `listener`, `connection`: sockets, frames, and the order of answers. `login`: SASL.
 //! - `requests`: the one table of supported requests. `shape`, `shapes`: the check of a request before it is decoded.
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
-//! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `commits`,
+//! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `polled`, `commits`,
 //!   `groups`, `topics`, `configs`, `records`, `access`, `operations`.
 //!
 //! Does not know: gRPC, consensus, terminals.
@@ -35,6 +35,7 @@ mod login;
 mod members;
 mod metadata;
 mod operations;
+mod polled;
 mod produce;
 mod records;
 mod requests;

@@ -26,11 +26,11 @@ use super::{
 /// Session timeouts, in milliseconds.
 const SESSION_MS: RangeInclusive<u32> = 1000..=30 * 60 * 1000;
 /// A member's metadata for one protocol, or its assignment (`kafka-member-bytes`).
-const MEMBER_BYTES_MAX: usize = 4 << 20;
+pub(super) const MEMBER_BYTES_MAX: usize = 4 << 20;
 /// Protocols of a member.
 const PROTOCOLS_MAX: usize = 16;
 /// Length of an instance id or the name of a protocol.
-const NAME_MAX: usize = 255;
+pub(super) const NAME_MAX: usize = 255;
 /// Characters of the client id that a member keeps.
 const CLIENT_ID_MAX: usize = 100;
 
@@ -40,6 +40,11 @@ pub(super) fn caller(member: &str, instance: Option<&StrBytes>, generation: i32)
         instance: instance.map(ToString::to_string).unwrap_or_default(),
         generation,
     }
+}
+
+/// Returns the part of the client id that a member keeps.
+pub(super) fn client_name(call: &Call) -> String {
+    call.client_id.chars().filter(|c| !c.is_control()).take(CLIENT_ID_MAX).collect()
 }
 
 /// Asks the group something that may wait for other members, but not for longer than the connection lasts.
@@ -106,8 +111,7 @@ fn join_of(call: &Call, request: &JoinGroupRequest, caller: &Caller) -> Result<J
             metadata: limited(call, &protocol.metadata)?,
         })
     });
-    let client: String =
-        call.client_id.chars().filter(|c| !c.is_control()).take(CLIENT_ID_MAX).collect();
+    let client = client_name(call);
     // Some clients recognise their former self by the instance id at the start of a member id.
     let prefix = if caller.instance.is_empty() { &client } else { &caller.instance };
     Ok(Join {

@@ -25,7 +25,7 @@ use super::{
     errors::{Closed, Code, Role},
     fetch,
     frame::{Body as _, Frame},
-    groups, list_offsets, login, members, metadata, operations, produce, records, settings,
+    groups, list_offsets, login, members, metadata, operations, polled, produce, records, settings,
     shape::{Field, Walk},
     shapes, topics,
 };
@@ -108,6 +108,8 @@ requests! {
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) 0..=0, SCRAM_USERS, Any, KafkaAdmin => access::describe_passwords;
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) 0..=0, SET_SCRAM_USERS, Any, KafkaAdmin => access::alter_passwords;
     DescribeCluster(DescribeClusterRequest) 0..=2, DESCRIBE_CLUSTER, Any, KafkaMetadata => metadata::cluster;
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1, POLL, Coordinator, KafkaHeartbeat => polled::heartbeat;
+    ConsumerGroupDescribe(ConsumerGroupDescribeRequest) 0..=1, DESCRIBE_POLLED, Coordinator, KafkaAdmin => polled::describe;
 }
 
 fn decode<T: Decodable>(bytes: &mut Bytes, version: i16) -> Result<Box<T>, Closed> {
@@ -167,7 +169,10 @@ impl Request {
             versions().with_error_code(Code::UnsupportedVersion.code()).write(0, &mut frame)?;
             return Ok(Box::pin(ready(Ok(Some(frame)))));
         };
-        if !matches!(api.key, ApiKey::OffsetCommit | ApiKey::Heartbeat) {
+        if !matches!(
+            api.key,
+            ApiKey::OffsetCommit | ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat
+        ) {
             session.commits.close();
         }
         let is_login = matches!(

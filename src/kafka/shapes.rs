@@ -89,3 +89,6 @@ pub(super) const REASSIGN: Shape =
 pub(super) const REASSIGNMENTS: Shape = &[I32, PARTITIONS];
 pub(super) const QUOTAS: Shape = &[Structs(&[Text, I8, Text]), I8];
 pub(super) const SET_QUOTAS: Shape = &[Structs(&[SETTINGS, Structs(&[Text, I64, I8])]), I8];
+pub(super) const POLL: Shape =
+    &[Text, Text, I32, Text, Text, I32, TEXTS, Since(1, &Text), Text, Structs(&[UUID, List(&I32)])];
+pub(super) const DESCRIBE_POLLED: Shape = &[TEXTS, I8];

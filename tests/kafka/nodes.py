@@ -102,7 +102,9 @@ class Cluster:
 
     def member(self, topic, config=None):
         """Returns a member of the group `g`."""
-        usual = {"group.id": "g", "auto.offset.reset": "earliest", "enable.auto.commit": False, "heartbeat.interval.ms": 200}
+        usual = {"group.id": "g", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        if (config or {}).get("group.protocol") != "consumer":
+            usual["heartbeat.interval.ms"] = 200
         consumer = Consumer(self.config | usual | (config or {}))
         consumer.subscribe([topic])
         self.consumers.append(consumer)

@@ -1,7 +1,7 @@
-"""An idempotent producer and a group of two in each client, while leaders are killed. PRKDB_KAFKA_KILLS sets how often.
+"""An idempotent producer and a group in each client and protocol, while leaders are killed. PRKDB_KAFKA_KILLS sets how often.
 
-A worker produces 0, 1, 2, ... until a line arrives on stdin. It prints `acked N`, `failed WHY`, `sent COUNT`, and
-`read PARTITION OFFSET N`.
+A worker produces 0, 1, 2, ... until a line arrives on stdin. It prints `acked N`, `failed WHY`, `sent COUNT`,
+`read PARTITION OFFSET N`, and `owner MEMBER takes|releases PARTITION`.
 """
 
 import collections
@@ -10,6 +10,7 @@ import subprocess
 import threading
 from pathlib import Path
 
+import pytest
 from nodes import until
 
 CLIENTS = Path(__file__).parent / "clients"
@@ -22,10 +23,11 @@ KILLS = int(os.environ.get("PRKDB_KAFKA_KILLS", "3"))
 
 
 class Worker:
-    def __init__(self, cluster, name):
+    def __init__(self, cluster, name, protocol, members):
+        self.members = members
         self.cluster, self.name, self.lines = cluster, name, collections.defaultdict(list)
         cluster.prkdb(f"collection create {name} --no-index --partitions 3")
-        command = [*WORKERS[name], cluster.bootstrap, name]
+        command = [*WORKERS[name], cluster.bootstrap, name, protocol, str(members)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         threading.Thread(target=self.listen, daemon=True).start()
 
@@ -37,7 +39,7 @@ class Worker:
     def has_settled(self):
         shown = self.cluster.prkdb(f"consumer describe {self.name} --no-headers --columns current", code=None).split()
         has_commits = len(shown) == 3 and all(offset.isdigit() and offset != "0" for offset in shown)
-        return has_commits and len(self.cluster.rows(f"consumer members {self.name}")) == 2
+        return has_commits and len(self.cluster.rows(f"consumer members {self.name}")) == self.members
 
     def read(self):
         return {int(line.split()[2]) for line in self.lines["read"]}
@@ -57,18 +59,25 @@ class Worker:
         assert sorted((int(row["value"]), row["offset"]) for row in stored) == [(number, number // 3) for number in range(count)]
         later = self.lines["read"][settled_at:]
         assert not [line for line in later if line.split()[1] == "0"], "read from the beginning again"
+        owners = {}
+        for member, change, partition in map(str.split, self.lines["owner"]):
+            if change == "takes":
+                assert owners.setdefault(partition, member) == member, f"partition {partition} has two owners"
+            else:
+                owners.pop(partition, None)
         print(f"{self.name}: {count} records through {KILLS} kills, {len(later) - len(set(later))} read twice")
 
 
-def test_nothing_is_lost_doubled_or_read_from_the_beginning(start, request):
+@pytest.mark.parametrize(("protocol", "members", "names"), [("classic", 2, WORKERS), ("consumer", 3, ["librdkafka", "java"])])
+def test_nothing_is_lost_doubled_or_read_from_the_beginning(start, request, protocol, members, names):
     cluster = start(3, "--shards=3")
     until("leaders on every node", lambda: cluster.prkdb("rebalance --wait -o json", code=None))
     workers = []
-    for name in WORKERS:
-        workers.append(Worker(cluster, name))
+    for name in names:
+        workers.append(Worker(cluster, name, protocol, members))
         request.addfinalizer(workers[-1].process.kill)
     for worker in workers:
-        until(f"{worker.name} has two members and commits", worker.has_settled)
+        until(f"{worker.name} has its members and commits", worker.has_settled)
         worker.wait_for_progress()
     settled_at = [len(worker.lines["read"]) for worker in workers]
     for kill in range(KILLS):

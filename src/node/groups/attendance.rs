@@ -43,6 +43,11 @@ impl Attendance {
         self.members.insert(id.to_owned(), presence);
     }
 
+    /// Returns whether a member has a session.
+    pub(super) fn has(&self, id: &str) -> bool {
+        self.members.contains_key(id)
+    }
+
     /// Records a heartbeat.
     pub(super) fn heartbeat(&mut self, id: &str, now: Instant) {
         if let Some(presence) = self.members.get_mut(id) {

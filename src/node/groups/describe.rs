@@ -82,7 +82,7 @@ async fn describe(
     let state = state(node, &group).to_owned();
     let group = &visible_part(context, group);
     let catalog = node.catalog();
-    let idle_times = node.coordinator().idle_times(&name);
+    let idle_times = node.coordinator().idle_times(&name, &group.roster);
     let member = |(id, member): (&String, &Member)| v1::GroupMember {
         collections: member
             .collections

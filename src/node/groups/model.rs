@@ -38,6 +38,7 @@ impl Model {
             session: Duration::from_secs(45),
             instance: String::new(),
             client: String::new(),
+            polled: None,
         };
         self.joined += 1;
         let id = format!("member-{}", self.joined);

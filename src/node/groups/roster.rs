@@ -9,6 +9,7 @@ use super::{
     CommitKey,
     assign::{Assignment, Owners, assign},
     classic::ClassicGroup,
+    polled::Polled,
 };
 
 /// A member, connected or not.
@@ -22,6 +23,8 @@ pub struct Member {
     pub instance: String,
     /// Name that its process has given itself.
     pub client: String,
+    /// Present if it polls for its assignment.
+    pub polled: Option<Box<Polled>>,
 }
 
 /// The members of a group and their partitions.
@@ -66,7 +69,17 @@ impl Roster {
     /// Assigns free partitions, and returns which ones must move. `collections` has the number of partitions of each
     /// existing collection.
     pub fn balance(&mut self, collections: &BTreeMap<u32, u32>) -> Assignment {
-        let next = assign(&self.owners, &self.members, collections);
+        let mut next = assign(&self.owners, &self.members, collections);
+        for (key, owner) in &self.owners {
+            // Such a member can change its subscription, and reads on until it has released the partitions.
+            let polled = self.members.get(owner).and_then(|member| member.polled.as_ref());
+            if polled.is_some_and(|polled| polled.may_read(*key))
+                && next.owners.get(key) != Some(owner)
+            {
+                next.owners.insert(*key, owner.clone());
+                next.revoked.insert(*key);
+            }
+        }
         self.owners = next.owners.clone();
         next
     }
@@ -79,7 +92,13 @@ mod tests {
     fn member(instance: &str) -> Member {
         let session = Duration::from_secs(45);
         let collections = BTreeSet::from([1]);
-        Member { collections, session, instance: instance.to_owned(), client: String::new() }
+        Member {
+            collections,
+            session,
+            instance: instance.to_owned(),
+            client: String::new(),
+            polled: None,
+        }
     }
 
     #[test]

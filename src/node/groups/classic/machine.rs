@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Answer, Caller, ClassicGroup, ClassicMember, Join, Phase, Refusal, Request};
 
 /// Members of one group (`kafka-group-members`).
-const MEMBERS_MAX: usize = 1000;
+pub(in crate::groups) const MEMBERS_MAX: usize = 1000;
 /// The subscriptions of all members of one group (`kafka-group-bytes`).
 const GROUP_BYTES_MAX: usize = 256 << 20;
 /// Wait before the first generation of an empty group, like Kafka's `group.initial.rebalance.delay.ms`. Clients rely on

@@ -16,6 +16,7 @@ mod state;
 use bytes::Bytes;
 
 pub(super) use driver::Drivers;
+pub(super) use machine::MEMBERS_MAX;
 pub use offsets::{Offset, commit, delete_offsets, read};
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};
 
@@ -95,6 +96,12 @@ pub enum Refusal {
     Rebalancing,
     /// Another member has the instance id now.
     Fenced,
+    /// A running member has the instance id.
+    InstanceInUse,
+    /// The member must give up its partitions, and join again.
+    FencedEpoch,
+    /// The member must send the commit again, with the epoch of its next heartbeat.
+    StaleEpoch,
     /// The member shares no protocol with the group.
     InconsistentProtocol,
     /// The group has as many members as it can have.
@@ -125,7 +132,7 @@ pub async fn ask(
     context.node.coordinator().classic.ask(&context.node, group, caller, request).await
 }
 
-async fn admit_member(context: &Context, group: &str) -> Result<(), Failure> {
+pub(super) async fn admit_member(context: &Context, group: &str) -> Result<(), Failure> {
     admit(context, Action::Commit, group)?;
     catalog::ensure_internal(&context.node, COLLECTION, settings()).await?;
     // The new collection may have put the group into a shard that another node leads.

@@ -43,6 +43,7 @@ pub async fn commit(
     offsets: BTreeMap<CommitKey, Offset>,
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
+    let keys: Vec<CommitKey> = offsets.keys().copied().collect();
     let edit = Edit {
         commits: offsets
             .iter()
@@ -54,7 +55,13 @@ pub async fn commit(
     write_if(context, name, edit, |group| match &group.roster.classic {
         Some(classic) => classic.check_commit(caller),
         None if caller.generation < 0 && group.roster.members.is_empty() => Ok(()),
-        None => Err(Refusal::UnknownMember),
+        None => {
+            let polled =
+                group.roster.members.get(&caller.member).and_then(|member| member.polled.as_ref());
+            polled
+                .ok_or(Refusal::UnknownMember)?
+                .check_commit(caller.generation, keys.iter().copied())
+        }
     })
     .await
 }
