@@ -80,7 +80,7 @@ impl Call {
             Failure::new(ErrorCode::CollectionNotFound, format!("topic '{name}' does not exist"))
         };
         let route = self.look_up(exact).await?.ok_or_else(missing)?;
-        if route.collection.name.is_reserved() && matches!(action, Action::Write | Action::Manage) {
+        if route.collection.name.is_system() && matches!(action, Action::Write | Action::Manage) {
             return Err(Error::Kafka(
                 Code::InvalidTopicException,
                 format!("topic '{name}' is internal"),
@@ -99,8 +99,7 @@ impl Call {
         if id.is_nil() {
             return self.topic(action, name).await;
         }
-        let [.., a, b, c, d] = id.into_bytes();
-        let number = u32::from_be_bytes([a, b, c, d]);
+        let number = collection_of(id);
         let name = || self.node().catalog().collections.get(&number).map(|row| row.name.clone());
         let route =
             || self.node().route(name()?.as_str()).ok().filter(|route| self.topic_id(route) == id);
@@ -171,6 +170,12 @@ impl Confirmed {
         };
         confirmed.clone().and_then(|()| node.check_route(route, shard))
     }
+}
+
+/// Returns the id of the collection in the id of a topic.
+pub(super) fn collection_of(topic_id: Uuid) -> u32 {
+    let [.., a, b, c, d] = topic_id.into_bytes();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 /// Returns the error message of a result.

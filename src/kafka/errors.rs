@@ -76,6 +76,9 @@ impl From<Refusal> for Error {
             Refusal::IllegalGeneration => Code::IllegalGeneration,
             Refusal::Rebalancing => Code::RebalanceInProgress,
             Refusal::Fenced => Code::FencedInstanceId,
+            Refusal::InstanceInUse => Code::UnreleasedInstanceId,
+            Refusal::FencedEpoch => Code::FencedMemberEpoch,
+            Refusal::StaleEpoch => Code::StaleMemberEpoch,
             Refusal::InconsistentProtocol => Code::InconsistentGroupProtocol,
             Refusal::Full => Code::GroupMaxSizeReached,
             Refusal::Subscribed => Code::GroupSubscribedToTopic,
@@ -101,6 +104,11 @@ impl Error {
         // A message may quote the request, and older versions take only short strings.
         (!message.is_empty()).then(|| message.chars().take(1000).collect())
     }
+}
+
+/// Refuses a request for which PrkDB has a command of its own.
+pub(super) fn use_command(reason: &str, command: &str) -> Result<()> {
+    Err(Error::Kafka(Code::PolicyViolation, format!("{reason}; use: prkdb {command}")))
 }
 
 fn code_of(code: ErrorCode, role: Role) -> Code {

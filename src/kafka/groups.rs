@@ -21,8 +21,10 @@ use prkdb_node::{
 };
 
 use super::{
+    access::operations,
     call::{Call, distinct, int32, text},
     errors::{Code, Error},
+    polled,
 };
 
 fn state(group: &Group) -> &'static str {
@@ -36,7 +38,8 @@ fn state(group: &Group) -> &'static str {
 }
 
 fn protocol_type(group: &Group) -> StrBytes {
-    text(group.roster.classic.as_ref().map_or("consumer", |classic| &classic.protocol_type))
+    let other = if group.version.is_some() { "consumer" } else { "" };
+    text(group.roster.classic.as_ref().map_or(other, |classic| &classic.protocol_type))
 }
 
 /// Lists the groups that this node coordinates: clients ask every node.
@@ -53,15 +56,15 @@ pub(super) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
                 continue;
             }
             let group = groups::read_commits(node, &name, &[]).await?;
-            if passes(&request.states_filter, state(&group))
-                && passes(&request.types_filter, "classic")
-            {
+            let (kind, state) = polled::state(call, &group)
+                .map_or(("classic", state(&group)), |state| ("consumer", state));
+            if passes(&request.states_filter, state) && passes(&request.types_filter, kind) {
                 listed.push(
                     ListedGroup::default()
                         .with_group_id(text(&name).into())
                         .with_protocol_type(protocol_type(&group))
-                        .with_group_state(state(&group).into())
-                        .with_group_type("classic".into()),
+                        .with_group_state(state.into())
+                        .with_group_type(kind.into()),
                 );
             }
         }
@@ -87,8 +90,12 @@ pub(super) async fn describe(
             }
             read => read.map_err(Error::from),
         };
-        let answer =
-            DescribedGroup::default().with_group_id(name).with_error_code(call.code(&group));
+        let allowed =
+            operations(call, request.include_authorized_operations, Resource::Group(&name));
+        let answer = DescribedGroup::default()
+            .with_authorized_operations(allowed)
+            .with_group_id(name)
+            .with_error_code(call.code(&group));
         let group = group.unwrap_or_default();
         let visible = groups::visible_part(&call.context, group.clone()).roster;
         let (roster, is_whole) = (&visible, visible == group.roster);

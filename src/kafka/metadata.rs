@@ -8,6 +8,7 @@ use kafka_protocol::{
         FindCoordinatorResponse, MetadataRequest, MetadataResponse,
         describe_cluster_response::DescribeClusterBroker,
         find_coordinator_response::Coordinator,
+        metadata_request::MetadataRequestTopic,
         metadata_response::{
             MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
         },
@@ -21,6 +22,7 @@ use prkdb_node::{
 };
 
 use super::{
+    access::operations,
     call::{Call, distinct, int32, message, text, topic_name},
     errors::{Code, Error, Result},
     produce::no_transactions,
@@ -30,16 +32,23 @@ use super::{
 /// Topics that one request creates automatically (`kafka-auto-creations`); the client asks again for the others.
 const CREATIONS_MAX: usize = 100;
 
-/// Host and port of the nodes that serve Kafka clients and are up, by id.
+/// Host and port of the nodes that are up, by id, as the clients of one listener reach them.
 struct Brokers(BTreeMap<BrokerId, (StrBytes, i32)>);
 
 impl Brokers {
-    fn of(node: &Node) -> Self {
+    fn of(call: &Call) -> Self {
         let parse = |(id, address): (u64, String)| {
             let (host, port) = address.rsplit_once(':')?;
             Some((BrokerId(int32(id)), (text(host.trim_matches(['[', ']'])), port.parse().ok()?)))
         };
-        Self(node.cluster().brokers().into_iter().filter_map(parse).collect())
+        Self(
+            call.node()
+                .cluster()
+                .brokers(call.session.listener)
+                .into_iter()
+                .filter_map(parse)
+                .collect(),
+        )
     }
 
     /// Returns the id of a node if clients can reach it.
@@ -81,15 +90,55 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         // Clients keep asking a node that answers. Without its connection they try another one.
         call.session.closing.cancel();
     }
+    let (routes, failed) =
+        asked_topics(call, request.topics, request.allow_auto_topic_creation).await;
+    let (brokers, mut shards) = (Brokers::of(call), BTreeMap::new());
+    let found = distinct(routes, |route| route.collection.id).into_iter().map(|route| {
+        let partitions = route.collection.partitions.iter().map(|place| {
+            let common =
+                shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
+            common.clone().with_partition_index(int32(place.number))
+        });
+        MetadataResponseTopic::default()
+            .with_name(Some(topic_name(&route)))
+            .with_topic_id(call.topic_id(&route))
+            .with_is_internal(route.collection.name.is_hidden())
+            .with_topic_authorized_operations(operations(
+                call,
+                request.include_topic_authorized_operations,
+                Resource::Collection(route.collection.name.as_str()),
+            ))
+            .with_partitions(partitions.collect())
+    });
+    let broker = |(id, (host, port))| {
+        MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port)
+    };
+    MetadataResponse::default()
+        .with_topics(found.chain(failed).collect())
+        .with_cluster_id(Some(cluster_id(node)))
+        .with_cluster_authorized_operations(operations(
+            call,
+            request.include_cluster_authorized_operations,
+            Resource::Cluster,
+        ))
+        .with_controller_id(brokers.controller(node))
+        .with_brokers(brokers.0.into_iter().map(broker).collect())
+}
+
+/// Returns the topics that a request names, or all, and the answers for those that cannot be shown.
+async fn asked_topics(
+    call: &Call,
+    named: Option<Vec<MetadataRequestTopic>>,
+    may_create: bool,
+) -> (Vec<Arc<Route>>, Vec<MetadataResponseTopic>) {
     let (mut routes, mut failed) = (Vec::new(), Vec::new());
     // Version 0 asks for all topics with an empty list.
-    let named = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
-    if named.is_none() {
-        routes = call.visible_topics();
-    }
-    let creates = request.allow_auto_topic_creation && node.config().kafka.auto_create;
+    let Some(named) = named.filter(|topics| call.version > 0 || !topics.is_empty()) else {
+        return (call.visible_topics(), failed);
+    };
+    let creates = may_create && call.node().config().kafka.auto_create;
     let mut creations = 0;
-    for asked in named.unwrap_or_default() {
+    for asked in named {
         let name = asked.name.as_ref().map_or("", |name| name.as_str());
         let mut route = call.topic_of(Action::Observe, name, asked.topic_id).await;
         if creates
@@ -115,27 +164,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             ),
         }
     }
-    let (brokers, mut shards) = (Brokers::of(node), BTreeMap::new());
-    let found = distinct(routes, |route| route.collection.id).into_iter().map(|route| {
-        let partitions = route.collection.partitions.iter().map(|place| {
-            let common =
-                shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
-            common.clone().with_partition_index(int32(place.number))
-        });
-        MetadataResponseTopic::default()
-            .with_name(Some(topic_name(&route)))
-            .with_topic_id(call.topic_id(&route))
-            .with_is_internal(route.collection.name.is_internal())
-            .with_partitions(partitions.collect())
-    });
-    let broker = |(id, (host, port))| {
-        MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port)
-    };
-    MetadataResponse::default()
-        .with_topics(found.chain(failed).collect())
-        .with_cluster_id(Some(cluster_id(node)))
-        .with_controller_id(brokers.controller(node))
-        .with_brokers(brokers.0.into_iter().map(broker).collect())
+    (routes, failed)
 }
 
 async fn create(call: &Call, name: &str) -> Result<Arc<Route>> {
@@ -156,12 +185,17 @@ pub(super) async fn cluster(
             .with_error_code(Code::MismatchedEndpointType.code());
     }
     call.refresh_catalog().await;
-    let brokers = Brokers::of(call.node());
+    let brokers = Brokers::of(call);
     let broker = |(id, (host, port))| {
         DescribeClusterBroker::default().with_broker_id(id).with_host(host).with_port(port)
     };
     DescribeClusterResponse::default()
         .with_cluster_id(cluster_id(call.node()))
+        .with_cluster_authorized_operations(operations(
+            call,
+            request.include_cluster_authorized_operations,
+            Resource::Cluster,
+        ))
         .with_controller_id(brokers.controller(call.node()))
         .with_brokers(brokers.0.into_iter().map(broker).collect())
 }
@@ -171,7 +205,7 @@ pub(super) async fn coordinator(
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
     call.refresh_catalog().await;
-    let brokers = Brokers::of(call.node());
+    let brokers = Brokers::of(call);
     let find = |key: &str| match request.key_type {
         0 => {
             call.context.authorise(Action::Observe, Resource::Group(key))?;

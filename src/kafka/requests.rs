@@ -18,13 +18,14 @@ use prkdb_node::{metrics::Method, security::Principal};
 use tokio::sync::OnceCell;
 
 use super::{
+    access,
     call::Call,
     commits, configs,
     connection::Session,
     errors::{Closed, Code, Role},
     fetch,
     frame::{Body as _, Frame},
-    groups, list_offsets, login, members, metadata, produce, records,
+    groups, list_offsets, login, members, metadata, operations, polled, produce, records, settings,
     shape::{Field, Walk},
     shapes, topics,
 };
@@ -88,15 +89,27 @@ requests! {
     DeleteRecords(DeleteRecordsRequest) 0..=2, DELETE_RECORDS, Leader, KafkaAdmin => records::delete;
     InitProducerId(InitProducerIdRequest) 0..=5, INIT_PRODUCER_ID, Any, KafkaHandshake => produce::init_producer;
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4, EPOCH_END, Leader, KafkaListOffsets => list_offsets::epoch_end;
+    DescribeAcls(DescribeAclsRequest) 1..=3, ACL, Any, KafkaAdmin => access::describe_acls;
+    CreateAcls(CreateAclsRequest) 1..=3, ACLS, Any, KafkaAdmin => access::create_acls;
+    DeleteAcls(DeleteAclsRequest) 1..=3, ACLS, Any, KafkaAdmin => access::delete_acls;
     DescribeConfigs(DescribeConfigsRequest) 1..=4, DESCRIBE_CONFIGS, Any, KafkaAdmin => configs::describe;
     AlterConfigs(AlterConfigsRequest) 0..=2, ALTER_CONFIGS, Controller, KafkaAdmin => configs::replace;
     DescribeLogDirs(DescribeLogDirsRequest) 1..=4, DESCRIBE_LOG_DIRS, Any, KafkaAdmin => records::log_dirs;
     SaslAuthenticate(SaslAuthenticateRequest) 0..=2, SASL_AUTHENTICATE, Any, KafkaHandshake => login::authenticate;
     CreatePartitions(CreatePartitionsRequest) 0..=3, CREATE_PARTITIONS, Controller, KafkaAdmin => topics::add_partitions;
     DeleteGroups(DeleteGroupsRequest) 0..=2, DELETE_GROUPS, Coordinator, KafkaAdmin => groups::delete;
+    ElectLeaders(ElectLeadersRequest) 0..=2, ELECT_LEADERS, Any, KafkaAdmin => operations::elect;
     IncrementalAlterConfigs(IncrementalAlterConfigsRequest) 0..=1, CHANGE_CONFIGS, Controller, KafkaAdmin => configs::change;
+    AlterPartitionReassignments(AlterPartitionReassignmentsRequest) 0..=1, REASSIGN, Any, KafkaAdmin => operations::reassign;
+    ListPartitionReassignments(ListPartitionReassignmentsRequest) 0..=0, REASSIGNMENTS, Any, KafkaAdmin => operations::reassignments;
     OffsetDelete(OffsetDeleteRequest) 0..=0, OFFSET_DELETE, Coordinator, KafkaAdmin => commits::delete;
+    DescribeClientQuotas(DescribeClientQuotasRequest) 0..=1, QUOTAS, Any, KafkaAdmin => operations::quotas;
+    AlterClientQuotas(AlterClientQuotasRequest) 0..=1, SET_QUOTAS, Any, KafkaAdmin => operations::set_quotas;
+    DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) 0..=0, SCRAM_USERS, Any, KafkaAdmin => access::describe_passwords;
+    AlterUserScramCredentials(AlterUserScramCredentialsRequest) 0..=0, SET_SCRAM_USERS, Any, KafkaAdmin => access::alter_passwords;
     DescribeCluster(DescribeClusterRequest) 0..=2, DESCRIBE_CLUSTER, Any, KafkaMetadata => metadata::cluster;
+    ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1, POLL, Coordinator, KafkaHeartbeat => polled::heartbeat;
+    ConsumerGroupDescribe(ConsumerGroupDescribeRequest) 0..=1, DESCRIBE_POLLED, Coordinator, KafkaAdmin => polled::describe;
 }
 
 fn decode<T: Decodable>(bytes: &mut Bytes, version: i16) -> Result<Box<T>, Closed> {
@@ -156,7 +169,10 @@ impl Request {
             versions().with_error_code(Code::UnsupportedVersion.code()).write(0, &mut frame)?;
             return Ok(Box::pin(ready(Ok(Some(frame)))));
         };
-        if !matches!(api.key, ApiKey::OffsetCommit | ApiKey::Heartbeat) {
+        if !matches!(
+            api.key,
+            ApiKey::OffsetCommit | ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat
+        ) {
             session.commits.close();
         }
         let is_login = matches!(
@@ -234,7 +250,7 @@ fn versions() -> ApiVersionsResponse {
 
 /// Returns the reference page of the supported requests.
 pub fn reference_page() -> String {
-    let mut page = "# Kafka requests\n\nThe requests that the [Kafka listener](../guide/kafka.md) serves. This page is \
+    let mut page = "# Kafka requests and settings\n\nThe requests that the [Kafka listener](../guide/kafka.md) serves. This page is \
                     generated from its code.\n\n| key | request | versions | `method` in metrics |\n|---|---|---|---|\n"
         .to_owned();
     for Api { key, versions, method, .. } in APIS {
@@ -242,5 +258,5 @@ pub fn reference_page() -> String {
         // Writing to a string cannot fail.
         let _ = writeln!(page, "| {} | {key:?} | {first} to {last} | `{label}` |", *key as i16);
     }
-    page
+    page + &settings::reference()
 }

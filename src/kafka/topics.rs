@@ -1,5 +1,7 @@
 //! `CreateTopics`, `CreatePartitions` and `DeleteTopics`.
 
+use std::collections::BTreeSet;
+
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
     DeleteTopicsRequest, DeleteTopicsResponse,
@@ -24,8 +26,6 @@ use super::{
     settings::{self, Configs},
 };
 
-/// Partitions of a topic for which the client names no number.
-pub(super) const DEFAULT_PARTITIONS: u32 = 3;
 /// Topics of one request to create (`kafka-creations`).
 const CREATIONS_MAX: usize = 10_000;
 /// Attempts to change a topic while others change it.
@@ -39,8 +39,17 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
     let node = call.node();
     call.refresh_catalog().await;
     let mut response = CreateTopicsResponse::default();
+    let mut names = BTreeSet::new();
+    let named = request.topics.iter().map(|topic| topic.name.clone());
+    let repeated: BTreeSet<_> = named.filter(|name| !names.insert(name.clone())).collect();
     for topic in distinct(request.topics, |topic| topic.name.clone()) {
         let created = async {
+            if repeated.contains(&topic.name) {
+                return Err(Error::Kafka(
+                    Code::InvalidRequest,
+                    "the request names the topic twice".to_owned(),
+                ));
+            }
             if response.topics.len() >= CREATIONS_MAX {
                 let message =
                     format!("a request creates at most {CREATIONS_MAX} topics (kafka-creations)");
@@ -97,7 +106,7 @@ fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
         return Err(Error::Kafka(Code::InvalidReplicationFactor, message));
     }
     let partitions = match (topic.num_partitions, topic.assignments.len()) {
-        (-1, 0) => DEFAULT_PARTITIONS,
+        (-1, 0) => call.node().config().kafka.partitions,
         (-1, assigned) => assigned.try_into().unwrap_or(u32::MAX),
         (count, _) => count.try_into().unwrap_or(0),
     };
@@ -105,17 +114,17 @@ fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
     for config in &topic.configs {
         settings::set(&mut properties, &config.name, config.value.as_deref())?;
     }
-    let is_compacted = settings::is_compacted(&properties);
+    let is_keyed = settings::wants_key_index(&properties);
     let plain = CollectionSettings {
         partitioner: Partitioner::Kafka,
-        key_index: if is_compacted { KeyIndex::On } else { KeyIndex::Off },
-        placement: if is_compacted { Placement::Colocated } else { Placement::Spread },
+        key_index: if is_keyed { KeyIndex::On } else { KeyIndex::Off },
+        placement: if is_keyed { Placement::Colocated } else { Placement::Spread },
         ..CollectionSettings::with_partitions(partitions)
     };
     plain.check().map_err(invalid_partitions)?;
     let settings = settings::apply(&properties, plain)?;
     let definition = Definition { name, replaces: None, settings, properties };
-    Ok(if is_compacted { definition.with_client_partitioner() } else { definition })
+    Ok(if is_keyed { definition.with_client_partitioner() } else { definition })
 }
 
 fn free_name(call: &Call, name: &str) -> Result<CollectionName> {
@@ -128,8 +137,8 @@ fn free_name(call: &Call, name: &str) -> Result<CollectionName> {
         Some(row) => {
             Err(invalid(format!("topic '{name}' differs from '{}' only in case", row.name)))
         }
-        None if name.is_reserved() => {
-            Err(invalid(format!("topic '{name}': names that begin with __ are reserved")))
+        None if name.is_system() => {
+            Err(invalid(format!("topic '{name}': PrkDB keeps this name for itself")))
         }
         None => Ok(name),
     }
@@ -174,7 +183,9 @@ pub(super) async fn add_partitions(
             }
             let changes =
                 CollectionChanges { partitions: Some(count), ..CollectionChanges::default() };
-            definition.settings = changes.of(&definition.settings).map_err(invalid_partitions)?;
+            definition.settings =
+                catalog::altered(&definition.settings, &definition.properties, changes, None)
+                    .map_err(invalid_partitions)?;
             Ok(())
         });
         let altered = altered.await;

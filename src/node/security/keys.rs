@@ -199,7 +199,7 @@ pub(super) fn hosts(config: &Config) -> Vec<String> {
     if let HttpListen::At(http) = config.http {
         hosts.push(http.ip().to_string());
     }
-    hosts.extend(config.kafka.listen.map(|kafka| kafka.ip().to_string()));
+    hosts.extend(config.kafka.listen.iter().map(|kafka| kafka.ip().to_string()));
     let advertised = config.advertise.iter().chain(&config.kafka.advertise);
     hosts.extend(advertised.chain(&config.http_names).map(|address| host_of(address)));
     let is_name =
@@ -217,8 +217,8 @@ mod tests {
     #[test]
     fn the_certificate_names_the_hosts_that_clients_use() {
         let mut config = Config::new("unused".into(), 1 << 30);
-        config.kafka.listen = Some(([192, 0, 2, 7], 9092).into());
-        config.kafka.advertise = Some("broker.example:9092".to_owned());
+        config.kafka.listen = vec![([192, 0, 2, 7], 9092).into()];
+        config.kafka.advertise = vec!["broker.example:9092".to_owned()];
         config.http_names = ["db.example", "lb.example:443", "2001:db8::1"].map(Into::into).into();
         let hosts = hosts(&config);
         for host in ["192.0.2.7", "broker.example", "db.example", "lb.example", "2001:db8::1"] {

@@ -109,6 +109,7 @@ pub struct CheckedBatch {
     header: BatchHeader,
     is_from_kafka: bool,
     has_keys_of_any_partition: bool,
+    takes_any_first_sequence: bool,
 }
 
 impl CheckedBatch {
@@ -122,7 +123,7 @@ impl CheckedBatch {
     }
 
     /// As [`CheckedBatch::check`], with what Kafka also allows: an epoch and a sequence without a producer, which are
-    /// removed, and an empty key, which counts as none.
+    /// removed, and an empty key where a key is demanded.
     ///
     /// # Errors
     /// As there.
@@ -150,8 +151,7 @@ impl CheckedBatch {
                 let record = record?;
                 max_timestamp = max_timestamp.max(record.timestamp_ms);
                 let in_record = |error: InputError| error.in_record(number);
-                let key = record.key.filter(|key| !(is_from_kafka && key.is_empty()));
-                rules.check_record(key, record.value).map_err(in_record)?;
+                rules.check_record(record.key, record.value, is_from_kafka).map_err(in_record)?;
                 headers::ttl(&record).map_err(|error| {
                     in_record(InputError::new(ErrorCode::BatchInvalid, error.to_string()))
                 })?;
@@ -165,7 +165,13 @@ impl CheckedBatch {
             batch = Batch::parse(whole.into())?;
             header = batch.header();
         }
-        Ok(Self { batch, header, is_from_kafka, has_keys_of_any_partition: false })
+        Ok(Self {
+            batch,
+            header,
+            is_from_kafka,
+            has_keys_of_any_partition: false,
+            takes_any_first_sequence: false,
+        })
     }
 
     /// Returns whether a Kafka client sent it. Such a client may encode a repeat anew, with another checksum.
@@ -182,6 +188,36 @@ impl CheckedBatch {
     /// Returns whether its keys may also be in other partitions of its collection.
     pub fn has_keys_of_any_partition(&self) -> bool {
         self.has_keys_of_any_partition
+    }
+
+    /// Marks a batch that may have any sequence if its partition does not know its producer, as in Kafka.
+    #[must_use]
+    pub fn with_any_first_sequence(self) -> Self {
+        Self { takes_any_first_sequence: true, ..self }
+    }
+
+    /// Returns whether it may have any sequence if its partition does not know its producer.
+    pub fn takes_any_first_sequence(&self) -> bool {
+        self.takes_any_first_sequence
+    }
+
+    /// Gives all records the server's time, in milliseconds since 1970, in place of the producer's.
+    ///
+    /// # Errors
+    /// None for a batch that was checked; it is parsed again.
+    pub fn with_append_time(self, time_ms: i64) -> Result<Self, InputError> {
+        let attributes = self.header.attributes | super::header::APPEND_TIME;
+        // Earlier releases ignore the attribute, and add each record's distance from the first to the base.
+        let header = BatchHeader {
+            attributes,
+            base_timestamp: time_ms,
+            max_timestamp: time_ms,
+            ..self.header
+        };
+        let mut whole = Vec::from(self.batch.to_bytes());
+        Batch::seal(&header, &mut whole);
+        let batch = Batch::parse(whole.into())?;
+        Ok(Self { header: batch.header(), batch, ..self })
     }
 
     /// Returns the batch.
@@ -237,12 +273,20 @@ impl KeyRules<'_> {
         Ok(())
     }
 
-    fn check_record(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> Result<(), InputError> {
+    fn check_record(
+        &self,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        is_from_kafka: bool,
+    ) -> Result<(), InputError> {
         check_value(value.map_or(0, <[u8]>::len), self.value_bytes_max)?;
-        if key.is_none() && self.keyless == Keyless::Allowed {
+        // An empty key is stored, and not indexed.
+        let takes_events = self.keyless == Keyless::Allowed;
+        if key.map_or(takes_events, |key| key.is_empty() && (takes_events || is_from_kafka)) {
             return Ok(());
         }
-        let key = key.unwrap_or_default();
+        let missing = || InputError::new(ErrorCode::KeyEmpty, "the record has no key");
+        let key = key.ok_or_else(missing)?;
         check_key(key, self.bytes_max)?;
         check_partition(self.number, (self.partition_of)(key))
     }

@@ -35,6 +35,8 @@ pub struct Records {
 struct Base {
     offset: u64,
     timestamp: i64,
+    /// No bits if the server has set the time of the batch, so that the records' own times do not count; else all.
+    timestamp_mask: i64,
     last_offset_delta: i32,
 }
 
@@ -57,9 +59,11 @@ pub struct RecordView<'a> {
 
 impl Base {
     fn of(header: &BatchHeader) -> Self {
+        let has_append_time = header.attributes & super::header::APPEND_TIME != 0;
         Self {
             offset: u64::try_from(header.base_offset).unwrap_or_default(),
-            timestamp: header.base_timestamp,
+            timestamp: if has_append_time { header.max_timestamp } else { header.base_timestamp },
+            timestamp_mask: if has_append_time { 0 } else { -1 },
             last_offset_delta: header.last_offset_delta,
         }
     }
@@ -183,7 +187,7 @@ fn decode<'a>(
         // The header's check keeps the last offset below 2^63.
         offset: base.offset.saturating_add(delta),
         // Times are added as they were subtracted: modulo 2^64, so that any pair round-trips.
-        timestamp_ms: base.timestamp.wrapping_add(timestamp_delta),
+        timestamp_ms: base.timestamp.wrapping_add(timestamp_delta & base.timestamp_mask),
         key,
         value,
         header_count,
@@ -259,7 +263,8 @@ impl Walk {
             && (self.offset_delta_min..=records.base.last_offset_delta).contains(&deltas.offset)
         {
             (rest, self.offset_delta_min) = (after, deltas.offset + 1);
-            latest = latest.max(records.base.timestamp.wrapping_add(deltas.timestamp));
+            let delta = deltas.timestamp & records.base.timestamp_mask;
+            latest = latest.max(records.base.timestamp.wrapping_add(delta));
             self.index += 1;
         }
         self.position = records.payload.len() - rest.len();
@@ -376,15 +381,16 @@ fn decode_header<'a>(fields: &mut Cursor<'a>) -> Result<Header<'a>, RecordProble
 
 /// The fields of a record that is to be encoded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NewRecord<'a> {
+pub(super) struct NewRecord<'a, V> {
     pub(super) timestamp_delta: i64,
     pub(super) offset_delta: i32,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
-    pub(super) headers: &'a [(&'a str, &'a [u8])],
+    /// A header's value is a slice, or an optional one.
+    pub(super) headers: &'a [(&'a str, V)],
 }
 
-impl NewRecord<'_> {
+impl<'v, V: Copy + Into<Option<&'v [u8]>>> NewRecord<'_, V> {
     /// Returns how many bytes follow the length field; `None` if the number does not fit into that field.
     pub(super) fn body_len(&self) -> Option<i32> {
         let mut length = 1
@@ -395,7 +401,7 @@ impl NewRecord<'_> {
             + varint_len(i64::try_from(self.headers.len()).ok()?);
         for (name, value) in self.headers {
             length = length.checked_add(nullable_len(Some(name.as_bytes()))?)?;
-            length = length.checked_add(nullable_len(Some(value))?)?;
+            length = length.checked_add(nullable_len((*value).into())?)?;
         }
         i32::try_from(length).ok()
     }
@@ -412,7 +418,7 @@ impl NewRecord<'_> {
         put_varint(to, i32::try_from(self.headers.len()).unwrap_or(i32::MAX));
         for (name, value) in self.headers {
             put_nullable(to, Some(name.as_bytes()));
-            put_nullable(to, Some(value));
+            put_nullable(to, (*value).into());
         }
     }
 }
