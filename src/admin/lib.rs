@@ -162,12 +162,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::StatusReply>, Status> {
         let context = self.admission.of(&request);
         let read = async {
-            // A node that cannot serve because of its logs still says what it does about them.
-            if prkdb_node::problems::of_lost_logs(&context.node).is_empty() {
-                context.authorise(Action::Observe, Resource::Cluster)?;
-            } else {
-                context.permits(Action::Observe, Resource::Cluster)?;
-            }
+            status::authorise(&context)?;
             Ok(status::status(&context.node))
         };
         context.answer_read(Method::Status, read).await

@@ -133,7 +133,8 @@ fn add_token(
 }
 
 pub(super) fn who_am_i(context: &Context) -> Result<v1::WhoAmIReply, Failure> {
-    context.authorise(Action::Observe, Resource::Cluster)?;
+    // `status` asks this too, for the certificates.
+    crate::status::authorise(context)?;
     let (security, principal) = (context.node.security(), context.principal());
     let roles = match security.users().by_name.get(principal.name()) {
         Some(user) => user.row.roles.clone(),

@@ -33,6 +33,9 @@ pub trait Purge: Send + Sync + fmt::Debug {
     /// # Errors
     /// Why the mark was not moved. The cleaner retries later.
     fn purge(&self, up_to: LogId) -> Result<(), String>;
+
+    /// Notes that the cleaner could not read a part of the log.
+    fn suspect_damage(&self) {}
 }
 
 /// The source of the catalogue whose properties say how collections are compacted.
@@ -146,6 +149,9 @@ impl CleanerParts {
             Err(failed) => {
                 warn!(shard = self.number, error = %failed, "the log was not cleaned");
                 self.shard.not_cleaned(&failed);
+                if failed.unreadable.is_some() {
+                    self.purge.suspect_damage();
+                }
                 // Clean the readable segments, and skip the others.
                 return Ok(if failed.unreadable.is_some() { CHECK_INTERVAL } else { RETRY_AFTER });
             }
@@ -172,6 +178,7 @@ impl CleanerParts {
         });
         for (partition, error) in marked.failed {
             warn!(shard = self.number, partition, %error, "cannot compact a partition");
+            self.purge.suspect_damage();
         }
         if marked.passes > 0 {
             let took = self.clock.monotonic().saturating_sub(started);

@@ -35,6 +35,10 @@ impl Purge for ThroughRaft {
     fn purge(&self, up_to: LogId) -> Result<(), String> {
         self.consensus.block_on(self.group.purge_shared(up_to))
     }
+
+    fn suspect_damage(&self) {
+        self.group.suspect_damage();
+    }
 }
 
 /// The catalogue of a node. It is empty before the shards run and after the node has ended, and nothing is compacted then.

@@ -17,7 +17,7 @@ use super::{network::unreachable, types::TypeConfig};
 pub(super) struct Damage {
     /// The log is known to have damaged entries.
     pub(super) is_known: AtomicBool,
-    /// Another replica has refused a snapshot as damaged. The fault may be on either side.
+    /// The cleaner could not read the log, or another replica has refused a snapshot of it.
     pub(super) is_suspected: AtomicBool,
     /// The last of the adjacent entries that could not be sent.
     pub(super) unreadable_to: watch::Sender<Option<u64>>,

@@ -68,8 +68,7 @@ impl Cluster {
 
     /// Returns what `status` prints at a node, whatever its exit code.
     pub(super) fn status(&self, node: usize) -> String {
-        // It waits this long for a node that is starting.
-        text(&self.prkdb(node, &["status", "-o", "json", "--timeout", "2s"]))
+        text(&self.line(node, "status -o json").output().unwrap())
     }
 
     #[track_caller]

@@ -74,7 +74,12 @@ impl Group {
         self.links.damage.reason()
     }
 
-    /// Returns whether a snapshot was refused since the last call. Its files may be damaged.
+    /// Notes that the log may be damaged, so that it is checked soon.
+    pub(crate) fn suspect_damage(&self) {
+        self.links.damage.is_suspected.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether damage was suspected since the last call.
     pub(crate) fn take_suspicion(&self) -> bool {
         self.links.damage.is_suspected.swap(false, Ordering::Relaxed)
     }
