@@ -184,9 +184,11 @@ fn host_of(address: &str) -> String {
     host.trim_matches(['[', ']']).to_owned()
 }
 
-/// Returns the host that Kafka clients are sent to, and the names that the operator gave the HTTP port.
+/// Returns the hosts that Kafka clients are sent to, and the names that the operator gave the HTTP port.
 pub(super) fn public_hosts(config: &Config) -> Vec<String> {
-    let kafka = config.kafka.listen.map(|bound| config.kafka_advertised(bound));
+    let listeners = config.kafka.listen.iter().enumerate();
+    let kafka: Vec<String> =
+        listeners.map(|(number, bound)| config.kafka_advertised(number, *bound)).collect();
     let hosts = kafka.iter().chain(&config.http_names).map(|address| host_of(address));
     hosts.collect::<BTreeSet<_>>().into_iter().collect()
 }
