@@ -70,7 +70,7 @@ def test_a_topic_becomes_compacted_on_every_node_and_keeps_its_lag(start):
     assert json.loads(cluster.prkdb("collection describe t -o json"))["compaction_lag_ms"] == 86_400_000
     cluster.kill(until("a leader", lambda: cluster.rows("shard list")[1]["leader"]))
     assert stored(cluster) == [("a", "1"), ("a", "2")]
-    change(cluster, "min.compaction.lag.ms", "0")
+    cluster.prkdb("collection alter t --compaction-lag 0s")
     compact_until(cluster, [("a", "2")])
 
 

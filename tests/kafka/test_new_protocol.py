@@ -68,4 +68,4 @@ def test_a_member_shares_a_group_with_our_own_client_but_not_with_a_classic_one(
         finally:
             ours.kill()
     share([node.member("t", {"group.id": "old"})], 2)
-    assert "classic protocol" in node.member("t", NEW | {"group.id": "old"}).poll(PATIENCE).error().str()
+    assert "group id does not exist" in node.member("t", NEW | {"group.id": "old"}).poll(PATIENCE).error().str()

@@ -1,0 +1,45 @@
+"""Topics that an earlier release has stored. It needs that release: PRKDB_OLD=BINARY run.sh BINARY upgrade.py."""
+
+import os
+
+import nodes
+import pytest
+from confluent_kafka import KafkaException
+from test_compaction import SMALL, churn, compact_until, stored, write
+
+OLD, NEW = os.environ["PRKDB_OLD"], nodes.PRKDB
+
+
+def restart(cluster, node, monkeypatch):
+    cluster.kill(node)
+    monkeypatch.setattr(nodes, "PRKDB", NEW)
+    cluster.start(node)
+
+
+def test_a_stored_topic_opens_whole_and_follows_the_new_rules(start, monkeypatch):
+    monkeypatch.setattr(nodes, "PRKDB", OLD)
+    node = start(1, *SMALL)
+    node.create("t", 2, {"cleanup.policy": "compact"})
+    node.create("lag", 1, {"cleanup.policy": "compact", "min.compaction.lag.ms": "86400000"})
+    write(node, (0, "a", "1"), (0, "a", "2"), (1, "b", "1"))
+    compact_until(node, [("a", "2")])
+    restart(node, 1, monkeypatch)
+    assert (stored(node), stored(node, 1), node.prkdb("get -c t a").strip()) == ([("a", "2")], [("b", "1")], "2")
+    write(node, (0, "k", "1"), (0, "k", "2"), topic="lag")
+    write(node, (1, "a", "other"), (1, "b", "2"), (1, "k" * 70_000, None))
+    compact_until(node, [("a", "other"), ("b", "2"), ("k" * 70_000, None)], 1)
+    churn(node)
+    assert (stored(node), stored(node, topic="lag")) == ([("a", "2")], [("k", "1"), ("k", "2")])
+
+
+def test_new_settings_wait_for_the_last_node(start, monkeypatch):
+    monkeypatch.setattr(nodes, "PRKDB", OLD)
+    cluster = start(3)
+    both = {"cleanup.policy": "compact,delete"}
+    for node in (1, 2):
+        restart(cluster, node, monkeypatch)
+    nodes.until("an upgraded leader", lambda: cluster.prkdb("leader transfer --to 1 -o json", code=None))
+    with pytest.raises(KafkaException, match="needs this release on every node"):
+        cluster.create("t", 1, both)
+    restart(cluster, 3, monkeypatch)
+    cluster.create("t", 1, both)
