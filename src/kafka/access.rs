@@ -140,7 +140,8 @@ pub(super) async fn describe_acls(
     let can_match = filter.host_filter.as_deref().is_none_or(|host| host == "*")
         && [ANY, ALLOW].contains(&filter.permission_type);
     let mut found: BTreeMap<Pattern, BTreeSet<(String, i8)>> = BTreeMap::new();
-    for (name, user) in users.iter().filter(|_| can_match).flat_map(|users| &users.by_name) {
+    for (name, user) in users.iter().filter(|_| can_match).flat_map(|users| users.by_name.entries())
+    {
         let principal = format!("User:{name}");
         if filter.principal_filter.as_deref().is_some_and(|wanted| wanted != principal) {
             continue;
@@ -224,7 +225,7 @@ pub(super) async fn describe_passwords(
         names.extend(
             users
                 .by_name
-                .iter()
+                .entries()
                 .filter(|(_, user)| user.row.password.is_some())
                 .map(|(name, _)| text(name)),
         );
