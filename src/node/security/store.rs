@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(changed_keys(shard, partition, (next, next + 3)), None);
 
         let changed = node.security().users();
-        assert_eq!(Vec::from_iter(changed.by_token.keys()), ["a2", "a3"]);
+        assert_eq!(changed.by_token.keys().collect::<Vec<_>>(), ["a2", "a3"]);
         node.security().users.store(before);
         *lock(&node.security().users_read) = None;
         let read = Users::refresh(node).unwrap();
