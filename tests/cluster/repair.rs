@@ -10,7 +10,7 @@ use self::harm::{MARKER, copy};
 use crate::{
     calls::Calls,
     nodes::{Cluster, refused_start},
-    shell::Follower,
+    shell::{Follower, text},
 };
 
 /// Starts three nodes with the marker in their logs.
@@ -212,9 +212,12 @@ async fn replicas_that_are_all_damaged_go_on_and_stay() {
     for node in 0..3 {
         assert_eq!(cluster.line(node, "get victim").output().unwrap().status.code(), Some(12));
     }
-    wait_until("three nodes are damaged", || {
-        cluster.status(0).matches("no sound replica").count() == 3
-    });
+    for node in 0..3 {
+        let status = format!("status --node {} -o json", node + 1);
+        let is_said =
+            || text(&cluster.line(0, &status).output().unwrap()).contains("no sound replica");
+        wait_until("the node says why it is not repaired", is_said);
+    }
     assert!((0..3).all(|node| cluster.data(node).join("shard-0000000001").exists()));
 }
 

@@ -129,7 +129,8 @@ impl Story<'_> {
         }
         self.write_side_files(victim).await?;
         cluster.end_with(behind, Loss::All);
-        self.write(1 + self.below(8)).await?;
+        // If it lacks just one, a node that loses its last entry has the same log.
+        self.write([1, 1 + self.below(8)][self.below(2)]).await?;
         cluster.end_with(victim, Loss::None);
         let is_third_down = self.below(4) > 0;
         if is_third_down {
@@ -160,6 +161,12 @@ impl Story<'_> {
             self.repair(victim, home, replicas).await?;
         }
         // The node counts as a copy again.
+        let votes = async {
+            while self.replica(victim).is_in_doubt() {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, votes).await.map_err(|_| "the node never votes again")?;
         cluster.end_with([behind, third][self.below(2)], Loss::All);
         self.write(1).await?;
         self.check(victim).await.map(|()| met)
@@ -297,11 +304,6 @@ impl Story<'_> {
         if replica.scrub() {
             return Err("the node is still damaged".to_owned());
         }
-        let votes = async {
-            while replica.is_in_doubt() {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(PATIENCE, votes).await.map_err(|_| "the node never votes again".to_owned())
+        Ok(())
     }
 }
