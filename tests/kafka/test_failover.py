@@ -65,6 +65,7 @@ class Worker:
                 assert owners.setdefault(partition, member) == member, f"partition {partition} has two owners"
             else:
                 owners.pop(partition, None)
+        assert len(owners) == 3 or self.name == "franz-go", "only that worker prints no owners"
         print(f"{self.name}: {count} records through {KILLS} kills, {len(later) - len(set(later))} read twice")
 
 
