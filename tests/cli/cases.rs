@@ -32,6 +32,7 @@ const CASES: &[Case] = &[
     case("consume", "c --from soon", "c --exit-at-end", 4),
     case("backup", "", "--help", 0),
     case("backup create", "", "b", 4),
+    case("backup rotate", "b --keep 0", "b", 4),
     case("backup verify", "", "nofile", 13),
     case("backup inspect", "--columns nope", "nofile", 13),
     case("backup restore", "b", "nofile --data-dir x", 13),

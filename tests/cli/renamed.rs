@@ -14,7 +14,7 @@ fn a_renamed_collection_keeps_everything_but_its_name() {
     for (line, code) in [
         ("collection rename old other", 7),
         ("collection rename nope new", 3),
-        ("collection rename old __new", 1),
+        ("collection rename old __prkdb_new", 1),
         ("collection rename old a/b", 1),
         ("collection rename old new", 0),
         ("get -c old 1", 3),

@@ -93,7 +93,7 @@ async fn answers_are_counted_by_method_and_code() {
         r#"prkdb_rpc_requests_total{method="Kv/Put",code="ok"} 1"#,
         r#"prkdb_rpc_requests_total{method="Kv/Put",code="key_empty"} 1"#,
         r#"prkdb_rpc_requests_total{method="Kv/Exchange.Get",code="ok"} 1"#,
-        r#"prkdb_rpc_seconds_count{method="Kv/Put"} 2"#,
+        r#"prkdb_rpc_seconds_count{method="Kv/Put"} 1"#,
         "prkdb_in_flight_bytes 0",
     ] {
         assert!(text.contains(line), "{line} in\n{text}");

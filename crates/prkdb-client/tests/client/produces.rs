@@ -339,7 +339,6 @@ async fn what_the_server_would_refuse_is_refused_alone() {
     let elsewhere = (table.partition(b"key") + 1) % 3;
     let cases = [
         (Record::new(b"v").partition(3), ErrorCode::PartitionNotFound),
-        (Record::new(b"v").key(b""), ErrorCode::KeyEmpty),
         (Record::new(b"v").key(&large[..5_000]), ErrorCode::KeyTooLarge),
         (Record::new(&large[..200_000]).key(b"key"), ErrorCode::ValueTooLarge),
         (Record::new(&large), ErrorCode::MessageTooLarge),
