@@ -40,28 +40,30 @@ fn put_in(collection: &str, key: &str, value: &str) -> PutRequest {
 #[tokio::test]
 async fn records_beyond_a_retention_go_and_their_keys_with_them() {
     let rig = Rig::start().await;
-    let settings =
-        CollectionSettings { partitions: 1, retention_bytes: 8000, ..Default::default() };
-    create(&rig, "c", settings).await;
+    create(&rig, "c", CollectionSettings { partitions: 1, ..Default::default() }).await;
     for number in 0..100 {
         rig.kv().put(put_in("c", &format!("key-{number}"), &"v".repeat(100))).await.unwrap();
     }
-    wait_until_async("the beginning goes", async || starts(&rig, "c").await[0] > 50).await;
-    // More goes for the tombstones of the keys that went.
-    let is_all = async || {
-        let start = starts(&rig, "c").await[0];
-        keys(&rig, "c").await == 100_u64.saturating_sub(start)
-            && starts(&rig, "c").await[0] == start
-    };
-    wait_until_async("the keys that went had their records there", is_all).await;
-    let start = starts(&rig, "c").await[0];
-    let rig = rig.kill().await.start().await;
-    assert!(starts(&rig, "c").await[0] >= start);
+    // The retention comes after the puts, so no tombstone takes an offset between two of them.
     let alter = |bytes| AlterCollectionRequest {
         name: "c".to_owned(),
         retention_bytes: bytes,
         ..AlterCollectionRequest::default()
     };
+    rig.collections().alter(alter(Some(8000))).await.unwrap();
+    rig.kv().put(put_in("c", "key-100", "v")).await.unwrap();
+    wait_until_async("the beginning goes", async || starts(&rig, "c").await[0] > 10).await;
+    // More goes for the tombstones of the keys that went.
+    let is_all = async || {
+        let start = starts(&rig, "c").await[0];
+        keys(&rig, "c").await == 101_u64.saturating_sub(start)
+            && starts(&rig, "c").await[0] == start
+    };
+    wait_until_async("the keys that went had their records there", is_all).await;
+    let start = starts(&rig, "c").await[0];
+    assert!(start < 100, "records within the retention stay, but the partition begins at {start}");
+    let rig = rig.kill().await.start().await;
+    assert!(starts(&rig, "c").await[0] >= start);
     let altered = rig.collections().alter(alter(Some(0))).await.unwrap().into_inner();
     let settings = altered.collection.unwrap().settings.unwrap();
     assert_eq!((settings.cleanup(), settings.retention_bytes), (Cleanup::Keep, 0));

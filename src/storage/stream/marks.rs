@@ -29,6 +29,28 @@ struct Mark {
     bytes: u64,
 }
 
+impl Mark {
+    /// Estimates the mark at an offset between this mark and the next, as if their records had one size.
+    fn at_offset(self, next: Self, offset: u64) -> Self {
+        let share = u128::from(next.bytes.saturating_sub(self.bytes))
+            * u128::from(offset.saturating_sub(self.offset));
+        let bytes = share / u128::from(next.offset.saturating_sub(self.offset).max(1));
+        Self {
+            offset,
+            bytes: u64::try_from(bytes).map_or(next.bytes, |it| self.bytes + it),
+            ..self
+        }
+    }
+
+    /// Estimates the first mark between this one and the next that has at least `bytes` before it.
+    fn at_bytes(self, next: Self, bytes: u64) -> Self {
+        let share = u128::from(next.offset.saturating_sub(self.offset))
+            * u128::from(bytes.saturating_sub(self.bytes));
+        let records = share.div_ceil(u128::from(next.bytes.saturating_sub(self.bytes).max(1)));
+        self.at_offset(next, u64::try_from(records).map_or(next.offset, |it| self.offset + it))
+    }
+}
+
 /// Where to cut a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrimPoint {
@@ -71,13 +93,16 @@ impl Marks {
     ) -> Option<TrimPoint> {
         let first = self.marks.front()?;
         let by_time = cutoff_ms.and_then(|cutoff_ms| {
-            self.marks.iter().take_while(|mark| mark.time_ms < cutoff_ms).last()
+            self.marks.iter().take_while(|mark| mark.time_ms < cutoff_ms).last().copied()
         });
         let by_bytes = bytes_max.and_then(|bytes_max| {
             let is_over = |mark: &&Mark| self.bytes.saturating_sub(mark.bytes) > bytes_max;
             let over = self.marks.iter().take_while(is_over).count();
-            // Cut at the first mark within the limit. The newest batch stays, whatever its size.
-            self.marks.get(over.min(self.marks.len() - 1))
+            let last_over = *self.marks.get(over.checked_sub(1)?)?;
+            // The newest batch stays, whatever its size.
+            let Some(within) = self.marks.get(over) else { return Some(last_over) };
+            // Most of a partition can lie between two marks, so only the excess is cut.
+            Some(last_over.at_bytes(*within, self.bytes - bytes_max))
         });
         let mark = [by_time, by_bytes].into_iter().flatten().max_by_key(|mark| mark.offset)?;
         (mark.offset > first.offset).then(|| TrimPoint {
@@ -90,6 +115,11 @@ impl Marks {
     pub(super) fn trimmed(&mut self, log_start: u64) {
         while self.marks.get(1).is_some_and(|next| next.offset <= log_start) {
             self.marks.pop_front();
+        }
+        if let Some(next) = self.marks.get(1).copied()
+            && self.marks[0].offset < log_start
+        {
+            self.marks[0] = self.marks[0].at_offset(next, log_start);
         }
     }
 
@@ -152,6 +182,19 @@ mod tests {
         assert_eq!(marks.past_retention(None, Some(100_000)), None);
         assert_eq!(filled(1).past_retention(None, Some(0)), None, "the newest stays");
         assert_eq!(marks.past_retention(None, None), None);
+    }
+
+    #[test]
+    fn only_the_excess_goes_of_many_records_between_two_marks() {
+        let mut marks = Marks::default();
+        marks.push(0, 0, 100_000);
+        for later in 0..50 {
+            marks.push(10, 1000 + later, 100);
+            let point = marks.past_retention(None, Some(100_050)).unwrap();
+            assert_eq!(point, TrimPoint { log_start: later + 1, bytes: 100 });
+            marks.trimmed(point.log_start);
+            assert_eq!(marks.past_retention(None, Some(100_050)), None);
+        }
     }
 
     #[test]
