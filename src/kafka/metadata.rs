@@ -56,8 +56,12 @@ impl Brokers {
         node.map(|id| BrokerId(int32(id))).filter(|id| self.0.contains_key(id))
     }
 
+    /// Returns the leader of the metadata shard, or this node, which forwards to it, while its address is not known.
+    /// librdkafka does not ask again soon after an answer without a controller.
     fn controller(&self, node: &Node) -> BrokerId {
-        self.find(node.leader_of_shard(0)).unwrap_or(BrokerId(-1))
+        let leader = node.leader_of_shard(0);
+        let this_node = || self.find(leader.map(|_| node.node_id()));
+        self.find(leader).or_else(this_node).unwrap_or(BrokerId(-1))
     }
 
     /// Returns what all partitions of a shard have in common.

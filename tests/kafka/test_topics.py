@@ -84,3 +84,12 @@ def test_every_reader_sees_the_append_time(node):
     assert all(kind == 2 and began <= at <= time.time() * 1000 for kind, at in stamps), stamps
     node.prkdb("produce copy --create=1 --format jsonl", input=node.prkdb("consume t --exit-at-end -o ndjson"))
     assert [message.timestamp()[1] for message in read(node.member("copy", {"group.id": "h"}), 3)] == [at for _, at in stamps]
+
+
+def test_a_topic_is_created_through_a_node_that_knows_no_kafka_address_of_the_leader(start):
+    cluster = start(3)
+    cluster.kill(1, 2, 3)
+    cluster.start(2, 3, kafka=False)
+    cluster.start(1)
+    cluster.create("t")
+    assert "t" in cluster.admin.list_topics(timeout=PATIENCE).topics
