@@ -117,9 +117,9 @@ impl Marks {
             self.marks.pop_front();
         }
         if let Some(next) = self.marks.get(1).copied()
-            && self.marks[0].offset < log_start
+            && let Some(first) = self.marks.front_mut().filter(|first| first.offset < log_start)
         {
-            self.marks[0] = self.marks[0].at_offset(next, log_start);
+            *first = first.at_offset(next, log_start);
         }
     }
 
