@@ -18,6 +18,9 @@ fn three(options: &[&'static str]) -> Cluster {
     let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB"]).with(options);
     cluster.start_again(&[0, 1, 2]);
     cluster.write_marker();
+    // Repairs need the level, and it is not raised while a node is down.
+    let is_raised = |node| cluster.has_logged(node, "the level of the cluster is raised");
+    wait_until("the cluster has its level", || (0..3).any(is_raised));
     cluster
 }
 
