@@ -98,6 +98,10 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Txn/Read", &["read collection"]),
     ("Txn/Scan", &["read collection"]),
     ("Txn/Commit", &["observe cluster", "write collection", "read collection"]),
+    (
+        "Txn/CommitEvents",
+        &["observe cluster", "write collection", "commit group", "read collection"],
+    ),
     ("Txn/Rollback", &["observe cluster"]),
     ("Watch/Watch", &["read collection"]),
 ];
@@ -157,6 +161,12 @@ fn request(method: &str) -> Bytes {
                 ..Default::default()
             };
             bytes(&v1::CommitTxnRequest { parts: vec![part], ..Default::default() })
+        }
+        "Txn/CommitEvents" => {
+            use v1::commit_events_request::{Consumed, Events};
+            let events = vec![Events { collection: collection.clone(), ..Default::default() }];
+            let consumed = vec![Consumed { collection, ..Default::default() }];
+            bytes(&v1::CommitEventsRequest { events, group, consumed, ..Default::default() })
         }
         _ => Bytes::new(),
     }

@@ -147,7 +147,7 @@ struct DropArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    group = ArgGroup::new("change").args(["partitions", "ttl", "retention", "cleanup", "partitioner", "compaction_lag", "tombstone_retention"]).required(true).multiple(true),
+    group = ArgGroup::new("change").args(["colocate", "partitions", "ttl", "retention", "cleanup", "partitioner", "compaction_lag", "tombstone_retention"]).required(true).multiple(true),
     after_help = "Examples:\n  prkdb collection alter events --partitions 6\n  prkdb collection alter sessions --ttl 1h\n  prkdb collection alter events --retention 7d --retention 10GiB\n  prkdb collection alter default --cleanup compact"
 )]
 struct AlterArgs {
@@ -157,6 +157,9 @@ struct AlterArgs {
     /// Let producers choose the partition of each key, as Kafka clients expect; cannot be undone
     #[arg(long, value_parser = ["client"], conflicts_with_all = ["partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
     partitioner: Option<String>,
+    /// Keep all partitions in shard 1, where they must be already, so that transactions can append events
+    #[arg(long, conflicts_with_all = ["partitioner", "partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
+    colocate: bool,
     /// New number of partitions: more than now; with a key index, only if the partitioner is client
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
@@ -241,7 +244,9 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             RetentionArg::Size(bytes) => changes.retention_bytes = Some(bytes),
         }
     }
-    let altered = if args.partitioner.is_some() {
+    let altered = if args.colocate {
+        session.writing(client.latest().colocate(&args.name)).await
+    } else if args.partitioner.is_some() {
         session.writing(client.latest().use_client_partitioner(&args.name)).await
     } else {
         let cleanup = args.cleanup.map_or(wire::Cleanup::Unspecified, Into::into);

@@ -43,6 +43,22 @@ pub(crate) struct RowChanges {
 }
 
 impl RowChanges {
+    /// Returns the shard of the rows of `owner`, the conditions and the changes.
+    pub(crate) fn place(
+        self,
+        node: &Node,
+        collection: &str,
+        owner: &str,
+    ) -> Result<(u32, Vec<KeyVersion>, Vec<KeyChange>), Failure> {
+        let route = node.route(collection)?;
+        let (place, collection) = (route.of(owner.as_bytes())?, route.collection.id);
+        let partition = place.partition;
+        let version = |(key, version)| KeyVersion { partition, collection, key, version };
+        let change = |(key, value)| KeyChange { partition, collection, key, value, ttl: None };
+        let versions = self.expected.into_iter().map(version).collect();
+        Ok((place.shard, versions, self.values.into_iter().map(change).collect()))
+    }
+
     /// Writes the rows of `owner`, whose name selects the partition.
     ///
     /// # Errors
@@ -54,22 +70,19 @@ impl RowChanges {
         owner: &str,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        let route = node.route(collection)?;
-        let (place, collection) = (route.of(owner.as_bytes())?, route.collection.id);
-        let partition = place.partition;
-        let version = |(key, version)| KeyVersion { partition, collection, key, version };
-        let change = |(key, value)| KeyChange { partition, collection, key, value, ttl: None };
+        let (shard, versions, changes) = self.place(node, collection, owner)?;
         let transaction = Transaction {
-            basis: Basis::Versions(self.expected.into_iter().map(version).collect()),
+            attached: None,
+            basis: Basis::Versions(versions),
             isolation: Isolation::Snapshot,
-            changes: self.values.into_iter().map(change).collect(),
+            changes,
             reads: Vec::new(),
             ranges: Vec::new(),
             timestamp_ms: node.clock().wall_ms(),
             producers: BTreeMap::new(),
         };
         let request = WriteRequest::Transaction(Arc::new(transaction));
-        node.write(place.shard, request, Some(deadline)).await.map(drop)
+        node.write(shard, request, Some(deadline)).await.map(drop)
     }
 }
 

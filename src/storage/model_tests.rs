@@ -368,6 +368,7 @@ fn a_range_of_a_collection_that_goes_is_waited_for() {
     }];
     engine.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
     let request = WriteRequest::Transaction(Arc::new(Transaction {
+        attached: None,
         basis: Basis::Snapshot(snapshot),
         isolation: Isolation::Serializable,
         changes: vec![KeyChange {

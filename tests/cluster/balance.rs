@@ -134,7 +134,9 @@ fn the_list_of_groups_names_the_coordinator_of_each() {
     assert!(listed.status.success(), "{listed:?}");
     let listed = String::from_utf8(listed.stdout).unwrap();
     let coordinators: std::collections::BTreeSet<&str> = listed.lines().collect();
-    assert_eq!(coordinators.into_iter().collect::<Vec<_>>(), ["1", "2", "3"], "{listed}");
+    let shards = cluster.must(0, "shard list --columns leader --no-headers");
+    assert_eq!(listed.lines().count(), 12, "{listed}");
+    assert_eq!(coordinators, shards.lines().skip(1).take(1).collect(), "the leader of shard 1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -32,6 +32,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Kv/BatchPut", "", "batch-put -c t pairs --format delimited --separator ,", "put -c t k later", RECORDS),
     ("Stream/Produce", "", "produce t pairs", "put -c t k later", RECORDS),
     ("Txn/Commit", "", "@transaction", "put -c t k later", RECORDS),
+    ("Txn/CommitEvents", "collection alter t --colocate", "@append", "put -c t k later", RECORDS),
     ("Groups/CommitOffsets", "", "@commit", "reset-offset g --topic t --to-latest --yes", OFFSETS),
     ("Admin/ResetConsumerOffset", "", "reset-offset g --topic t --to-earliest --yes", "reset-offset g --topic t --to-latest --yes", OFFSETS),
     ("Groups/DeleteOffsets", "", "consumer delete-offsets g --topic t --yes", "@commit", OFFSETS),
@@ -176,6 +177,11 @@ impl Scene {
             "transaction" => {
                 let mut transaction = client.begin();
                 transaction.put("t", "k", "first").unwrap();
+                transaction.commit().await.unwrap();
+            }
+            "append" => {
+                let mut transaction = client.begin();
+                transaction.append("t", prkdb_client::Record::new(b"first").key(b"k")).unwrap();
                 transaction.commit().await.unwrap();
             }
             "commit" => {

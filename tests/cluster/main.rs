@@ -33,6 +33,7 @@ mod moved;
 mod moves;
 mod names;
 mod nodes;
+mod once;
 #[path = "../../src/admin/test_calls.rs"]
 mod raw_calls;
 #[path = "../kill/readers.rs"]

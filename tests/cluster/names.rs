@@ -189,7 +189,7 @@ async fn a_coordinator_that_hears_late_of_a_collection_keeps_members_and_commits
     cluster.wires().cut([(leader, late)]);
     cluster.must(leader, "collection create a --partitions 1");
     cluster.append(leader, "a", "once\n");
-    // So many groups that each node coordinates some.
+
     let read = |group| {
         cluster
             .line(leader, &format!("consume a --group g{group} --exit-at-end -f %v"))

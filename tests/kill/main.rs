@@ -14,6 +14,7 @@ mod ledger;
 mod lost;
 mod members;
 mod moves;
+mod once;
 mod proxy;
 mod readers;
 mod rounds;

@@ -111,6 +111,7 @@ impl WalStorage {
         }
         let range = |(from, to)| RangeRead { collection: id, from, to };
         let transaction = Transaction {
+            attached: None,
             basis,
             isolation: Isolation::Serializable,
             changes,

@@ -90,8 +90,25 @@ pub(super) fn decide(
                 .then(|| with_renames(route.properties.clone(), route.renames.wrapping_add(1)));
             Ok(Decision::Write(CollectionEntry { name: new_name, ..row }, properties))
         }
+        Change::Colocate => colocate(node, &route?.collection),
         Change::Drop => drop_row(&catalog, name, route),
     }
+}
+
+fn colocate(node: &Node, known: &CollectionEntry) -> Result<Decision, Failure> {
+    if known.settings.placement == Placement::Colocated {
+        return Ok(Decision::Unchanged(known.clone()));
+    }
+    if let Some(place) = known.partitions.iter().find(|place| place.shard != 1) {
+        let message = format!(
+            "partition {} of collection '{}' is in shard {}, and colocated collections are in shard 1",
+            place.number, known.name, place.shard
+        );
+        return Err(Failure::new(ErrorCode::AlterRefused, message)
+            .with_hint("create a collection with --colocate, and copy"));
+    }
+    let settings = CollectionSettings { placement: Placement::Colocated, ..known.settings };
+    Ok(Decision::Write(next_row(node, known, settings)?, None))
 }
 
 fn create(

@@ -45,6 +45,8 @@ pub enum Change {
     },
     /// Sets all settings and properties, if the row is still the one that the caller has read.
     Define(Definition),
+    /// Keeps all partitions in the first data shard, where they must be already.
+    Colocate,
     Rename(CollectionName),
     Drop,
 }

@@ -54,10 +54,9 @@ pub(crate) async fn read<T>(
 pub(crate) async fn commit(
     node: &Node,
     leader: &Leader,
-    request: Request<v1::CommitTxnRequest>,
+    call: impl AsyncFnOnce(TxnClient<Channel>) -> Result<Response<v1::CommitTxnReply>, Status>,
 ) -> Result<Response<v1::CommitTxnReply>, Status> {
-    let sent = send(node, leader, async |mut client| client.commit(request).await).await;
-    sent.unwrap_or_else(|failure| Err(to_status(&failure)))
+    send(node, leader, call).await.unwrap_or_else(|failure| Err(to_status(&failure)))
 }
 
 /// Returns the leader's own answer, or the failure to get one.

@@ -248,7 +248,7 @@ pub async fn delete_offsets(
 }
 
 /// Refuses a commit from a caller that does not own the partitions. Without members, anybody may commit.
-fn check_owner(
+pub(super) fn check_owner(
     route: &Route,
     (name, group): (&str, &Group),
     member: &str,

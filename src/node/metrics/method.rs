@@ -103,6 +103,8 @@ methods! {
     ScanTxn = "Txn/Scan";
     /// The commit of a transaction.
     CommitTxn = "Txn/Commit";
+    /// The commit of a transaction with events or offsets.
+    CommitEvents = "Txn/CommitEvents";
     /// The end of a transaction that is not committed.
     RollbackTxn = "Txn/Rollback";
     /// The list of collections.

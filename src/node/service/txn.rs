@@ -2,11 +2,12 @@
 //!
 //! - `snapshots`: those that are kept, for how long and how many.
 //! - `commit`: from a message to a request of the sequencer.
-//! - `elsewhere`: forwarding to the shard's leader.
+//! - `events`: commits with events and offsets.
 //!
 //! A transaction covers one shard: any access to another shard is refused, and nothing is applied.
 
 mod commit;
+mod events;
 mod snapshots;
 
 use std::sync::Arc;
@@ -177,14 +178,17 @@ impl TxnService {
     async fn commit_now(
         &self,
         context: &Context,
-        request: v1::CommitTxnRequest,
+        mut request: v1::CommitEventsRequest,
     ) -> Result<v1::CommitTxnReply, Failure> {
         context.authorise(Action::Observe, Resource::Cluster)?;
-        for part in &request.parts {
+        events::permit(context, &request)?;
+        let (bytes, keys) = (request.encoded_len(), request.transaction.get_or_insert_default());
+        let id = keys.snapshot;
+        for part in &keys.parts {
             let action = if part.changes.is_empty() { Action::Read } else { Action::Write };
             context.known_route(action, &part.collection).await?;
         }
-        let (bytes, id) = (request.encoded_len(), request.snapshot);
+
         let kept = match id {
             0 => None,
             id => Some(
@@ -193,10 +197,13 @@ impl TxnService {
                     .and_then(|kept| kept.in_its_term(&context.node)),
             ),
         };
-        let write = commit::request(context, request, kept)?;
-        context.check_deadline()?;
-        let held = context.hold(bytes)?;
-        let written = kv::submit(context, held, write).await;
+        let written = if request.events.is_empty() && request.consumed.is_empty() {
+            let write = commit::request(context, request.transaction.unwrap_or_default(), kept)?;
+            context.check_deadline()?;
+            kv::submit(context, context.hold(bytes)?, write).await
+        } else {
+            Box::pin(events::commit(context, (request, bytes), kept)).await
+        };
         // A commit is retried after a temporary refusal, and still needs the snapshot.
         if written.as_ref().err().is_none_or(|failure| is_over(failure.code)) {
             self.snapshots.let_go(id, context.principal().name());
@@ -208,6 +215,15 @@ impl TxnService {
             duplicate: written.kind == WrittenKind::Duplicate,
         })
     }
+}
+
+/// Checks the rights to the keys of a commit before it is forwarded: the keeper may have no cluster key yet, and would
+/// then allow everything.
+fn permit_keys(context: &Context, request: &v1::CommitTxnRequest) -> Result<(), Failure> {
+    request.parts.iter().try_for_each(|part| {
+        let action = if part.changes.is_empty() { Action::Read } else { Action::Write };
+        context.permits(action, Resource::Collection(&part.collection))
+    })
 }
 
 /// Replaces the id of a conflict's collection with its name.
@@ -223,7 +239,13 @@ fn named(context: &Context, mut failure: Failure) -> Failure {
 
 /// Returns whether an answer ends a transaction.
 fn is_over(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::ConflictDetected | ErrorCode::SnapshotGone | ErrorCode::CrossShard)
+    matches!(
+        code,
+        ErrorCode::ConflictDetected
+            | ErrorCode::SnapshotGone
+            | ErrorCode::CrossShard
+            | ErrorCode::NotOwner
+    )
 }
 
 /// Refuses access outside the transaction's shard.
@@ -324,16 +346,39 @@ impl Txn for TxnService {
         let context = self.admission.of(&request);
         let right = (Action::Observe, Resource::Cluster);
         if let Some(keeper) = self.keeper(&context, right, request.get_ref().snapshot)? {
-            // The keeper may have no cluster key yet, and would then allow everything.
-            for part in &request.get_ref().parts {
-                let action = if part.changes.is_empty() { Action::Read } else { Action::Write };
-                let allowed = context.permits(action, Resource::Collection(&part.collection));
-                allowed.map_err(|failure| to_status(&failure))?;
-            }
-            return transactions::commit(&context.node, &keeper, context.forwarded(request)).await;
+            permit_keys(&context, request.get_ref()).map_err(|failure| to_status(&failure))?;
+            let request = context.forwarded(request);
+            return transactions::commit(&context.node, &keeper, async |mut client| {
+                client.commit(request).await
+            })
+            .await;
         }
-        let committed = async { self.commit_now(&context, request.into_inner()).await };
-        context.answer(Method::CommitTxn, committed).await
+        let request = v1::CommitEventsRequest {
+            transaction: Some(request.into_inner()),
+            ..Default::default()
+        };
+        context.answer(Method::CommitTxn, self.commit_now(&context, request)).await
+    }
+
+    async fn commit_events(
+        &self,
+        mut request: Request<v1::CommitEventsRequest>,
+    ) -> Result<Response<v1::CommitTxnReply>, Status> {
+        let context = self.admission.of(&request);
+        let keys = request.get_mut().transaction.get_or_insert_default();
+        if let Some(keeper) =
+            self.keeper(&context, (Action::Observe, Resource::Cluster), keys.snapshot)?
+        {
+            let allowed = permit_keys(&context, keys)
+                .and_then(|()| events::permit(&context, request.get_ref()));
+            allowed.map_err(|failure| to_status(&failure))?;
+            let request = context.forwarded(request);
+            return transactions::commit(&context.node, &keeper, async |mut client| {
+                client.commit_events(request).await
+            })
+            .await;
+        }
+        context.answer(Method::CommitEvents, self.commit_now(&context, request.into_inner())).await
     }
 
     async fn rollback(

@@ -66,6 +66,7 @@ impl Held {
         let range =
             RangeRead { collection: COLLECTION, from: Bound::Unbounded, to: Bound::Unbounded };
         let request = WriteRequest::Transaction(Arc::new(Transaction {
+            attached: None,
             basis: Basis::Snapshot(Arc::clone(&self.snapshot)),
             isolation,
             changes: writes.iter().map(change).collect(),

@@ -190,6 +190,7 @@ fn what_expired_since_a_snapshot_was_changed_for_its_transaction() {
         let (from, to) = (Bound::Included(from), Bound::Excluded(to));
         let range = RangeRead { collection: COLLECTION, from, to };
         let request = WriteRequest::Transaction(Arc::new(Transaction {
+            attached: None,
             basis: Basis::Snapshot(Arc::clone(snapshot)),
             isolation: Isolation::Serializable,
             changes: vec![change(if matches!(rests, Rests::OnWriting) { b"a" } else { b"z" })],

@@ -125,8 +125,8 @@ impl WriteRequest {
             | Self::Batch { collection, partition, .. }
             | Self::Sweep { collection, partition, .. } => vec![(*collection, *partition)],
             Self::Transaction(transaction) => {
-                let changes = transaction.changes.iter();
-                changes.map(|change| (change.collection, change.partition)).collect()
+                let keys = transaction.changes_and_rows().map(|it| (it.collection, it.partition));
+                keys.chain(transaction.events().map(|it| (it.collection, it.partition))).collect()
             }
             Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
         }

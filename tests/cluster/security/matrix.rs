@@ -37,6 +37,11 @@ fn request(rpc: &str, on: &str) -> Vec<u8> {
                 vec![v1::commit_txn_request::Part { collection, changes, ..Default::default() }];
             v1::CommitTxnRequest { parts, ..Default::default() }.encode_to_vec()
         }
+        "Txn/CommitEvents" => {
+            let events =
+                vec![v1::commit_events_request::Events { collection, ..Default::default() }];
+            v1::CommitEventsRequest { events, ..Default::default() }.encode_to_vec()
+        }
         "Collections/Rename" => {
             v1::RenameCollectionRequest { name: "orders.a".into(), new_name: "orders.b".into() }
                 .encode_to_vec()

@@ -7,6 +7,7 @@ use prkdb_types::{Isolation, transaction::Order};
 
 use super::{Client, Thread};
 use crate::{
+    FetchedBatch, Record,
     error::ClientError,
     transaction::{self, Committed, TransactionOptions},
 };
@@ -93,6 +94,22 @@ impl Transaction {
     /// As [`crate::Transaction::delete`].
     pub fn delete(&mut self, collection: &str, key: impl Into<Bytes>) -> Result<(), ClientError> {
         self.tx.delete(collection, key)
+    }
+
+    /// Appends an event. It is kept here until the commit.
+    ///
+    /// # Errors
+    /// As [`crate::Transaction::append`].
+    pub fn append(&mut self, collection: &str, record: Record<'_>) -> Result<(), ClientError> {
+        self.tx.append(collection, record)
+    }
+
+    /// Commits the offset after a batch for its consumer group, together with the transaction's writes.
+    ///
+    /// # Errors
+    /// As [`crate::Transaction::consumed`].
+    pub fn consumed(&mut self, batch: &FetchedBatch) -> Result<(), ClientError> {
+        self.tx.consumed(batch)
     }
 
     /// Sets a savepoint that the transaction can roll back to.

@@ -127,6 +127,23 @@ impl Latest<'_> {
         self.send_alter(name, message).await
     }
 
+    /// Keeps the partitions of a collection in the first data shard, where they must be already.
+    pub async fn colocate(self, name: &str) -> Result<wire::AlterCollectionReply, ClientError> {
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            colocate: true,
+            ..Default::default()
+        };
+        let reply = self.send_alter(name, message).await?;
+        let settings = reply.collection.as_ref().and_then(|collection| collection.settings);
+        if settings.is_none_or(|settings| settings.placement() != wire::Placement::Colocated) {
+            // Older nodes ignore the field.
+            let message = "the node is too old to colocate a collection".to_owned();
+            return Err(ClientError::Request { code: ErrorCode::InvalidArgument, message });
+        }
+        Ok(reply)
+    }
+
     /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
     pub async fn alter(
         self,
@@ -154,6 +171,7 @@ impl Latest<'_> {
             retention_bytes,
             cleanup: cleanup.into(),
             client_partitioner: false,
+            colocate: false,
             compaction,
         };
         let reply = self.send_alter(name, message).await?;

@@ -132,6 +132,14 @@ impl Progress {
         }
     }
 
+    /// Records that a transaction has processed and committed everything before `offset`.
+    pub(super) fn commit_processed(&mut self, partition: &CollectionPartition, offset: u64) {
+        let progress = self.partitions.get_mut(partition);
+        if let Some(progress) = progress.filter(|it| (it.done..=it.next).contains(&offset)) {
+            (progress.done, progress.committed) = (offset, offset);
+        }
+    }
+
     /// Records since when another member waits for a partition, or `None`; returns whether that changes anything.
     pub(super) fn revoke(
         &mut self,

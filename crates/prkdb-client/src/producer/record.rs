@@ -64,7 +64,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns how many bytes it adds to a batch at most.
-    pub(super) fn bytes_max(&self) -> usize {
+    pub(crate) fn bytes_max(&self) -> usize {
         /// Length, attributes, two deltas, two lengths and a count, each as long as it gets.
         const FIELDS: usize = 5 + 1 + 10 + 5 + 5 + 5 + 5;
         /// The lengths of a header's name and value.

@@ -3,13 +3,16 @@
 //! Every attempt has the same producer, sequences and time, so that the server makes the same bytes of it and applies
 //! it once: a repeat is recognised in each partition it writes to. The sequences advance only when it was applied.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
-use prkdb_proto::v1::{self, commit_txn_request};
+use prkdb_proto::v1::{self, commit_events_request::Events, commit_txn_request};
 use prkdb_types::{ErrorCode, Isolation, transaction::Buffer};
 use prost::Message as _;
 
-use super::{Committed, Kept, wire_range};
+use super::{Committed, Kept, events::Attached, wire_range};
 use crate::{
     attempts::{Attempts, Fault, Next},
     error::{ClientError, Outcome},
@@ -19,8 +22,11 @@ use crate::{
 };
 
 /// A commit between its attempts.
-struct Course {
+struct Course<'a> {
     request: v1::CommitTxnRequest,
+    /// The events and offsets; without the keys of `request`.
+    with_events: v1::CommitEventsRequest,
+    attached: &'a Attached,
     lane: LaneGuard,
     /// How many records each partition gets.
     counts: BTreeMap<PartitionKey, u32>,
@@ -45,13 +51,15 @@ impl Shared {
     /// Cancel safety: dropping the future retires the lane if the commit was in flight.
     pub(super) async fn commit(
         &self,
-        buffer: &Buffer<Arc<str>>,
+        (buffer, attached): (&Buffer<Arc<str>>, &Attached),
         kept: Option<&Kept>,
         mut attempts: Attempts,
     ) -> Result<Committed, ClientError> {
         let lane = self.lanes.take().await?;
         let mut course = Course {
             request: message(buffer, kept, self.options.clock.now_ms()),
+            with_events: attached.offsets(),
+            attached,
             lane,
             counts: BTreeMap::new(),
             routes: Vec::new(),
@@ -91,7 +99,7 @@ impl Shared {
 
     async fn try_commit(
         &self,
-        course: &mut Course,
+        course: &mut Course<'_>,
         attempts: &Attempts,
     ) -> Result<v1::CommitTxnReply, Fault> {
         // If an earlier attempt may be applied, repeat it unchanged.
@@ -99,7 +107,10 @@ impl Shared {
             self.place_commit(course, attempts).await?;
         }
         let link = attempts.within(false, self.pool.for_operations(&course.address)).await?;
-        let (bytes, limit) = (course.request.encoded_len(), link.message_bytes_max());
+        let (bytes, limit) = (
+            course.request.encoded_len() + course.with_events.encoded_len(),
+            link.message_bytes_max(),
+        );
         if u64::try_from(bytes).is_ok_and(|bytes| bytes > limit) {
             let message =
                 format!("a transaction of {bytes} bytes is above the server's limit of {limit}");
@@ -107,16 +118,28 @@ impl Shared {
             return Err(Fault::Final(ClientError::Request { code, message }));
         }
         course.lane.set_in_flight(true);
-        let request = attempts.request(course.request.clone());
+        let keys = course.request.clone();
         let answer = async {
-            let reply = link.txn().commit(request).await;
+            let reply = if course.attached.is_empty() {
+                link.txn().commit(attempts.request(keys)).await
+            } else {
+                let request = v1::CommitEventsRequest {
+                    transaction: Some(keys),
+                    ..course.with_events.clone()
+                };
+                link.txn().commit_events(attempts.request(request)).await
+            };
             reply.map(tonic::Response::into_inner).map_err(|status| link.fault(status))
         };
         attempts.within(true, answer).await
     }
 
     /// Finds the partitions of the writes, and gives each its sequence.
-    async fn place_commit(&self, course: &mut Course, attempts: &Attempts) -> Result<(), Fault> {
+    async fn place_commit(
+        &self,
+        course: &mut Course<'_>,
+        attempts: &Attempts,
+    ) -> Result<(), Fault> {
         (course.counts, course.routes) = (BTreeMap::new(), Vec::new());
         let producer = course.lane.producer(PartitionKey { collection: 0, partition: 0 });
         course.request.producer = Some(v1::Producer { sequence: 0, ..producer });
@@ -142,12 +165,52 @@ impl Shared {
             }
             course.routes.push(partitions);
         }
+        self.place_events(course, attempts).await
+    }
+
+    /// Finds the partitions of the events, and gives each its sequence.
+    async fn place_events(
+        &self,
+        course: &mut Course<'_>,
+        attempts: &Attempts,
+    ) -> Result<(), Fault> {
+        let first_consumed = course.attached.receipts.first().map(|receipt| receipt.of.partition);
+        let by_time = u32::try_from(course.request.timestamp_ms.rem_euclid(1 << 31)).unwrap_or(0);
+        let (mut routes, mut placed) = (BTreeMap::new(), BTreeMap::new());
+        for appended in &course.attached.events {
+            let name = appended.collection.as_str();
+            let partitions = match routes.entry(name) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(free) => {
+                    free.insert(attempts.within(false, self.partitions(name)).await?)
+                }
+            };
+            let partition = match (appended.partition, &appended.event.key) {
+                (Some(partition), _) => partition,
+                (None, Some(key)) => partitions.of(key),
+                (None, None) => first_consumed.unwrap_or(by_time) % partitions.count(),
+            };
+            let key = partitions.key(partition);
+            let events = placed.entry(key).or_insert_with(|| Events {
+                collection: name.to_owned(),
+                partition,
+                sequence: course.lane.producer(key).sequence,
+                events: Vec::new(),
+            });
+            events.events.push(appended.event.clone());
+            *course.counts.entry(key).or_default() += 1;
+            if course.address.is_empty() {
+                partitions.leader(partition).clone_into(&mut course.address);
+            }
+        }
+        course.with_events.events = placed.into_values().collect();
+        course.routes.extend(routes.into_values());
         Ok(())
     }
 
     /// Fixes, once, the cause of a refused commit that was not applied: an outdated cache of a collection, or a
     /// producer that the cluster has forgotten. Returns whether to try again.
-    fn mend_commit(&self, course: &mut Course, fault: &Fault) -> Result<bool, ClientError> {
+    fn mend_commit(&self, course: &mut Course<'_>, fault: &Fault) -> Result<bool, ClientError> {
         if course.mended {
             return Ok(false);
         }
@@ -170,7 +233,7 @@ impl Shared {
     }
 }
 
-impl Course {
+impl Course<'_> {
     /// Updates the lane according to the last answer; after an unknown outcome the lane is retired.
     fn failed(&mut self, error: &ClientError, in_doubt: bool) {
         match error.outcome() {

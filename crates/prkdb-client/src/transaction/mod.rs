@@ -5,6 +5,7 @@
 //! commit, and reads see them.
 
 mod commit;
+mod events;
 mod run;
 
 use std::{ops::Bound, sync::Arc};
@@ -73,12 +74,20 @@ pub struct Transaction {
     client: Client,
     buffer: Buffer<Arc<str>>,
     kept: Option<Kept>,
+    attached: events::Attached,
+    bytes_max: usize,
 }
 
 impl Transaction {
     pub(crate) fn new(client: Client, options: TransactionOptions) -> Self {
         let buffer = Buffer::new(options.isolation, options.bytes_max);
-        Self { client, buffer, kept: None }
+        Self {
+            client,
+            buffer,
+            kept: None,
+            attached: events::Attached::default(),
+            bytes_max: options.bytes_max,
+        }
     }
 
     /// Returns the isolation level.
@@ -210,7 +219,9 @@ impl Transaction {
     /// # Errors
     /// `MessageTooLarge` if there are too many.
     pub fn savepoint(&mut self, name: &str) -> Result<(), ClientError> {
-        self.buffer.savepoint(name).map_err(refused)
+        self.buffer.savepoint(name).map_err(refused)?;
+        self.attached.savepoint(name);
+        Ok(())
     }
 
     /// Undoes the writes since a savepoint. Keeps that savepoint, and removes later ones.
@@ -218,7 +229,9 @@ impl Transaction {
     /// # Errors
     /// `InvalidArgument` if there is none of that name.
     pub fn rollback_to_savepoint(&mut self, name: &str) -> Result<(), ClientError> {
-        self.buffer.rollback_to(name).map_err(refused)
+        self.buffer.rollback_to(name).map_err(refused)?;
+        self.attached.rollback_to(name);
+        Ok(())
     }
 
     /// Removes a savepoint and later ones, and keeps the writes.
@@ -226,7 +239,9 @@ impl Transaction {
     /// # Errors
     /// As [`Transaction::rollback_to_savepoint`].
     pub fn release_savepoint(&mut self, name: &str) -> Result<(), ClientError> {
-        self.buffer.release(name).map_err(refused)
+        self.buffer.release(name).map_err(refused)?;
+        self.attached.release(name);
+        Ok(())
     }
 
     /// Ends the transaction without applying its writes, and releases its snapshot.
@@ -247,16 +262,25 @@ impl Transaction {
     ///
     /// # Errors
     /// `ConflictDetected`, with [`ClientError::conflict`], and `SnapshotGone`: run it again. `CrossShard` if its keys
-    /// are in two shards. `UnknownOutcome` if the commit may or may not be applied.
-    pub async fn commit(self) -> Result<Committed, ClientError> {
-        if self.buffer.is_empty() {
+    /// are in two shards. `UnknownOutcome` if the commit may or may not be applied. `NotOwner`: see
+    /// [`Transaction::consumed`].
+    pub async fn commit(mut self) -> Result<Committed, ClientError> {
+        if self.buffer.is_empty() && self.attached.is_empty() {
             let revision = self.revision().unwrap_or(0);
             // A read-only transaction read one snapshot, so it cannot conflict.
             self.rollback().await?;
             return Ok(Committed { revision, append_time_ms: 0, duplicate: false });
         }
         let attempts = self.client.attempts("commit", Effect::Sequenced);
-        self.client.shared.commit(&self.buffer, self.kept.as_ref(), attempts).await
+        let committed = self
+            .client
+            .shared
+            .commit((&self.buffer, &self.attached), self.kept.as_ref(), attempts)
+            .await?;
+        for receipt in &mut self.attached.receipts {
+            receipt.is_committed = true;
+        }
+        Ok(committed)
     }
 
     /// Returns the snapshot, which is taken now if it was not yet.

@@ -25,7 +25,7 @@ pub(super) fn cross_shard(one: u32, other: u32) -> Failure {
         .with_hint("collections that share transactions are created with: prkdb collection create NAME --colocate")
 }
 
-fn invalid(message: impl Into<String>) -> Failure {
+pub(super) fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(ErrorCode::InvalidArgument, message.into())
 }
 
@@ -48,15 +48,15 @@ pub(super) fn bounds(range: Option<&v1::KeyRange>) -> (Bound<Bytes>, Bound<Bytes
 }
 
 /// State collected from the parts of a commit.
-struct Gathered<'a> {
+pub(super) struct Gathered<'a> {
     context: &'a Context,
     /// The shard of everything seen so far.
-    shard: Option<u32>,
-    producer: Option<ProducerStamp>,
+    pub(super) shard: Option<u32>,
+    pub(super) producer: Option<ProducerStamp>,
     /// The snapshot that it depends on.
-    kept: Option<Kept>,
-    routes: Vec<Arc<Route>>,
-    transaction: Transaction,
+    pub(super) kept: Option<Kept>,
+    pub(super) routes: Vec<Arc<Route>>,
+    pub(super) transaction: Transaction,
 }
 
 /// Returns the write of a commit.
@@ -65,6 +65,21 @@ pub(super) fn request(
     request: v1::CommitTxnRequest,
     kept: Option<Result<Kept, Failure>>,
 ) -> Result<Write, Failure> {
+    let gathered = gather(context, request, kept)?;
+    let Some(shard) = gathered.shard.filter(|_| !gathered.transaction.changes.is_empty()) else {
+        return Err(invalid("the transaction writes nothing"));
+    };
+    let Gathered { kept, routes, transaction, .. } = gathered;
+    let request = WriteRequest::Transaction(Arc::new(transaction));
+    Ok(Write { shard, request, routes, term: kept.map(|kept| kept.term), may_arrive_again: false })
+}
+
+/// Checks the keys of a commit, and finds their partitions.
+pub(super) fn gather(
+    context: &Context,
+    request: v1::CommitTxnRequest,
+    kept: Option<Result<Kept, Failure>>,
+) -> Result<Gathered<'_>, Failure> {
     let isolation = match request.isolation() {
         v1::Isolation::Snapshot => Isolation::Snapshot,
         v1::Isolation::Serializable => Isolation::Serializable,
@@ -91,6 +106,7 @@ pub(super) fn request(
         routes: Vec::new(),
         producer: convert::stamp(request.producer)?,
         transaction: Transaction {
+            attached: None,
             basis,
             isolation,
             changes: Vec::new(),
@@ -103,12 +119,7 @@ pub(super) fn request(
     for part in request.parts {
         gathered.take(part)?;
     }
-    let Some(shard) = gathered.shard.filter(|_| !gathered.transaction.changes.is_empty()) else {
-        return Err(invalid("the transaction writes nothing"));
-    };
-    let Gathered { kept, routes, transaction, .. } = gathered;
-    let request = WriteRequest::Transaction(Arc::new(transaction));
-    Ok(Write { shard, request, routes, term: kept.map(|kept| kept.term), may_arrive_again: false })
+    Ok(gathered)
 }
 
 impl Gathered<'_> {
@@ -124,7 +135,11 @@ impl Gathered<'_> {
         Ok(())
     }
 
-    fn route(&mut self, action: Action, collection: &str) -> Result<Arc<Route>, Failure> {
+    pub(super) fn route(
+        &mut self,
+        action: Action,
+        collection: &str,
+    ) -> Result<Arc<Route>, Failure> {
         let route = self.context.route(action, collection)?;
         let is_later = |kept: &Kept| kept.check_collection(&route.collection).is_err();
         if self.kept.as_ref().is_some_and(is_later) {
@@ -205,7 +220,7 @@ impl Gathered<'_> {
         Ok(place.partition)
     }
 
-    fn meet(&mut self, shard: u32) -> Result<(), Failure> {
+    pub(super) fn meet(&mut self, shard: u32) -> Result<(), Failure> {
         match *self.shard.get_or_insert(shard) {
             known if known == shard => Ok(()),
             known => Err(cross_shard(known, shard)),

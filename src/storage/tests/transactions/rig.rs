@@ -325,6 +325,7 @@ impl Tx {
             })
         });
         WriteRequest::Transaction(Arc::new(Transaction {
+            attached: None,
             basis: Basis::Snapshot(Arc::clone(&self.snapshot)),
             isolation: self.buffer.isolation(),
             changes: changes.collect(),

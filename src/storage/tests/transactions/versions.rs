@@ -28,6 +28,7 @@ fn resting(version: Option<u64>, key: u8, value: u32) -> WriteRequest {
         ttl: None,
     };
     let transaction = Transaction {
+        attached: None,
         basis: Basis::Versions(vec![owner]),
         isolation: Isolation::Snapshot,
         changes: vec![change],

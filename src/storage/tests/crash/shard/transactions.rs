@@ -27,6 +27,7 @@ impl Load {
         // What is under way is applied first: the snapshot is of all of it.
         self.take();
         let request = WriteRequest::Transaction(Arc::new(Transaction {
+            attached: None,
             basis: Basis::Snapshot(Arc::new(self.shard.snapshot())),
             isolation: Isolation::Snapshot,
             changes: changes.iter().map(change).collect(),

@@ -1,0 +1,129 @@
+//! Offsets that a member commits in the entry of a transaction.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use prkdb_proto::v1::{self, commit_events_request};
+use prkdb_storage::{ShardSnapshot, sequencer::Attached};
+use prkdb_types::ErrorCode;
+
+use super::{
+    COLLECTION, Change, CommitKey, Edit, Group, check_name,
+    commits::{check_owner, check_same, not_found},
+    store,
+};
+use crate::{
+    Node,
+    context::Context,
+    outcome::Failure,
+    router::Route,
+    security::{Action, Resource},
+};
+
+/// The records that a transaction has processed for a group.
+#[derive(Debug)]
+pub(crate) struct Consumed {
+    group: String,
+    /// Id of the member, and the sequence number of its commit.
+    by: (String, u64),
+    /// The first offset and the one after the last, by partition.
+    ranges: BTreeMap<CommitKey, (Arc<Route>, u64, u64)>,
+    /// The shard with the group's rows.
+    pub(crate) shard: u32,
+    /// Id of the collection with the group's rows.
+    rows: u32,
+}
+
+impl Consumed {
+    /// Checks the offsets of a request; `None` if it has none.
+    pub(crate) async fn of(
+        context: &Context,
+        request: &v1::CommitEventsRequest,
+    ) -> Result<Option<Self>, Failure> {
+        if request.consumed.is_empty() {
+            return Ok(None);
+        }
+        let group = request.group.clone();
+        context.authorise(Action::Commit, Resource::Group(&group))?;
+        check_name(&group)?;
+        let mut ranges = BTreeMap::new();
+        for consumed in &request.consumed {
+            let commit_events_request::Consumed { collection_id, partition, from, next, .. } =
+                *consumed;
+            let mut route = context.known_route(Action::Read, &consumed.collection).await?;
+            if check_same(&route, collection_id).is_err() || route.place(partition).is_err() {
+                route = context.current_route(Action::Read, &consumed.collection).await?;
+            }
+            check_same(&route, collection_id)?;
+            route.place(partition)?;
+            let key = CommitKey { collection: route.collection.id, partition };
+            if from > next || ranges.insert(key, (route, from, next)).is_some() {
+                let name = &consumed.collection;
+                let message = format!(
+                    "{name}/{partition} is named twice, or its offsets {from} to {next} go backwards"
+                );
+                return Err(Failure::new(ErrorCode::InvalidArgument, message));
+            }
+        }
+        if context.node.route(COLLECTION).is_err() {
+            context.node.catch_up_catalog().await?;
+        }
+        let rows =
+            crate::rows::route(&context.node, COLLECTION)?.ok_or_else(|| not_found(&group))?;
+        let (shard, by) =
+            (rows.of(group.as_bytes())?.shard, (request.member.clone(), request.member_sequence));
+        Ok(Some(Self { group, by, ranges, shard, rows: rows.collection.id }))
+    }
+
+    /// Adds the rows of the offsets to a transaction, on the condition that the group stays as `snapshot` has it.
+    /// Returns why the offsets must not be committed, if there is a reason.
+    pub(crate) fn attach(
+        &self,
+        node: &Node,
+        snapshot: &ShardSnapshot,
+        to: &mut Attached,
+    ) -> Result<Option<Failure>, Failure> {
+        let keys: Vec<CommitKey> = self.ranges.keys().copied().collect();
+        let group = store::commits_in(snapshot, self.rows, &self.group, &keys)?;
+        let change = |(key, (_, _, next)): (&CommitKey, &(_, u64, u64))| Change {
+            key: *key,
+            offset: Some(*next),
+        };
+        let edit = Edit {
+            commits: self.ranges.iter().map(change).collect(),
+            by: self.by.clone(),
+            ..Edit::default()
+        };
+        let changes = store::changes(node, &self.group, (&group, &keys), edit);
+        (_, to.versions, to.rows) = changes.place(node, COLLECTION, &self.group)?;
+        Ok(self.check(&group).err())
+    }
+
+    /// Returns whether a group already has exactly these offsets from this member.
+    pub(crate) fn is_committed(&self, snapshot: &ShardSnapshot) -> Result<bool, Failure> {
+        let keys: Vec<CommitKey> = self.ranges.keys().copied().collect();
+        let group = store::commits_in(snapshot, self.rows, &self.group, &keys)?;
+        Ok(self.ranges.iter().all(|(key, (_, _, next))| {
+            group
+                .commits
+                .get(key)
+                .is_some_and(|commit| (commit.offset, &commit.by) == (*next, &self.by))
+        }))
+    }
+
+    fn check(&self, group: &Group) -> Result<(), Failure> {
+        for (key, (route, from, _)) in &self.ranges {
+            check_owner(route, (&self.group, group), &self.by.0, &[*key])?;
+            // The member may have lost the partition and got it back, after another one has processed these records.
+            if let Some(commit) = group.commits.get(key).filter(|commit| commit.offset > *from) {
+                let (name, partition, offset) =
+                    (&route.collection.name, key.partition, commit.offset);
+                let message = format!(
+                    "the group has processed {name}/{partition} up to offset {offset}, and the batch begins at {from}; nothing was committed"
+                );
+                return Err(Failure::new(ErrorCode::NotOwner, message)
+                    .with_hint("go on with the next batch"));
+            }
+        }
+        Ok(())
+    }
+}
