@@ -330,3 +330,19 @@ tests:
               summary: "bad has rebuilt a replica in the last 24 hours: damaged_record"
               description: Nothing is lost. Check the disk of the node, and replace it if this happens again.
               runbook: prkdb doctor
+
+  - interval: 1m
+    input_series:
+      - series: prkdb_oldest_transaction_seconds{job="prkdb",instance="a"}
+        values: 0+60x20
+    alert_rule_test:
+      - alertname: PrkdbTransactionOld
+        eval_time: 14m
+      - alertname: PrkdbTransactionOld
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {job: prkdb, severity: warning}
+            exp_annotations:
+              summary: "A Kafka transaction of prkdb has been open for more than 15 minutes"
+              description: Readers of its partitions wait for it. Check its producer, or abort it with prkdb transaction abort.
+              runbook: prkdb transaction list

@@ -155,3 +155,11 @@ groups:
           summary: "{{ $labels.instance }} has rebuilt a replica in the last 24 hours: {{ $labels.cause }}"
           description: Nothing is lost. Check the disk of the node, and replace it if this happens again.
           runbook: prkdb doctor
+
+      - alert: PrkdbTransactionOld
+        expr: max by (job) (prkdb_oldest_transaction_seconds) > 900
+        labels: {severity: warning}
+        annotations:
+          summary: "A Kafka transaction of {{ $labels.job }} has been open for more than 15 minutes"
+          description: Readers of its partitions wait for it. Check its producer, or abort it with prkdb transaction abort.
+          runbook: prkdb transaction list

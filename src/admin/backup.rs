@@ -39,6 +39,7 @@ impl Backup {
         is_stale: bool,
         stop: CancellationToken,
     ) -> Result<Self, Failure> {
+        let pause = if is_stale { None } else { prkdb_node::transactions::pause(node).await.ok() };
         if !is_stale {
             // The catalogue of another shard may change meanwhile.
             node.check_leads(0).map_err(|failure| {
@@ -61,6 +62,11 @@ impl Backup {
             });
             held.push(version);
             parts.extend(files.into_iter().map(|part| (shard, part)));
+        }
+        match pause {
+            Some(pause) => pause.end().await?,
+            None if is_stale => {}
+            None => return Err(Failure::new(ErrorCode::NoLeader, "the leader has changed")),
         }
         let begin = v1::backup_reply::Begin {
             cluster_id: node.cluster_id().to_vec().into(),

@@ -102,6 +102,8 @@ const NEEDS: &[(&str, &[&str])] = &[
         "Txn/CommitEvents",
         &["observe cluster", "write collection", "commit group", "read collection"],
     ),
+    ("Txn/List", &["monitor cluster"]),
+    ("Txn/Abort", &["administer cluster"]),
     ("Txn/Rollback", &["observe cluster"]),
     ("Watch/Watch", &["read collection"]),
 ];

@@ -51,6 +51,7 @@ pub mod snapshot;
 pub mod status;
 pub mod support;
 pub mod top;
+pub mod transaction;
 pub mod tree;
 pub mod ttl;
 pub mod version;

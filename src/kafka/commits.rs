@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
         OffsetFetchResponseTopic, OffsetFetchResponseTopics,
     },
 };
+use kafka_protocol::protocol::StrBytes;
 use prkdb_node::{
     groups::{
         CommitKey, CommitNote, Group,
@@ -117,6 +118,25 @@ fn log_start(call: &Call, route: &Result<Arc<Route>>, index: i32) -> u64 {
         .unwrap_or(0)
 }
 
+/// Checks the offset of one partition, with its leader epoch and its text.
+pub(super) fn checked(
+    call: &Call,
+    route: &Result<Arc<Route>>,
+    (index, offset): (i32, i64),
+    (leader_epoch, metadata): (i32, Option<StrBytes>),
+) -> Result<(CommitKey, Offset)> {
+    let metadata = metadata.unwrap_or_default().to_string();
+    if metadata.len() > METADATA_BYTES_MAX {
+        return Err(Code::OffsetMetadataTooLarge.into());
+    }
+    let is_earliest = offset == EARLIEST;
+    let note = CommitNote { metadata, leader_epoch: leader_epoch.try_into().ok(), is_earliest };
+    // Clients read any other negative offset as "none".
+    let offset =
+        offset.try_into().ok().or_else(|| is_earliest.then(|| log_start(call, route, index)));
+    Ok((key_of(route, index)?, (offset, note)))
+}
+
 /// Both steps at once. A connection takes them separately, and reads on between them.
 pub(super) async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitResponse {
     submit(call, request).await.finish(call).await
@@ -128,20 +148,11 @@ pub(super) async fn submit(call: &Call, request: OffsetCommitRequest) -> Submitt
     for topic in request.topics {
         let route = call.topic(Action::Read, &topic.name).await;
         let partitions = topic.partitions.into_iter().map(|asked| {
-            let metadata = asked.committed_metadata.unwrap_or_default().to_string();
-            let key = match metadata.len() {
-                ..=METADATA_BYTES_MAX => key_of(&route, asked.partition_index),
-                _ => Err(Code::OffsetMetadataTooLarge.into()),
-            };
-            let code = call.code(&key);
-            let is_earliest = asked.committed_offset == EARLIEST;
-            let leader_epoch = asked.committed_leader_epoch.try_into().ok();
-            let note = CommitNote { metadata, leader_epoch, is_earliest };
-            // Clients read any other negative offset as "none".
-            let offset = asked.committed_offset.try_into().ok();
-            let offset = offset
-                .or_else(|| is_earliest.then(|| log_start(call, &route, asked.partition_index)));
-            offsets.extend(key.map(|key| (key, (offset, note))));
+            let note = (asked.committed_leader_epoch, asked.committed_metadata);
+            let offset =
+                checked(call, &route, (asked.partition_index, asked.committed_offset), note);
+            let code = call.code(&offset);
+            offsets.extend(offset);
             OffsetCommitResponsePartition::default()
                 .with_partition_index(asked.partition_index)
                 .with_error_code(code)
@@ -164,7 +175,9 @@ pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFet
             let asked = group
                 .topics
                 .map(|all| all.into_iter().map(|one| (one.name, one.partition_indexes)).collect());
-            response.groups.push(fetch_group(call, group.group_id, asked).await);
+            response
+                .groups
+                .push(fetch_group(call, group.group_id, asked, request.require_stable).await);
         }
         return response;
     }
@@ -172,7 +185,7 @@ pub(super) async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFet
     let asked = request
         .topics
         .map(|all| all.into_iter().map(|one| (one.name, one.partition_indexes)).collect());
-    let group = fetch_group(call, request.group_id, asked).await;
+    let group = fetch_group(call, request.group_id, asked, request.require_stable).await;
     let partition = |found: OffsetFetchResponsePartitions| {
         OffsetFetchResponsePartition::default()
             .with_partition_index(found.partition_index)
@@ -195,6 +208,7 @@ async fn fetch_group(
     call: &Call,
     name: GroupId,
     asked: Option<Vec<(TopicName, Vec<i32>)>>,
+    wants_stable: bool,
 ) -> OffsetFetchResponseGroup {
     let group = classic::read(&call.context, Action::Read, &name).await.map_err(Error::from);
     let mut response =
@@ -219,7 +233,13 @@ async fn fetch_group(
             let answer = OffsetFetchResponsePartitions::default()
                 .with_partition_index(index)
                 .with_error_code(code);
-            match key_of(&route, index).ok().and_then(|key| group.commits.get(&key)) {
+            let key = key_of(&route, index).ok();
+            if wants_stable && key.is_some_and(|key| group.pending.contains(&key)) {
+                return answer
+                    .with_committed_offset(-1)
+                    .with_error_code(Code::UnstableOffsetCommit.code());
+            }
+            match key.and_then(|key| group.commits.get(&key)) {
                 None => answer.with_committed_offset(-1),
                 Some(commit) => answer
                     .with_committed_offset(if commit.note.is_earliest {
@@ -252,7 +272,7 @@ fn committed_partitions(call: &Call, group: &Group) -> Vec<(TopicName, Vec<i32>)
             .may(Action::Observe, Resource::Collection(name))
             .then(|| (text(name).into(), vec![int32(key.partition)]))
     };
-    group.commits.keys().filter_map(visible).collect()
+    group.commits.keys().chain(&group.pending).filter_map(visible).collect()
 }
 
 pub(super) async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteResponse {

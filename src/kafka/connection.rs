@@ -17,6 +17,7 @@ use prkdb_node::{
     context::{Admission, Context},
     limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
     security::{Action, Caller, Origin, Resource},
+    transactions::ClientConnection,
 };
 use tokio::{
     io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
@@ -60,6 +61,7 @@ pub(super) struct Session {
     pub(super) login: Login,
     pub(super) batches: Arc<Semaphore>,
     pub(super) commits: OpenCommits,
+    pub(super) accepted: ClientConnection,
     /// Cancelled when no more requests are read. Requests then stop waiting for records or members.
     pub(super) closing: CancellationToken,
 }
@@ -82,6 +84,7 @@ impl Session {
             login: Login::new(origin),
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
             commits: OpenCommits::default(),
+            accepted: ClientConnection::accepted(),
             closing,
         }
     }

@@ -43,6 +43,8 @@ pub(super) enum Role {
     Any,
     Leader,
     Coordinator,
+    /// The coordinator of transactions.
+    Transactions,
     Controller,
 }
 
@@ -118,11 +120,14 @@ fn code_of(code: ErrorCode, role: Role) -> Code {
         (E::NotLeader | E::NoLeader | E::Replaying | E::Stopping, _) => match role {
             Role::Any => Code::LeaderNotAvailable,
             Role::Leader => Code::NotLeaderOrFollower,
-            Role::Coordinator => Code::NotCoordinator,
+            Role::Coordinator | Role::Transactions => Code::NotCoordinator,
             Role::Controller => Code::NotController,
         },
         // Consumers treat most other codes of a coordinator as fatal.
-        (_, Role::Coordinator) if is_transient || code == E::VersionMismatch => {
+        (E::DiskFull, Role::Transactions) => Code::CoordinatorNotAvailable,
+        (_, Role::Coordinator | Role::Transactions)
+            if is_transient || code == E::VersionMismatch =>
+        {
             Code::CoordinatorNotAvailable
         }
         (E::InvalidArgument, Role::Coordinator) => Code::InvalidGroupId,

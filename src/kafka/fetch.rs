@@ -17,11 +17,14 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     call::{Call, Confirmed, int32},
     errors::{Code, Result},
-    fetch_response::{FetchResponse, PartitionData, TopicData, empty_batch},
+    fetch_response::{FetchResponse, PartitionData, TopicData, commit_marker, empty_batch},
 };
 
 /// Bytes of batches in one answer (`kafka-fetch-bytes`).
 const FETCH_BYTES_MAX: usize = 50 << 20;
+
+/// The isolation level `read_committed`.
+pub(super) const READ_COMMITTED: i8 = 1;
 
 /// A partition that is being read.
 struct Cursor<'a> {
@@ -29,6 +32,7 @@ struct Cursor<'a> {
     place: PartitionPlace,
     next_offset: u64,
     bytes_max: usize,
+    is_committed: bool,
     data: &'a mut PartitionData,
 }
 
@@ -69,6 +73,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
                 place,
                 next_offset,
                 bytes_max,
+                is_committed: request.isolation_level == READ_COMMITTED,
                 data,
             }));
         }
@@ -112,8 +117,8 @@ async fn open(
         return Err(Code::InvalidTopicException.into());
     }
     let place = call.led(&route, asked.partition, asked.current_leader_epoch)?;
-    let bounds = call.node().shard(place.shard)?.shard.stream_bounds(place.partition);
-    if asked.fetch_offset > bounds.high_watermark.cast_signed() {
+    let end = call.node().shard(place.shard)?.shard.log_end(place.partition);
+    if asked.fetch_offset > end.cast_signed() {
         // The client may have read from a newer leader. "Out of range" would send it back to the beginning.
         confirmed.confirm(call.node(), &route, place.shard).await?;
     }
@@ -153,8 +158,9 @@ impl Cursor<'_> {
             if !shard.hosts(partition) {
                 return Err(Code::NotLeaderOrFollower.into());
             }
-            self.data.bounds = Some(bounds);
-            if !(bounds.log_start..=bounds.high_watermark).contains(&from) {
+            (self.data.bounds, self.data.log_end) = (Some(bounds), shard.log_end(partition));
+            let end = if self.is_committed { bounds.high_watermark } else { self.data.log_end };
+            if !(bounds.log_start..=self.data.log_end).contains(&from) {
                 return Err(Failure::new(
                     ErrorCode::OffsetOutOfRange,
                     "the partition has no such offset",
@@ -162,10 +168,15 @@ impl Cursor<'_> {
                 .into());
             }
             let room = self.bytes_max.min(budget.bytes_max.saturating_sub(budget.bytes));
-            if from == bounds.high_watermark || (room == 0 && budget.bytes > 0) {
-                return Ok(from == bounds.high_watermark);
+            if from >= end || (room == 0 && budget.bytes > 0) {
+                return Ok(from >= end);
             }
-            let fetched = shard.fetch(partition, from, room.max(1)).map_err(|error| {
+            let fetched = if self.is_committed {
+                shard.fetch(partition, from, room.max(1))
+            } else {
+                shard.fetch_uncommitted(partition, from, room.max(1))
+            };
+            let fetched = fetched.map_err(|error| {
                 let at = (self.route.collection.name.as_str(), number, from);
                 scrub::unreadable(at, shard.offset_behind(partition, from), &error)
             })?;
@@ -173,14 +184,18 @@ impl Cursor<'_> {
             if fetched.bytes > room && budget.bytes > 0 {
                 return Ok(false);
             }
-            self.data.bounds = Some(fetched.bounds);
+            if self.is_committed {
+                self.data.bounds = Some(fetched.bounds);
+            }
+            self.data.log_end = self.data.log_end.max(fetched.bounds.high_watermark);
             self.next_offset = fetched.next_offset;
             if fetched.bytes == 0 {
-                // Compaction has removed the rest, and clients advance by batches alone.
+                // The rest is aborted or compacted away, and clients advance by batches alone.
+                let filler = if fetched.aborted > 0 { commit_marker } else { empty_batch };
                 let skipped = (fetched.next_offset > from).then(|| fetched.next_offset - 1);
                 self.data
                     .batches
-                    .extend(skipped.map(|last| empty_batch(last, int32(handle.current_term()))));
+                    .extend(skipped.map(|last| filler(last, int32(handle.current_term()))));
                 return Ok(false);
             }
             call.node().metrics().fetched(self.route.collection.id, &fetched);

@@ -30,7 +30,10 @@ pub(super) struct TopicData {
 pub(super) struct PartitionData {
     index: i32,
     pub(super) error_code: i16,
+    /// The offsets that `read_committed` can read.
     pub(super) bounds: Option<Bounds>,
+    /// The end for `read_uncommitted`.
+    pub(super) log_end: u64,
     /// Whole batches, split at any place.
     pub(super) batches: Vec<Bytes>,
 }
@@ -73,7 +76,7 @@ impl PartitionData {
         let end = self.bounds.map_or(-1, |bounds| bounds.high_watermark.cast_signed());
         to.put_i32(self.index);
         to.put_i16(self.error_code);
-        to.put_i64(end);
+        to.put_i64(self.bounds.map_or(-1, |_| self.log_end.cast_signed()));
         to.put_i64(end); // Last stable offset.
         if version >= 5 {
             to.put_i64(self.bounds.map_or(-1, |bounds| bounds.log_start.cast_signed()));
@@ -107,6 +110,23 @@ pub(super) fn empty_batch(offset: u64, leader_epoch: i32) -> Bytes {
     fields.put_bytes(0, 6); // Attributes and last offset delta.
     fields.put_bytes(0xff, 30); // No timestamps and no producer.
     fields.put_i32(0); // Records.
+    sealed(offset, leader_epoch, fields)
+}
+
+/// Returns a marker that commits nothing and takes up one offset. After an empty batch in place of aborted records,
+/// librdkafka's position would stay behind the end.
+pub(super) fn commit_marker(offset: u64, leader_epoch: i32) -> Bytes {
+    let mut fields = Vec::new();
+    fields.put_i16(0x30); // Attributes: transaction and control.
+    fields.put_bytes(0, 30); // Last offset delta, timestamps, producer and epoch.
+    fields.put_i32(-1); // No sequence.
+    fields.put_i32(1); // Records.
+    // The record's length, no attributes and deltas, the key "commit", a value of zeros, and no headers.
+    fields.extend([32, 0, 0, 0, 8, 0, 0, 0, 1, 12, 0, 0, 0, 0, 0, 0, 0]);
+    sealed(offset, leader_epoch, fields)
+}
+
+fn sealed(offset: u64, leader_epoch: i32, fields: Vec<u8>) -> Bytes {
     let mut batch = Vec::new();
     batch.put_u64(offset);
     batch.put_i32(int32(fields.len() + 9));

@@ -4,7 +4,7 @@
 //! - `requests`: the one table of supported requests. `shape`, `shapes`: the check of a request before it is decoded.
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
 //! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `polled`, `commits`,
-//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`.
+//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `transactions`.
 //!
 //! Does not know: gRPC, consensus, terminals.
 
@@ -46,6 +46,7 @@ mod shapes;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod transactions;
 
 pub use listener::serve;
 pub use requests::reference_page;

@@ -14,6 +14,7 @@ use prkdb_storage::{Shard, StorageError};
 use super::{
     call::{Call, Confirmed},
     errors::Result,
+    fetch::READ_COMMITTED,
 };
 
 /// Timestamps with a meaning of their own.
@@ -29,7 +30,14 @@ pub(super) async fn list(call: &Call, request: ListOffsetsRequest) -> ListOffset
         let mut answer = ListOffsetsTopicResponse::default().with_name(topic.name);
         for asked in topic.partitions {
             let partition = (asked.partition_index, asked.current_leader_epoch);
-            let found = find(call, route.clone(), partition, asked.timestamp, &mut confirmed).await;
+            let found = find(
+                call,
+                route.clone(),
+                partition,
+                (asked.timestamp, request.isolation_level == READ_COMMITTED),
+                &mut confirmed,
+            )
+            .await;
             let (offset, timestamp) = *found.as_ref().unwrap_or(&(-1, -1));
             answer.partitions.push(
                 ListOffsetsPartitionResponse::default()
@@ -57,7 +65,7 @@ pub(super) async fn epoch_end(
         let mut answer = OffsetForLeaderTopicResult::default().with_topic(topic.topic);
         for asked in topic.partitions {
             let partition = (asked.partition, asked.current_leader_epoch);
-            let found = find(call, route.clone(), partition, LATEST, &mut confirmed).await;
+            let found = find(call, route.clone(), partition, (LATEST, false), &mut confirmed).await;
             let end = EpochEndOffset::default()
                 .with_partition(asked.partition)
                 .with_error_code(call.code(&found));
@@ -78,7 +86,7 @@ async fn find(
     call: &Call,
     route: Result<Arc<Route>>,
     (index, epoch): (i32, i32),
-    timestamp: i64,
+    (timestamp, is_committed): (i64, bool),
     confirmed: &mut Confirmed,
 ) -> Result<(i64, i64)> {
     tokio::task::coop::consume_budget().await;
@@ -87,14 +95,18 @@ async fn find(
     confirmed.confirm(call.node(), &route, place.shard).await?;
     let shard = &call.node().shard(place.shard)?.shard;
     let bounds = shard.stream_bounds(place.partition);
+    let end = if is_committed { bounds.high_watermark } else { shard.log_end(place.partition) };
     let found = match timestamp {
-        LATEST => Ok(Some((bounds.high_watermark, -1))),
+        LATEST => Ok(Some((end, -1))),
         EARLIEST | EARLIEST_LOCAL => Ok(Some((bounds.log_start, -1))),
         MAX_TIMESTAMP => max_timestamp(shard, place.partition),
         ..0 => Ok(None),
         time_ms => shard.offset_at_time(place.partition, time_ms),
     };
     let found = found.map_err(|error| Failure::from(&error))?;
+    let found = found.filter(|(offset, _)| {
+        *offset < end || matches!(timestamp, LATEST | EARLIEST | EARLIEST_LOCAL)
+    });
     Ok(found.map_or((-1, -1), |(offset, timestamp)| (offset.cast_signed(), timestamp)))
 }
 

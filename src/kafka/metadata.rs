@@ -25,7 +25,6 @@ use super::{
     access::operations,
     call::{Call, distinct, int32, message, text, topic_name},
     errors::{Code, Error, Result},
-    produce::no_transactions,
     topics,
 };
 
@@ -217,7 +216,9 @@ pub(super) async fn coordinator(
                 .find(call.node().coordinator_of(key))
                 .ok_or(Code::CoordinatorNotAvailable)?)
         }
-        1 => Err(no_transactions()),
+        1 => {
+            Ok(brokers.find(call.node().leader_of_shard(0)).ok_or(Code::CoordinatorNotAvailable)?)
+        }
         _ => Err(Error::Kafka(
             Code::InvalidRequest,
             "PrkDB does not support share groups".to_owned(),

@@ -1,10 +1,10 @@
-//! `Produce` and `InitProducerId`.
+//! `Produce`.
 
-use std::{future::ready, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse,
+    ProduceRequest, ProduceResponse,
     produce_response::{PartitionProduceResponse, TopicProduceResponse},
 };
 use prkdb_node::{
@@ -15,6 +15,7 @@ use prkdb_node::{
     outcome::{Failure, Written, WrittenKind},
     router::Route,
     security::Action,
+    transactions::pending_batch,
 };
 use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, command::PartitionPlace};
@@ -24,10 +25,11 @@ use tokio::{
 };
 
 use super::{
-    call::{Call, message, random},
-    errors::{Closed, Code, Error, Result},
+    call::{Call, message},
+    errors::{Closed, Code, Result},
     sequences::First,
     settings,
+    transactions::refused,
 };
 
 /// Minimum time limit of a write: with `acks=1`, clients count on Kafka ignoring the timeout.
@@ -56,6 +58,7 @@ pub(super) async fn produce(call: &Call, request: ProduceRequest) -> ProduceResp
 /// Checks the batches and hands them to their shards, in order.
 pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
     let mut topics = Vec::with_capacity(request.topic_data.len());
+    let id = request.transactional_id.as_ref().map_or("", |id| id.as_str());
     for topic in request.topic_data {
         let route = match request.acks {
             -1..=1 => call.topic_of(Action::Write, &topic.name, topic.topic_id).await,
@@ -66,8 +69,9 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
             let batch = partition.records.unwrap_or_default();
             let first =
                 call.session.sequences.open((&topic.name, topic.topic_id, partition.index), &batch);
-            let submitted =
-                async { submit_batch(call, &route.clone()?, partition.index, batch, first).await };
+            let submitted = async {
+                submit_batch(call, &route.clone()?, partition.index, (batch, id), first).await
+            };
             partitions.push((partition.index, submitted.await));
         }
         let response =
@@ -82,7 +86,7 @@ async fn submit_batch(
     call: &Call,
     route: &Arc<Route>,
     index: i32,
-    batch: Bytes,
+    (batch, transactional_id): (Bytes, &str),
     first: Option<First>,
 ) -> Result<UnderWay> {
     let node = call.node();
@@ -109,7 +113,13 @@ async fn submit_batch(
             let now_ms = *append_time_ms.insert(node.clock().wall_ms());
             batch = batch.with_append_time(now_ms).map_err(Failure::from)?;
         }
-        request = WriteRequest::Batch { partition, collection, batch };
+        request = if batch.header().is_transactional() {
+            let pending =
+                Box::pin(pending_batch(&call.context, transactional_id, route, place, batch));
+            pending.await.map_err(|refusal| refused(call, refusal, false))?
+        } else {
+            WriteRequest::Batch { partition, collection, batch }
+        };
     }
     let permit = Arc::clone(&call.session.batches).acquire_owned().await;
     let (answer, answered) = oneshot::channel();
@@ -181,23 +191,4 @@ pub(super) fn check_unanswered(response: &ProduceResponse) -> Result<(), Closed>
         "a batch with acks=0 failed with error {}: {reason}",
         failed.error_code
     )))
-}
-
-/// All clients treat this code as final; after most others they would retry forever.
-pub(super) fn no_transactions() -> Error {
-    let message = "PrkDB does not support Kafka transactions: remove transactional.id";
-    Error::Kafka(Code::TransactionalIdAuthorizationFailed, message.to_owned())
-}
-
-/// Gives out a random id, so that nodes need not agree on a counter.
-pub(super) fn init_producer(
-    call: &Call,
-    request: InitProducerIdRequest,
-) -> impl Future<Output = InitProducerIdResponse> {
-    let id = match request.transactional_id.filter(|id| !id.is_empty()) {
-        Some(_) => Err(no_transactions()),
-        None => random().map(|bits| (bits >> 1).cast_signed()),
-    };
-    let response = InitProducerIdResponse::default().with_error_code(call.code(&id));
-    ready(response.with_producer_id(id.unwrap_or(-1).into()))
 }

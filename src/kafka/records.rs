@@ -57,7 +57,7 @@ async fn truncate(
     let (shard, partition) = (&handle.shard, place.partition);
     let end = shard.stream_bounds(partition).high_watermark;
     let before = if asked.offset == -1 { end } else { asked.offset.cast_unsigned() };
-    if before > end {
+    if before > shard.log_end(partition) {
         return Err(Code::OffsetOutOfRange.into());
     }
     let begun = shard.log_start(partition);

@@ -27,7 +27,7 @@ use super::{
     frame::{Body as _, Frame},
     groups, list_offsets, login, members, metadata, operations, polled, produce, records, settings,
     shape::{Field, Walk},
-    shapes, topics,
+    shapes, topics, transactions,
 };
 
 /// A row of the table.
@@ -87,8 +87,12 @@ requests! {
     CreateTopics(CreateTopicsRequest) 2..=7, CREATE_TOPICS, Controller, KafkaAdmin => topics::create;
     DeleteTopics(DeleteTopicsRequest) 1..=6, DELETE_TOPICS, Controller, KafkaAdmin => topics::delete;
     DeleteRecords(DeleteRecordsRequest) 0..=2, DELETE_RECORDS, Leader, KafkaAdmin => records::delete;
-    InitProducerId(InitProducerIdRequest) 0..=5, INIT_PRODUCER_ID, Any, KafkaHandshake => produce::init_producer;
+    InitProducerId(InitProducerIdRequest) 0..=5, INIT_PRODUCER_ID, Transactions, KafkaHandshake => transactions::init_producer;
     OffsetForLeaderEpoch(OffsetForLeaderEpochRequest) 2..=4, EPOCH_END, Leader, KafkaListOffsets => list_offsets::epoch_end;
+    AddPartitionsToTxn(AddPartitionsToTxnRequest) 0..=3, ADD_PARTITIONS, Transactions, KafkaTransaction => transactions::add_partitions;
+    AddOffsetsToTxn(AddOffsetsToTxnRequest) 0..=4, ADD_OFFSETS, Transactions, KafkaTransaction => transactions::add_offsets;
+    EndTxn(EndTxnRequest) 0..=4, END_TRANSACTION, Transactions, KafkaTransaction => transactions::end;
+    TxnOffsetCommit(TxnOffsetCommitRequest) 0..=4, PENDING_OFFSETS, Coordinator, KafkaTransaction => transactions::commit_offsets;
     DescribeAcls(DescribeAclsRequest) 1..=3, ACL, Any, KafkaAdmin => access::describe_acls;
     CreateAcls(CreateAclsRequest) 1..=3, ACLS, Any, KafkaAdmin => access::create_acls;
     DeleteAcls(DeleteAclsRequest) 1..=3, ACLS, Any, KafkaAdmin => access::delete_acls;
@@ -108,6 +112,9 @@ requests! {
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) 0..=0, SCRAM_USERS, Any, KafkaAdmin => access::describe_passwords;
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) 0..=0, SET_SCRAM_USERS, Any, KafkaAdmin => access::alter_passwords;
     DescribeCluster(DescribeClusterRequest) 0..=2, DESCRIBE_CLUSTER, Any, KafkaMetadata => metadata::cluster;
+    DescribeProducers(DescribeProducersRequest) 0..=0, DESCRIBE_PRODUCERS, Leader, KafkaAdmin => transactions::producers;
+    DescribeTransactions(DescribeTransactionsRequest) 0..=0, DESCRIBE_TRANSACTIONS, Transactions, KafkaAdmin => transactions::describe;
+    ListTransactions(ListTransactionsRequest) 0..=1, LIST_TRANSACTIONS, Transactions, KafkaAdmin => transactions::list;
     ConsumerGroupHeartbeat(ConsumerGroupHeartbeatRequest) 0..=1, POLL, Coordinator, KafkaHeartbeat => polled::heartbeat;
     ConsumerGroupDescribe(ConsumerGroupDescribeRequest) 0..=1, DESCRIBE_POLLED, Coordinator, KafkaAdmin => polled::describe;
 }

@@ -92,3 +92,19 @@ pub(super) const SET_QUOTAS: Shape = &[Structs(&[SETTINGS, Structs(&[Text, I64, 
 pub(super) const POLL: Shape =
     &[Text, Text, I32, Text, Text, I32, TEXTS, Since(1, &Text), Text, Structs(&[UUID, List(&I32)])];
 pub(super) const DESCRIBE_POLLED: Shape = &[TEXTS, I8];
+pub(super) const ADD_PARTITIONS: Shape = &[Text, I64, I16, PARTITIONS];
+pub(super) const ADD_OFFSETS: Shape = &[Text, I64, I16, Text];
+pub(super) const END_TRANSACTION: Shape = &[Text, I64, I16, I8];
+pub(super) const PENDING_OFFSETS: Shape = &[
+    Text,
+    Text,
+    I64,
+    I16,
+    Since(3, &I32),
+    Since(3, &Text),
+    Since(3, &Text),
+    Structs(&[Text, Structs(&[I32, I64, Since(2, &I32), Text])]),
+];
+pub(super) const DESCRIBE_PRODUCERS: Shape = &[PARTITIONS];
+pub(super) const DESCRIBE_TRANSACTIONS: Shape = &[TEXTS];
+pub(super) const LIST_TRANSACTIONS: Shape = &[TEXTS, List(&I64), Since(1, &I64)];

@@ -54,6 +54,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod threads;
+pub mod transactions;
 pub mod watch;
 
 pub use cluster::{Cluster, LeaderMove, Removal, Voters};

@@ -55,6 +55,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
     degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
+    degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
     degraded("clock_skew", "Check the machine's clock. [Values expire on time](../guide/expiry.md#what-you-can-rely-on)."),
@@ -151,6 +152,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
         }
     }
     report_node(node, space, &mut report);
+    reasons.extend(crate::transactions::stuck(node));
     reasons.extend(node.shards().local().filter_map(|handle| of_log(node, &handle)));
     reasons
 }

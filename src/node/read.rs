@@ -29,7 +29,7 @@ pub enum Position {
     Time(i64),
     /// The first offset there is.
     Earliest,
-    /// The offset that the next record gets.
+    /// The end for readers: the offset that the next record gets, or the first of an open transaction.
     Latest,
 }
 
@@ -62,8 +62,12 @@ pub fn resolve(
         Position::Time(time_ms) => {
             let found = shard.offset_at_time(place.partition, time_ms);
             match found.map_err(|error| Failure::from(&error))? {
-                Some((offset, timestamp_ms)) => (offset, Some(timestamp_ms)),
-                None => (bounds.high_watermark, None),
+                Some((offset, timestamp_ms))
+                    if offset < shard.stream_bounds(place.partition).high_watermark =>
+                {
+                    (offset, Some(timestamp_ms))
+                }
+                _ => (bounds.high_watermark, None),
             }
         }
     };
@@ -163,7 +167,8 @@ impl Reader {
             let number = place.number;
             let found =
                 resolve(node, *place, *position).and_then(|Resolved { offset, bounds, .. }| {
-                    if (bounds.log_start..=bounds.high_watermark).contains(&offset) {
+                    if (bounds.log_start..=handle.shard.log_end(place.partition)).contains(&offset)
+                    {
                         return Ok(offset);
                     }
                     Err(out_of_range(&self.collection, number, offset, bounds))

@@ -39,6 +39,12 @@ pub enum Bug {
     SweptUnexpired,
     /// A sweep ignores pending writes.
     SweptUnseen,
+    /// The end of a Kafka transaction also ends a later one of its producer.
+    EndOfAnyNumber,
+    /// Compaction removes a record whose successor is behind an open transaction.
+    ReplacedNotHeld,
+    /// A key with a record of an open transaction gets a tombstone when it expires.
+    SweptPending,
     /// Expiry skips the keys of a partition that has a pending batch.
     SweepPassesOver,
     /// Cleaning removes only trimmed records.

@@ -26,6 +26,7 @@ mod read;
 mod renewal;
 mod retention;
 mod stream;
+mod transactions;
 
 use std::{
     path::Path,
@@ -121,7 +122,12 @@ impl JudgedShard {
                 recovery.checkpoint_bytes = bytes;
                 (state, streams)
             }
-            None => (State::new(options.producer_bytes_max), no_streams(log.home())),
+            None => {
+                let (state, mut streams) =
+                    (State::new(options.producer_bytes_max), no_streams(log.home()));
+                streams.follow(&state);
+                (state, streams)
+            }
         };
         let shard = Shard {
             number: options.shard,

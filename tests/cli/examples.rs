@@ -99,6 +99,7 @@ fn expected(example: &str) -> i32 {
         | "prkdb member replace 3 --yes"
         | "prkdb member replace 3 --yes --wait 10m"
         | "prkdb consumer remove-member my-group pod-3"
+        | "prkdb transaction abort billing"
         | "prkdb drain 2"
         | "prkdb drain 2 --undo" => 3,
         // There is no fourth node either, and nobody listens where it would be.

@@ -74,12 +74,14 @@ const READS: &[&str] = &[
     "Admin/Version", "Admin/Backup", "Admin/ListSnapshots", "Admin/PlanOffsetReset", "Collections/List",
     "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
-    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Watch/Watch", "Admin/History",
+    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
 ];
 
 #[test]
 fn every_rpc_has_a_row_or_stores_nothing() {
     let rows = ON_ONE_NODE.iter().chain(ON_TWO_NODES).map(|row| row.0);
+    // `transactions.rs` has the late attempt of this one, which needs a Kafka client.
+    let rows = rows.chain(["Txn/Abort"]);
     let known: BTreeSet<String> = rows.chain(READS.iter().copied()).map(str::to_owned).collect();
     let of_clients = methods().into_iter().filter(|method| !method.starts_with("Peer/"));
     assert_eq!(known, of_clients.collect());

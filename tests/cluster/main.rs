@@ -44,6 +44,7 @@ mod security;
 mod shell;
 mod snapshots;
 mod start;
+mod transactions;
 mod watch;
 mod wires;
 #[path = "../kill/writers.rs"]

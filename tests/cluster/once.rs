@@ -107,8 +107,8 @@ async fn feed(
         count.send_modify(|count| *count += 1);
         // The workers must be able to catch up, however slow the machine is.
         let least = u64::try_from(sent.len()).unwrap().saturating_sub(100);
-        if sent.len() % 20 == 0 {
-            wait_until_async("the workers go on", async || committed(&client).await >= least).await;
+        while sent.len() % 20 == 0 && committed(&client).await < least {
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
     (sent, balances)

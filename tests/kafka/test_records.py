@@ -1,9 +1,8 @@
 """Records pass between Kafka clients and PrkDB's own."""
 
-import pytest
-from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import KafkaError, TopicPartition
 from confluent_kafka.admin import OffsetSpec
-from nodes import PATIENCE, read, result
+from nodes import read, result
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 
@@ -71,9 +70,3 @@ def test_whatever_consume_prints_can_be_produced(node):
     node.prkdb("produce copy --create=1 --format jsonl", input=node.prkdb("consume t --exit-at-end -o ndjson"))
     first, second = read(node.member("copy"), 2)
     assert (first.key(), first.headers(), second.key(), second.value()) == (b"", records[0]["headers"], None, None)
-
-
-def test_transactions_are_refused_for_good(node):
-    with pytest.raises(KafkaException) as refusal:
-        Producer(node.config | {"transactional.id": "x"}).init_transactions(PATIENCE)
-    assert refusal.value.args[0].code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED

@@ -56,6 +56,8 @@ RULES = {  # service/method: (needs, on what, note)
     "Txn/Scan": ("read", "collection", "another user's snapshot is answered as snapshot_gone"),
     "Txn/Commit": ("write", "collection", "write for each collection it changes, read for each it has read; all or nothing"),
     "Txn/CommitEvents": ("write", "collection", "as Commit; offsets need the rights of Groups/CommitOffsets"),
+    "Txn/List": ("monitor", "cluster", ""),
+    "Txn/Abort": ("administer", "cluster", ""),
     "Txn/Rollback": ("a user", "", "another user's snapshot stays"),
     "Collections/List": ("list", "collections", ""),
     "Collections/Create": ("own", "collection", ""),

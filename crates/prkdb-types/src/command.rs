@@ -10,6 +10,7 @@
 mod answered;
 mod leader;
 mod properties;
+mod transaction;
 
 use bytes::Bytes;
 use prost::Message;
@@ -22,6 +23,8 @@ use crate::{
 pub use answered::AnsweredWrite;
 pub use leader::PreferredLeader;
 pub use properties::CollectionProperties;
+#[doc(hidden)]
+pub use transaction::{BeginTransaction, EndTransaction, TransactionRecord};
 
 /// One metadata record.
 #[derive(Clone, PartialEq, Eq, Message)]

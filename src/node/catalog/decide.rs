@@ -253,6 +253,7 @@ fn next_row(
         .map(|place| place.shard);
     let shard = |number: u32| match settings.placement {
         // Every node needs users and repeats, and every node has the metadata shard.
+        _ if known.name.as_str() == crate::transactions::COLLECTION => 0,
         _ if [security::COLLECTION, repeats::COLLECTION].contains(&known.name.as_str()) => 0,
         Placement::Spread => 1 + number % node.shards().data_shards().max(1),
         Placement::Colocated => 1,

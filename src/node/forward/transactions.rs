@@ -7,6 +7,7 @@ use std::{
 };
 
 use prkdb_proto::v1::{self, txn_client::TxnClient};
+use prkdb_types::command::{EndTransaction, TransactionRecord};
 use tokio::time::Instant;
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
@@ -18,6 +19,9 @@ use crate::{
     placement::Leader,
     service::to_status,
 };
+
+/// How long a leader may take to end a Kafka transaction. The request is then repeated, perhaps at the next leader.
+const END_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The nodes that keep snapshots for this node's clients.
 #[derive(Debug)]
@@ -57,6 +61,20 @@ pub(crate) async fn commit(
     call: impl AsyncFnOnce(TxnClient<Channel>) -> Result<Response<v1::CommitTxnReply>, Status>,
 ) -> Result<Response<v1::CommitTxnReply>, Status> {
     send(node, leader, call).await.unwrap_or_else(|failure| Err(to_status(&failure)))
+}
+
+/// Lets the leader of a shard end a Kafka transaction.
+pub(crate) async fn end(
+    node: &Node,
+    leader: &Leader,
+    shard: u32,
+    end: EndTransaction,
+) -> Result<(), Failure> {
+    let commands = vec![TransactionRecord::End(end).into_record()];
+    let request =
+        v1::CommandRequest { to: Some(super::replica_address(node, shard, leader)), commands };
+    let mut client = crate::raft::of_peer(connect(node, leader)?);
+    super::answer(leader, END_TIME_MAX, client.command(request)).await.map(drop)
 }
 
 /// Returns the leader's own answer, or the failure to get one.

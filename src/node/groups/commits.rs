@@ -24,6 +24,9 @@ use crate::{
     security::{Action, Resource},
 };
 
+/// Interval at which a fetch checks whether pending offsets are decided.
+const PENDING_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+
 /// Returns the failure for a group that does not exist.
 pub(super) fn not_found(group: &str) -> Failure {
     Failure::new(ErrorCode::GroupNotFound, format!("consumer group not found: {group}"))
@@ -84,6 +87,7 @@ pub(super) async fn catch_up(
 /// # Errors
 /// [`ErrorCode::GroupActive`].
 pub(super) fn check_inactive(name: &str, group: &Group) -> Result<(), Failure> {
+    check_none_pending(name, group)?;
     let count = group.roster.members.len();
     if count == 0 {
         return Ok(());
@@ -96,6 +100,36 @@ pub(super) fn check_inactive(name: &str, group: &Group) -> Result<(), Failure> {
     )))
 }
 
+/// Refuses a group whose offsets an open Kafka transaction may still change.
+pub(super) fn check_none_pending(name: &str, group: &Group) -> Result<(), Failure> {
+    if group.pending.is_empty() {
+        return Ok(());
+    }
+    let message = format!("group '{name}' has offsets in an open transaction; nothing was changed");
+    Err(Failure::new(ErrorCode::GroupActive, message).with_hint("prkdb transaction list"))
+}
+
+/// Returns a group once the Kafka transactions that have offsets of a collection at present have ended.
+async fn read_stable(context: &Context, name: &str, collection: u32) -> Result<Group, Failure> {
+    let mut group = store::read(&context.node, name).await?;
+    let mut awaited: Vec<CommitKey> =
+        group.pending.iter().copied().filter(|key| key.collection == collection).collect();
+    while !awaited.is_empty() {
+        if Instant::now() + 2 * PENDING_PAUSE >= context.deadline {
+            let message = format!("group '{name}' has offsets in an open transaction");
+            return Err(
+                Failure::new(ErrorCode::Deadline, message).with_hint("prkdb transaction list")
+            );
+        }
+        tokio::time::sleep(PENDING_PAUSE).await;
+        let before = std::mem::replace(&mut group, store::read(&context.node, name).await?);
+        awaited.retain(|key| {
+            group.pending.contains(key) && group.commits.get(key) == before.commits.get(key)
+        });
+    }
+    Ok(group)
+}
+
 /// Returns a group's committed offsets in a collection.
 ///
 /// # Errors
@@ -106,7 +140,7 @@ pub async fn fetch(
 ) -> Result<v1::FetchOffsetsReply, Failure> {
     admit(context, Action::Read, &request.group)?;
     let route = context.current_route(Action::Read, &request.collection).await?;
-    let group = store::read(&context.node, &request.group).await?;
+    let group = read_stable(context, &request.group, route.collection.id).await?;
     let offsets = of_collection(&group, route.collection.id)
         .map(|(key, commit)| v1::CommittedOffset {
             partition: key.partition,

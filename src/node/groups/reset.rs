@@ -246,6 +246,7 @@ pub async fn reset(
     let mut attempts = Attempts::default();
     loop {
         let group = read(node, &request.group).await?;
+        super::commits::check_none_pending(&request.group, &group)?;
         if !request.force {
             check_inactive(&request.group, &group)?;
         }

@@ -65,6 +65,8 @@ methods! {
     KafkaOffsetCommit = "Kafka/OffsetCommit";
     /// A Kafka request for committed offsets.
     KafkaOffsetFetch = "Kafka/OffsetFetch";
+    /// A Kafka request that adds to a transaction, or ends it.
+    KafkaTransaction = "Kafka/Transaction";
     /// A Kafka consumer that joins, syncs or leaves.
     KafkaRebalance = "Kafka/Rebalance";
     /// A heartbeat of a Kafka consumer.
@@ -107,6 +109,10 @@ methods! {
     CommitEvents = "Txn/CommitEvents";
     /// The end of a transaction that is not committed.
     RollbackTxn = "Txn/Rollback";
+    /// The list of open Kafka transactions.
+    ListTransactions = "Txn/List";
+    /// An operator's abort of a Kafka transaction.
+    AbortTransaction = "Txn/Abort";
     /// The list of collections.
     ListCollections = "Collections/List";
     /// The creation of a collection.

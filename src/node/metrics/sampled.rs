@@ -83,6 +83,7 @@ const TABLE: &[(Description, Read)] = &[
     gauge("prkdb_group_lag_seconds", &["group"], "Age of the oldest unread batch of a group, by its first timestamp",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.age)))),
 
+    gauge("prkdb_oldest_transaction_seconds", &[], "Age of the oldest open Kafka transaction, at its coordinator; 0 without one", |it| single(crate::transactions::oldest_age(it.node))),
     gauge("prkdb_term", SHARD, "Term of a shard: each election raises it", |it| it.by_shard(ShardHandle::current_term)),
     gauge("prkdb_leads", SHARD, "1 where this node leads the shard", |it| it.by_shard(ShardHandle::is_leading)),
     gauge("prkdb_replica_lag", &["shard", "node"], "Log entries that a follower has not confirmed to this leader",

@@ -318,7 +318,13 @@ pub(super) fn no_leader() -> Failure {
 
 /// Returns whether a write is allowed on a full disk, because it may free space.
 fn goes_on_when_full(write: &Submission) -> bool {
-    matches!(write.request, WriteRequest::Control { .. } | WriteRequest::Catalog { .. })
+    if let WriteRequest::Transaction(transaction) = &write.request {
+        return transaction.attached.as_ref().is_some_and(|attached| attached.frees_space);
+    }
+    matches!(
+        write.request,
+        WriteRequest::End(_) | WriteRequest::Control { .. } | WriteRequest::Catalog { .. }
+    )
 }
 
 fn disk_full() -> Failure {

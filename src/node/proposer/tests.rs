@@ -22,6 +22,8 @@ fn applied(sequence: u64, revision: u64) -> ProposalEnd {
         revision,
         append_time_ms: 0,
         frames: Vec::new(),
+        released: Vec::new(),
+        has_commands: false,
     })
 }
 

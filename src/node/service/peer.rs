@@ -6,6 +6,7 @@ use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, peer_server::Peer};
 use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::ShardCommand;
+use prkdb_types::command::TransactionRecord;
 use prost::Message as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -270,6 +271,17 @@ impl Peer for PeerService {
         let v1::CommandRequest { to, commands } = request.into_inner();
         // Only the leader decides: on another replica the write fails with that error.
         self.group(to.as_ref())?;
+        if let [record] = commands.as_slice()
+            && let Some(TransactionRecord::End(end)) = TransactionRecord::parse_record(record)
+        {
+            let (shard, deadline) =
+                (to.map_or(0, |to| to.shard), Instant::now() + COMMAND_TIME_MAX);
+            let ended =
+                self.admission.node.write(shard, WriteRequest::End(end), Some(deadline)).await;
+            return ended
+                .map(|_| Response::new(v1::CommandReply {}))
+                .map_err(|failure| to_status(&failure));
+        }
         let commands: Result<Vec<ShardCommand>, _> =
             commands.into_iter().map(ShardCommand::decode).collect();
         let commands = commands.map_err(|error| Status::invalid_argument(error.to_string()))?;

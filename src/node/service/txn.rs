@@ -381,6 +381,29 @@ impl Txn for TxnService {
         context.answer(Method::CommitEvents, self.commit_now(&context, request.into_inner())).await
     }
 
+    async fn list(
+        &self,
+        request: Request<v1::ListTransactionsRequest>,
+    ) -> Result<Response<v1::ListTransactionsReply>, Status> {
+        let context = self.admission.of(&request);
+        context
+            .answer_read(Method::ListTransactions, crate::transactions::unfinished(&context))
+            .await
+    }
+
+    async fn abort(
+        &self,
+        request: Request<v1::AbortTransactionRequest>,
+    ) -> Result<Response<v1::AbortTransactionReply>, Status> {
+        let context = self.admission.of(&request);
+        context
+            .answer(
+                Method::AbortTransaction,
+                crate::transactions::abort(&context, request.get_ref()),
+            )
+            .await
+    }
+
     async fn rollback(
         &self,
         request: Request<v1::RollbackTxnRequest>,

@@ -265,7 +265,7 @@ async fn confirm(source: &Source, state: &Mutex<State>) {
     let mut last = Instant::now();
     loop {
         sleep(PROGRESS_INTERVAL).await;
-        match source.confirm().await.and_then(|time_s| Ok((time_s, source.ends()?))) {
+        match source.confirm().await.and_then(|time_s| Ok((time_s, source.log_ends()?))) {
             Ok(confirmed) => {
                 last = Instant::now();
                 let mut state = lock(state);

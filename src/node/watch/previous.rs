@@ -45,7 +45,7 @@ impl Previous {
             versions: BTreeMap::new(),
             bytes: 0,
             searched: token.offsets.clone(),
-            ends: source.ends()?,
+            ends: source.log_ends()?,
             batch: BTreeMap::new(),
         };
         while let Some((key, leaf, _)) = unchanged.next_key(source, token) {

@@ -97,6 +97,14 @@ impl Source {
     }
 
     /// Returns the offset that the next record of each partition gets.
+    pub(super) fn log_ends(&self) -> Result<Vec<u64>, Failure> {
+        let numbers = 0..self.route.table.partitions();
+        numbers
+            .map(|number| self.place(number).map(|(shard, partition)| shard.log_end(partition)))
+            .collect()
+    }
+
+    /// Returns how far each partition can be read: an open transaction keeps that before its log's end.
     pub(super) fn ends(&self) -> Result<Vec<u64>, Failure> {
         let numbers = 0..self.route.table.partitions();
         numbers.map(|number| Ok(self.bounds(number)?.high_watermark)).collect()
@@ -122,7 +130,7 @@ impl Source {
             Failure::new(ErrorCode::Corrupt, format!("{place}: {error}"))
         };
         let mut read = Read { next_offset: fetched.next_offset, gap_end: None };
-        let (mut expected, mut decoded) = (from, 0);
+        let (mut expected, mut decoded) = (from + fetched.aborted, 0);
         for batch in Batches::new(fetched.parts) {
             let batch = batch.map_err(damaged)?;
             batch.verify_crc().map_err(damaged)?;

@@ -79,9 +79,9 @@ impl Watcher {
         let initial = after.map(|after| Unchanged::new(&source, &prefix, after)).transpose()?;
         let previous =
             previous.then(|| Previous::new(&source, prefix.clone(), &token)).transpose()?;
-        let ends = source.ends()?;
+        let ends = source.log_ends()?;
         Ok(Self {
-            subscription: node.watch_hubs.subscribe(&source, prefix.clone(), &ends),
+            subscription: node.watch_hubs.subscribe(&source, prefix.clone(), &source.ends()?),
             read_to: token.offsets.clone(),
             source,
             prefix,

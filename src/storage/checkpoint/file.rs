@@ -46,6 +46,8 @@ pub(super) enum Kind {
     Streams,
     /// Keys of a collection.
     Keys,
+    /// Kafka transactions. An older release refuses the checkpoint as a newer format.
+    Transactions,
     /// The number of sections before this one.
     End,
 }
@@ -57,12 +59,14 @@ impl Kind {
             Self::Windows => 2,
             Self::Streams => 3,
             Self::Keys => 4,
+            Self::Transactions => 20,
             Self::End => 9,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
-        let all = [Self::State, Self::Windows, Self::Streams, Self::Keys, Self::End];
+        let all =
+            [Self::State, Self::Windows, Self::Streams, Self::Keys, Self::Transactions, Self::End];
         all.into_iter().find(|kind| kind.byte() == byte)
     }
 }

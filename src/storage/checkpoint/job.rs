@@ -179,6 +179,9 @@ pub(crate) fn write_checkpoint(
     for content in state.windows.iter().filter(|_| !bug!(CheckpointWithoutWindows)) {
         writer.section(Kind::Windows, content)?;
     }
+    if let Some(content) = &state.transactions {
+        writer.section(Kind::Transactions, content)?;
+    }
     writer.section(Kind::Streams, streams)?;
     writer.finish()
 }

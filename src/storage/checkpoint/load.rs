@@ -168,6 +168,9 @@ fn load_file(
                 state = Some(State::load(from, trees, producer_bytes_max)?);
             }
             Kind::Windows => state.as_mut().ok_or(Malformed)?.load_windows(from)?,
+            Kind::Transactions => {
+                state.as_mut().ok_or(Malformed)?.load_transactions(from, renumber)?;
+            }
             Kind::Streams => {
                 let disk = Arc::clone(disk);
                 streams = Some(StreamIndex::load(from, disk, dir, resume.log_id)?);
@@ -175,7 +178,8 @@ fn load_file(
             Kind::End => return Err(Fault::Damaged),
         }
     }
-    let (Some(state), Some(streams)) = (state, streams) else { return Err(Fault::Damaged) };
+    let (Some(state), Some(mut streams)) = (state, streams) else { return Err(Fault::Damaged) };
+    streams.follow(&state);
     if state.applied() != Some(resume.applied) {
         return Err(Fault::Damaged);
     }

@@ -20,7 +20,7 @@ impl Renumber {
     }
 
     /// Returns the new number of a segment that has one, and bytes after a position.
-    pub(super) fn of_place(&self, number: u32, position: u32) -> Result<u32, Malformed> {
+    pub(crate) fn of_place(&self, number: u32, position: u32) -> Result<u32, Malformed> {
         let (new, len) = self.0.get(&number.into()).ok_or(Malformed)?;
         if u64::from(position) >= *len {
             return Err(Malformed);

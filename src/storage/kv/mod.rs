@@ -9,5 +9,6 @@ pub mod range;
 pub mod removals;
 pub mod snapshot;
 pub mod state;
+pub mod transactions;
 pub mod tree;
 pub mod window;

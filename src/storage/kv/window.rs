@@ -179,6 +179,15 @@ impl Windows {
         self.by_producer.get(&key).map(|touched| &touched.window)
     }
 
+    /// Returns the producers of a partition, each with its epoch and its last batch.
+    pub fn of_partition(&self, partition: u32) -> Vec<(i64, i16, Remembered)> {
+        let key = |producer| ProducerKey { partition, producer };
+        let last = |(key, touched): (&ProducerKey, &Touched)| {
+            Some((key.producer, touched.window.epoch, *touched.window.batches.back()?))
+        };
+        self.by_producer.range(key(i64::MIN)..=key(i64::MAX)).filter_map(last).collect()
+    }
+
     /// Returns how many there are.
     pub fn count(&self) -> usize {
         self.by_producer.len()

@@ -121,6 +121,7 @@ impl Sequencer {
             return Ok(());
         }
         let (version, rests_on) = self.version(state, write)?;
+        super::pending::check_not_pending(state, write.collection, write.key)?;
         let message = match (write.condition, version) {
             (Condition::IfAbsent, Some(version)) => {
                 return Err(Verdict::Answered {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use prkdb_types::{
     ErrorCode, ProducerStamp, ShardCommand,
     batch::CheckedBatch,
-    command::{ShardChange, Trim},
+    command::{EndTransaction, ShardChange, Trim},
     headers::{Operation, Ttl},
 };
 
-use super::transaction::Transaction;
+use super::{pending::PendingBatch, transaction::Transaction};
 use crate::stream::TrimPoint;
 
 /// The condition of a write.
@@ -86,6 +86,10 @@ pub enum WriteRequest {
     },
     /// Several keys, all or none. A clone counts a reference.
     Transaction(Arc<Transaction>),
+    /// A batch of a Kafka transaction.
+    Pending(Box<PendingBatch>),
+    /// The end of a Kafka transaction in this shard.
+    End(EndTransaction),
     /// Metadata records.
     Control {
         /// In order, applied as one.
@@ -113,7 +117,8 @@ impl WriteRequest {
             Self::Transaction(transaction) => {
                 transaction.producers.values().next().map(|stamp| stamp.id)
             }
-            Self::Sweep { .. } | Self::Control { .. } | Self::Catalog { .. } => None,
+            Self::Pending(pending) => pending.batch.producer(),
+            Self::End(_) | Self::Sweep { .. } | Self::Control { .. } | Self::Catalog { .. } => None,
         }
     }
 
@@ -128,7 +133,8 @@ impl WriteRequest {
                 let keys = transaction.changes_and_rows().map(|it| (it.collection, it.partition));
                 keys.chain(transaction.events().map(|it| (it.collection, it.partition))).collect()
             }
-            Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
+            Self::Pending(pending) => vec![(pending.collection, pending.partition)],
+            Self::End(_) | Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
         }
     }
 

@@ -44,6 +44,13 @@ impl Sequencer {
                 seen => seen,
             };
             match under_way {
+                // A tombstone would erase a write that commits later. A trim must wait, since the key has its record.
+                KeyUnderWay::No if state.is_pending(collection, key) && !bug!(SweptPending) => {
+                    if reason == Operation::Trimmed {
+                        super::pending::check_not_pending(state, collection, key)?;
+                    }
+                    continue;
+                }
                 KeyUnderWay::No => {}
                 // The key gets another version once that entry is applied.
                 KeyUnderWay::Yes(entry) => {

@@ -38,6 +38,8 @@ pub struct Fetched {
     pub next_offset: u64,
     /// The readable offsets at the time of the fetch.
     pub bounds: Bounds,
+    /// How many aborted offsets were skipped before the batches.
+    pub aborted: u64,
 }
 
 impl Shard {
@@ -63,7 +65,7 @@ impl Shard {
 
     /// Reads batches of a partition from the one with offset `from` on, about `bytes_max` bytes but
     /// at least one batch if there is one. The first batch may begin before `from`. Outside the
-    /// bounds the result is empty.
+    /// bounds the result is empty. It has only committed batches, and ends before the next aborted one.
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
@@ -73,26 +75,58 @@ impl Shard {
         from: u64,
         bytes_max: usize,
     ) -> Result<Fetched, StorageError> {
-        let (bounds, cleaned_end, mut frames, ahead) = {
+        self.fetch_view(partition, from, bytes_max, true)
+    }
+
+    /// As [`Shard::fetch`], with the batches of open and aborted transactions.
+    ///
+    /// # Errors
+    /// The same errors.
+    pub fn fetch_uncommitted(
+        &self,
+        partition: u32,
+        from: u64,
+        bytes_max: usize,
+    ) -> Result<Fetched, StorageError> {
+        self.fetch_view(partition, from, bytes_max, false)
+    }
+
+    fn fetch_view(
+        &self,
+        partition: u32,
+        asked: u64,
+        bytes_max: usize,
+        is_committed: bool,
+    ) -> Result<Fetched, StorageError> {
+        let (bounds, (from, to), cleaned_end, mut frames, ahead) = {
             let stream = self.stream();
-            let bounds = stream.bounds(partition);
-            if from < bounds.log_start || from >= bounds.high_watermark {
-                return Ok(Fetched { next_offset: from, bounds, ..Fetched::default() });
+            let bounds =
+                if is_committed { stream.bounds(partition) } else { stream.all_bounds(partition) };
+            if asked < bounds.log_start || asked >= bounds.high_watermark {
+                return Ok(Fetched { next_offset: asked, bounds, ..Fetched::default() });
             }
-            let frames = stream.frames_from(partition, from, bytes_max);
+            let (from, to) = if is_committed {
+                stream.visibility.next_run(partition, asked, bounds.high_watermark)
+            } else {
+                (asked, bounds.high_watermark)
+            };
+            let mut frames = stream.frames_from(partition, from, bytes_max);
+            frames.frames.truncate(
+                frames.frames.partition_point(|frame| from < to && frame.base_offset < to),
+            );
             let ahead = match frames.frames.last() {
                 Some(last) if frames.is_sparse() => {
                     stream.frames_from(partition, last.next_offset(), bytes_max)
                 }
                 _ => Frames::default(),
             };
-            (bounds, stream.cleaned_end(partition), frames, ahead)
+            (bounds, (from, to), stream.cleaned_end(partition), frames, ahead)
         };
+        let aborted = from - asked;
         let first = frames.frames.first().map(|frame| frame.base_offset);
-        if first.is_none() && from < cleaned_end && cleaned_end >= bounds.high_watermark {
-            // Cleaning has removed all remaining records.
-            let next_offset = bounds.high_watermark;
-            return Ok(Fetched { next_offset, bounds, ..Fetched::default() });
+        if first.is_none() && (from == to || cleaned_end >= to) {
+            // The remaining records of the run are aborted, or cleaning has removed them.
+            return Ok(Fetched { next_offset: to, bounds, aborted, ..Fetched::default() });
         }
         let is_next = first <= Some(from) || from < cleaned_end;
         if first.is_none() || !is_next {
@@ -110,7 +144,7 @@ impl Shard {
         }
         let parts = self.read_frames(&segment, &frames.frames)?;
         let bytes = parts.iter().map(Bytes::len).sum();
-        Ok(Fetched { parts, bytes, next_offset, bounds })
+        Ok(Fetched { parts, bytes, next_offset, bounds, aborted })
     }
 
     /// Returns the offset after the batch that contains an offset of a partition.

@@ -45,6 +45,14 @@ impl StreamIndex {
                 usage.tombstones += records;
             }
         }
+        for (segment, records) in effects.uncounted {
+            if let Some(usage) = self.usage.get_mut(&segment.into()) {
+                usage.records = usage.records.saturating_sub(records);
+            }
+        }
+        for (partition, from, to) in effects.aborted {
+            self.count_aborted(partition, from, to);
+        }
         for partition in effects.compacted {
             self.recount(partition);
         }
@@ -85,6 +93,7 @@ impl StreamIndex {
 
     /// A partition begins at `log_start`.
     fn trim(&mut self, number: u32, log_start: u64) {
+        self.visibility.trim(number, log_start);
         let Some(partition) = self.partitions.get_mut(&number) else { return };
         let end = partition.bounds.high_watermark;
         for (segment, records) in partition.records_before(log_start) {

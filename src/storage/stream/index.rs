@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     disk::Disk,
+    kv::transactions::Visibility,
     log::{
         LogPosition,
         entry::{Entry, Payload, batch_positions},
@@ -29,7 +30,8 @@ use crate::{
 pub struct Bounds {
     /// The first there is.
     pub log_start: u64,
-    /// The one that the next record gets: after the last record that is durable and applied.
+    /// The end for readers: after the last record that is durable and applied, or where the first open transaction
+    /// begins. Only then is it less than [`Shard::log_end`](crate::Shard::log_end).
     pub high_watermark: u64,
 }
 
@@ -51,6 +53,8 @@ pub(crate) struct StreamIndex {
     has_failed: bool,
     /// How much of each segment is still needed.
     pub(super) usage: BTreeMap<u64, Usage>,
+    /// The offsets of open and aborted transactions.
+    pub(crate) visibility: Visibility,
 }
 
 /// A partition.
@@ -106,6 +110,7 @@ impl StreamIndex {
             is_under_way: false,
             has_failed: false,
             usage: BTreeMap::new(),
+            visibility: Visibility::default(),
         }
     }
 
@@ -167,6 +172,12 @@ impl StreamIndex {
 
     /// Returns the readable offsets of a partition. One from which nothing was applied is empty.
     pub(crate) fn bounds(&self, partition: u32) -> Bounds {
+        let all = self.all_bounds(partition);
+        Bounds { high_watermark: self.visibility.stable_end(partition, all.high_watermark), ..all }
+    }
+
+    /// As [`StreamIndex::bounds`], with the records of open transactions.
+    pub(crate) fn all_bounds(&self, partition: u32) -> Bounds {
         self.partitions.get(&partition).map(|partition| partition.bounds).unwrap_or_default()
     }
 

@@ -21,6 +21,7 @@ mod obsolete;
 mod sidecar;
 mod sizes;
 mod track;
+mod transactions;
 mod usage;
 
 pub(super) use clean::Replacement;

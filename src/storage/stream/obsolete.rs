@@ -178,6 +178,7 @@ impl StreamIndex {
         } = *marking;
         let end = self
             .old_enough_to(number, now_ms.saturating_sub_unsigned(rules.lag_ms))?
+            .min(self.bounds(number).high_watermark)
             .max(marked_to);
         if skipped == Some((end, tombstones_before)) {
             return None;

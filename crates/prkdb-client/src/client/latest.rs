@@ -144,6 +144,25 @@ impl Latest<'_> {
         Ok(reply)
     }
 
+    /// Lists the transactions of Kafka clients that have not ended.
+    pub async fn list_transactions(self) -> Result<Vec<wire::OpenTransaction>, ClientError> {
+        let attempts = self.0.attempts("list transactions", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.txn().list(request).await };
+        Ok(self.0.shared.call(attempts, wire::ListTransactionsRequest {}, call).await?.transactions)
+    }
+
+    /// Aborts a transaction that was listed, and fences its producer.
+    pub async fn abort_transaction(
+        self,
+        listed: &wire::OpenTransaction,
+    ) -> Result<(), ClientError> {
+        let attempts = self.0.attempts("abort transaction", Effect::Repeatable);
+        let message =
+            wire::AbortTransactionRequest { id: listed.id.clone(), number: listed.number };
+        let call = |link: Arc<Link>, request| async move { link.txn().abort(request).await };
+        self.0.shared.call(attempts, message, call).await.map(drop)
+    }
+
     /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
     pub async fn alter(
         self,

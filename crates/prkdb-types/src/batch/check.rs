@@ -123,7 +123,7 @@ impl CheckedBatch {
     }
 
     /// As [`CheckedBatch::check`], with what Kafka also allows: an epoch and a sequence without a producer, which are
-    /// removed, and an empty key where a key is demanded.
+    /// removed, an empty key where a key is demanded, and the attribute of a transaction.
     ///
     /// # Errors
     /// As there.
@@ -139,7 +139,9 @@ impl CheckedBatch {
         let mut batch = Batch::parse(bytes)?;
         let mut header = batch.header();
         batch.verify_crc()?;
-        header.check_produced()?;
+        let allowed =
+            if is_from_kafka && header.has_producer() { super::header::TRANSACTIONAL } else { 0 };
+        BatchHeader { attributes: header.attributes & !allowed, ..header }.check_produced()?;
         if let Some(rules) = keys {
             rules.check_count(&header)?;
         }
@@ -214,8 +216,23 @@ impl CheckedBatch {
             max_timestamp: time_ms,
             ..self.header
         };
+        self.with_header(&header)
+    }
+
+    /// Sets the attribute of a transaction.
+    ///
+    /// # Errors
+    /// None for a batch that was checked; it is parsed again.
+    #[doc(hidden)]
+    pub fn in_transaction(self) -> Result<Self, InputError> {
+        let attributes = self.header.attributes | super::header::TRANSACTIONAL;
+        let header = BatchHeader { attributes, ..self.header };
+        self.with_header(&header)
+    }
+
+    fn with_header(self, header: &BatchHeader) -> Result<Self, InputError> {
         let mut whole = Vec::from(self.batch.to_bytes());
-        Batch::seal(&header, &mut whole);
+        Batch::seal(header, &mut whole);
         let batch = Batch::parse(whole.into())?;
         Ok(Self { header: batch.header(), batch, ..self })
     }

@@ -43,6 +43,9 @@ pub(super) const COMPRESSION_MASK: i16 = 0b111;
 /// The attribute that gives every record the largest timestamp of its batch, which the server has set.
 pub(super) const APPEND_TIME: i16 = 0b1000;
 
+/// The attribute of a batch that belongs to a Kafka transaction.
+pub(super) const TRANSACTIONAL: i16 = 0b1_0000;
+
 /// One whole batch.
 ///
 /// The head has the fields that the checksum does not cover, so that stamping a batch copies 21 bytes; the tail is
@@ -359,6 +362,11 @@ impl BatchHeader {
     /// Returns whether a producer is named, with its epoch and sequence.
     pub fn has_producer(&self) -> bool {
         self.producer_id >= 0
+    }
+
+    /// Returns whether the batch belongs to a transaction of a Kafka producer.
+    pub fn is_transactional(&self) -> bool {
+        self.attributes & TRANSACTIONAL != 0
     }
 
     /// Returns how many records there are.

@@ -11,7 +11,7 @@ use crate::{
         store,
     },
     outcome::Failure,
-    rows::Attempts,
+    rows::{Attempts, RowChanges},
     security::Action,
 };
 
@@ -44,15 +44,42 @@ pub async fn commit(
 ) -> Result<(), Refusal> {
     admit_member(context, name).await?;
     let keys: Vec<CommitKey> = offsets.keys().copied().collect();
-    let edit = Edit {
+    write_if(context, name, edit_of(offsets), |group| check_member(group, caller, &keys)).await
+}
+
+/// Returns the rows of offsets for a transaction, with the condition that the group stays as it is. A transaction may
+/// commit during a rebalance, and without naming a member.
+pub(crate) async fn pending_rows(
+    context: &Context,
+    name: &str,
+    caller: &Caller,
+    offsets: BTreeMap<CommitKey, Offset>,
+) -> Result<RowChanges, Refusal> {
+    admit_member(context, name).await?;
+    let keys: Vec<CommitKey> = offsets.keys().copied().collect();
+    let group = store::read_commits(&context.node, name, &[]).await?;
+    match check_member(&group, caller, &keys) {
+        Err(_) if caller.generation < 0 && caller.member.is_empty() => {}
+        Ok(()) | Err(Refusal::Rebalancing) => {}
+        Err(Refusal::StaleEpoch) => return Err(Refusal::IllegalGeneration),
+        Err(refusal) => return Err(refusal),
+    }
+    Ok(store::changes(&context.node, name, (&group, &[]), edit_of(offsets)))
+}
+
+fn edit_of(offsets: BTreeMap<CommitKey, Offset>) -> Edit {
+    Edit {
         commits: offsets
             .iter()
             .map(|(key, (offset, _))| Change { key: *key, offset: *offset })
             .collect(),
         notes: offsets.into_iter().map(|(key, (_, note))| (key, note)).collect(),
         ..Edit::default()
-    };
-    write_if(context, name, edit, |group| match &group.roster.classic {
+    }
+}
+
+fn check_member(group: &Group, caller: &Caller, keys: &[CommitKey]) -> Result<(), Refusal> {
+    match &group.roster.classic {
         Some(classic) => classic.check_commit(caller),
         None if caller.generation < 0 && group.roster.members.is_empty() => Ok(()),
         None => {
@@ -62,8 +89,7 @@ pub async fn commit(
                 .ok_or(Refusal::UnknownMember)?
                 .check_commit(caller.generation, keys.iter().copied())
         }
-    })
-    .await
+    }
 }
 
 /// Deletes the commits of partitions whose collections no member reads.
@@ -76,6 +102,7 @@ pub async fn delete_offsets(
     keys: &[CommitKey],
 ) -> Result<(), Refusal> {
     admit(context, Action::Delete, name)?;
+    commits::check_none_pending(name, &store::read(&context.node, name).await?)?;
     let commits = keys.iter().map(|key| Change { key: *key, offset: None }).collect();
     write_if(context, name, Edit { commits, ..Edit::default() }, |group| {
         let mut read = group.roster.members.values().flat_map(|member| &member.collections);

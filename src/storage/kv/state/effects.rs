@@ -17,6 +17,10 @@ pub struct Effects {
     pub replaced: BTreeMap<u32, u64>,
     /// By segment, the number of tombstones that compaction may remove later.
     pub tombstones: BTreeMap<u32, u64>,
+    /// The partition, the first offset and the end of each run of batches that was aborted.
+    pub aborted: Vec<(u32, u64, u64)>,
+    /// By segment, the number of records that begin or end a transaction. Cleaning removes them along the way.
+    pub uncounted: BTreeMap<u32, u64>,
 }
 
 impl Effects {

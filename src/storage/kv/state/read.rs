@@ -100,7 +100,9 @@ impl State {
         let mut bytes = 0;
         // Keys of other partitions are skipped: a later call returns them.
         for key in expired.by_ref().take(4 * keys_max) {
-            let Some(leaf) = index.tree.get(key) else { continue };
+            let Some(leaf) = index.tree.get(key).filter(|_| !index.pending.has(key)) else {
+                continue;
+            };
             let partition = leaf.partition;
             let found = found.get_or_insert(Expired { collection, partition, keys: Vec::new() });
             if found.partition != leaf.partition {

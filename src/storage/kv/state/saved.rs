@@ -35,6 +35,8 @@ pub(crate) struct SavedState {
     pub(crate) section: Vec<u8>,
     /// The producers' windows.
     pub(crate) windows: Vec<Vec<u8>>,
+    /// The Kafka transactions, if there are any.
+    pub(crate) transactions: Option<Vec<u8>>,
     /// The keys of each collection.
     pub(crate) roots: Vec<(u32, Root)>,
 }
@@ -99,6 +101,7 @@ impl State {
             chain: self.chain,
             section,
             windows: self.windows.save(WINDOWS_BYTES),
+            transactions: self.save_transactions(),
             roots: roots.collect(),
         })
     }

@@ -22,6 +22,8 @@ pub struct Attached {
     pub rows: Vec<KeyChange>,
     /// The versions that rows must have.
     pub versions: Vec<KeyVersion>,
+    /// Whether a full disk takes the transaction too, because it lets retention go on.
+    pub frees_space: bool,
 }
 
 /// A batch of events.

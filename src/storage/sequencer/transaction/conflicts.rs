@@ -19,7 +19,7 @@ use crate::{
 
 impl Sequencer {
     /// Each key must have the version named, including pending writes.
-    pub(super) fn check_versions(
+    pub(in crate::sequencer) fn check_versions(
         &self,
         state: &State,
         versions: &[KeyVersion],

@@ -22,7 +22,7 @@ pub(super) struct Candidate {
     pub(super) garbage_bytes: u64,
     /// The segment has records that were replaced or trimmed.
     pub(super) has_superseded: bool,
-    /// Its live records could not be copied.
+    /// Its live records could not be copied, or an open transaction holds it.
     pub(super) is_unreadable: bool,
 }
 

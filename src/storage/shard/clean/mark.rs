@@ -174,11 +174,15 @@ impl Shard {
     ) -> Result<(), Ended> {
         let mut next = from;
         while next < to {
-            let frames = self.stream().frames_from(partition, next, PIECE_BYTES);
+            // An aborted record replaces nothing.
+            let (first, end) = self.stream().visibility.next_run(partition, next, to);
+            let frames = self.stream().frames_from(partition, first, PIECE_BYTES);
             if frames.frames.is_empty() {
                 break;
             }
-            for frame in frames.frames.iter().take_while(|frame| frame.base_offset < to) {
+            for frame in
+                frames.frames.iter().take_while(|frame| first < end && frame.base_offset < end)
+            {
                 if !pace(frame.bytes.into()) {
                     return Err(Ended::Stopped);
                 }
@@ -197,7 +201,7 @@ impl Shard {
                     }
                 }
             }
-            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset);
+            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset).min(end);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use crate::{
     bug::bug,
     kv::{
         catalog::CONTROL_PARTITION,
-        state::{DECOMPRESSED_BYTES_MAX, State, is_indexed},
+        state::{DECOMPRESSED_BYTES_MAX, State, is_indexed, transaction_record},
         tree::Root,
     },
     log::{
@@ -31,6 +31,8 @@ pub(super) struct CleaningView {
     partitions: BTreeMap<u32, Hosted>,
     /// The obsolete records of the marked partitions.
     marked: BTreeMap<u32, BySegment>,
+    /// By partition, the end of each run of aborted batches, by its first offset.
+    aborted: BTreeMap<u32, BTreeMap<u64, u64>>,
     /// Tombstones that were appended at this time or before may be removed; none for `None`.
     tombstones_before_ms: Option<i64>,
 }
@@ -87,14 +89,25 @@ pub(super) struct Remaining {
 }
 
 impl Shard {
-    /// Returns the view for a cleaning, and the key indexes; `None` while the rules of compaction are not known.
+    /// Returns the segments that open transactions keep from being cleaned.
+    pub(super) fn held_segments(&self) -> BTreeSet<u64> {
+        let state = self.state();
+        self.stream().held_segments(&state)
+    }
+
+    /// Returns the view for the cleaning of a run, and the key indexes; `None` while the rules of compaction are not
+    /// known, or if a transaction has just come to hold the run.
     pub(super) fn cleaning_view(
         &self,
+        run: &[u64],
         tombstones_go: bool,
     ) -> Option<(CleaningView, BTreeMap<u32, Root>)> {
         let state = self.state();
         let rules = self.marked_partitions(&state)?;
         let mut stream = self.stream();
+        if stream.held_segments(&state).iter().any(|held| run.contains(held)) {
+            return None;
+        }
         stream.follow_rules(&rules);
         let marked = rules.into_keys().map(|partition| (partition, stream.obsolete(partition)));
         Some(CleaningView::of(&state, marked.collect(), self.tombstone_grace_ms, tombstones_go))
@@ -130,6 +143,7 @@ impl CleaningView {
             indexed: roots.keys().copied().collect(),
             partitions: hosted.collect(),
             marked,
+            aborted: state.transactions().visibility.aborted(),
             tombstones_before_ms: tombstones_go.then_some(cut_ms),
         };
         (view, roots)
@@ -202,7 +216,15 @@ impl CleaningView {
         (latest, tombstones): (&mut LatestReader<'_>, &mut u64),
     ) -> Result<Option<Frame>, prkdb_types::BatchError> {
         if frame.partition == CONTROL_PARTITION {
-            return Ok(Some(frame.clone()));
+            // The checkpoint has the effects of the records of transactions.
+            return Ok(transaction_record(frame).is_none().then(|| frame.clone()));
+        }
+        let aborted = self
+            .aborted
+            .get(&frame.partition)
+            .and_then(|runs| runs.range(..=frame.base_offset).next_back());
+        if aborted.is_some_and(|(_, end)| frame.base_offset < *end) {
+            return Ok(None);
         }
         let Some(hosted) = self.partitions.get(&frame.partition) else { return Ok(None) };
         if frame.base_offset + u64::from(frame.record_count) <= hosted.log_start {

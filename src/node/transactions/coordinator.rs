@@ -1,0 +1,212 @@
+//! Changes the row of an id, and sends its decision to the shards.
+//!
+//! Every write is conditional on the row's version, and every end on the transaction's number. So requests, the upkeep
+//! and an earlier coordinator may all do this at once.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use prkdb_storage::sequencer::WriteRequest;
+use prkdb_types::{ErrorCode, command::EndTransaction, crc::crc32c};
+use tokio::{
+    sync::{RwLock, RwLockWriteGuard},
+    time::{Instant, timeout_at},
+};
+
+use super::{Phase, Refusal, Row, connections::LastRequests, store};
+use crate::{Node, forward, outcome::Failure, proposer::no_leader, rows::Attempts};
+
+/// How long one change may take. Its client then repeats it, or the upkeep finishes it.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// What a node knows of transactions besides their rows. It may lose all of it.
+#[derive(Debug, Default)]
+pub(crate) struct Coordinator {
+    /// Shared by the changes in progress; a backup takes it alone.
+    running: RwLock<()>,
+    /// The decision of each id that is being sent, and the shards that have not confirmed it.
+    sent: Mutex<HashMap<String, (EndTransaction, BTreeSet<u32>)>>,
+    pub(super) requests: LastRequests,
+}
+
+impl Coordinator {
+    fn sent(&self) -> MutexGuard<'_, HashMap<String, (EndTransaction, BTreeSet<u32>)>> {
+        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the shards that have not confirmed the decision of a row; `None` if this node has not sent it.
+    pub(super) fn waits_for(&self, id: &str, row: &Row) -> Option<BTreeSet<u32>> {
+        let sent = self.sent();
+        sent.get(id)
+            .filter(|(end, _)| row.is_decided() && *end == end_of(row))
+            .map(|(_, shards)| shards.clone())
+    }
+
+    /// Returns a row as clients see it: complete as soon as all shards have confirmed.
+    pub(super) fn shown(&self, id: &str, row: Row) -> Row {
+        if self.waits_for(id, &row).is_some_and(|shards| shards.is_empty()) {
+            row.completed()
+        } else {
+            row
+        }
+    }
+
+    /// Forgets the decisions that were sent, when this node no longer coordinates.
+    pub(super) fn resign(&self) {
+        self.sent().clear();
+    }
+}
+
+/// Keeps all transactions as they are, until it is dropped.
+#[derive(Debug)]
+pub struct Pause<'a> {
+    node: &'a Node,
+    term: u64,
+    _changes: RwLockWriteGuard<'a, ()>,
+}
+
+/// Waits for the changes in progress, and lets no transaction begin or end. Shards that are copied meanwhile, each
+/// after a read barrier, have every transaction whole or not at all.
+///
+/// # Errors
+/// [`ErrorCode::NotLeader`] unless this node leads the metadata shard.
+pub async fn pause(node: &Node) -> Result<Pause<'_>, Failure> {
+    let changes = node.transactions.running.write().await;
+    Ok(Pause { node, term: node.check_leads(0)?, _changes: changes })
+}
+
+impl Pause<'_> {
+    /// Ends the pause.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NoLeader`] if another node may have coordinated meanwhile.
+    pub async fn end(self) -> Result<(), Failure> {
+        confirm(self.node, self.term).await
+    }
+}
+
+/// Fails unless this node still leads the metadata shard in a term.
+pub(super) async fn confirm(node: &Node, term: u64) -> Result<(), Failure> {
+    node.catch_up_catalog().await?;
+    if node.shard(0)?.term() == term { Ok(()) } else { Err(no_leader()) }
+}
+
+/// Returns the time of the metadata shard's log, by which transactions time out.
+pub(super) fn now_ms(node: &Node) -> Result<i64, Failure> {
+    let handle = node.shard(0)?;
+    Ok(handle.log_time.now().ms.max(handle.shard.log_time_ms()))
+}
+
+pub(super) fn cluster(node: &Node) -> u32 {
+    crc32c(&node.cluster_id())
+}
+
+/// Returns a random producer id, so that nodes need not agree on a counter.
+pub(super) fn new_producer() -> Result<i64, Failure> {
+    let bits = getrandom::u64()
+        .map_err(|error| Failure::new(ErrorCode::Internal, format!("draw an id: {error}")))?;
+    Ok((bits >> 1).cast_signed())
+}
+
+fn end_of(row: &Row) -> EndTransaction {
+    EndTransaction {
+        producer: row.writer.producer,
+        number: row.number,
+        is_commit: row.phase() == Phase::Committing,
+    }
+}
+
+/// Changes the row of an id, and returns it when every shard has ended a transaction that the change decides.
+///
+/// `step` gets the row with no decision outstanding, and the term. It runs again if the row has changed meanwhile.
+pub(super) async fn change(
+    node: &Node,
+    id: &str,
+    step: impl Fn(Option<Row>, u64) -> Result<Row, Refusal>,
+) -> Result<Row, Refusal> {
+    let deadline = Instant::now() + CHANGE_TIME_MAX;
+    let changing = async {
+        let _running = node.transactions.running.read().await;
+        let (term, mut attempts) = (node.check_leads(0)?, Attempts::default());
+        loop {
+            let stored = store::read(node, id)?;
+            let known = match &stored {
+                Some((row, _)) if row.is_decided() => Some(carry_out(node, id, row.clone()).await?),
+                other => other.as_ref().map(|(row, _)| row.clone()),
+            };
+            // A backup may lack records of a transaction that was open, so that one must not commit.
+            let is_restored =
+                |row: &Row| row.phase() == Phase::Open && row.cluster != cluster(node);
+            let (next, is_own) = match known {
+                Some(row) if is_restored(&row) => (Ok(row.fenced(new_producer()?)), false),
+                known => (step(known, term), true),
+            };
+            let next = match next {
+                Ok(next) if stored.as_ref().is_none_or(|(row, _)| *row != next) => next,
+                unchanged => {
+                    return confirm(node, term).await.map_err(Refusal::from).and(unchanged);
+                }
+            };
+            let written =
+                match store::write(node, (id, stored.as_ref()), &next, (term, deadline)).await {
+                    Err(Refusal::Failed(failure)) => Err(failure),
+                    written => Ok(written?),
+                };
+            if !attempts.is_applied(written)? || !is_own {
+                continue;
+            }
+            if next.is_decided() {
+                // The row says "complete" later, with the next transaction or by the upkeep. That saves a write here.
+                return Ok(carry_out(node, id, next).await?);
+            }
+            node.transactions.sent().remove(id);
+            return Ok(next);
+        }
+    };
+    let late = || Failure::unknown("the transaction's change did not end in time").into();
+    timeout_at(deadline, changing).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// Ends a decided transaction in all its shards, unless this node has done so.
+async fn carry_out(node: &Node, id: &str, row: Row) -> Result<Row, Failure> {
+    let own = &node.transactions;
+    if own.waits_for(id, &row).is_some_and(|shards| shards.is_empty()) {
+        return Ok(row.completed());
+    }
+    // The catalogue is as new as the decision, and a partition moves only while it has no open transaction.
+    let (end, catalog) = (end_of(&row), node.catalog());
+    let shards: BTreeSet<u32> = row
+        .partitions
+        .iter()
+        .filter_map(|partition| {
+            let collection =
+                catalog.collections.get(&partition.collection).filter(|row| !row.is_dropped)?;
+            Some(collection.partitions.get(partition.number as usize)?.shard)
+        })
+        .collect();
+    own.sent().insert(id.to_owned(), (end, shards.clone()));
+    let send = |shard| async move {
+        end_in(node, shard, end).await?;
+        if let Some((_, left)) = own.sent().get_mut(id).filter(|(sent, _)| *sent == end) {
+            left.remove(&shard);
+        }
+        Ok::<_, Failure>(())
+    };
+    let failed = join_all(shards.into_iter().map(send)).await.into_iter().find_map(Result::err);
+    // The address of a data shard's leader would mislead a client of the coordinator.
+    failed.map_or_else(|| Ok(row.completed()), |failure| Err(Failure::unknown(failure.message)))
+}
+
+/// Ends a transaction in one shard, here or at its leader.
+pub(super) async fn end_in(node: &Node, shard: u32, end: EndTransaction) -> Result<(), Failure> {
+    if let Some(leader) = node.leader_elsewhere(shard) {
+        return forward::transactions::end(node, &leader, shard, end).await;
+    }
+    node.write(shard, WriteRequest::End(end), Some(Instant::now() + CHANGE_TIME_MAX))
+        .await
+        .map(drop)
+}

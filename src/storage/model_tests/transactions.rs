@@ -1,0 +1,424 @@
+//! Kafka transactions against a replay of the committed records: with plain writes, repeated ends, expiry, trims,
+//! cleaning, snapshots and power cuts.
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use bytes::Bytes;
+use prkdb_testkit::Rng;
+use prkdb_types::{
+    BatchBuilder, Compression, DecompressLimit, ErrorCode, ProducerStamp, ShardCommand,
+    batch::{Batches, CheckedBatch},
+    command::{EndTransaction, PartitionPut, ShardChange},
+    headers::{self, Operation},
+};
+
+use super::engine::Engine;
+use crate::{
+    Install,
+    bug::{self, Bug},
+    disk::sim::Loss,
+    sequencer::{Answer, Condition, PendingBatch, Verdict, WriteRequest},
+};
+
+/// Partition and collection. The key index compacts 1 and 2, and 3 has one without compaction. A pass compacts 4.
+const PARTITIONS: [(u32, u32); 4] = [(1, 1), (2, 1), (3, 2), (4, 3)];
+const TTL_MS: i64 = 400;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    Open(i64),
+    Committed,
+    Aborted,
+}
+
+#[derive(Clone, Debug)]
+struct Written {
+    key: Vec<u8>,
+    value: Option<Vec<u8>>,
+    expires_ms: i64,
+    fate: Fate,
+}
+
+#[derive(Debug, Default)]
+struct Counts {
+    commits: usize,
+    aborts: usize,
+    cleanings: usize,
+    snapshots: usize,
+    power_cuts: usize,
+    swept: usize,
+}
+
+struct World {
+    engine: Engine,
+    rng: Rng,
+    /// By partition and offset.
+    log: BTreeMap<u32, Vec<Written>>,
+    /// The last end of each producer.
+    ended: BTreeMap<i64, EndTransaction>,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut engine = Engine::without_partitions();
+        let put = |(partition, collection)| {
+            let (key_index, compact) = (partition != 4, partition != 3);
+            let put = PartitionPut {
+                partition,
+                collection,
+                key_index,
+                compact,
+                ..PartitionPut::default()
+            };
+            ShardCommand {
+                id: partition.into(),
+                version: 1,
+                change: Some(ShardChange::PartitionPut(put)),
+            }
+        };
+        engine.accept(&WriteRequest::Control {
+            commands: PARTITIONS.map(put).into(),
+            timestamp_ms: 0,
+        });
+        engine.commit();
+        let log = PARTITIONS.map(|(partition, _)| (partition, Vec::new())).into();
+        Self { engine, rng: Rng::new(seed), log, ended: BTreeMap::new() }
+    }
+
+    fn number(&self, producer: i64) -> u64 {
+        self.ended.get(&producer).map_or(1, |end| end.number + 1)
+    }
+
+    /// Returns a batch, of a transaction if it has a producer, and its records.
+    fn batch(
+        &mut self,
+        (partition, collection): (u32, u32),
+        producer: Option<i64>,
+    ) -> (WriteRequest, Vec<Written>) {
+        let stamp = producer.map_or(ProducerStamp::NONE, |id| ProducerStamp {
+            id,
+            epoch: 0,
+            base_sequence: 0,
+        });
+        let (mut builder, mut records) = (BatchBuilder::new(stamp, Compression::None), Vec::new());
+        for _ in 0..=self.rng.below(4) {
+            let keys = self.rng.pick(&[3, 3, 30]);
+            let key = format!("{partition}-{}", self.rng.below(keys)).into_bytes();
+            let value = (self.rng.below(6) > 0).then(|| self.rng.bytes(100));
+            let (expires, ttl) = (self.rng.below(5) == 0, TTL_MS.to_string());
+            let ttl = expires.then_some((headers::TTL_MS, ttl.as_bytes()));
+            builder.push(0, Some(&key), value.as_deref(), ttl.as_slice()).unwrap();
+            let expires_ms = if expires { self.engine.now_ms + TTL_MS } else { i64::MAX };
+            records.push(Written {
+                key,
+                value,
+                expires_ms,
+                fate: producer.map_or(Fate::Committed, Fate::Open),
+            });
+        }
+        let batch = CheckedBatch::check(builder.finish().unwrap().to_bytes(), None).unwrap();
+        let Some(producer) = producer else {
+            return (WriteRequest::Batch { partition, collection, batch }, records);
+        };
+        let (batch, number) = (batch.in_transaction().unwrap(), self.number(producer));
+        let pending = PendingBatch {
+            partition,
+            collection,
+            batch,
+            id: "id".to_owned(),
+            number,
+            versions: Some(Vec::new()),
+        };
+        (WriteRequest::Pending(Box::new(pending)), records)
+    }
+
+    fn write(&mut self, producer: Option<i64>) {
+        let place = self.rng.pick(&PARTITIONS);
+        let (request, records) = self.batch(place, producer);
+        let log = self.log.get_mut(&place.0).unwrap();
+        assert_eq!(self.engine.accept(&request), log.len() as u64);
+        log.extend(records);
+    }
+
+    /// Ends a transaction twice; a batch that arrives then is refused.
+    fn end(&mut self, producer: i64, counts: &mut Counts) {
+        let place = self.rng.pick(&PARTITIONS);
+        let (late, _) = self.batch(place, Some(producer));
+        let end = EndTransaction {
+            producer,
+            number: self.number(producer),
+            is_commit: self.rng.below(3) > 0,
+        };
+        for _ in 0..2 {
+            self.engine.accept(&WriteRequest::End(end));
+            assert_eq!(refusal(&self.engine.decide(&late)), Some(ErrorCode::ProducerFenced));
+        }
+        self.ended.insert(producer, end);
+        for record in
+            self.log.values_mut().flatten().filter(|record| record.fate == Fate::Open(producer))
+        {
+            record.fate = if end.is_commit { Fate::Committed } else { Fate::Aborted };
+        }
+        *if end.is_commit { &mut counts.commits } else { &mut counts.aborts } += 1;
+    }
+
+    /// Returns whether an open transaction has written a key after its last committed record.
+    fn is_pending(&self, partition: u32, key: &[u8]) -> bool {
+        let mut records =
+            self.log[&partition].iter().filter(|it| it.key == key && it.fate != Fate::Aborted);
+        records.next_back().is_some_and(|last| last.fate != Fate::Committed)
+    }
+
+    /// A conditional write sees the versions that commits under way give, and never overwrites a pending record.
+    fn write_if_absent(&mut self) {
+        let (partition, collection) = self.rng.pick(&PARTITIONS[..3]);
+        let key = format!("{partition}-{}", self.rng.below(3)).into_bytes();
+        let request = WriteRequest::Put {
+            partition,
+            collection,
+            key: Bytes::from(key.clone()),
+            value: Bytes::from_static(b"first"),
+            timestamp_ms: 0,
+            producer: None,
+            condition: Condition::IfAbsent,
+            ttl: None,
+            headers: Vec::new(),
+        };
+        let refused = refusal(&self.engine.decide(&request));
+        assert_eq!(refused == Some(ErrorCode::ConflictDetected), self.is_pending(partition, &key));
+        if refused.is_none() {
+            assert!(!self.index(partition, self.engine.now_ms).contains_key(&key));
+            let (value, log) = (Some(b"first".to_vec()), self.log.get_mut(&partition).unwrap());
+            log.push(Written { key, value, expires_ms: i64::MAX, fate: Fate::Committed });
+        }
+        self.engine.commit();
+    }
+
+    /// Sweeps one key, and notes its tombstone. Returns false if the sweep must wait.
+    fn sweep(
+        &mut self,
+        (partition, collection): (u32, u32),
+        (key, version): (Bytes, u64),
+        reason: Operation,
+    ) -> bool {
+        let was_pending = self.is_pending(partition, &key);
+        let request = WriteRequest::Sweep {
+            partition,
+            collection,
+            keys: vec![(key.clone(), version)],
+            reason,
+        };
+        let verdict = self.engine.decide(&request);
+        if matches!(verdict, Verdict::Accepted { .. }) {
+            assert!(!was_pending, "a tombstone erases a write that may still commit");
+            let tombstone = Written {
+                key: key.to_vec(),
+                value: None,
+                expires_ms: i64::MAX,
+                fate: Fate::Committed,
+            };
+            self.log.get_mut(&partition).unwrap().push(tombstone);
+        }
+        self.engine.commit();
+        refusal(&verdict).is_none()
+    }
+
+    fn expire(&mut self, counts: &mut Counts) {
+        self.engine.commit();
+        for place in &PARTITIONS[..3] {
+            let keys = self.index(place.0, i64::MIN);
+            for (key, (_, version)) in keys {
+                if self.log[&place.0][usize::try_from(version).unwrap()].expires_ms
+                    <= self.engine.now_ms
+                {
+                    counts.swept +=
+                        usize::from(self.sweep(*place, (key.into(), version), Operation::Expired));
+                }
+            }
+        }
+    }
+
+    fn trim(&mut self) {
+        self.engine.commit();
+        let (place, to) = (PARTITIONS[2], self.rng.below(self.log[&3].len() + 1) as u64);
+        let Some(point) = self.engine.shard.trim_point(3, to) else { return };
+        let (before, _) =
+            self.engine.shard.keys_before(place, point.log_start, None, (1000, 1000, 1 << 20));
+        if before.keys.into_iter().all(|key| self.sweep(place, key, Operation::Trimmed)) {
+            self.engine.accept(&WriteRequest::trim(3, point, 0));
+        }
+    }
+
+    fn clean(&mut self) {
+        self.engine.commit();
+        assert!(self.engine.shard.mark_obsolete(1000, &mut |_| true).failed.is_empty());
+        self.engine.clean();
+    }
+
+    fn cut_power(mut self) -> Self {
+        self.engine.commit();
+        self.engine.disk.record();
+        self.clean();
+        let images = self.engine.disk.take_recording();
+        let loss = Loss::Coins(self.rng.next_u64());
+        let Some(image) = images.get(self.rng.below(images.len().max(1))) else { return self };
+        Self { engine: self.engine.start_on(image.crash(loss)), ..self }
+    }
+
+    /// Goes on with a new replica that has installed a snapshot.
+    fn replace_replica(mut self) -> Self {
+        self.clean();
+        let copy = self.engine.shard.copy().unwrap().unwrap();
+        let empty = Engine::without_partitions();
+        let prepared =
+            empty.shard.prepare_snapshot(&copy, &mut |_| ControlFlow::Continue(())).unwrap();
+        let mark = empty.shard.mark().unwrap();
+        empty.drive();
+        let Install::Done(installed) = empty.shard.install(prepared, mark).unwrap() else {
+            panic!("not installed")
+        };
+        empty.shard.clear_away(*installed);
+        assert_eq!(empty.shard.open_transactions(), self.engine.shard.open_transactions());
+        let disk = empty.disk.clone_image();
+        Self { engine: self.engine.start_on(disk), ..self }
+    }
+
+    /// Returns the value and version of each key, by a replay of the committed records.
+    fn index(&self, partition: u32, now_ms: i64) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
+        let mut keys = BTreeMap::new();
+        for (offset, record) in
+            (0..).zip(&self.log[&partition]).filter(|(_, it)| it.fate == Fate::Committed)
+        {
+            match record.value.clone().filter(|_| record.expires_ms > now_ms) {
+                Some(value) => keys.insert(record.key.clone(), (value, offset)),
+                None => keys.remove(&record.key),
+            };
+        }
+        keys
+    }
+
+    fn check(&mut self) {
+        self.engine.commit();
+        let shard = &self.engine.shard;
+        for (partition, collection) in PARTITIONS {
+            let (log, bounds) = (&self.log[&partition], shard.stream_bounds(partition));
+            let stable =
+                log.iter().position(|it| matches!(it.fate, Fate::Open(_))).unwrap_or(log.len());
+            assert_eq!(
+                (bounds.high_watermark, shard.log_end(partition)),
+                (stable as u64, log.len() as u64)
+            );
+            let start = usize::try_from(bounds.log_start).unwrap();
+            let waiting = log[start..].iter().filter(|it| it.fate != Fate::Aborted).count();
+            assert_eq!(shard.records_from(partition, 0), waiting as u64);
+            let (mut from, mut read, mut count) = (bounds.log_start, BTreeMap::new(), 0);
+            while from < bounds.high_watermark {
+                let fetched = shard.fetch(partition, from, 700).unwrap();
+                for batch in Batches::new(fetched.parts) {
+                    let records = batch.unwrap().records(DecompressLimit::new(1 << 20)).unwrap();
+                    for record in records.iter().map(Result::unwrap).filter(|it| it.offset >= from)
+                    {
+                        let written = &log[usize::try_from(record.offset).unwrap()];
+                        assert!(
+                            written.fate == Fate::Committed
+                                && record.offset < bounds.high_watermark
+                        );
+                        assert_eq!(record.value, written.value.as_deref());
+                        read.insert(&written.key, &written.value);
+                        count += 1;
+                    }
+                }
+                assert!(fetched.next_offset > from);
+                from = fetched.next_offset;
+            }
+            // A reader that stops at the stable end has the last committed value of each key before it.
+            let committed = || log[start..stable].iter().filter(|it| it.fate == Fate::Committed);
+            let mut expected: BTreeMap<_, _> = committed().map(|it| (&it.key, &it.value)).collect();
+            read.retain(|_, value| value.is_some());
+            expected.retain(|_, value| value.is_some());
+            assert!(read == expected, "a reader of partition {partition} ends with other values");
+            assert!(partition != 3 || count == committed().count());
+            if partition != 4 {
+                let expected = self.index(partition, shard.log_time_ms());
+                for key in (0..30).map(|number| format!("{partition}-{number}").into_bytes()) {
+                    let found = shard
+                        .get(collection, &key)
+                        .unwrap()
+                        .map(|it| (it.value.to_vec(), it.version));
+                    assert_eq!(found.as_ref(), expected.get(&key));
+                }
+            }
+        }
+    }
+}
+
+fn refusal(verdict: &Verdict) -> Option<ErrorCode> {
+    match verdict {
+        Verdict::Answered { answer: Answer::Refused(refusal), .. } => Some(refusal.code),
+        _ => None,
+    }
+}
+
+fn run(seed: u64, counts: &mut Counts) {
+    let mut world = World::new(seed);
+    for _ in 0..700 {
+        // The last producer's transactions are long.
+        let producer = world.rng.pick(&[1, 1, 1, 1, 2, 2, 2, 2, 2, 3]);
+        match world.rng.below(200) {
+            0 => (world, counts.snapshots) = (world.replace_replica(), counts.snapshots + 1),
+            1..3 => (world, counts.power_cuts) = (world.cut_power(), counts.power_cuts + 1),
+            3..5 => world.trim(),
+            5..10 => world.expire(counts),
+            10..22 => world.clean(),
+            step => {
+                match step {
+                    22..45 => world.end(producer, counts),
+                    45..52 => drop(
+                        world
+                            .ended
+                            .get(&producer)
+                            .map(|end| world.engine.accept(&WriteRequest::End(*end))),
+                    ),
+                    52..62 => world.write_if_absent(),
+                    62..80 => {
+                        world.engine.commit();
+                        world.engine.now_ms += 30;
+                    }
+                    80..130 => world.write(None),
+                    _ => world.write(Some(producer)),
+                }
+                continue;
+            }
+        }
+        world.check();
+    }
+    (1..=3).for_each(|producer| world.end(producer, counts));
+    world.check();
+    assert!(world.engine.shard.open_transactions().is_empty());
+    assert!((1..=2).all(|collection| world.engine.shard.pending_keys(collection, b"").is_empty()));
+    counts.cleanings += world.engine.cleanings;
+}
+
+#[test]
+fn the_index_and_the_readers_have_the_committed_records() {
+    let runs = std::env::var("PRKDB_RUNS").map_or(40, |text| text.parse().unwrap());
+    let (mut counts, mut seeds) = (Counts::default(), Rng::from_env());
+    (0..runs).for_each(|_| run(seeds.next_u64(), &mut counts));
+    let Counts { commits, aborts, cleanings, snapshots, power_cuts, swept } = counts;
+    assert!(
+        [commits, aborts, cleanings, snapshots, power_cuts, swept].iter().all(|count| *count > 30),
+        "{counts:?}"
+    );
+    std::io::Write::write_all(&mut std::io::stdout(), format!("{counts:?}\n").as_bytes()).unwrap();
+}
+
+#[test]
+fn planted_defects_of_transactions_are_seen() {
+    for planted in [Bug::EndOfAnyNumber, Bug::ReplacedNotHeld, Bug::SweptPending] {
+        let _planted = bug::plant(planted);
+        let result = std::panic::catch_unwind(|| {
+            (0..200).for_each(|seed| run(seed, &mut Counts::default()));
+        });
+        assert!(result.is_err(), "{planted:?}");
+    }
+}

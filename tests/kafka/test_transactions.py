@@ -1,0 +1,86 @@
+"""Transactions of librdkafka."""
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
+from nodes import PATIENCE, PRKDB, read, run, until
+
+
+def producer(cluster, name="id", config=None):
+    started = Producer(cluster.config | {"transactional.id": name} | (config or {}))
+    started.init_transactions(PATIENCE)
+    return started
+
+
+def write(writer, *values):
+    writer.begin_transaction()
+    for value in values:
+        writer.produce("t", value)
+    assert writer.flush(PATIENCE) == 0
+
+
+def error_of(call):
+    with pytest.raises(KafkaException) as refusal:
+        call()
+    return refusal.value.args[0].code()
+
+
+def test_readers_skip_aborted_records_and_reach_the_end(node):
+    node.create("t")
+    writer = producer(node)
+    write(writer, "kept")
+    writer.commit_transaction(PATIENCE)
+    write(writer, "aborted", "aborted too")
+    writer.abort_transaction(PATIENCE)
+    reader = node.member("t")
+    assert read(reader, 1)[0].value() == b"kept"
+    until("the end is reached", lambda: not reader.consume(1, 0.05) and reader.position([TopicPartition("t", 0)])[0].offset == 3)
+    everything = node.member("t", {"group.id": "all", "isolation.level": "read_uncommitted"})
+    assert [message.value() for message in read(everything, 3)] == [b"kept", b"aborted", b"aborted too"]
+    assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept"]
+
+
+def test_offsets_move_with_a_commit_and_stay_after_an_abort(node):
+    node.create("in")
+    node.create("t")
+    assert not node.produce("in", [{"value": "x"}] * 2)
+    member, writer = node.member("in"), producer(node)
+    read(member, 2)
+    for offset, end in [(1, writer.commit_transaction), (2, writer.abort_transaction)]:
+        write(writer, "copy")
+        writer.send_offsets_to_transaction([TopicPartition("in", 0, offset)], member.consumer_group_metadata(), PATIENCE)
+        assert "open transaction" in node.prkdb("consumer delete g --yes", code=7)
+        end(PATIENCE)
+        assert member.committed([TopicPartition("in", 0)], PATIENCE)[0].offset == 1
+
+
+def test_a_successor_and_a_timeout_abort_and_fence(node):
+    node.create("t")
+    first = producer(node)
+    write(first, "of the first")
+    producer(node)
+    assert error_of(lambda: first.commit_transaction(PATIENCE)) == KafkaError._FENCED
+    slow = producer(node, "slow", {"transaction.timeout.ms": 1000})
+    write(slow, "too slow")
+    assert not node.produce("t", [{"value": "plain"}])
+    assert read(node.member("t"), 1)[0].value() == b"plain"
+    assert (
+        error_of(lambda: producer(node, "long", {"transaction.timeout.ms": 3_600_001})) == KafkaError.INVALID_TRANSACTION_TIMEOUT
+    )
+
+
+def test_an_id_belongs_to_its_first_user(start, tmp_path):
+    run(PRKDB, "auth", "init", cwd=tmp_path)
+    node = start(1, "--cluster-key=cluster.key")
+    node.environment["PRKDB_CLUSTER_KEY"] = "cluster.key"
+    (tmp_path / "ca.pem").write_text(node.prkdb("auth ca"))
+    node.config |= {"security.protocol": "SASL_SSL", "ssl.ca.location": str(tmp_path / "ca.pem"), "sasl.mechanism": "PLAIN"}
+    node.prkdb("collection create t --no-index")
+    ann, bob = (
+        {"sasl.username": name, "sasl.password": node.prkdb(f"user create {name} --role writer:t").strip()}
+        for name in ["ann", "bob"]
+    )
+    writer = producer(node, config=ann)
+    write(writer, "of ann")
+    assert error_of(lambda: producer(node, config=bob)) == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    assert [(row["id"], row["owner"]) for row in node.rows("transaction list")] == [("id", "ann")]
+    writer.commit_transaction(PATIENCE)
