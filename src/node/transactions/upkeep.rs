@@ -161,13 +161,22 @@ pub(crate) fn stuck(node: &Node) -> Option<v1::Reason> {
 
 #[cfg(test)]
 mod tests {
-    use prkdb_storage::sequencer::{PendingBatch, WriteRequest};
+    use prkdb_storage::{
+        kv::catalog::CollectionEntry,
+        sequencer::{PendingBatch, WriteRequest},
+    };
     use prkdb_testkit::wait_until_async;
-    use prkdb_types::{Batch, ProducerStamp, batch::CheckedBatch};
+    use prkdb_types::{Batch, CollectionSettings, ProducerStamp, batch::CheckedBatch};
     use tokio::time::Instant;
 
     use super::*;
-    use crate::{testing::Running, transactions::Partition};
+    use crate::{catalog, testing::Running, transactions::Partition};
+
+    async fn create(node: &Arc<Node>) -> CollectionEntry {
+        let (name, settings) =
+            (catalog::parse_name("t").unwrap(), CollectionSettings::with_partitions(1));
+        catalog::create(node, name, settings).await.unwrap().0
+    }
 
     #[test]
     fn a_transaction_that_waits_for_a_shard_is_reported_and_ends_with_its_return() {
@@ -176,8 +185,7 @@ mod tests {
         let node = &running.node;
         running.runtime.block_on(async {
             store::prepare(node).await.unwrap();
-            let partition =
-                Partition { collection: node.route("default").unwrap().collection.id, number: 0 };
+            let partition = Partition { collection: create(node).await.id, number: 0 };
             let long_ago = now_ms(node).unwrap() - 60_000;
             let row = Row::new(1)
                 .init(None, 1000, 2)
@@ -203,8 +211,8 @@ mod tests {
         let running = Running::start(dir.path());
         let node = &running.node;
         running.runtime.block_on(async {
-            let route = node.route("default").unwrap();
-            let (partition, collection) = (route.place(0).unwrap().partition, route.collection.id);
+            let row = create(node).await;
+            let (partition, collection) = (row.partitions[0].partition, row.id);
             let stamp = ProducerStamp { id: 1, epoch: 0, base_sequence: 0 };
             let bytes =
                 Batch::single(stamp, 0, Some(b"key"), Some(b"value"), &[]).unwrap().to_bytes();

@@ -138,6 +138,10 @@ impl World {
         let log = self.log.get_mut(&place.0).unwrap();
         assert_eq!(self.engine.accept(&request), log.len() as u64);
         log.extend(records);
+        // An entry must fit into one of the small segments.
+        if self.engine.sequencer.pending_bytes() > 2000 {
+            self.engine.commit();
+        }
     }
 
     /// Ends a transaction twice; a batch that arrives then is refused.
