@@ -1,8 +1,11 @@
 //! Parses the settings of a collection.
 
-use prkdb_node::outcome::Failure;
+use prkdb_node::{catalog::range_layout, outcome::Failure};
 use prkdb_proto::v1;
-use prkdb_storage::kv::compaction::{LAG_MS, Properties, TOMBSTONE_RETENTION_MS};
+use prkdb_storage::kv::{
+    compaction::{LAG_MS, Properties, TOMBSTONE_RETENTION_MS},
+    layout::Layout,
+};
 use prkdb_types::{
     Cleanup, CollectionSettings, Durability, KeyIndex, Partitioner, Placement, Retention,
 };
@@ -31,6 +34,23 @@ pub(super) fn parse_compaction(asked: Option<v1::Compaction>) -> Properties {
     // Kafka's clients read these properties as signed numbers.
     let text = |ms: u64| ms.min(i64::MAX.cast_unsigned()).to_string();
     times.into_iter().filter_map(|(name, ms)| Some((name.to_owned(), text(ms?)))).collect()
+}
+
+/// Returns the settings and the layout of a new collection. Ranges decide the number of partitions.
+pub(super) fn parse_layout(
+    asked: Option<v1::CollectionSettings>,
+    ranges: Option<v1::SplitKeys>,
+    is_marked_movable: bool,
+) -> Result<(CollectionSettings, Layout), Failure> {
+    let mut asked = asked.unwrap_or_default();
+    let mut layout = Layout::default();
+    if let Some(ranges) = ranges {
+        layout = range_layout(ranges.keys)?;
+        asked.partitions = u32::try_from(layout.ranges.len()).unwrap_or(u32::MAX);
+        // It is never used, and its table takes no memory.
+        asked.set_partitioner(v1::Partitioner::Kafka);
+    }
+    Ok((parse_settings(Some(asked))?, Layout { is_marked_movable, ..layout }))
 }
 
 /// Returns the requested settings, with defaults for missing ones.

@@ -13,7 +13,8 @@ use prkdb_node::{
 use prkdb_proto::v1::{
     self, truncate_collection_reply as reply, truncate_collection_request::Before,
 };
-use prkdb_types::command::PartitionPlace;
+use prkdb_storage::kv::layout::Activity;
+use prkdb_types::{ErrorCode, command::PartitionPlace};
 
 use super::collections::invalid;
 
@@ -34,6 +35,14 @@ pub(super) async fn serve(
         Some(number) => vec![route.place(number)?],
         None => route.collection.partitions.clone(),
     };
+    if let Some(place) =
+        places.iter().find(|place| route.collection.activity(place.number) != Activity::Idle)
+    {
+        let (number, name) = (place.number, &request.name);
+        let message = format!("partition {number} of collection '{name}' is being split or moved");
+        return Err(Failure::new(ErrorCode::AlterRefused, message)
+            .with_hint(format!("wait until its state is ok: prkdb collection describe {name}")));
+    }
     for shard in
         route.shards().into_iter().filter(|shard| places.iter().any(|place| place.shard == *shard))
     {

@@ -3,12 +3,14 @@
 mod settings;
 mod truncate;
 
+use std::ffi::OsString;
+
 use clap::ArgGroup;
 use prkdb_client::{Client, ClientError, CollectionChanges, Listing as Which, Ttl, latest::wire};
 use prkdb_documents::{
     collections::{
         self, COLUMNS_SHOWN, LISTING, PARTITIONS, RetentionArg, add_collection, name,
-        partition_row, retention, row, ttl,
+        partition_rows, retention, row, ttl,
     },
     failure::{Failure, Result},
 };
@@ -16,11 +18,12 @@ use prkdb_types::{ErrorCode, SettingsError};
 
 pub use self::settings::PartitionerArg;
 use self::settings::{
-    CleanupArg, CompactionArgs, DurabilityArg, check_retention, retention_or_none, settings,
-    ttl_or_none,
+    CleanupArg, CompactionArgs, DurabilityArg, MappingArg, check_retention, request,
+    retention_or_none, ttl_or_none,
 };
 use crate::support::{
     complete,
+    input::Encoding,
     output::{Cell, Format, Object, TimeStyle, UnitStyle},
     session::{self, Session},
 };
@@ -71,17 +74,26 @@ struct ListArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb collection create flights --partitions 3\n  prkdb collection create events --no-index --retention 7d --if-not-exists\n  prkdb collection create accounts --cleanup compact"
+    after_help = "Examples:\n  prkdb collection create flights --partitions 3\n  prkdb collection create events --no-index --retention 7d --if-not-exists\n  prkdb collection create accounts --cleanup compact\n  prkdb collection create users --partitioner range --split-keys g,p"
 )]
 struct CreateArgs {
     /// Name: letters, digits, '.', '_' and '-', at most 249
     name: String,
-    /// Number of partitions
-    #[arg(long, value_name = "N", default_value_t = 3)]
-    pub(super) partitions: u32,
+    /// Number of partitions [default: 3]
+    #[arg(long, value_name = "N")]
+    pub(super) partitions: Option<u32>,
     /// Partitioner: how a key is mapped to a partition [default: ring, above 1,024 partitions kafka]
     #[arg(long, value_enum)]
-    pub(super) partitioner: Option<PartitionerArg>,
+    pub(super) partitioner: Option<MappingArg>,
+    /// Keys at which further ranges begin, with --partitioner range [default: one range has all keys]
+    #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
+    split_keys: Vec<OsString>,
+    /// Encoding of the split keys
+    #[arg(long, value_enum, requires = "split_keys")]
+    key_encoding: Option<Encoding>,
+    /// Let partitions move to other shards, which ends transactions over keys of different shards
+    #[arg(long)]
+    movable: bool,
     /// Place all partitions in one shard
     #[arg(long)]
     pub(super) colocate: bool,
@@ -147,7 +159,7 @@ struct DropArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    group = ArgGroup::new("change").args(["partitions", "ttl", "retention", "cleanup", "partitioner", "compaction_lag", "tombstone_retention"]).required(true).multiple(true),
+    group = ArgGroup::new("change").args(["partitions", "ttl", "retention", "cleanup", "partitioner", "movable", "compaction_lag", "tombstone_retention"]).required(true).multiple(true),
     after_help = "Examples:\n  prkdb collection alter events --partitions 6\n  prkdb collection alter sessions --ttl 1h\n  prkdb collection alter events --retention 7d --retention 10GiB\n  prkdb collection alter default --cleanup compact"
 )]
 struct AlterArgs {
@@ -157,6 +169,9 @@ struct AlterArgs {
     /// Let producers choose the partition of each key, as Kafka clients expect; cannot be undone
     #[arg(long, value_parser = ["client"], conflicts_with_all = ["partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
     partitioner: Option<String>,
+    /// Let partitions move to other shards, which ends transactions over keys of different shards; cannot be undone
+    #[arg(long, conflicts_with_all = ["partitioner", "partitions", "ttl", "retention", "cleanup", "compaction_lag", "tombstone_retention"])]
+    movable: bool,
     /// New number of partitions: more than now; with a key index, only if the partitioner is client
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
@@ -202,16 +217,15 @@ async fn list(session: &mut Session, args: &ListArgs) -> Result {
 }
 
 async fn create(session: &mut Session, args: &CreateArgs) -> Result {
-    if args.partitions == 0 {
+    if args.partitions == Some(0) {
         // The server reads 0 as the default number.
         let message = SettingsError::Partitions(0).to_string();
         return Err(Failure::of(ErrorCode::InvalidArgument, message).into());
     }
     check_retention(&args.retention)?;
+    let request = request(args)?;
     let client = session.client().await?;
-    let creating =
-        client.latest().create_with_compaction(&args.name, settings(args), args.compaction.given());
-    let created = session.writing(creating).await;
+    let created = session.writing(client.latest().create(request)).await;
     let (collection, is_changed) = match created {
         Ok(reply) => (reply.collection.unwrap_or_default(), reply.changed),
         Err(error) if args.if_not_exists && error.code() == ErrorCode::CollectionExists => {
@@ -229,6 +243,12 @@ async fn create(session: &mut Session, args: &CreateArgs) -> Result {
 
 async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     check_retention(&args.retention)?;
+    if args.movable {
+        session.stderr.warning("once partitions have moved, a transaction over keys of two shards fails with cross_shard");
+        session
+            .confirmation
+            .destructive(&format!("make collection '{}' movable for good", args.name))?;
+    }
     let client = session.client().await?;
     let mut changes =
         CollectionChanges { partitions: args.partitions, ttl: args.ttl, ..Default::default() };
@@ -243,6 +263,8 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     }
     let altered = if args.partitioner.is_some() {
         session.writing(client.latest().use_client_partitioner(&args.name)).await
+    } else if args.movable {
+        session.writing(client.latest().make_movable(&args.name)).await
     } else {
         let cleanup = args.cleanup.map_or(wire::Cleanup::Unspecified, Into::into);
         session
@@ -298,7 +320,7 @@ async fn describe(session: &mut Session, args: &DescribeArgs) -> Result {
         .describe_collection(&args.name)
         .await
         .map_err(|error| session::failure(&error))?;
-    let rows: Vec<Vec<Cell>> = state.partitions.iter().map(partition_row).collect();
+    let rows = partition_rows(&state);
     let document = collections::described(&state, session.output.options.time);
     match session.output.options.format {
         Format::Json => session.output.document(&document),

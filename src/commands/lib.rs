@@ -38,6 +38,7 @@ pub mod leader;
 pub mod man;
 pub mod member;
 pub mod metrics;
+pub mod partition;
 pub mod produce;
 pub mod put;
 pub mod rebalance;

@@ -42,6 +42,10 @@ pub const PARTITIONS: Listing = Listing {
         Column::new("LOG-START", "log_start", Kind::Number),
         Column::new("LOG-END", "log_end", Kind::Number),
         Column::new("SIZE", "size", Kind::Size),
+        Column::new("WRITES/S", "writes_per_second", Kind::Number),
+        Column::new("FROM", "from", Kind::Bytes),
+        Column::new("TO", "to", Kind::Bytes),
+        Column::new("STATE", "state", Kind::Text),
     ],
     empty: "(no partitions)",
 };
@@ -79,8 +83,15 @@ pub fn row(state: &wire::CollectionState) -> Vec<Cell> {
     ]
 }
 
-pub fn partition_row(partition: &wire::PartitionState) -> Vec<Cell> {
+pub fn partition_rows(state: &wire::CollectionState) -> Vec<Vec<Cell>> {
+    let ranges = state.collection.as_ref().map_or(&[][..], |collection| &collection.ranges);
+    state.partitions.iter().map(|partition| partition_row(partition, ranges)).collect()
+}
+
+fn partition_row(partition: &wire::PartitionState, ranges: &[wire::PartitionRange]) -> Vec<Cell> {
     let place = partition.place.clone().unwrap_or_default();
+    let range = ranges.get(place.number as usize).cloned().unwrap_or_default();
+    let bound = |key: &[u8]| if key.is_empty() { Cell::Absent } else { Cell::Bytes(key.to_vec()) };
     vec![
         Cell::Number(u64::from(place.number)),
         Cell::Number(u64::from(place.shard)),
@@ -91,6 +102,14 @@ pub fn partition_row(partition: &wire::PartitionState) -> Vec<Cell> {
         Cell::Number(partition.log_start),
         Cell::Number(partition.log_end),
         Cell::Size(partition.size_bytes),
+        Cell::Number(partition.writes_per_second),
+        bound(&range.from),
+        bound(&range.to),
+        Cell::from(match partition.activity() {
+            wire::PartitionActivity::None => "ok",
+            wire::PartitionActivity::Splitting => "splitting",
+            wire::PartitionActivity::Moving => "moving",
+        }),
     ]
 }
 
@@ -149,7 +168,11 @@ pub fn wire_name(name: &str) -> &'static str {
 /// Adds name, id and settings of a collection to a JSON document.
 pub fn add_collection(document: &mut Object, collection: &wire::Collection) {
     let settings = collection.settings.unwrap_or_default();
-    let partitioner = wire_name(settings.partitioner().as_str_name());
+    let partitioner = if collection.ranges.is_empty() {
+        wire_name(settings.partitioner().as_str_name())
+    } else {
+        "range"
+    };
     document
         .add("name", collection.name.as_str())
         .add("id", collection.id)
@@ -158,6 +181,7 @@ pub fn add_collection(document: &mut Object, collection: &wire::Collection) {
         .add("durability", wire_name(settings.durability().as_str_name()))
         .add("cleanup", wire_name(settings.cleanup().as_str_name()))
         .add("placement", wire_name(settings.placement().as_str_name()))
+        .add("movable", collection.movable)
         .add("key_index", wire_name(settings.key_index().as_str_name()))
         .add("ttl_ms", (settings.ttl_ms > 0).then_some(settings.ttl_ms))
         .add("retention_ms", (settings.retention_ms > 0).then_some(settings.retention_ms))
@@ -194,8 +218,7 @@ pub fn described(state: &wire::CollectionState, time: TimeStyle) -> Object {
     add_collection(&mut document, &collection);
     Cell::Time(collection.created_ms).add_to(&mut document, &created, time);
     document.add("keys", state.keys);
-    let items =
-        state.partitions.iter().map(|partition| PARTITIONS.item(&partition_row(partition), time));
+    let items = partition_rows(state).into_iter().map(|row| PARTITIONS.item(&row, time));
     document.add("partitions", items.collect::<Vec<_>>());
     document
 }

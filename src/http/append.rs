@@ -3,7 +3,7 @@
 //! All lines are checked before any is sent, and the records of a partition travel as one batch.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     num::NonZeroU32,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -67,11 +67,13 @@ struct Line {
     number: usize,
     record: Record,
     partition: u32,
+    /// Known once it is appended.
+    offset: Option<u64>,
 }
 
 pub(super) async fn append(call: Call) -> Result {
     let mut lines = read(&call)?;
-    let partitions = partitions(&call).await?;
+    let mut partitions = partitions(&call).await?;
     let writers = &call.connected.writers;
     let keyless = writers.turn.fetch_add(1, Ordering::Relaxed) % partitions.count();
     for line in &mut lines {
@@ -89,13 +91,23 @@ pub(super) async fn append(call: Call) -> Result {
         }
     };
     let now_ms = call.api.node.clock().wall_ms();
-    let sent = send(&writer.0, &partitions, &lines, now_ms).await?;
-    let mut offsets = acknowledged(&mut writer.1, sent).await?;
+    while lines.iter().any(|line| line.offset.is_none()) {
+        let sent = send(&writer.0, &partitions, &lines, now_ms).await?;
+        let errors = acknowledged(&mut writer.1, sent, &mut lines).await;
+        let Some((_, worst)) = errors.iter().max_by_key(|(_, error)| is_unknown(error)) else {
+            continue;
+        };
+        let after_splits = follow_splits(&writer.0, &partitions, &errors, &mut lines);
+        partitions = after_splits.ok_or_else(|| failure(worst, &lines))?;
+    }
     writers.keep(collection, writer);
-    let rows = lines.into_iter().map(|Line { record, partition, .. }| {
-        let next = offsets.entry(partition).or_default();
-        *next += 1;
-        offset_row(partition, *next - 1, record.timestamp_ms.unwrap_or(now_ms), record.key)
+    let rows = lines.into_iter().map(|Line { record, partition, offset, .. }| {
+        offset_row(
+            partition,
+            offset.unwrap_or_default(),
+            record.timestamp_ms.unwrap_or(now_ms),
+            record.key,
+        )
     });
     Ok(call.done(&OFFSETS.document(rows)))
 }
@@ -105,7 +117,7 @@ fn read(call: &Call) -> Result<Vec<Line>> {
     let line = |number, mut record: Record| {
         record.key = record.key.or_else(|| key.clone());
         record.partition = record.partition.or(partition);
-        Line { number, record, partition: 0 }
+        Line { number, record, partition: 0, offset: None }
     };
     if !call.has_json_lines() {
         call.query
@@ -179,7 +191,7 @@ fn place(
     Ok(partition)
 }
 
-/// Builds and checks every batch, and then sends them. Returns their number.
+/// Builds and checks a batch for each partition with lines to append, and then sends them. Returns their number.
 async fn send(
     writer: &BatchWriter,
     partitions: &Partitions,
@@ -189,6 +201,7 @@ async fn send(
     let mut by_partition: BTreeMap<u32, Vec<&Record>> = BTreeMap::new();
     lines
         .iter()
+        .filter(|line| line.offset.is_none())
         .for_each(|line| by_partition.entry(line.partition).or_default().push(&line.record));
     // A message has some bytes besides its batch.
     let bytes_max = usize::try_from(writer.limits().max_message_bytes)
@@ -239,39 +252,67 @@ async fn send(
     Ok(sent)
 }
 
-/// Waits for the answers to all batches, and returns the first offset in each partition.
-async fn acknowledged(answers: &mut BatchAnswers, sent: usize) -> Result<BTreeMap<u32, u64>> {
+/// Waits for the answers to all batches, and gives the appended lines their offsets. Returns the failures, by partition.
+async fn acknowledged(
+    answers: &mut BatchAnswers,
+    sent: usize,
+    lines: &mut [Line],
+) -> Vec<(u32, ClientError)> {
     let (mut offsets, mut errors) = (BTreeMap::new(), Vec::new());
     for _ in 0..sent {
         match answers.next_ack().await {
             Some(BatchAnswer::Acked(acked)) => {
-                offsets.insert(acked.partition, acked.base_offset);
+                offsets.insert(acked.partition, acked.base_offset..);
             }
-            Some(BatchAnswer::Failed(failed)) => errors.push(failed.error),
+            Some(BatchAnswer::Failed(failed)) => errors.push((failed.partition, failed.error)),
             Some(BatchAnswer::NotApplied(batch)) => {
-                errors.push(ClientError::Halted { partition: batch.partition });
+                errors.push((batch.partition, ClientError::Halted { partition: batch.partition }));
             }
-            None => errors.push(ClientError::UnknownOutcome {
-                operation: "append",
-                reason: "no answer".to_owned(),
-            }),
+            None => errors.push((
+                0,
+                ClientError::UnknownOutcome { operation: "append", reason: "no answer".to_owned() },
+            )),
         }
     }
-    let is_unknown =
-        |error: &ClientError| error.outcome() != Some(prkdb_client::Outcome::NotApplied);
-    match errors.into_iter().max_by_key(is_unknown) {
-        None => Ok(offsets),
-        Some(error) if offsets.is_empty() => Err(error.into()),
-        Some(error) => {
-            let appended: Vec<u32> = offsets.into_keys().collect();
-            let failure = Failure::of(
-                ErrorCode::UnknownOutcome,
-                format!("some partitions have their records, others failed: {error}"),
-            );
-            Err(failure
-                .outcome(Outcome::Unknown)
-                .details(serde_json::json!({ "appended_partitions": appended }))
-                .into())
-        }
+    for line in lines.iter_mut().filter(|line| line.offset.is_none()) {
+        line.offset = offsets.get_mut(&line.partition).and_then(Iterator::next);
     }
+    errors
+}
+
+/// If splits have caused all failures, gives the refused lines their new partitions, and returns the new ranges.
+fn follow_splits(
+    writer: &BatchWriter,
+    before: &Partitions,
+    errors: &[(u32, ClientError)],
+    lines: &mut [Line],
+) -> Option<Arc<Partitions>> {
+    let now = writer.ranges_after_split().filter(|now| now.count() > before.count())?;
+    for (partition, error) in errors {
+        (error.code() == ErrorCode::WrongPartition).then(|| writer.resume(*partition).ok())??;
+    }
+    for line in lines.iter_mut().filter(|line| line.offset.is_none()) {
+        line.partition = line.record.key.as_ref().map_or(line.partition, |key| now.of(key));
+    }
+    Some(now)
+}
+
+fn is_unknown(error: &ClientError) -> bool {
+    error.outcome() != Some(prkdb_client::Outcome::NotApplied)
+}
+
+/// Returns the failure of a request in which a batch has failed.
+fn failure(error: &ClientError, lines: &[Line]) -> super::reply::Error {
+    let appended = lines.iter().filter(|line| line.offset.is_some());
+    let appended: BTreeSet<u32> = appended.map(|line| line.partition).collect();
+    if appended.is_empty() {
+        return error.clone().into();
+    }
+    Failure::of(
+        ErrorCode::UnknownOutcome,
+        format!("some partitions have their records, others failed: {error}"),
+    )
+    .outcome(Outcome::Unknown)
+    .details(serde_json::json!({ "appended_partitions": appended }))
+    .into()
 }

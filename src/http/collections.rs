@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 
 use hyper::StatusCode;
-use prkdb_client::{Listing, Ttl, wire};
+use prkdb_client::{Listing, Ttl, latest::wire};
 use prkdb_documents::{
     cell::TimeStyle,
     collections::{self, COLUMNS_SHOWN, LISTING, RetentionArg},
@@ -19,6 +19,7 @@ struct Settings {
     ttl: Option<String>,
     retention: Option<String>,
     key_index: Option<bool>,
+    split_keys: Option<Vec<String>>,
 }
 
 pub(super) async fn list(call: Call) -> Result {
@@ -35,7 +36,10 @@ pub(super) async fn describe(call: Call) -> Result {
 }
 
 pub(super) async fn create(call: Call) -> Result {
-    let Settings { partitions, ttl, retention, key_index } = call.json_body()?;
+    let Settings { partitions, ttl, retention, key_index, split_keys } = call.json_body()?;
+    if partitions.is_some() && split_keys.is_some() {
+        return Err(invalid("partitions: split_keys decides their number").into());
+    }
     let partitions = partitions.map_or(0, NonZeroU32::get);
     let mut settings = wire::CollectionSettings { partitions, ..Default::default() };
     let ttl = ttl.as_deref().map(collections::ttl).transpose();
@@ -51,7 +55,15 @@ pub(super) async fn create(call: Call) -> Result {
     if key_index == Some(false) {
         settings.set_key_index(wire::KeyIndex::Off);
     }
-    let reply = call.client().latest().create_collection(&call.name, settings).await?;
+    let ranges =
+        split_keys.map(|keys| wire::SplitKeys { keys: keys.into_iter().map(Into::into).collect() });
+    let request = wire::CreateCollectionRequest {
+        name: call.name.clone(),
+        settings: Some(settings),
+        ranges,
+        ..Default::default()
+    };
+    let reply = call.client().latest().create(request).await?;
     let mut response =
         call.done(&collections::created(&reply.collection.unwrap_or_default(), reply.changed));
     if reply.changed {

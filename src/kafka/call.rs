@@ -139,9 +139,10 @@ impl Call {
     /// Returns a partition that this node leads. `epoch` is the leader epoch that the client knows, or negative.
     pub(super) fn led(&self, route: &Route, index: i32, epoch: i32) -> Result<PartitionPlace> {
         let place = route.place(index.cast_unsigned())?;
-        let term = int32(self.node().check_leads(place.shard)?);
+        let base = route.collection.epoch_base(place.number);
+        let term = int32(self.node().check_leads(place.shard)? + u64::from(base));
         if !self.node().shard(place.shard)?.shard.hosts(place.partition) {
-            // It is being created or dropped: new metadata tells the client which.
+            // It is being created, moved or dropped: new metadata tells the client which.
             return Err(Code::NotLeaderOrFollower.into());
         }
         match epoch {

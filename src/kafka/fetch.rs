@@ -178,9 +178,9 @@ impl Cursor<'_> {
             if fetched.bytes == 0 {
                 // Compaction has removed the rest, and clients advance by batches alone.
                 let skipped = (fetched.next_offset > from).then(|| fetched.next_offset - 1);
-                self.data
-                    .batches
-                    .extend(skipped.map(|last| empty_batch(last, int32(handle.current_term()))));
+                let epoch =
+                    handle.current_term() + u64::from(self.route.collection.epoch_base(number));
+                self.data.batches.extend(skipped.map(|last| empty_batch(last, int32(epoch))));
                 return Ok(false);
             }
             call.node().metrics().fetched(self.route.collection.id, &fetched);

@@ -101,7 +101,14 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         let partitions = route.collection.partitions.iter().map(|place| {
             let common =
                 shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
-            common.clone().with_partition_index(int32(place.number))
+            let mut partition = common.clone().with_partition_index(int32(place.number));
+            if partition.leader_epoch >= 0 {
+                // The terms of a partition's new shard may be lower than those of its old one.
+                partition.leader_epoch = partition
+                    .leader_epoch
+                    .saturating_add(int32(route.collection.epoch_base(place.number)));
+            }
+            partition
         });
         MetadataResponseTopic::default()
             .with_name(Some(topic_name(&route)))

@@ -79,6 +79,8 @@ fn checked(
         }
         (true, _) => (usize::MAX, usize::MAX),
     };
+    // The sequencer checks ranges, after it has looked for a repeat: a range may have been wider.
+    let takes_any_key = is_free || route.collection.has_ranges();
     let batch = check(KeyRules {
         bytes_max,
         value_bytes_max,
@@ -89,7 +91,7 @@ fn checked(
             MAX_DECOMPRESSED_BATCH
         },
         number,
-        partition_of: &|key| if is_free { number } else { route.table.partition(key) },
+        partition_of: &|key| if takes_any_key { number } else { route.partition_of(key) },
         keyless: Keyless::Allowed,
     })?;
     let batch = if is_free { batch.with_keys_of_any_partition() } else { batch };

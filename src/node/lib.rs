@@ -43,6 +43,7 @@ mod proposer;
 mod raft;
 pub mod read;
 mod repeats;
+pub mod reshape;
 pub mod router;
 mod rows;
 pub mod scrub;

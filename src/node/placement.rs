@@ -55,6 +55,11 @@ impl Node {
         })
     }
 
+    /// Returns the data shards that may get partitions, in ascending order.
+    pub fn working_shards(&self) -> Vec<u32> {
+        (1..=self.shards().data_shards().max(1)).collect()
+    }
+
     /// Returns the nodes that have a replica of a shard.
     pub fn nodes_of_shard(&self, shard: u32) -> BTreeSet<u64> {
         let Ok(handle) = self.shard(shard) else { return BTreeSet::new() };

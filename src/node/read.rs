@@ -15,7 +15,8 @@ use super::{
     append_notifier::{Listener, Subscriber},
     core::Node,
     outcome::Failure,
-    router::{Route, being_created},
+    reshape::not_served,
+    router::Route,
     scrub,
     shards::{ShardHandle, not_here},
 };
@@ -47,14 +48,17 @@ pub struct Resolved {
 /// Resolves a position to an offset.
 ///
 /// # Errors
-/// The errors of reading a segment, for a time.
+/// [`ErrorCode::NoLeader`] unless the shard serves the partition; the errors of reading a segment, for a time.
 pub fn resolve(
     node: &Node,
     place: PartitionPlace,
     position: Position,
 ) -> Result<Resolved, Failure> {
     let shard = &node.shard(place.shard)?.shard;
-    let bounds = shard.stream_bounds(place.partition);
+    let (was_served, bounds) = (shard.hosts(place.partition), shard.stream_bounds(place.partition));
+    if !was_served || !shard.hosts(place.partition) {
+        return Err(not_served(place));
+    }
     let (offset, timestamp_ms) = match position {
         Position::Offset(offset) => (offset, None),
         Position::Earliest => (bounds.log_start, None),
@@ -206,7 +210,7 @@ impl Reader {
     /// Reads the next piece of about `bytes_max` bytes. `None`: there is nothing at present.
     ///
     /// A partition fails with [`ErrorCode::PartitionNotFound`] if it was dropped, with [`ErrorCode::NoLeader`] while it is
-    /// being created, with [`ErrorCode::OffsetOutOfRange`] if its records were removed, and with the errors of reading.
+    /// being created or after it has moved, with [`ErrorCode::OffsetOutOfRange`] if its records were removed, and with the errors of reading.
     pub fn next(&mut self, bytes_max: usize) -> Option<Piece> {
         if let Some((number, failure)) = self.take_failure() {
             return Some(Piece { number, fetched: Err(failure) });
@@ -245,12 +249,17 @@ impl Reader {
         }
         let (number, shard) = (cursor.number, &cursor.handle.shard);
         if !shard.hosts(partition) {
-            let name = &self.collection;
-            let message = format!("partition {number} of collection '{name}' was dropped");
-            let dropped = || Failure::new(ErrorCode::PartitionNotFound, message);
-            let (catalog, at) = (self.metadata.shard.catalog(), cursor.handle.number);
-            let created = being_created(&catalog, [(self.collection_id, partition)], at);
-            return Err(created.unwrap_or_else(dropped));
+            let catalog = self.metadata.shard.catalog();
+            if catalog.collections.get(&self.collection_id).is_some_and(|row| !row.is_dropped) {
+                return Err(not_served(PartitionPlace {
+                    partition,
+                    number,
+                    shard: cursor.handle.number,
+                }));
+            }
+            let message =
+                format!("partition {number} of collection '{}' was dropped", self.collection);
+            return Err(Failure::new(ErrorCode::PartitionNotFound, message));
         }
         let from = cursor.next_offset;
         let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {

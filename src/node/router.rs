@@ -2,8 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Bound,
     sync::Arc,
 };
+
+use bytes::Bytes;
 
 use prkdb_storage::{
     Shard,
@@ -29,7 +32,7 @@ pub(crate) const RENAMES: &str = "renames";
 pub struct Route {
     /// The collection.
     pub collection: CollectionEntry,
-    /// Its partitioner's table.
+    /// Its partitioner's table. [`Route::partition_of`] also knows ranges.
     pub table: Arc<PartitionTable>,
     /// Its named texts.
     pub properties: BTreeMap<String, String>,
@@ -39,6 +42,10 @@ pub struct Route {
     first_partitions: BTreeMap<u32, u32>,
     /// The shard, if one has all its partitions.
     only_shard: Option<u32>,
+    /// The number of each partition by the first key of its range; empty if keys are hashed.
+    range_starts: BTreeMap<Bytes, u32>,
+    /// Each partition's number in frames and its number in the collection, sorted.
+    numbers: Vec<(u32, u32)>,
 }
 
 impl Route {
@@ -53,7 +60,21 @@ impl Route {
         let only_shard = first.filter(|shard| places.iter().all(|place| place.shard == *shard));
         let first_partitions =
             places.iter().rev().map(|place| (place.shard, place.partition)).collect();
-        Self { collection, table, properties, renames, first_partitions, only_shard }
+        let starts = collection.layout.ranges.iter().map(|range| range.from.clone());
+        let range_starts = starts.zip(0..).collect();
+        let mut numbers: Vec<_> =
+            places.iter().map(|place| (place.partition, place.number)).collect();
+        numbers.sort_unstable();
+        Self {
+            collection,
+            table,
+            properties,
+            renames,
+            first_partitions,
+            only_shard,
+            range_starts,
+            numbers,
+        }
     }
 
     /// Returns the version of the collection's row that a shard has applied, if that is newer than this route.
@@ -78,8 +99,8 @@ impl Route {
         let Some(version) = self.newer_version_in(number, shard) else { return Ok(()) };
         let (own, catalog) = (&self.collection, metadata.load().catalog());
         let is_same = catalog.collections.get(&own.id).is_some_and(|row| {
-            let places_keys_alike =
-                !self.is_keyed() || row.partitions.len() == own.partitions.len();
+            let places_keys_alike = row.partitions.starts_with(&own.partitions)
+                && (!self.is_keyed() || row.partitions.len() == own.partitions.len());
             row.version >= version && !row.is_dropped && row.name == own.name && places_keys_alike
         });
         if is_same {
@@ -99,10 +120,44 @@ impl Route {
 
     /// Converts a partition's number in frames to its number in the collection.
     pub fn number_of(&self, partition: u32) -> u32 {
-        let places = &self.collection.partitions;
-        // Both numbers rise together.
-        let index = places.partition_point(|place| place.partition < partition);
-        places.get(index).map_or(0, |place| place.number)
+        let index = self.numbers.partition_point(|(in_frames, _)| *in_frames < partition);
+        self.numbers.get(index).map_or(0, |(_, number)| *number)
+    }
+
+    /// Returns the number of the partition that a key belongs to.
+    pub fn partition_of(&self, key: &[u8]) -> u32 {
+        let mut below =
+            self.range_starts.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        below.next_back().map_or_else(|| self.table.partition(key), |(_, number)| *number)
+    }
+
+    /// Returns the partition to which a writer that knows only some of the partitions sends a key: the key's own, or the
+    /// nearest one that it was split from.
+    pub fn known_partition_of(&self, key: &[u8], is_known: impl Fn(u32) -> bool) -> u32 {
+        let own = self.partition_of(key);
+        let mut lineage = std::iter::once(own).chain(self.collection.layout.ancestors(own));
+        lineage.find(|number| is_known(*number)).unwrap_or(own)
+    }
+
+    /// Returns the partitions that may have keys between two bounds: at least one.
+    pub fn places_between(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Vec<PartitionPlace> {
+        let row = &self.collection;
+        let first = match from {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => &[],
+        };
+        let overlaps = |place: &&PartitionPlace| {
+            row.layout.range(place.number).is_none_or(|range| {
+                let begins_before_end = match to {
+                    Bound::Included(last) => *range.from <= *last,
+                    Bound::Excluded(end) => *range.from < *end,
+                    Bound::Unbounded => true,
+                };
+                (range.to.is_empty() || *first < *range.to)
+                    && (begins_before_end || *range.from <= *first)
+            })
+        };
+        row.partitions.iter().filter(overlaps).copied().collect()
     }
 
     /// Returns the partition a key belongs to.
@@ -110,7 +165,7 @@ impl Route {
     /// # Errors
     /// A [`Failure`] if the catalogue has no such partition: it is being written.
     pub fn of(&self, key: &[u8]) -> Result<PartitionPlace, Failure> {
-        self.place(self.table.partition(key))
+        self.place(self.partition_of(key))
     }
 
     /// Returns the shard that has a key.
@@ -167,8 +222,10 @@ pub(super) fn being_created(
 ) -> Option<Failure> {
     let one = |(collection, partition): (u32, u32)| {
         let row = catalog.collections.get(&collection).filter(|row| !row.is_dropped)?;
-        // Numbers are assigned in increasing order.
-        let at = row.partitions.binary_search_by_key(&partition, |place| place.partition).ok()?;
+        // Numbers are in increasing order until a partition moves.
+        let at = row.partitions.binary_search_by_key(&partition, |place| place.partition).ok();
+        let at =
+            at.or_else(|| row.partitions.iter().position(|place| place.partition == partition))?;
         let place = row.partitions.get(at).filter(|place| place.shard == shard)?;
         Some((place.number, row.name.as_str()))
     };
@@ -257,6 +314,7 @@ mod tests {
                 created_ms: 0,
                 partitions: Vec::new(),
                 is_dropped: *is_dropped,
+                layout: prkdb_storage::kv::layout::Layout::default(),
             };
             row.command().to_record()
         };

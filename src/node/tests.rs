@@ -85,6 +85,7 @@ fn a_write_that_comes_before_its_partition_is_one_to_repeat() {
         created_ms: 0,
         partitions: vec![PartitionPlace { partition: 1, number: 0, shard: 1 }],
         is_dropped,
+        layout: prkdb_storage::kv::layout::Layout::default(),
     };
     let write_row = |version, is_dropped| {
         let commands = vec![row(version, is_dropped).command()];

@@ -65,6 +65,10 @@ pub enum Bug {
     CheckpointInRelocation,
     /// Readers ignore the expiry of keys.
     ExpiryNotRead,
+    /// A record that a split or a move has copied begins its time to live again.
+    CopyRestartsTtl,
+    /// A move pauses after each of its steps, so that a test can kill a node there.
+    MovePauses,
     /// A decoder trusts a length without checking that the bytes exist.
     LengthBelieved,
     /// A transaction may write a key that was written since its snapshot.

@@ -32,7 +32,7 @@ pub fn catalog<'a>(records: impl Iterator<Item = &'a [u8]>) -> Catalog {
     for record in records {
         if let Ok(command) = ShardCommand::parse_record(record) {
             // A record that is not understood changes nothing.
-            let _applied = catalog.apply(&command);
+            let _applied = catalog.apply_record(&command.to_record());
         }
     }
     catalog

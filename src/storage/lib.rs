@@ -34,9 +34,10 @@ pub use kv::{
     snapshot::ShardSnapshot,
 };
 pub use shard::{
-    CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetched, Found, Install, Installed,
-    JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention, PreparedSnapshot,
-    Shard, ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, adopt,
+    CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetched, Found, Inheritance,
+    Install, Installed, JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention,
+    Piece, PieceCursor, PreparedSnapshot, Shard, ShardCopy, ShardOptions, ShardStats, Snapshot,
+    TOMBSTONE_GRACE_MS, adopt,
 };
 pub use stream::{Bounds, SidecarDone, SidecarJob, TrimPoint};
 pub use values::ValueReader;

@@ -3,6 +3,7 @@
 mod compaction;
 mod engine;
 mod held;
+mod reshape;
 mod trims;
 mod ttl;
 

@@ -12,6 +12,7 @@
 //! - `copy`: the files of the last checkpoint, for a backup. `install`: installs those of another replica.
 //! - `damage`: reads the whole log to find damage.
 //! - `read`: reads keys. `renewal`: changes a key's time to live.
+//! - `reshape`: reads what a split or a move copies.
 //!
 //! Owns the order of the locks (relocation, checkpoints, log, state, streams). Does not know its driver.
 
@@ -24,6 +25,7 @@ mod install;
 mod jobs;
 mod read;
 mod renewal;
+mod reshape;
 mod retention;
 mod stream;
 
@@ -44,6 +46,7 @@ pub use self::{
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot},
     read::{Found, Snapshot},
+    reshape::{Inheritance, Piece, PieceCursor},
     retention::PastRetention,
     stream::Fetched,
 };
@@ -319,6 +322,9 @@ impl Shard {
 
     /// Returns how many keys a collection has here.
     pub fn keys(&self, collection: u32) -> u64 {
+        if !self.catalog().hidden(collection).is_empty() {
+            return self.live_keys(collection);
+        }
         self.state().keys(collection)
     }
 

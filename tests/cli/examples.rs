@@ -91,6 +91,8 @@ fn expected(example: &str) -> i32 {
     match example {
         // It asks for a name, and nobody can type it.
         "prkdb collection drop flights" => 9,
+        // It has no keys, and so no middle.
+        "prkdb partition split users:1 --auto --wait --yes" => 7,
         // There is no terminal.
         "prkdb top" | "prkdb top --interval 5s" => 2,
         // One node has none beside it.
@@ -100,6 +102,7 @@ fn expected(example: &str) -> i32 {
         | "prkdb member replace 3 --yes --wait 10m"
         | "prkdb consumer remove-member my-group pod-3"
         | "prkdb drain 2"
+        | "prkdb partition move users:3 --to-shard 2 --wait"
         | "prkdb drain 2 --undo" => 3,
         // There is no fourth node either, and nobody listens where it would be.
         example

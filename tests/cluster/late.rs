@@ -43,6 +43,8 @@ const ON_ONE_NODE: &[Row] = &[
     ("Collections/Alter", "collection create u", "collection alter u --ttl 1h", "collection alter u --ttl 2h", "collection describe u"),
     ("Collections/Rename", "", "collection rename u v", "collection rename v u", "collection list --columns name"),
     ("Collections/Drop", "", "collection drop u --confirm u", "collection create u", "collection list --columns name"),
+    ("Collections/Split", "collection create r --partitioner range --colocate", "partition split r:0 --at m --yes", "collection drop r --confirm r;collection create r --partitioner range", "collection describe r --columns partition,from,to"),
+    ("Collections/Move", "", "partition move r:0 --to-shard 1", "collection drop r --confirm r", "collection list --columns name"),
     ("Admin/CreateSnapshot", "", "snapshot create", "put -c t k later", RECORDS),
     ("Admin/ConfirmBackup", "", "backup create first", "backup create later", "metrics --match last_backup"),
     ("Access/CreateUser", "", "user create ann --role monitor --no-token", "user drop ann --yes", "user list"),

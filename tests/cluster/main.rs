@@ -33,12 +33,14 @@ mod moved;
 mod moves;
 mod names;
 mod nodes;
+mod ranges;
 #[path = "../../src/admin/test_calls.rs"]
 mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;
 mod relay;
 mod repair;
+mod reshape;
 mod security;
 mod shell;
 mod snapshots;

@@ -57,6 +57,13 @@ impl Cluster {
         self
     }
 
+    /// Starts every node without an option and its value from now on.
+    pub(crate) fn without(mut self, option: &str) -> Self {
+        let at = self.options.iter().position(|known| *known == option).unwrap();
+        self.options.drain(at..at + 2);
+        self
+    }
+
     /// Lets the first node have its data in a directory of its own.
     pub(crate) fn with_first_on(mut self, disk: PathBuf) -> Self {
         self.first_disk = Some(disk);

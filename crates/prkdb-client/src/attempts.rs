@@ -140,6 +140,8 @@ pub(crate) struct Attempts {
     pause: Duration,
     /// An attempt was sent whose outcome is not known.
     in_doubt: bool,
+    /// A partition has refused a key that a split has given to another one.
+    has_met_split: bool,
     /// The error of the last attempt, if it reached no working server.
     not_reached: Option<Box<ClientError>>,
 }
@@ -168,6 +170,7 @@ impl Attempts {
             follows: 0,
             pause: PAUSE_MIN,
             in_doubt: false,
+            has_met_split: false,
             not_reached: None,
         }
     }
@@ -304,6 +307,14 @@ impl Attempts {
         tracing::debug!(operation, retries_left, reason = %last, "operation is tried again");
         self.rest().await?;
         Ok(Next::Again)
+    }
+
+    /// Notes that a range has refused a write, which it does only if no earlier attempt was applied. Returns whether to
+    /// look for the new partition; the node that is asked may not know it yet.
+    pub(crate) async fn follow_split(&mut self) -> bool {
+        self.in_doubt = false;
+        !std::mem::replace(&mut self.has_met_split, true)
+            || (self.is_patient() && self.rest().await.is_ok())
     }
 
     /// Returns whether the operation still waits for an unavailable server.

@@ -5,10 +5,12 @@
 
 use std::{
     borrow::Cow,
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
+    ops::Bound,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use bytes::Bytes;
 use prkdb_proto::v1;
 use prkdb_types::{PartitionTable, Partitioner, limits};
 
@@ -18,12 +20,16 @@ use crate::{lanes::PartitionKey, latest::pinned, wire};
 const COLLECTIONS_MAX: usize = 4096;
 
 /// The partitions of one collection, as a server described them.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Partitions {
     collection: wire::Collection,
     /// Whether producers choose the partition of a key.
     pub(crate) has_client_partitioner: bool,
     table: Arc<PartitionTable>,
+    /// The range of each partition, by number; empty if keys are hashed.
+    ranges: Vec<v1::PartitionRange>,
+    /// The partition that gets the keys from each of these on.
+    range_starts: BTreeMap<Bytes, u32>,
 }
 
 impl Partitions {
@@ -36,7 +42,17 @@ impl Partitions {
         if !(1..=limits::MAX_PARTITIONS).contains(&partitions) {
             return Err(format!("collection '{}' has {partitions} partitions", collection.name));
         }
+        let ranges = collection.ranges.clone();
+        if !ranges.is_empty() && u32::try_from(ranges.len()) != Ok(partitions) {
+            return Err(format!(
+                "collection '{}' has {} ranges for {partitions} partitions",
+                collection.name,
+                ranges.len()
+            ));
+        }
         let partitioner = match settings.partitioner() {
+            // Its table only counts the partitions.
+            _ if !ranges.is_empty() => Partitioner::Kafka,
             v1::Partitioner::Ring => Partitioner::Ring,
             v1::Partitioner::Kafka => Partitioner::Kafka,
             v1::Partitioner::Unspecified => {
@@ -48,6 +64,8 @@ impl Partitions {
             collection: pinned(collection),
             has_client_partitioner: collection.client_partitioner,
             table,
+            range_starts: ranges.iter().map(|range| range.from.clone()).zip(0..).collect(),
+            ranges,
         })
     }
 
@@ -68,7 +86,51 @@ impl Partitions {
 
     /// Returns the number of the key's partition.
     pub fn of(&self, key: &[u8]) -> u32 {
-        self.table.partition(key)
+        let mut below =
+            self.range_starts.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        below.next_back().map_or_else(|| self.table.partition(key), |(_, number)| *number)
+    }
+
+    /// Returns whether keys are mapped to partitions by ranges, which a split changes.
+    pub fn has_ranges(&self) -> bool {
+        !self.ranges.is_empty()
+    }
+
+    /// Returns the first key of each range with its partition, in the order of the keys. The lowest range begins with
+    /// the empty key. Hashed keys have no ranges.
+    pub fn range_starts(&self) -> impl Iterator<Item = (&[u8], u32)> {
+        self.range_starts.iter().map(|(key, number)| (key.as_ref(), *number))
+    }
+
+    /// Returns a mapping of keys that [`Self::range_starts`] returned earlier; `None` unless this collection had it.
+    #[doc(hidden)]
+    pub fn with_range_starts(&self, starts: impl Iterator<Item = (Bytes, u32)>) -> Option<Self> {
+        let range_starts: BTreeMap<Bytes, u32> = starts.collect();
+        let is_known =
+            range_starts.iter().all(|(key, number)| self.range_starts.get(key) == Some(number));
+        (is_known && range_starts.contains_key([].as_slice()))
+            .then(|| Self { range_starts, ..self.clone() })
+    }
+
+    /// Returns this mapping with the splits of one partition from a newer one; `None` if there are none.
+    ///
+    /// A writer learns of splits one partition at a time. Records that it still has for another parent must be sent or
+    /// refused before any later ones go to that parent's children.
+    #[doc(hidden)]
+    pub fn with_splits_of(&self, partition: u32, newer: &Self) -> Option<Self> {
+        let mut range_starts = self.range_starts.clone();
+        let inside = newer.range_starts.iter().filter(|(key, _)| self.of(key) == partition);
+        range_starts.extend(inside.map(|(key, number)| (key.clone(), *number)));
+        let is_same_collection = self.has_ranges() && self.collection.id == newer.collection.id;
+        (is_same_collection && range_starts.len() > self.range_starts.len())
+            .then(|| Self { range_starts, ..newer.clone() })
+    }
+
+    /// Returns the partitions that a partition was split from, its parent first.
+    pub(crate) fn ancestors(&self, partition: u32) -> impl Iterator<Item = u32> {
+        let parent =
+            |child: u32| self.ranges.get(child as usize)?.parent.filter(|parent| *parent < child);
+        std::iter::successors(parent(partition), move |child| parent(*child))
     }
 
     /// Returns a key for a partition that no other partition ever has.

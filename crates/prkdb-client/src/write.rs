@@ -137,6 +137,16 @@ impl Shared {
                 Ok(reply) => return Ok(course.applied(reply)),
                 Err(fault) => fault,
             };
+            if fault.refused_with() == Some(ErrorCode::WrongPartition)
+                && let Some((partitions, _)) = course.place.take_if(|(known, _)| known.has_ranges())
+            {
+                self.routes.forget(&partitions);
+                course.lane.iter_mut().for_each(|lane| lane.set_in_flight(false));
+                course.leader = None;
+                if Box::pin(attempts.follow_split()).await {
+                    continue;
+                }
+            }
             if !attempts.is_in_doubt() && self.mend(&mut course, &fault)? {
                 continue;
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prkdb_client::{
     Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Listing, Producer,
-    ProducerOptions, Put, Record, Scan,
+    ProducerOptions, Put, Record, Scan, latest::wire as latest,
 };
 use prkdb_documents::failure::{Failure, Result};
 
@@ -60,11 +60,21 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
     // Copying a large backup took a while.
     let cluster = cluster.with_deadline(session.deadline());
     let described = backup.latest().describe_collection(name).await.map_err(failed)?;
-    let compaction = described.collection.and_then(|collection| collection.compaction);
-    let created = session
-        .writing(cluster.latest().create_with_compaction(target, settings, compaction))
-        .await;
-    created.map_err(failed)?;
+    let latest::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
+    let keys = partitions.range_starts().skip(1).map(|(key, _)| key.to_vec().into()).collect();
+    let ranges = partitions.has_ranges().then_some(latest::SplitKeys { keys });
+    // Others are movable without the mark, which older nodes lack.
+    let movable = movable
+        && (settings.placement() == latest::Placement::Colocated
+            || (ranges.is_none() && settings.key_index() == latest::KeyIndex::On));
+    let request = latest::CreateCollectionRequest {
+        name: target.to_owned(),
+        settings: Some(settings),
+        compaction,
+        ranges,
+        movable,
+    };
+    session.writing(cluster.latest().create(request)).await.map_err(failed)?;
     let unlimited = cluster.with_deadline(None);
     let records = Box::pin(copy((&backup, name), (&unlimited, target))).await.map_err(|error| {
         failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
@@ -94,7 +104,9 @@ async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, Client
             value: record.value.as_deref(),
             headers: &headers,
             timestamp_ms: Some(record.timestamp_ms),
-            partition: Some(record.partition),
+            // The copy's ranges are numbered in the order of their keys, and a parent has old records of its children.
+            partition: Some(record.partition)
+                .filter(|_| !partitions.has_ranges() || record.key.is_none()),
         };
         producer.send(copied).await?;
     }
@@ -102,14 +114,15 @@ async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, Client
     if let Some(failure) = (0..partitions.count()).find_map(|number| producer.failure(number)) {
         return Err(failure);
     }
-    if partitions.has_client_partitioner() {
+    if partitions.has_client_partitioner() || partitions.has_ranges() {
         Box::pin(correct_keys(from, to)).await?;
     }
     Ok(producer.counts().records)
 }
 
 /// Gives each key of the copy the value that it has in the backup. With the partitioner `client` a key can have records
-/// in several partitions, and copying does not keep the order between partitions.
+/// in several partitions, and copying does not keep the order between partitions. The parent of a range may have
+/// the value of a key whose tombstone the child has lost by a trim.
 async fn correct_keys(
     (backup, name): Place<'_>,
     (cluster, target): Place<'_>,

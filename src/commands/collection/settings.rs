@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Ttl, latest::wire::Compaction, wire};
+use prkdb_client::{
+    Ttl,
+    latest::wire::{Compaction, CreateCollectionRequest, SplitKeys},
+    wire,
+};
 use prkdb_documents::{
     collections::{RetentionArg, retention, ttl},
     failure::{self, Failure},
@@ -10,6 +14,7 @@ use prkdb_documents::{
 };
 
 use super::CreateArgs;
+use crate::support::input;
 
 /// Refuses two ages, two sizes, or `none` with another value, instead of silently using the last one.
 ///
@@ -42,6 +47,17 @@ pub enum PartitionerArg {
     Ring,
     /// Same as Kafka's default partitioner.
     Kafka,
+}
+
+/// The partitioner of a new collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum MappingArg {
+    /// Consistent hashing.
+    Ring,
+    /// Same as Kafka's default partitioner.
+    Kafka,
+    /// Ranges of keys, which can be split.
+    Range,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -93,13 +109,43 @@ impl From<CleanupArg> for wire::Cleanup {
     }
 }
 
-pub(super) fn settings(args: &CreateArgs) -> wire::CollectionSettings {
+/// Returns the request that creates a collection.
+///
+/// # Errors
+/// 2 for options that contradict each other.
+pub(super) fn request(args: &CreateArgs) -> failure::Result<CreateCollectionRequest> {
+    let has_ranges = args.partitioner == Some(MappingArg::Range);
+    if has_ranges && (args.partitions.is_some() || args.no_index) {
+        let failure = Failure::usage("--partitioner range excludes --partitions and --no-index");
+        return Err(failure
+            .hint("name the first key of each further partition: --split-keys g,p")
+            .into());
+    }
+    if !has_ranges && !args.split_keys.is_empty() {
+        return Err(Failure::usage("--split-keys needs --partitioner range").into());
+    }
+    let keys = args
+        .split_keys
+        .iter()
+        .map(|key| input::key(key, args.key_encoding.unwrap_or_default()).map(Into::into));
+    let keys = keys.collect::<failure::Result<_>>()?;
+    Ok(CreateCollectionRequest {
+        name: args.name.clone(),
+        settings: Some(settings(args)),
+        compaction: args.compaction.given(),
+        ranges: has_ranges.then_some(SplitKeys { keys }),
+        movable: args.movable,
+    })
+}
+
+fn settings(args: &CreateArgs) -> wire::CollectionSettings {
     let mut settings =
-        wire::CollectionSettings { partitions: args.partitions, ..Default::default() };
+        wire::CollectionSettings { partitions: args.partitions.unwrap_or(3), ..Default::default() };
     if let Some(partitioner) = args.partitioner {
         settings.set_partitioner(match partitioner {
-            PartitionerArg::Ring => wire::Partitioner::Ring,
-            PartitionerArg::Kafka => wire::Partitioner::Kafka,
+            MappingArg::Ring => wire::Partitioner::Ring,
+            MappingArg::Kafka => wire::Partitioner::Kafka,
+            MappingArg::Range => wire::Partitioner::Unspecified,
         });
     }
     let DurabilityArg::Sync = args.durability;

@@ -192,7 +192,7 @@ impl Dump<'_> {
     /// Prints an entry: a line for each record, or one line without records.
     fn entry(&mut self, visited: &Visited<'_>) -> Result {
         if let Item::Entry(Entry { payload: Payload::Normal(write), .. }) = visited.item {
-            for frame in &write.frames {
+            for frame in write.frames.iter().filter(|frame| !frame.is_note()) {
                 self.frame(visited, frame)?;
             }
             return Ok(());

@@ -6,7 +6,7 @@ use std::{
 };
 
 use prkdb_storage::{
-    kv::{catalog::CONTROL_PARTITION, state::DECOMPRESSED_BYTES_MAX},
+    kv::{catalog::CONTROL_PARTITION, layout::role_in, state::DECOMPRESSED_BYTES_MAX},
     log::{
         entry::{Entry, Frame, Item, Payload},
         inspect::Visited,
@@ -127,5 +127,7 @@ fn changes_of(frame: &Frame) -> Vec<ShardChange> {
         return Vec::new();
     };
     let values = records.iter().filter_map(|record| record.ok()?.value);
+    // No row names the copy of a move as its partition until the move has ended.
+    let values = values.filter(|value| role_in(value).is_none_or(|role| role.phase().is_served()));
     values.filter_map(|value| ShardCommand::parse_record(value).ok()?.change).collect()
 }

@@ -101,7 +101,7 @@ fn entry(
     else {
         return Ok(());
     };
-    for frame in &write.frames {
+    for frame in write.frames.iter().filter(|frame| !frame.is_note()) {
         for part in [frame.batch.head().as_slice(), frame.batch.tail()] {
             match target {
                 Target::Stdout => output.bytes(part)?,

@@ -11,7 +11,7 @@ import { poll, searchable } from "./view.js";
 
 /** @typedef {import("./view.js").View} View */
 /** @typedef {Record<"name" | "partitions" | "keys" | "size_bytes" | "log_end" | "retention", string>} Summary */
-/** @typedef {Record<"partition" | "shard" | "leader" | "log_start" | "log_end" | "size_bytes", string>} Partition */
+/** @typedef {Record<"partition" | "shard" | "leader" | "log_start" | "log_end" | "size_bytes" | "writes_per_second" | "from" | "to" | "state", string>} Partition */
 /** @typedef {{ partitions: Partition[] } & Record<string, string | null>} Description */
 
 /** The settings page lists so many partitions. */
@@ -54,6 +54,10 @@ function settings({ signal }, name) {
     ["First offset", (item) => count(item.log_start), "number"],
     ["End", (item) => count(item.log_end), "number"],
     ["Size", (item) => size(item.size_bytes), "number"],
+    ["Writes/s", (item) => count(item.writes_per_second), "number"],
+    ["From key", (item) => item.from],
+    ["To key", (item) => item.to],
+    ["State", (item) => item.state],
   ]);
   const title = h("h2");
   const errors = poll(signal, async () => {

@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use prkdb_storage::kv::{
     catalog::{Catalog, CollectionEntry, NumbersGone},
     compaction::{self, CLIENT_PARTITIONER, Properties, STAYS_MARKED},
+    layout::Layout,
 };
 use prkdb_types::{
     AlterError, Cleanup, CollectionChanges, CollectionName, CollectionSettings, ErrorCode,
     KeyIndex, Placement, command::PartitionPlace,
 };
 
-use super::{Change, Definition};
+use super::{Change, Definition, partitions::ShardChoice};
 use crate::{
     Node,
     cluster::LEVEL_OF_PROPERTIES,
@@ -38,8 +39,13 @@ pub(super) fn decide(
     let (catalog, route) = (node.catalog(), node.route(name.as_str()));
     let known = catalog.by_name(name);
     match change {
-        Change::Create(settings) => create(node, name, settings, Properties::new()),
-        Change::CreateWith(settings, properties) => create(node, name, settings, properties),
+        Change::Create(settings) => {
+            create(node, name, settings, Properties::new(), Layout::default())
+        }
+        Change::CreateWith(settings, properties, layout) => {
+            create(node, name, settings, properties, layout)
+        }
+        Change::MarkMovable => Ok(mark_movable(&route?.collection)),
         Change::Alter { changes, cleanup, client_partitioner, properties: set } => {
             let route = route?;
             let known = &route.collection;
@@ -64,7 +70,7 @@ pub(super) fn decide(
         }
         Change::Define(Definition { replaces, settings, properties, .. }) => {
             let row = match (known, replaces) {
-                (None, None) => new_row(node, name, settings)?,
+                (None, None) => new_row(node, name, settings, Layout::default())?,
                 (Some(_), None) => return Err(exists(name)),
                 (Some(known), Some(read)) if (known.id, known.version) == read => {
                     next_row(node, known, settings)?
@@ -99,19 +105,39 @@ fn create(
     name: &CollectionName,
     settings: CollectionSettings,
     properties: Properties,
+    layout: Layout,
 ) -> Result<Decision, Failure> {
     let Ok(known) = node.route(name.as_str()) else {
         let properties = (!properties.is_empty()).then_some(properties);
-        return Ok(Decision::Write(new_row(node, name, settings)?, properties));
+        return Ok(Decision::Write(new_row(node, name, settings, layout)?, properties));
     };
     let has_properties =
         properties.iter().all(|(name, value)| known.properties.get(name) == Some(value));
-    if known.collection.settings == settings && has_properties {
+    // Later splits do not make it another collection.
+    let row = &known.collection;
+    let first_ranges = row.layout.ranges.iter().filter(|range| range.parent.is_none());
+    let has_layout =
+        first_ranges.map(|range| &range.from).eq(layout.ranges.iter().map(|range| &range.from))
+            && (row.is_movable() || !layout.is_marked_movable);
+    let partitions = if row.has_ranges() { row.settings.partitions } else { settings.partitions };
+    if row.settings == (CollectionSettings { partitions, ..settings })
+        && has_properties
+        && has_layout
+    {
         return Ok(Decision::Unchanged(known.collection.clone()));
     }
     let message = format!("collection '{name}' exists with other settings");
     Err(Failure::new(ErrorCode::CollectionExists, message)
         .with_hint(format!("prkdb collection describe {name}")))
+}
+
+fn mark_movable(known: &CollectionEntry) -> Decision {
+    let mut row = known.clone();
+    if row.is_movable() {
+        return Decision::Unchanged(row);
+    }
+    (row.version, row.layout.is_marked_movable) = (known.version + 1, true);
+    Decision::Write(row, None)
 }
 
 /// Returns the settings of a collection after a change. Where producers choose the partition of a key, partitions can
@@ -193,7 +219,7 @@ fn check_one_shard(route: &Route) -> Result<(), Failure> {
     Ok(())
 }
 
-fn numbers_gone(gone: NumbersGone) -> Failure {
+pub(super) fn numbers_gone(gone: NumbersGone) -> Failure {
     Failure::new(ErrorCode::Overloaded, gone.to_string())
 }
 
@@ -202,6 +228,7 @@ fn new_row(
     node: &Node,
     name: &CollectionName,
     settings: CollectionSettings,
+    layout: Layout,
 ) -> Result<CollectionEntry, Failure> {
     let catalog = node.catalog();
     catalog.check_collections_left().map_err(numbers_gone)?;
@@ -213,6 +240,7 @@ fn new_row(
         created_ms: node.clock().wall_ms(),
         partitions: Vec::new(),
         is_dropped: false,
+        layout,
     };
     next_row(node, &empty, settings)
 }
@@ -234,9 +262,12 @@ fn next_row(
         .first()
         .filter(|_| settings.key_index == KeyIndex::On)
         .map(|place| place.shard);
-    let shard = |number: u32| match settings.placement {
+    let mut choice = (known.is_movable() && !added.is_empty())
+        .then(|| ShardChoice::new(node, &known.partitions));
+    let mut shard = |number: u32| match settings.placement {
         // Every node needs users and repeats, and every node has the metadata shard.
         _ if [security::COLLECTION, repeats::COLLECTION].contains(&known.name.as_str()) => 0,
+        Placement::Spread if let Some(choice) = &mut choice => choice.take(None),
         Placement::Spread => 1 + number % node.shards().data_shards().max(1),
         Placement::Colocated => 1,
     };

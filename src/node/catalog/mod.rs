@@ -1,11 +1,16 @@
 //! The only way to create, change and drop a collection.
 //!
 //! A change takes the catalogue's lock, is decided (`decide`), and is written: first its row in the metadata shard,
-//! then the commands for the shards with its partitions (`turn`). Each command is idempotent by subject and version,
+//! then the commands for the shards with its partitions (`turn`, `shards`). Each command is idempotent by subject and version,
 //! so a repeated request or the leader's `upkeep` can finish an interrupted change.
+//!
+//! `partitions` begins splits and moves, and `mover` takes them to their end.
 
 mod decide;
 mod definition;
+mod mover;
+mod partitions;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -16,8 +21,11 @@ use std::sync::Arc;
 pub use decide::altered;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
-use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties};
+pub(crate) use mover::finish_splits_and_moves;
+pub use partitions::{move_partition, range_layout, split_partition};
+use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings, KeyIndex};
+pub(crate) use shards::write_commands;
 pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};
 
@@ -32,8 +40,10 @@ pub(crate) const LEVEL_OF_KAFKA_APPLICATIONS: u32 = 2;
 pub enum Change {
     /// Creates the collection, unless it exists with these settings.
     Create(CollectionSettings),
-    /// As `Create`, with some properties.
-    CreateWith(CollectionSettings, Properties),
+    /// As `Create`, with some properties, and with ranges or the mark of a movable collection.
+    CreateWith(CollectionSettings, Properties, Layout),
+    /// Lets its partitions move to other shards.
+    MarkMovable,
     /// Changes some settings.
     Alter {
         changes: CollectionChanges,
@@ -81,6 +91,7 @@ pub async fn change(
         }
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
+                partitions::check_layout(&node, &row, properties.as_ref())?;
                 let CollectionSettings { cleanup, key_index, retention, .. } = row.settings;
                 if cleanup == Cleanup::Compact
                     && (key_index == KeyIndex::Off || !retention.is_none())

@@ -1,29 +1,27 @@
 //! The right to write the catalogue: its lock, and the term in which this node leads the metadata shard.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use prkdb_storage::{kv::catalog::CollectionEntry, sequencer::WriteRequest};
+use prkdb_storage::{
+    kv::{catalog::CollectionEntry, layout::Layout},
+    sequencer::WriteRequest,
+};
 use prkdb_types::{
-    ShardCommand,
+    ErrorCode,
     command::{CollectionProperties, PreferredLeader},
 };
 use tokio::{sync::MutexGuard, time::Instant};
 
+use super::{partitions::LEVEL_OF_LAYOUTS, shards};
 use crate::{
     Node,
     cluster::LEVEL_OF_PROPERTIES,
-    forward,
     outcome::{Failure, Outcome},
 };
 
 /// How long one entry of a change may take.
-const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
-/// Number of commands in one entry: those of a large collection need several.
-const COMMANDS_AT_ONCE: usize = 4096;
+pub(super) const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Holds the catalogue's lock. Its rows are written in one term of the metadata shard, or not at all: another leader
 /// may assign the same ids.
@@ -57,12 +55,17 @@ impl<'a> Turn<'a> {
     }
 
     /// Writes the row of a collection, together with its properties if there are any.
-    async fn write_row(
+    pub(super) async fn write_row(
         &self,
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
     ) -> Result<(), Failure> {
-        let mut records = vec![row.command().to_record()];
+        if row.layout != Layout::default() {
+            let what = "a range, or a partition that moves,";
+            Box::pin(self.node.cluster().require_level(self, LEVEL_OF_LAYOUTS, what)).await?;
+        }
+        let record = row.record();
+        let mut records = vec![record.clone()];
         if let Some(properties) = properties {
             if !properties.is_empty() {
                 // An older node would skip the properties, and lack them after its upgrade too.
@@ -75,7 +78,21 @@ impl<'a> Turn<'a> {
             }
             records.push(CollectionProperties { collection: row.id, properties }.into_record());
         }
-        self.write(records).await
+        self.write(records).await?;
+        // An earlier change that ran out of time may have taken this version. The shards must learn only the stored row.
+        if self
+            .node
+            .catalog()
+            .collections
+            .get(&row.id)
+            .is_some_and(|stored| stored.record() == record)
+        {
+            return Ok(());
+        }
+        Err(Failure::new(
+            ErrorCode::NoLeader,
+            format!("collection '{}' was changed meanwhile", row.name),
+        ))
     }
 
     /// Writes a row and its commands. Before a name gets a new meaning, every shard must know that the old one has ended:
@@ -110,38 +127,13 @@ impl<'a> Turn<'a> {
 
     /// Sends the shards the commands for a row that they have not applied yet.
     pub(super) async fn update_shards(&self, row: &CollectionEntry) -> Result<(), Failure> {
-        // The row is already written, and a retry or the upkeep finishes the change.
-        let unknown = |failure| Failure { outcome: Outcome::Unknown, ..failure };
-        let shards: BTreeSet<u32> = row.partitions.iter().map(|place| place.shard).collect();
-        for number in shards {
-            let hosted = self.node.shard(number).map_err(unknown)?.shard.catalog();
-            let commands: Vec<ShardCommand> = row
-                .partitions
-                .iter()
-                .filter(|place| place.shard == number)
-                .filter(|place| hosted.partition_version(place.partition) < row.version)
-                .map(|place| row.partition_command(place))
-                .collect();
-            for some in commands.chunks(COMMANDS_AT_ONCE) {
-                self.command(number, some).await.map_err(unknown)?;
+        let updated = async {
+            if row.partitions.iter().any(|place| place.shard == 0) {
+                return self.write(shards::missing_commands(self.node, row, 0)).await;
             }
-        }
-        Ok(())
-    }
-
-    /// Writes commands to a shard, here or at its leader.
-    async fn command(&self, shard: u32, commands: &[ShardCommand]) -> Result<(), Failure> {
-        let node = self.node;
-        if shard == 0 {
-            return self.write(commands.iter().map(ShardCommand::to_record).collect()).await;
-        }
-        if let Some(leader) = node.leader_elsewhere(shard) {
-            return forward::catalog::commands(node, &leader, shard, commands).await;
-        }
-        let request = WriteRequest::Control {
-            commands: commands.to_vec(),
-            timestamp_ms: node.clock().wall_ms(),
+            shards::update(self.node, row, row.all_shards()).await
         };
-        node.write(shard, request, Some(Instant::now() + WRITE_TIME_MAX)).await.map(drop)
+        // The row is already written, and a retry or the upkeep finishes the change.
+        updated.await.map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use prkdb_proto::v1::{self, collections_client::CollectionsClient};
-use prkdb_types::{ErrorCode, ShardCommand};
-use prost::Message as _;
+use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tonic::{Code, Request, Response};
 
@@ -21,12 +21,27 @@ pub(crate) async fn commands(
     node: &Node,
     leader: &Leader,
     shard: u32,
-    commands: &[ShardCommand],
+    commands: Vec<Bytes>,
 ) -> Result<(), Failure> {
-    let commands = commands.iter().map(|command| command.encode_to_vec().into()).collect();
     let request = v1::CommandRequest { to: Some(replica_address(node, shard, leader)), commands };
     let mut client = of_peer(connect(node, leader)?);
     answer(leader, COMMAND_TIME_MAX, client.command(request)).await.map(drop)
+}
+
+/// Lets the leader of a data shard take one step of a split or a move.
+pub(crate) async fn reshape(
+    node: &Node,
+    leader: &Leader,
+    (shard, partition): (u32, u32),
+    step: v1::reshape_request::Step,
+) -> Result<v1::ReshapeReply, Failure> {
+    let to = Some(replica_address(node, shard, leader));
+    let request = v1::ReshapeRequest { to, partition, step: Some(step) };
+    let mut client = of_peer(connect(node, leader)?);
+    let mut reply = answer(leader, DEFINITION_TIME_MAX, client.reshape(request)).await?;
+    let Some(error) = reply.error.take() else { return Ok(reply) };
+    let code = ErrorCode::from_name(&error.code).unwrap_or(ErrorCode::Internal);
+    Err(Failure::new(code, error.message).with_hint(error.hint))
 }
 
 /// Lets the leader of the metadata shard write the definition of a collection.

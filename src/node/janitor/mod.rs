@@ -1,9 +1,10 @@
 //! Background work of a shard's leader: tombstones for expired keys ([`expiry`]), and removal of
-//! old records ([`retention`]).
+//! old records ([`retention`]) and of partitions that have moved away ([`leftovers`]).
 //!
-//! Both are entries of the log. Each replica's driver later cleans the garbage from its own files.
+//! All are entries of the log. Each replica's driver later cleans the garbage from its own files.
 
 mod expiry;
+mod leftovers;
 mod retention;
 
 use std::{
@@ -57,7 +58,7 @@ async fn next_check(leading: &mut watch::Receiver<u64>, every: Duration) -> bool
     leading.wait_for(|term| *term != 0).await.is_ok()
 }
 
-/// Starts expiry and retention, until `stop`.
+/// Starts this work, until `stop`.
 pub(super) fn start(
     node: &Arc<Node>,
     handle: &Arc<ShardHandle>,
@@ -66,5 +67,6 @@ pub(super) fn start(
     handle.group.note_sweep(0);
     let expiry = expiry::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     let retention = retention::run(Arc::clone(node), Arc::clone(handle), stop.clone());
-    vec![tokio::spawn(expiry), tokio::spawn(retention)]
+    let leftovers = leftovers::run(Arc::clone(node), Arc::clone(handle), stop.clone());
+    vec![tokio::spawn(expiry), tokio::spawn(retention), tokio::spawn(leftovers)]
 }

@@ -115,6 +115,10 @@ methods! {
     AlterCollection = "Collections/Alter";
     /// Another name for a collection.
     RenameCollection = "Collections/Rename";
+    /// The split of a range.
+    SplitPartition = "Collections/Split";
+    /// Another shard for a partition.
+    MovePartition = "Collections/Move";
     /// The removal of a collection's oldest records.
     TruncateCollection = "Collections/Truncate";
     /// The removal of a collection.

@@ -23,7 +23,7 @@ use std::{
 
 use prkdb_storage::{
     Shard,
-    sequencer::{Answer, Sequencer, SequencerLimits, Verdict, WriteRequest},
+    sequencer::{Answer, Reshape, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -270,6 +270,12 @@ impl Proposer {
             {
                 (write.reply)(Err(failure));
             }
+            // At once: the refusals of the producer's next batches, for their gap, must not arrive first.
+            Verdict::Answered { answer: Answer::Refused(refusal), .. }
+                if refusal.code == ErrorCode::NoLeader =>
+            {
+                (write.reply)(Err(refusal.into()));
+            }
             Verdict::Answered { rests_on: None, answer } => {
                 self.answer(term.number, write.reply, answer);
             }
@@ -318,7 +324,12 @@ pub(super) fn no_leader() -> Failure {
 
 /// Returns whether a write is allowed on a full disk, because it may free space.
 fn goes_on_when_full(write: &Submission) -> bool {
-    matches!(write.request, WriteRequest::Control { .. } | WriteRequest::Catalog { .. })
+    match &write.request {
+        WriteRequest::Reshape(step) => {
+            matches!(**step, Reshape::Host { .. } | Reshape::Forget { .. })
+        }
+        other => matches!(other, WriteRequest::Control { .. } | WriteRequest::Catalog { .. }),
+    }
 }
 
 fn disk_full() -> Failure {

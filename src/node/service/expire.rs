@@ -44,7 +44,9 @@ pub(super) async fn serve(
     for _ in 0..TRIES {
         context.check_deadline()?;
         handle.read_barrier().await?;
-        let Some(leaf) = handle.shard.leaf(route.collection.id, &request.key) else {
+        let leaf = handle.shard.leaf(route.collection.id, &request.key);
+        context.node.check_served(&route, place.shard, std::iter::once(place))?;
+        let Some(leaf) = leaf else {
             let revision = handle.shard.revision();
             return Ok(v1::ExpireReply {
                 partition: place.number,
@@ -57,7 +59,11 @@ pub(super) async fn serve(
             let failure = Failure::new(ErrorCode::VersionMismatch, message);
             return Err(Failure { current_version: Some(leaf.version), ..failure });
         }
-        let place = route.place(route.number_of(leaf.partition))?;
+        let place = if route.has_client_partitioner() {
+            route.place(route.number_of(leaf.partition))?
+        } else {
+            place
+        };
         let expired_before = leaf.expires_ms != NEVER;
         let reply = v1::ExpireReply {
             existed: true,

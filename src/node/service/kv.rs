@@ -153,6 +153,9 @@ pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::Ge
     let revision = handle.shard.revision();
     let found =
         handle.shard.get(route.collection.id, key).map_err(|error| Failure::from(&error))?;
+    if route.collection.can_reshape() {
+        context.node.check_served(route, handle.number, route.of(key).into_iter())?;
+    }
     let log_time_ms = handle.shard.log_time_ms();
     let found = found.map(|found| convert::value(found, route, log_time_ms));
     Ok(v1::GetReply { found, revision })

@@ -4,9 +4,6 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, peer_server::Peer};
-use prkdb_storage::sequencer::WriteRequest;
-use prkdb_types::ShardCommand;
-use prost::Message as _;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -17,7 +14,7 @@ use super::{
     to_status,
 };
 use crate::{
-    catalog::{Definition, define_here},
+    catalog::{Definition, define_here, write_commands},
     cluster::let_lead,
     outcome::Failure,
     raft::Group,
@@ -270,15 +267,25 @@ impl Peer for PeerService {
         let v1::CommandRequest { to, commands } = request.into_inner();
         // Only the leader decides: on another replica the write fails with that error.
         self.group(to.as_ref())?;
-        let commands: Result<Vec<ShardCommand>, _> =
-            commands.into_iter().map(ShardCommand::decode).collect();
-        let commands = commands.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let node = &self.admission.node;
-        let request = WriteRequest::Control { commands, timestamp_ms: node.clock().wall_ms() };
-        let deadline = Some(Instant::now() + COMMAND_TIME_MAX);
-        let shard = to.map_or(0, |to| to.shard);
-        let written = node.write(shard, request, deadline).await;
+        let (shard, deadline) = (to.map_or(0, |to| to.shard), Instant::now() + COMMAND_TIME_MAX);
+        let written = write_commands(&self.admission.node, shard, commands, deadline).await;
         written.map_err(|failure: Failure| to_status(&failure))?;
         Ok(Response::new(v1::CommandReply {}))
+    }
+
+    async fn reshape(
+        &self,
+        request: Request<v1::ReshapeRequest>,
+    ) -> Result<Response<v1::ReshapeReply>, Status> {
+        self.admit(&request)?;
+        let v1::ReshapeRequest { to, partition, step } = request.into_inner();
+        self.group(to.as_ref())?;
+        let step = step.ok_or_else(|| Status::invalid_argument("the request names no step"))?;
+        let place = (to.map_or(0, |to| to.shard), partition);
+        let reply = crate::reshape::answer(&self.admission.node, place, step).await;
+        Ok(Response::new(reply.unwrap_or_else(|failure| v1::ReshapeReply {
+            error: Some(super::to_detail(&failure)),
+            ..v1::ReshapeReply::default()
+        })))
     }
 }

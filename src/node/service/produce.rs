@@ -29,6 +29,7 @@ use crate::{
     metrics::Method,
     outcome::{Failure, Outcome, Reply, Written, WrittenKind},
     proposer::queue::Flow,
+    reshape::ShardPins,
     router::Route,
     security::Action,
 };
@@ -126,6 +127,7 @@ impl Reader {
         let flow = Flow::new();
         let open = produce_request::Open { collection: name.clone(), collection_id };
         let mut forwarder = Forwarder::new(self.call, open);
+        let mut pins = ShardPins::default();
         loop {
             let request = tokio::select! {
                 request = requests.message() => request,
@@ -149,7 +151,13 @@ impl Reader {
             ) else {
                 return Ok(());
             };
-            self.take(batch, (place, share, None), (&name, collection_id), flow, &mut forwarder);
+            self.take(
+                batch,
+                (place, share, None),
+                (&name, collection_id),
+                flow,
+                (&mut forwarder, &mut pins),
+            );
         }
     }
 }
@@ -162,7 +170,7 @@ impl Reader {
         permits: Permits,
         (name, collection_id): (&str, u32),
         flow: Flow,
-        forwarder: &mut Forwarder,
+        (forwarder, pins): (&mut Forwarder, &mut ShardPins),
     ) {
         let (context, size) = (&self.context, batch.batch.len());
         let mut responder = Responder {
@@ -173,11 +181,13 @@ impl Reader {
             began: context.now(),
             replies: self.replies.clone(),
             permits: Some(permits),
+            pin: None,
         };
         // The collection may have been dropped since the stream was opened, or the right revoked.
         let admitted = context.route(Action::Write, name).and_then(|route| {
             check_same(&route, collection_id)?;
             let place = route.place(batch.partition)?;
+            responder.pin = pins.pin(&route, place)?;
             Ok((context.hold(size)?, place.shard, route))
         });
         let (held, shard, route) = match admitted {
@@ -274,6 +284,8 @@ pub(crate) struct Responder {
     began: Duration,
     replies: ReplySender,
     permits: Option<Permits>,
+    /// Released after the answer.
+    pin: Option<InFlight>,
 }
 
 impl Responder {

@@ -89,15 +89,19 @@ pub(super) async fn serve(
     let (from, to) = bounds(&request);
     let mut parts = Vec::new();
     let mut revisions = Vec::new();
-    for number in route.shards() {
+    let places = route.places_between(as_slice(&from), as_slice(&to));
+    for number in places.iter().map(|place| place.shard).collect::<std::collections::BTreeSet<_>>()
+    {
         let handle = context.node.shard(number)?;
         if consistency != v1::Consistency::Stale {
             handle.read_barrier().await?;
         }
+        context.node.check_served(&route, number, places.iter().copied())?;
         let snapshot = handle.shard.scan(route.collection.id).ok_or_else(|| {
             let message = format!("collection '{}' is being created", request.collection);
             Failure::new(ErrorCode::NoLeader, message)
         })?;
+        context.node.check_served(&route, number, places.iter().copied())?;
         revisions
             .push(v1::scan_reply::ShardRevision { shard: number, revision: snapshot.revision });
         let rest = snapshot.range(as_slice(&from), as_slice(&to));

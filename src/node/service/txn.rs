@@ -137,6 +137,7 @@ impl TxnService {
             check_key(key, context.node.config().max_key)?;
             let place = route.of(key)?;
             check_shard(&kept, place.shard)?;
+            context.node.check_served(&route, kept.shard, std::iter::once(place))?;
             let found = match kept.snapshot.leaf(route.collection.id, key) {
                 Some(leaf) => Some(values.read(leaf).map_err(|error| Failure::from(&error))?),
                 None => None,
@@ -164,9 +165,9 @@ impl TxnService {
             self.snapshots.find(request.snapshot, context.principal().name(), Instant::now())?;
         context.node.check_route(&route, kept.shard)?;
         kept.check_collection(&route.collection)?;
-        for shard in route.shards() {
-            check_shard(&kept, shard)?;
-        }
+        let places = commit::places_in(&route, &commit::bounds(request.range.as_ref()));
+        places.iter().try_for_each(|place| check_shard(&kept, place.shard))?;
+        context.node.check_served(&route, kept.shard, places.into_iter())?;
         let limit = match usize::try_from(request.limit).unwrap_or(usize::MAX) {
             0 => PAGE_ROWS,
             limit => limit.min(PAGE_ROWS),

@@ -195,6 +195,11 @@ impl ShardHandle {
         self.clock_skew_ms.load(Ordering::Relaxed)
     }
 
+    /// Returns how many records a partition gets in a second.
+    pub fn write_rate(&self, partition: u32) -> u64 {
+        self.shard.write_rate(partition, self.log_time.now().ms)
+    }
+
     /// Returns how many committed entries are not applied.
     pub fn lag(&self) -> u64 {
         self.group.lag()

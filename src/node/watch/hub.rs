@@ -103,7 +103,7 @@ impl Hubs {
         let known = hubs.entry(source.route.collection.id).or_default();
         let hub = known
             .upgrade()
-            .filter(|hub| hub.source.route.table.partitions() == source.route.table.partitions())
+            .filter(|hub| hub.source.route.collection.version == source.route.collection.version)
             .filter(|hub| hub.source.shards.values().all(|handle| handle.check_running().is_ok()))
             .unwrap_or_else(|| {
                 let state =

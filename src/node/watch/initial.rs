@@ -26,7 +26,11 @@ impl Unchanged {
             let snapshot = handle.shard.scan(source.route.collection.id)?;
             Some((snapshot.range(from, to).peekable(), snapshot.values()))
         });
-        parts.collect::<Option<_>>().map(Self).ok_or_else(|| source.not_hosted())
+        let parts = parts.collect::<Option<_>>().ok_or_else(|| source.not_hosted())?;
+        // A partition that has moved away meanwhile would lack its keys, and one that has arrived would have them twice.
+        source.check_partitions()?;
+        source.check_routes()?;
+        Ok(Self(parts))
     }
 
     /// Returns the next key, its leaf, and the reader of its value.

@@ -29,8 +29,11 @@ pub(super) struct Previous {
     /// Partition and offset of each key's value; `None` for a deleted key that the search could otherwise find.
     versions: BTreeMap<Bytes, Option<(u32, u64)>>,
     bytes: usize,
-    /// For each partition, the offset down to which the log was searched.
-    searched: Vec<u64>,
+    /// The offsets of the token at the opening.
+    starts: Vec<u64>,
+    /// For the keys of each partition, the partition and the offset down to which the log was searched. The search
+    /// continues from a child to its parent.
+    searched: Vec<(u32, u64)>,
     /// The ends of the partitions after the snapshot. A later record of an unknown key creates it.
     ends: Vec<u64>,
     /// The values of the batch that was read last.
@@ -44,7 +47,8 @@ impl Previous {
             prefix,
             versions: BTreeMap::new(),
             bytes: 0,
-            searched: token.offsets.clone(),
+            starts: token.offsets.clone(),
+            searched: (0..).zip(token.offsets.iter().copied()).collect(),
             ends: source.ends()?,
             batch: BTreeMap::new(),
         };
@@ -62,18 +66,26 @@ impl Previous {
         if self.versions.contains_key(&event.key) || !self.is_before_snapshot(event) {
             return Ok(true);
         }
-        let number = event.partition;
-        let Some(searched) = self.searched.get_mut(number as usize) else { return Ok(true) };
-        let to = *searched;
+        let route = &source.route;
+        let owner = |key: &[u8]| {
+            if route.collection.has_ranges() { route.partition_of(key) } else { event.partition }
+        };
+        let own = owner(&event.key);
+        let Some(searched) = self.searched.get_mut(own as usize) else { return Ok(true) };
+        let (number, to) = *searched;
         let mut from = to.saturating_sub(SEARCH_OFFSETS).max(source.bounds(number)?.log_start);
         if from >= to {
-            return Ok(true);
+            let is_whole = to == source.first_offset(number)?;
+            let parent = route.collection.layout.ancestors(number).next().filter(|_| is_whole);
+            let next = parent.and_then(|parent| Some((parent, *self.starts.get(parent as usize)?)));
+            *searched = next.unwrap_or(*searched);
+            return Ok(next.is_none());
         }
-        *searched = from;
+        *searched = (number, from);
         let (mut found, mut gap_end) = (Vec::new(), 0);
         while from < to {
             let read = source.read((number, from), READ_BYTES, |key, record| {
-                if record.offset < to && key.starts_with(&self.prefix) {
+                if record.offset < to && key.starts_with(&self.prefix) && owner(key) == own {
                     found.push((
                         Bytes::copy_from_slice(key),
                         record.offset,
@@ -85,7 +97,7 @@ impl Previous {
         }
         if gap_end > 0 {
             // A record before a gap may have been replaced by one that compaction removed.
-            *searched = 0;
+            *searched = (0, 0);
         }
         for (key, offset, has_value) in found.into_iter().rev() {
             if offset >= gap_end && !self.versions.contains_key(&key) {

@@ -40,19 +40,30 @@ impl Source {
         Ok(Self { route, shards, metadata: node.shard(0)? })
     }
 
-    /// Fails if the collection has got more partitions. The client then opens the watch again with its token.
+    /// Fails if the collection has got more partitions, or one may be moving. The client then opens the watch again with its token.
     pub(super) fn check_partitions(&self) -> Result<(), Failure> {
         self.metadata.check_running()?;
         let (own, catalog) = (&self.route.collection, self.metadata.shard.catalog());
-        if catalog
-            .collections
-            .get(&own.id)
-            .is_some_and(|row| row.partitions.len() > own.partitions.len())
-        {
-            let message = format!("collection '{}' has got more partitions", self.name());
+        if catalog.collections.get(&own.id).is_some_and(|row| {
+            row.partitions.len() > own.partitions.len()
+                || (row.is_movable() && row.version > own.version)
+        }) {
+            let message = format!("collection '{}' has got other partitions", self.name());
             return Err(Failure::new(ErrorCode::NoLeader, message));
         }
         Ok(())
+    }
+
+    /// Fails if a shard has applied a change of the partitions that the route lacks.
+    pub(super) fn check_routes(&self) -> Result<(), Failure> {
+        let is_ahead = |handle: &Arc<ShardHandle>| {
+            self.route.newer_version_in(handle.number, &handle.shard).is_some()
+        };
+        if self.route.collection.can_reshape() && self.shards.values().any(is_ahead) {
+            Err(self.not_hosted())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the age of a token, in seconds, from which compaction may have removed deletions after it. The margin,
@@ -88,12 +99,21 @@ impl Source {
 
     /// The client opens the watch again after this error, and learns from the catalogue which case it is.
     pub(super) fn not_hosted(&self) -> Failure {
-        let message = format!("collection '{}' is being created or dropped", self.name());
+        let message = format!("collection '{}' is being created, moved or dropped", self.name());
         Failure::new(ErrorCode::NoLeader, message)
     }
 
     pub(super) fn bounds(&self, number: u32) -> Result<Bounds, Failure> {
         self.place(number).map(|(shard, partition)| shard.stream_bounds(partition))
+    }
+
+    /// Returns the offset at which a partition began.
+    pub(super) fn first_offset(&self, number: u32) -> Result<u64, Failure> {
+        match self.route.collection.layout.range(number) {
+            // It is not trimmed meanwhile.
+            Some(range) if range.is_inheriting => Ok(self.bounds(number)?.log_start),
+            range => Ok(range.map_or(0, |range| range.first_offset)),
+        }
     }
 
     /// Returns the offset that the next record of each partition gets.

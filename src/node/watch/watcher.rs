@@ -134,6 +134,13 @@ impl Watcher {
                 return Ok(true);
             }
         };
+        // A child waits until its parent is read up to the split, which was before the watch was opened.
+        let layout = &self.source.route.collection.layout;
+        let is_open = |number: &u32| {
+            self.ends.get(*number as usize).is_some_and(|end| self.token.offset(*number) < *end)
+        };
+        let unread: Vec<u32> = behind.iter().copied().filter(is_open).collect();
+        behind.retain(|number| !layout.ancestors(*number).any(|parent| unread.contains(&parent)));
         self.turn += 1;
         let number = behind.swap_remove(self.turn % behind.len());
         let read =
@@ -213,9 +220,11 @@ impl Watcher {
 
 /// Refuses a token that the collection cannot continue.
 fn checked(mut token: Token, now: &Token, source: &Source) -> Result<Token, Failure> {
-    if token.offsets.len() < now.offsets.len() && source.route.has_client_partitioner() {
+    if source.route.has_client_partitioner() || source.route.collection.has_ranges() {
         // Partitions that were added since are read from their beginning.
-        token.offsets.resize(now.offsets.len(), 0);
+        for number in (0..source.route.table.partitions()).skip(token.offsets.len()) {
+            token.offsets.push(source.first_offset(number)?);
+        }
     }
     let origin = |token: &Token| (token.cluster, token.collection, token.offsets.len());
     if origin(&token) != origin(now) || !now.has_reached(&token.offsets) {

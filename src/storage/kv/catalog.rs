@@ -15,7 +15,13 @@ use prkdb_types::{
     },
 };
 
-use super::paged::PagedMap;
+use prost::Message as _;
+
+use super::{
+    layout::{Extension, Layout},
+    paged::PagedMap,
+    role::{Phase, Role},
+};
 
 /// The partition of every shard that holds its metadata records.
 pub const CONTROL_PARTITION: u32 = 0;
@@ -37,10 +43,12 @@ pub struct CollectionEntry {
     pub partitions: Vec<PartitionPlace>,
     /// The row is kept so that its id and partitions are not assigned again.
     pub is_dropped: bool,
+    /// Its ranges, and the splits and moves under way.
+    pub layout: Layout,
 }
 
 impl CollectionEntry {
-    /// Returns the metadata record that creates this row.
+    /// Returns the command that creates this row, without its layout.
     pub fn command(&self) -> ShardCommand {
         let put = CollectionPut {
             collection: self.id,
@@ -54,7 +62,7 @@ impl CollectionEntry {
         ShardCommand { id: self.id.into(), version: self.version, change }
     }
 
-    /// Returns the metadata record for the shard of one of the row's partitions.
+    /// Returns the command for the shard of one of the row's partitions, without its role.
     pub fn partition_command(&self, place: &PartitionPlace) -> ShardCommand {
         let change = if self.is_dropped {
             ShardChange::PartitionDrop(PartitionDrop { partition: place.partition })
@@ -107,6 +115,8 @@ pub struct Catalog {
     pub leaders: BTreeMap<u32, u64>,
     /// Properties of collections, by collection id. Only the metadata shard has them.
     pub properties: PagedMap<u32, BTreeMap<String, String>>,
+    /// The roles of the hosted partitions that have one.
+    roles: PagedMap<u32, Role>,
     by_name: PagedMap<String, u32>,
     versions: PagedMap<Subject, u64>,
     /// The highest partition number in the rows of `collections`; [`CONTROL_PARTITION`] if there is none.
@@ -161,6 +171,41 @@ impl Catalog {
         self.versions.contains_key(&Subject::Partition(partition.into()))
     }
 
+    /// Returns the role of a hosted partition, if it has one.
+    pub fn role(&self, partition: u32) -> Option<&Role> {
+        self.roles.get(&partition)
+    }
+
+    /// Returns what may be done with a hosted partition.
+    pub fn phase(&self, partition: u32) -> Phase {
+        self.role(partition).map_or(Phase::Serving, Role::phase)
+    }
+
+    /// Returns whether clients may read and write a partition here.
+    pub fn serves(&self, partition: u32) -> bool {
+        self.partitions.contains_key(&partition) && self.phase(partition).is_served()
+    }
+
+    /// Returns the hosted partitions that take part in a split or a move.
+    pub fn reshaping(&self) -> impl Iterator<Item = (&PartitionPut, Phase)> {
+        let busy = self.roles.entries().filter(|(_, role)| role.phase() != Phase::Serving);
+        busy.filter_map(|(partition, role)| Some((self.partitions.get(partition)?, role.phase())))
+    }
+
+    /// Returns the partitions of a collection whose keys are in the index, and are not this shard's to show.
+    pub(crate) fn hidden(&self, collection: u32) -> Vec<u32> {
+        let is_hidden = |(put, phase): &(&PartitionPut, Phase)| {
+            put.collection == collection && !phase.is_served()
+        };
+        self.reshaping().filter(is_hidden).map(|(put, _)| put.partition).collect()
+    }
+
+    /// Removes a hosted partition.
+    pub(crate) fn remove_partition(&mut self, partition: u32) {
+        self.partitions.remove(&partition);
+        self.roles.remove(&partition);
+    }
+
     /// Applies a preferred leader.
     pub(crate) fn prefer(&mut self, PreferredLeader { shard, node }: PreferredLeader) {
         if node == 0 {
@@ -182,11 +227,30 @@ impl Catalog {
         }
     }
 
+    /// Applies the record of a command, with its layout or role; returns the change to the hosted partitions.
+    ///
+    /// # Errors
+    /// [`CommandError`] if the record cannot be understood.
+    pub(crate) fn apply_record(&mut self, record: &[u8]) -> Result<Hosting, CommandError> {
+        let extension = Extension::decode(record).map_err(CommandError::Decode)?;
+        self.apply_with(&ShardCommand::parse_record(record)?, extension)
+    }
+
+    /// Applies a command that has neither layout nor role.
+    #[cfg(test)]
+    fn apply(&mut self, command: &ShardCommand) -> Result<Hosting, CommandError> {
+        self.apply_with(command, Extension::default())
+    }
+
     /// Applies one command; returns the change to the hosted partitions.
     ///
     /// # Errors
     /// [`CommandError`] if the command cannot be understood: a newer version wrote it.
-    pub(crate) fn apply(&mut self, command: &ShardCommand) -> Result<Hosting, CommandError> {
+    fn apply_with(
+        &mut self,
+        command: &ShardCommand,
+        Extension { layout, role, .. }: Extension,
+    ) -> Result<Hosting, CommandError> {
         let Some(change) = &command.change else { return Ok(Hosting::Unchanged) };
         let subject = match change {
             // The log start only rises, so a trim needs no version.
@@ -209,11 +273,13 @@ impl Catalog {
                     created_ms: put.created_ms,
                     partitions: put.partitions.clone(),
                     is_dropped: put.dropped,
+                    layout: layout.unwrap_or_default(),
                 };
                 let folded = entry.name.folded();
                 // A row never loses a partition, not even when it is dropped.
                 let numbers = put.partitions.iter().map(|place| place.partition);
-                self.last_partition = numbers.fold(self.last_partition, u32::max);
+                self.last_partition =
+                    numbers.fold(self.last_partition, u32::max).max(entry.layout.last_target);
                 // Remove the row's old name, unless another row has taken it.
                 if let Some(before) = self.collections.insert(put.collection, entry) {
                     let before = before.name.folded();
@@ -228,13 +294,24 @@ impl Catalog {
                 }
                 Hosting::Unchanged
             }
+            // A partition that was removed stays so: its offsets must not begin again.
+            ShardChange::PartitionPut(put)
+                if role.as_ref().is_some_and(|role| role.phase() == Phase::Gone)
+                    && !self.partitions.contains_key(&put.partition) =>
+            {
+                Hosting::Unchanged
+            }
             ShardChange::PartitionPut(put) => {
+                match role {
+                    Some(role) => self.roles.insert(put.partition, role),
+                    None => self.roles.remove(&put.partition),
+                };
                 let before = self.partitions.insert(put.partition, *put);
                 let was_kept = before.is_some_and(|before| !before.compact);
                 Hosting::Added { put: *put, begins_compaction: put.compact && was_kept }
             }
             ShardChange::PartitionDrop(drop) => {
-                self.partitions.remove(&drop.partition);
+                self.remove_partition(drop.partition);
                 Hosting::Removed(drop.partition)
             }
             ShardChange::Trim(_) => Hosting::Unchanged,

@@ -4,9 +4,12 @@
 pub mod catalog;
 pub mod compaction;
 pub mod due;
+pub mod layout;
+pub mod note;
 pub mod paged;
 pub mod range;
 pub mod removals;
+pub mod role;
 pub mod snapshot;
 pub mod state;
 pub mod tree;

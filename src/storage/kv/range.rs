@@ -15,17 +15,24 @@ pub struct KeyRange {
     keys: Iter,
     /// The log's time, where some key may be expired by it.
     expired_at_ms: Option<i64>,
+    /// Partitions whose keys are left out.
+    hidden: Vec<u32>,
 }
 
 impl KeyRange {
     /// Returns the keys that are not expired at a time.
     pub(crate) fn live(keys: Iter, log_time_ms: i64) -> Self {
-        Self { keys, expired_at_ms: Some(log_time_ms) }
+        Self { keys, expired_at_ms: Some(log_time_ms), hidden: Vec::new() }
     }
 
     /// Returns all of them.
     pub(crate) fn every(keys: Iter) -> Self {
-        Self { keys, expired_at_ms: None }
+        Self { keys, expired_at_ms: None, hidden: Vec::new() }
+    }
+
+    /// Leaves out the keys of some partitions.
+    pub(crate) fn without(self, hidden: Vec<u32>) -> Self {
+        Self { hidden, ..self }
     }
 
     /// Takes the first key left: replaces the content of `key` by it and returns where its record is.
@@ -50,6 +57,7 @@ impl KeyRange {
 
     fn is_live(&self, leaf: Leaf) -> bool {
         self.expired_at_ms.is_none_or(|time_ms| !leaf.is_expired(time_ms))
+            && !self.hidden.contains(&leaf.partition)
     }
 }
 
@@ -62,9 +70,9 @@ impl Iterator for KeyRange {
         Some((key, leaf))
     }
 
-    /// Reads no key if none is expired.
+    /// Reads no key if none is expired or left out.
     fn count(mut self) -> usize {
-        if self.expired_at_ms.is_none() {
+        if self.expired_at_ms.is_none() && self.hidden.is_empty() {
             return self.keys.count();
         }
         let (mut key, mut count) = (Vec::new(), 0);

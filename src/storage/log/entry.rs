@@ -52,6 +52,16 @@ pub struct Frame {
     pub batch: Batch,
 }
 
+/// The leader epoch in the batch of a [note](crate::kv::note). The sequencer gives every other batch its term.
+pub(crate) const NOTE_EPOCH: i32 = -2;
+
+impl Frame {
+    /// Returns whether this is a [note](crate::kv::note), which has no records for readers.
+    pub fn is_note(&self) -> bool {
+        i32::from_be_bytes(array_at(self.batch.head(), 12)) == NOTE_EPOCH
+    }
+}
+
 /// Accepted writes, as one unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {

@@ -110,6 +110,7 @@ impl World {
                 created_ms: 0,
                 partitions: vec![place(0), place(1)],
                 is_dropped: false,
+                layout: crate::kv::layout::Layout::default(),
             };
             records.push(row.command().to_record());
             records.push(

@@ -16,6 +16,9 @@ use crate::{
 
 impl Sequencer {
     pub(super) fn target(&self, state: &State, partition: u32) -> Result<Target, Verdict> {
+        if !state.catalog().phase(partition).is_served() {
+            return Err(super::reshape::moving());
+        }
         match self.overlay.next_offset(state, partition) {
             Some(base_offset) => Ok(Target { partition, base_offset }),
             None => Err(refused(

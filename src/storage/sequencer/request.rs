@@ -10,7 +10,7 @@ use prkdb_types::{
     headers::{Operation, Ttl},
 };
 
-use super::transaction::Transaction;
+use super::{Reshape, transaction::Transaction};
 use crate::stream::TrimPoint;
 
 /// The condition of a write.
@@ -86,6 +86,8 @@ pub enum WriteRequest {
     },
     /// Several keys, all or none. A clone counts a reference.
     Transaction(Arc<Transaction>),
+    /// A step of a split or a move. A clone counts a reference.
+    Reshape(Arc<Reshape>),
     /// Metadata records.
     Control {
         /// In order, applied as one.
@@ -113,7 +115,9 @@ impl WriteRequest {
             Self::Transaction(transaction) => {
                 transaction.producers.values().next().map(|stamp| stamp.id)
             }
-            Self::Sweep { .. } | Self::Control { .. } | Self::Catalog { .. } => None,
+            Self::Sweep { .. } | Self::Reshape(_) | Self::Control { .. } | Self::Catalog { .. } => {
+                None
+            }
         }
     }
 
@@ -128,7 +132,7 @@ impl WriteRequest {
                 let changes = transaction.changes.iter();
                 changes.map(|change| (change.collection, change.partition)).collect()
             }
-            Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
+            Self::Reshape(_) | Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
         }
     }
 

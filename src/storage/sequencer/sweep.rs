@@ -23,6 +23,9 @@ impl Sequencer {
         reason: Operation,
     ) -> Result<Verdict, Verdict> {
         let target = self.target(state, partition)?;
+        if reason == Operation::Trimmed {
+            super::check_trim(state, partition)?;
+        }
         let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
         let why = [(headers::OPERATION, reason.name().as_bytes())];
         let mut swept = Vec::with_capacity(keys.len());
@@ -34,7 +37,9 @@ impl Sequencer {
                         || leaf.is_expired(self.now_ms)
                         || bug!(SweptUnexpired))
             };
-            if !state.leaf(collection, key).is_some_and(is_over) {
+            if !state.leaf(collection, key).is_some_and(is_over)
+                || !state.is_at_home(partition, key)
+            {
                 continue;
             }
             let under_way = match self.overlay.writes_key(partition, collection, key) {

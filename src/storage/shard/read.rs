@@ -50,6 +50,8 @@ pub struct Snapshot {
     /// The log's time there.
     pub log_time_ms: i64,
     has_expired: bool,
+    /// Partitions that the shard does not serve, whose keys are left out.
+    hidden: Vec<u32>,
     /// Pins the segments that the keys point at.
     segments: PinnedSegments,
 }
@@ -58,11 +60,12 @@ impl Snapshot {
     /// Returns the keys between two bounds.
     pub fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> KeyRange {
         let keys = self.root.range(from, to);
-        if self.has_expired {
+        let keys = if self.has_expired {
             KeyRange::live(keys, self.log_time_ms)
         } else {
             KeyRange::every(keys)
-        }
+        };
+        keys.without(self.hidden.clone())
     }
 
     /// Returns a reader of its values.
@@ -221,7 +224,7 @@ impl Shard {
     pub fn live_keys(&self, collection: u32) -> u64 {
         {
             let state = self.state();
-            if !state.has_expired(collection) {
+            if !state.has_expired(collection) && state.catalog().hidden(collection).is_empty() {
                 return state.keys(collection);
             }
         }
@@ -246,7 +249,7 @@ impl Shard {
         let root = Root::clone(state.show(collection)?.as_ref());
         let revision = state.applied().map_or(0, |id| id.index);
         let (log_time_ms, has_expired) = (state.log_time_ms(), state.has_expired(collection));
-        let segments = self.segments.pinned();
-        Some(Snapshot { root, revision, log_time_ms, has_expired, segments })
+        let (hidden, segments) = (state.catalog().hidden(collection), self.segments.pinned());
+        Some(Snapshot { root, revision, log_time_ms, has_expired, hidden, segments })
     }
 }

@@ -46,9 +46,14 @@ impl Shard {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns whether the shard hosts a partition.
+    /// Returns whether the shard serves a partition: it has it, and is not receiving it or handing it over.
     pub fn hosts(&self, partition: u32) -> bool {
-        self.catalog.load().partitions.contains_key(&partition)
+        self.catalog.load().serves(partition)
+    }
+
+    /// Returns how many records a partition gets in a second, at a time of the log.
+    pub fn write_rate(&self, partition: u32, now_ms: i64) -> u64 {
+        self.stream().write_rate(partition, now_ms)
     }
 
     /// Returns which offsets of a partition can be read.
@@ -109,6 +114,7 @@ impl Shard {
             announce(&segment, &ahead.frames);
         }
         let parts = self.read_frames(&segment, &frames.frames)?;
+        let parts = self.without_given(partition, from, parts)?;
         let bytes = parts.iter().map(Bytes::len).sum();
         Ok(Fetched { parts, bytes, next_offset, bounds })
     }

@@ -1,6 +1,7 @@
 //! All segments of a shard: which of them a partition is in, and how far it is readable.
 
 mod moved;
+mod notes;
 mod saved;
 
 use std::{
@@ -12,6 +13,7 @@ use std::{
 use super::{
     marks::Marks,
     obsolete::Marking,
+    rate::Rate,
     sidecar::{SegmentTracks, SidecarDone, SidecarJob},
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
@@ -67,6 +69,8 @@ pub(super) struct Partition {
     pub(super) marking: Option<Marking>,
     /// Its bytes in the finished segments that were measured.
     pub(super) sizes: BTreeMap<u64, u64>,
+    /// How many records are appended at present.
+    pub(super) rate: Rate,
 }
 
 impl Partition {
@@ -123,9 +127,21 @@ impl StreamIndex {
         Self::track(&mut self.tracks, entry, place);
         let usage = self.usage.entry(segment).or_default();
         usage.last_ms = usage.last_ms.max(write.append_time_ms);
+        // The partition of the last note: its frames are copies, and may have fewer records than offsets.
+        let mut copied = None;
         for frame in &write.frames {
-            usage.records += u64::from(frame.record_count);
             let partition = self.partitions.entry(frame.partition).or_default();
+            if frame.is_note() {
+                partition.take_note(frame);
+                copied = Some(frame.partition);
+                continue;
+            }
+            if copied == Some(frame.partition) {
+                usage.records += u64::from(frame.batch.header().record_count());
+            } else {
+                usage.records += u64::from(frame.record_count);
+                partition.rate.count(write.append_time_ms, frame.record_count);
+            }
             if partition.segments.last().is_none_or(|(last, _)| *last != segment) {
                 partition.segments.push((segment, frame.base_offset));
             }
@@ -143,6 +159,9 @@ impl StreamIndex {
             return;
         }
         for (frame, position) in write.frames.iter().zip(batch_positions(write)) {
+            if frame.is_note() {
+                continue;
+            }
             let found = FrameRef {
                 base_offset: frame.base_offset,
                 offset_count: frame.record_count,

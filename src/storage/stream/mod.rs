@@ -10,6 +10,7 @@
 //! - `index`: all segments of a shard, and which of them a partition is in.
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
 //! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition after compaction.
+//! - `rate`: how many records a partition gets in a second.
 //! - `clean`: updates all of these after a cleaning.
 //!
 //! Does not know: readers, or the source of the batches' bytes.
@@ -18,6 +19,7 @@ mod clean;
 mod index;
 mod marks;
 mod obsolete;
+mod rate;
 mod sidecar;
 mod sizes;
 mod track;

@@ -23,7 +23,9 @@ use tonic::{Status, Streaming};
 
 use crate::{
     attempts::{Attempts, Effect, Fault, Next},
-    batch::{BatchAnswer, Purpose, streams::ask_for_leaders, window::Windows, writer::Core},
+    batch::{
+        BatchAnswer, Purpose, splits, streams::ask_for_leaders, window::Windows, writer::Core,
+    },
     client::Client,
     detail,
     error::{ClientError, Outcome},
@@ -220,7 +222,10 @@ impl Driver {
                 () = self.core.work.notified() => continue,
             };
             let answered = match reply {
-                Ok(Some(reply)) => self.take(&stream.link, reply),
+                Ok(Some(reply)) => {
+                    let learned = splits::learn(&self.client, &self.core, &reply).await;
+                    learned.and_then(|()| self.take(&stream.link, reply))
+                }
                 Ok(None) => {
                     Err(stream.link.fault(Status::unavailable("the server ended the stream")))
                 }

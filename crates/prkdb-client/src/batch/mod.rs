@@ -7,11 +7,13 @@
 
 mod answer;
 mod driver;
+mod splits;
 mod streams;
 mod window;
 mod writer;
 
 pub use answer::{Acked, BatchAnswer, BatchAnswers, BatchFailed, BatchNotApplied};
+pub(crate) use splits::records_of;
 pub use writer::{BatchWriter, Purpose, Slot, WriterOptions};
 
 #[cfg(test)]

@@ -268,6 +268,11 @@ impl Windows {
         found.is_some_and(|waiting| waiting.answer.is_none())
     }
 
+    /// Returns the batch that a failure is about.
+    pub(super) fn batch_of(&self, failed: &Failed) -> Option<Bytes> {
+        self.find(failed.partition, failed.id).map(|waiting| waiting.batch.clone())
+    }
+
     /// Notes that the current stream did not apply a batch nor those after it in its partition. Their outcome on an
     /// earlier stream stays unknown.
     pub(super) fn not_applied(&mut self, partition: u32, id: u64) {

@@ -21,6 +21,7 @@ use crate::{
     client::Client,
     error::ClientError,
     lanes::draw_producer_id,
+    routes::Partitions,
     wire,
 };
 
@@ -78,6 +79,8 @@ pub(super) struct Core {
     pub(super) producer_id: i64,
     /// The id of the collection that the first stream was opened for; 0 until then.
     pub(super) collection_id: Arc<AtomicU32>,
+    /// The ranges that explain the last batch that was refused for a key of another partition.
+    pub(super) ranges: Arc<Mutex<Option<Arc<Partitions>>>>,
     windows: Mutex<Windows>,
     /// Wakes the callers that wait for a slot, on any stream of the writer.
     pub(super) room: Arc<Notify>,
@@ -93,6 +96,7 @@ impl Core {
             collection: self.collection.clone(),
             producer_id: self.producer_id,
             collection_id: Arc::clone(&self.collection_id),
+            ranges: Arc::clone(&self.ranges),
             windows: Mutex::new(self.with(|windows| windows.beside())),
             room: Arc::clone(&self.room),
             work: Notify::new(),
@@ -112,6 +116,7 @@ struct Handle {
     room: Arc<Notify>,
     producer_id: i64,
     limits: v1::Limits,
+    ranges: Arc<Mutex<Option<Arc<Partitions>>>>,
 }
 
 impl Drop for Handle {
@@ -148,11 +153,12 @@ impl BatchWriter {
             collection: collection.to_owned(),
             producer_id,
             collection_id: Arc::default(),
+            ranges: Arc::default(),
             windows: Mutex::new(Windows::new(options.sequences)),
             room: Arc::default(),
             work: Notify::new(),
         });
-        let room = Arc::clone(&core.room);
+        let (room, ranges) = (Arc::clone(&core.room), Arc::clone(&core.ranges));
         // If the leader is unknown, any node accepts the batches and names the leader.
         let known = client.shared().partitions(collection).await.ok();
         let leader = known.map_or_else(String::new, |partitions| partitions.leader(0).to_owned());
@@ -161,7 +167,10 @@ impl BatchWriter {
         let stop = CancellationToken::new();
         let streams = Streams::run(client.clone(), (leader, driver), sender, stop.clone());
         let answers = BatchAnswers::new(receiver, stop.drop_guard());
-        Ok((Self { handle: Arc::new(Handle { streams, room, producer_id, limits }) }, answers))
+        Ok((
+            Self { handle: Arc::new(Handle { streams, room, producer_id, limits, ranges }) },
+            answers,
+        ))
     }
 
     /// Returns the producer's id, for a checkpoint.
@@ -172,6 +181,12 @@ impl BatchWriter {
     /// Returns the limits that the server named when the writer was opened.
     pub fn limits(&self) -> wire::Limits {
         self.handle.limits
+    }
+
+    /// Returns the current ranges, once a batch has failed with `wrong_partition` because its partition was split. Send
+    /// its records and those of the later batches again, in their order, each to the partition of its key.
+    pub fn ranges_after_split(&self) -> Option<Arc<Partitions>> {
+        self.handle.ranges.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Waits until a partition's slot is free and its window has room.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 use prost::Message;
 
-use super::{Client, Listing, incomplete};
+use super::{Client, Listing, incomplete, partitions::check_layout};
 use crate::{Health, attempts::Effect, error::ClientError, link::Link};
 
 pub use prkdb_proto::v1 as wire;
@@ -59,26 +59,23 @@ impl Latest<'_> {
         name: &str,
         settings: wire::CollectionSettings,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
-        self.create_with_compaction(name, settings, None).await
+        let (name, settings) = (name.to_owned(), Some(settings));
+        self.create(wire::CreateCollectionRequest { name, settings, ..Default::default() }).await
     }
 
-    /// As [`Client::create_collection`], with times of compaction.
-    pub async fn create_with_compaction(
+    /// As [`Client::create_collection`], with every field of the request.
+    pub async fn create(
         self,
-        name: &str,
-        settings: wire::CollectionSettings,
-        compaction: Option<wire::Compaction>,
+        message: wire::CreateCollectionRequest,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
         let attempts = self.0.attempts("create collection", Effect::Repeatable);
-        let message = wire::CreateCollectionRequest {
-            name: name.to_owned(),
-            settings: Some(settings),
-            compaction,
-        };
+        let (compaction, has_ranges, is_movable) =
+            (message.compaction, message.ranges.is_some(), message.movable);
         let call =
             |link: Arc<Link>, request| async move { link.collections().create(request).await };
         let reply = self.0.shared.call(attempts, message, call).await?;
         check_compaction(compaction, reply.collection.as_ref())?;
+        check_layout(has_ranges, is_movable, reply.collection.as_ref())?;
         Ok(reply)
     }
 
@@ -127,6 +124,18 @@ impl Latest<'_> {
         self.send_alter(name, message).await
     }
 
+    /// As [`Client::make_movable`].
+    pub async fn make_movable(self, name: &str) -> Result<wire::AlterCollectionReply, ClientError> {
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            movable: true,
+            ..Default::default()
+        };
+        let reply = self.send_alter(name, message).await?;
+        check_layout(false, true, reply.collection.as_ref())?;
+        Ok(reply)
+    }
+
     /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
     pub async fn alter(
         self,
@@ -154,6 +163,7 @@ impl Latest<'_> {
             retention_bytes,
             cleanup: cleanup.into(),
             client_partitioner: false,
+            movable: false,
             compaction,
         };
         let reply = self.send_alter(name, message).await?;

@@ -39,6 +39,8 @@ pub struct Delivery {
 #[derive(Debug, Default)]
 pub(super) struct Fate {
     outcome: OnceLock<Result<Delivered, ClientError>>,
+    /// In place of an outcome: the batch and the place that each record has got after a split.
+    moved: OnceLock<Vec<(Arc<Fate>, u32)>>,
     /// The wakers of the waiting deliveries. A dropped delivery leaves its waker until the batch is answered.
     wakers: Mutex<Vec<Waker>>,
 }
@@ -49,6 +51,17 @@ impl Fate {
         if self.outcome.set(outcome).is_err() {
             return;
         }
+        self.wake();
+    }
+
+    /// Lets each record have the outcome of another delivery.
+    pub(super) fn pass_on(&self, deliveries: Vec<Delivery>) {
+        let _once =
+            self.moved.set(deliveries.into_iter().map(|it| (it.fate, it.ordinal)).collect());
+        self.wake();
+    }
+
+    fn wake(&self) {
         let wakers = std::mem::take(&mut *self.lock());
         for waker in wakers {
             waker.wake();
@@ -65,8 +78,33 @@ impl Delivery {
         Self { fate, ordinal, place: None }
     }
 
+    /// Returns the record's delivery in the batch that it has got after a split.
+    fn moved(&self) -> Option<Self> {
+        let (fate, ordinal) = self.fate.moved.get()?.get(self.ordinal as usize)?;
+        Some(Self::new(Arc::clone(fate), *ordinal))
+    }
+
+    /// Waits for all records of the batch, wherever splits have put them. Returns the first failure.
+    pub(super) async fn of_whole_batch(self) -> Result<(), ClientError> {
+        let (mut fates, mut first) = (vec![self.fate], Ok(()));
+        while let Some(fate) = fates.pop() {
+            let outcome = Self::new(Arc::clone(&fate), 0).await;
+            first = first.and(outcome.map(drop));
+            let known = fates.len();
+            for (next, _) in fate.moved.get().into_iter().flatten() {
+                if !fates.iter().skip(known).any(|other| Arc::ptr_eq(other, next)) {
+                    fates.push(Arc::clone(next));
+                }
+            }
+        }
+        first
+    }
+
     /// Returns the outcome of the record, if its batch is answered.
     pub fn outcome(&self) -> Option<Result<Delivered, ClientError>> {
+        if let Some(moved) = self.moved() {
+            return moved.outcome();
+        }
         let outcome = self.fate.outcome.get()?;
         Some(match outcome {
             Ok(first) => {
@@ -91,6 +129,11 @@ impl Future for Delivery {
         // Check again: the outcome is set before the wakers are taken.
         if let Some(outcome) = self.outcome() {
             return Poll::Ready(outcome);
+        }
+        if let Some(moved) = self.moved() {
+            drop(wakers);
+            *self = moved;
+            return self.poll(context);
         }
         if let Some(waker) = self.place.and_then(|place| wakers.get_mut(place)) {
             waker.clone_from(context.waker());

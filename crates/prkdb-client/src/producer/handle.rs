@@ -29,7 +29,8 @@ use crate::{
 /// are.
 ///
 /// A record with a key goes to the key's partition; one without goes to the partition whose batch is being filled,
-/// until that batch is closed. The partitions are those that the collection had when the producer was opened.
+/// until that batch is closed. The partitions are those that the collection had when the producer was opened,
+/// but keys follow the splits of ranges, in their order.
 ///
 /// After a batch failed, its partition is halted: its later records are not applied, records without a key go to other
 /// partitions, and a record that belongs to it is refused until [`Self::resume`].
@@ -160,13 +161,8 @@ impl Producer {
     pub fn try_send(&self, record: &Record<'_>) -> Result<Option<Delivery>, ClientError> {
         let core = &self.handle.core;
         let bytes_max = core.settings.check(record)?;
-        let own = match (record.partition, record.key) {
-            (Some(partition), _) => Some(partition),
-            (None, Some(key)) => Some(core.settings.partitions.of(key)),
-            (None, None) => None,
-        };
         let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| core.clock.now_ms());
-        match core.with(|outbox| outbox.add(record, bytes_max, own, timestamp_ms))? {
+        match core.with(|outbox| outbox.add(record, bytes_max, timestamp_ms))? {
             Added::Full => {
                 core.work.notify_one();
                 Ok(None)
@@ -191,7 +187,7 @@ impl Producer {
         self.handle.core.work.notify_one();
         let mut first = Ok(());
         for delivery in waiting {
-            if let Err(error) = delivery.await
+            if let Err(error) = delivery.of_whole_batch().await
                 && first.is_ok()
             {
                 first = Err(error);
@@ -293,6 +289,16 @@ async fn send_batches(core: Arc<Core>) {
                 // Whichever comes first, check the outbox again.
                 let _news = timeout_at(due, core.work.notified()).await;
             }
+            // Here and not with the answers, so that no slot from before the halt is in use.
+            Turn::Regroup(partition) => {
+                let newer = core.writer.ranges_after_split();
+                if core.with(|outbox| outbox.regroup(partition, newer.as_deref()))
+                    && let Err(error) = core.writer.resume(partition)
+                {
+                    return core.end(&error);
+                }
+                core.room.notify_waiters();
+            }
             Turn::Send(partition) => match core.writer.slot(partition).await {
                 Ok(slot) => {
                     if let Some((batch, token)) = core.with(|outbox| outbox.take(partition)) {
@@ -314,18 +320,24 @@ fn send(core: &Core, slot: Slot, batch: Filling, token: u64) {
     builder.set_stamp(slot.stamp());
     let records = builder.count();
     let sent = match builder.finish_bytes() {
-        Ok(bytes) => slot.send(bytes, records, token),
+        Ok(bytes) => {
+            if core.settings.partitions.has_ranges() {
+                core.with(|outbox| outbox.keep(token, &bytes));
+            }
+            slot.send(bytes, records, token)
+        }
         Err(source) => {
             Err(ClientError::Request { code: source.code(), message: source.to_string() })
         }
     };
     let Err(error) = sent else { return };
     core.with(|outbox| {
-        outbox.refuse(token, error.clone());
         // The error that halted the writer's partition will arrive as an answer.
-        if !matches!(error, ClientError::Halted { .. }) {
-            outbox.fail(partition, error);
+        if matches!(error, ClientError::Halted { .. }) {
+            return outbox.take_back(partition, token);
         }
+        outbox.refuse(token, error.clone());
+        outbox.fail(partition, error);
     });
     core.room.notify_waiters();
 }

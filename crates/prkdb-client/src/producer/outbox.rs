@@ -3,11 +3,14 @@
 //! Pure state: each partition has a queue of the batch being filled, those that are full, and how many are in flight.
 //! It decides which partition may send, and sets the outcomes of batches. Sends nothing and waits for nothing.
 
+mod splits;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
+use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
 use crate::{
@@ -15,16 +18,20 @@ use crate::{
     error::ClientError,
     producer::{
         Delivered, Delivery, ProducerCounts, Record,
-        delivery::Fate,
-        queue::{Filling, Queue},
+        queue::{Filling, Queue, UnderWay},
         settings::Settings,
     },
+    routes::Partitions,
 };
 
 /// The batches of all partitions of one producer.
 #[derive(Debug)]
 pub(super) struct Outbox {
     settings: Arc<Settings>,
+    /// The partitions of keys, with the splits that this producer has followed.
+    partitions: Arc<Partitions>,
+    /// Partitions that were split, and whose batches are all answered.
+    split: Vec<u32>,
     queues: BTreeMap<u32, Queue>,
     /// Partitions that may send, in turn.
     ready: VecDeque<u32>,
@@ -40,19 +47,13 @@ pub(super) struct Outbox {
     counts: ProducerCounts,
 }
 
-/// A batch that waits for its answer.
-#[derive(Debug)]
-struct UnderWay {
-    partition: u32,
-    bytes: usize,
-    fate: Arc<Fate>,
-}
-
 /// The sender's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Turn {
     /// Sends a batch of this partition.
     Send(u32),
+    /// Gives the records of this partition, which was split, to their new partitions.
+    Regroup(u32),
     /// Wait for a change, at most until this instant.
     Wait(Option<Instant>),
     /// Ends.
@@ -71,6 +72,8 @@ pub(super) enum Added {
 impl Outbox {
     pub(super) fn new(settings: Arc<Settings>, sticky: u32) -> Self {
         Self {
+            partitions: Arc::clone(&settings.partitions),
+            split: Vec::new(),
             settings,
             queues: BTreeMap::new(),
             ready: VecDeque::new(),
@@ -85,30 +88,45 @@ impl Outbox {
         }
     }
 
-    /// Encodes a record of at most `bytes_max` bytes into the batch of its partition: `own` is its key's partition, if
-    /// it has a key.
+    /// Encodes a record of at most `bytes_max` bytes into the batch of its partition.
     pub(super) fn add(
         &mut self,
         record: &Record<'_>,
         bytes_max: usize,
-        own: Option<u32>,
         timestamp_ms: i64,
     ) -> Result<Added, ClientError> {
         self.check_open()?;
-        let partition = match own {
-            Some(own) => own,
-            None => self.sticky()?,
+        let partition = match (record.partition, record.key) {
+            // The partition that it names had the key when the producer was opened.
+            (_, Some(key)) if self.partitions.has_ranges() && !key.is_empty() => {
+                self.partitions.of(key)
+            }
+            (Some(partition), _) => partition,
+            (None, Some(key)) => self.partitions.of(key),
+            (None, None) => self.sticky()?,
         };
-        let settings = &*self.settings;
-        let queue = self.queues.entry(partition).or_default();
-        if queue.failed.is_some() {
+        if self.failure(partition).is_some() {
             return Err(ClientError::Halted { partition });
         }
-        if self.buffered_bytes > 0 && self.buffered_bytes >= settings.buffer_bytes {
+        if self.buffered_bytes > 0 && self.buffered_bytes >= self.settings.buffer_bytes {
             // No more records fit until a batch is sent.
             self.urge();
             return Ok(Added::Full);
         }
+        let (delivery, is_news) = self.encode(partition, record, bytes_max, timestamp_ms)?;
+        Ok(Added::Into { delivery, is_news })
+    }
+
+    /// Adds a record to a partition. Returns its delivery, and whether the sender must be woken.
+    fn encode(
+        &mut self,
+        partition: u32,
+        record: &Record<'_>,
+        bytes_max: usize,
+        timestamp_ms: i64,
+    ) -> Result<(Delivery, bool), ClientError> {
+        let settings = &*self.settings;
+        let queue = self.queues.entry(partition).or_default();
         let mut is_cut = false;
         if !queue.fits(bytes_max, settings) {
             queue.cut();
@@ -135,8 +153,7 @@ impl Outbox {
         if is_cut {
             self.move_on(partition);
         }
-        let delivery = Delivery::new(encoded.fate, encoded.ordinal);
-        Ok(Added::Into { delivery, is_news })
+        Ok((Delivery::new(encoded.fate, encoded.ordinal), is_news))
     }
 
     /// Returns the bytes of the records that are neither acknowledged nor refused.
@@ -148,6 +165,9 @@ impl Outbox {
     pub(super) fn turn(&mut self, now: Instant) -> Turn {
         if self.ended.is_some() {
             return Turn::End;
+        }
+        if let Some(partition) = self.split.pop() {
+            return Turn::Regroup(partition);
         }
         while let Some((due, partition)) = self.due.front().copied() {
             if due > now {
@@ -191,7 +211,7 @@ impl Outbox {
         let bytes = batch.builder.len_bytes();
         // The reference is for the answer.
         let fate = Arc::clone(&batch.fate);
-        self.under_way.insert(token, UnderWay { partition, bytes, fate });
+        self.under_way.insert(token, UnderWay { partition, bytes, fate, encoded: None });
         self.list(partition);
         Some((batch, token))
     }
@@ -200,14 +220,18 @@ impl Outbox {
     pub(super) fn answer(&mut self, answer: BatchAnswer) {
         match answer {
             BatchAnswer::Acked(acked) => self.acked(&acked),
+            BatchAnswer::Failed(failed)
+                if self.partitions.has_ranges()
+                    && failed.error.code() == ErrorCode::WrongPartition =>
+            {
+                self.queues.entry(failed.partition).or_default().split = Some(failed.error);
+                self.take_back(failed.partition, failed.token);
+            }
             BatchAnswer::Failed(failed) => {
                 self.refuse(failed.token, failed.error.clone());
                 self.fail(failed.partition, failed.error);
             }
-            BatchAnswer::NotApplied(batch) => {
-                let partition = batch.partition;
-                self.refuse(batch.token, ClientError::Halted { partition });
-            }
+            BatchAnswer::NotApplied(batch) => self.take_back(batch.partition, batch.token),
         }
     }
 
@@ -251,10 +275,17 @@ impl Outbox {
 
     fn drop_unsent(&mut self, partition: u32, error: &ClientError) {
         let Some(queue) = self.queues.get_mut(&partition) else { return };
-        for batch in queue.full.drain(..).chain(queue.filling.take()) {
-            self.buffered_bytes = self.buffered_bytes.saturating_sub(batch.builder.len_bytes());
+        queue.split = None;
+        let returned = std::mem::take(&mut queue.returned)
+            .into_values()
+            .map(|batch| (batch.bytes, batch.fate));
+        let unsent = queue.full.drain(..).chain(queue.filling.take());
+        for (bytes, fate) in
+            returned.chain(unsent.map(|batch| (batch.builder.len_bytes(), batch.fate)))
+        {
+            self.buffered_bytes = self.buffered_bytes.saturating_sub(bytes);
             self.counts.failed_batches += 1;
-            batch.fate.settle(Err(error.clone()));
+            fate.settle(Err(error.clone()));
         }
     }
 
@@ -296,7 +327,8 @@ impl Outbox {
     /// Sends every batch as soon as possible; returns the deliveries of the unanswered ones.
     pub(super) fn flush(&mut self) -> Vec<Delivery> {
         let mut waiting: Vec<Delivery> = Vec::new();
-        let under_way = self.under_way.values().map(|batch| &batch.fate);
+        let returned = self.queues.values().flat_map(|queue| queue.returned.values());
+        let under_way = self.under_way.values().chain(returned).map(|batch| &batch.fate);
         waiting.extend(under_way.map(|fate| Delivery::new(Arc::clone(fate), 0)));
         for queue in self.queues.values() {
             let unsent = queue.full.iter().chain(&queue.filling);

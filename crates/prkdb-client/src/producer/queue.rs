@@ -1,7 +1,11 @@
 //! The batches of one partition that were not sent yet, and how many are in flight.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
+use bytes::Bytes;
 use prkdb_types::{BatchBuilder, BatchError, ProducerStamp};
 use tokio::time::Instant;
 
@@ -26,9 +30,23 @@ pub(super) struct Queue {
     pub(super) full: VecDeque<Filling>,
     pub(super) under_way: usize,
     pub(super) failed: Option<ClientError>,
+    /// The refusal that says that the partition was split. Nothing is sent until its records have their new partitions.
+    pub(super) split: Option<ClientError>,
+    /// Batches of a range that were sent and not applied, by their tokens.
+    pub(super) returned: BTreeMap<u64, UnderWay>,
     is_listed: bool,
     /// How large its last batch was.
     last_bytes: usize,
+}
+
+/// A batch that waits for its answer.
+#[derive(Debug)]
+pub(super) struct UnderWay {
+    pub(super) partition: u32,
+    pub(super) bytes: usize,
+    pub(super) fate: Arc<Fate>,
+    /// The batch as it was sent, if its partition is a range.
+    pub(super) encoded: Option<Bytes>,
 }
 
 /// A batch that was not sent yet.
@@ -123,7 +141,7 @@ impl Queue {
     /// Returns whether a batch may be sent.
     pub(super) fn may_send(&self, settings: &Settings) -> bool {
         let most = settings.in_flight;
-        if self.under_way >= most {
+        if self.under_way >= most || self.split.is_some() {
             return false;
         }
         if !self.full.is_empty() {

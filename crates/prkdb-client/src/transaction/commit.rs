@@ -32,10 +32,14 @@ struct Course {
 }
 
 /// Returns whether a refusal says nothing about an earlier attempt: it was for a collection that is not there any
-/// more, or whose name another one has.
+/// more, whose name another one has, or whose partitions have moved apart.
 fn is_about_another(fault: &Fault) -> bool {
-    let gone =
-        [ErrorCode::CollectionNotFound, ErrorCode::PartitionNotFound, ErrorCode::SequenceReused];
+    let gone = [
+        ErrorCode::CollectionNotFound,
+        ErrorCode::PartitionNotFound,
+        ErrorCode::SequenceReused,
+        ErrorCode::CrossShard,
+    ];
     fault.refused_with().is_some_and(|code| gone.contains(&code))
 }
 
@@ -67,11 +71,21 @@ impl Shared {
                 }
                 Err(fault) => fault,
             };
+            if fault.refused_with() == Some(ErrorCode::WrongPartition)
+                && course.routes.iter().any(|partitions| partitions.has_ranges())
+            {
+                course.routes.drain(..).for_each(|partitions| self.routes.forget(&partitions));
+                course.lane.set_in_flight(false);
+                if Box::pin(attempts.follow_split()).await {
+                    continue;
+                }
+            }
             if !attempts.is_in_doubt() && self.mend_commit(&mut course, &fault)? {
                 continue;
             }
             if attempts.is_in_doubt() && is_about_another(&fault) {
-                let reason = "a collection that it wrote to was dropped, or replaced by another";
+                let reason =
+                    "a collection that it wrote to was dropped, replaced by another, or moved";
                 let error = attempts.unknown(reason.to_owned());
                 course.failed(&error, true);
                 return Err(error);

@@ -1449,12 +1449,25 @@ pub struct Collection {
     #[prost(message, repeated, tag = "5")]
     pub partitions: ::prost::alloc::vec::Vec<crate::v1::PartitionPlace>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionState {
+    #[prost(message, optional, tag = "1")]
+    pub place: ::core::option::Option<crate::v1::PartitionPlace>,
+    #[prost(uint64, tag = "2")]
+    pub leader_node: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "4")]
+    pub log_end: u64,
+    #[prost(uint64, tag = "5")]
+    pub size_bytes: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionState {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
     #[prost(message, repeated, tag = "2")]
-    pub partitions: ::prost::alloc::vec::Vec<crate::v1::PartitionState>,
+    pub partitions: ::prost::alloc::vec::Vec<PartitionState>,
     #[prost(uint64, tag = "3")]
     pub keys: u64,
 }
@@ -1506,6 +1519,20 @@ pub struct AlterCollectionReply {
 pub struct RenameCollectionReply {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SplitPartitionReply {
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<Collection>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MovePartitionReply {
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<Collection>,
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TruncateCollectionRequest {

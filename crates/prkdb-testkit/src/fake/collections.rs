@@ -90,6 +90,8 @@ fn with_partitions(collection: v1::Collection) -> v1::CollectionState {
 impl collections_server::Collections for Fake {
     unimplemented_calls! {
         rename(v1::RenameCollectionRequest) -> v1::RenameCollectionReply;
+        split(v1::SplitPartitionRequest) -> v1::SplitPartitionReply;
+        r#move(v1::MovePartitionRequest) -> v1::MovePartitionReply;
         truncate(v1::TruncateCollectionRequest) -> v1::TruncateCollectionReply;
     }
 

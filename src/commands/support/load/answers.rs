@@ -75,6 +75,11 @@ impl Pipeline<'_> {
                 | ErrorCode::VersionMismatch
         );
         let batch = self.lane(partition).in_flight.pop_front();
+        if self.is_split(failed) {
+            self.lane(partition).returned.extend(batch);
+            self.lane(partition).is_split = true;
+            return self.go_on(partition);
+        }
         if !is_rejected {
             if failed.error.outcome() != Some(Outcome::NotApplied) {
                 self.in_doubt += batch.as_ref().map_or(0, |batch| batch.entries.len());
@@ -105,6 +110,9 @@ impl Pipeline<'_> {
         }
         self.lane(partition).requeue();
         let number = u32::try_from(partition).unwrap_or(u32::MAX);
+        if std::mem::take(&mut self.lane(partition).is_split) {
+            self.regroup(number)?;
+        }
         match &self.link {
             Link::Batches { writer, .. } => {
                 writer.resume(number).map_err(|error| session::failure(&error).into())

@@ -74,6 +74,9 @@ pub(crate) struct Producer {
     pub sticky: Sticky,
     /// State of each partition.
     pub lanes: Vec<LaneState>,
+    /// The first key of each range in hexadecimal digits, with its partition, as far as the run has followed splits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ranges: Vec<(String, u32)>,
 }
 
 /// State of a partition.
@@ -140,6 +143,7 @@ impl State {
                 timestamp_ms,
                 sticky: Sticky::default(),
                 lanes: Vec::new(),
+                ranges: Vec::new(),
             },
             rejects: Rejected::default(),
             target,

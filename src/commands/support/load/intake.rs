@@ -81,7 +81,7 @@ impl Pipeline<'_> {
             return (index(self.link.lane(key)), None);
         }
         let length = super::lane::length(record);
-        let left = self.sticky.place(length, self.options.cut, self.link.lanes());
+        let left = self.sticky.place(length, self.options.cut, self.keyless_lanes);
         (index(self.sticky.partition), left.map(index))
     }
 

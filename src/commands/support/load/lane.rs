@@ -90,6 +90,8 @@ pub(crate) struct Lane {
     /// Batches that were not stored because an earlier one failed; if that ends the run, this begins with the failed
     /// one.
     pub returned: VecDeque<Batch>,
+    /// The first returned batch was refused because the partition was split.
+    pub is_split: bool,
     /// Sequence number of the first unacknowledged record.
     pub sequence: u32,
     /// Number of batches that were acknowledged since the last checkpoint.

@@ -32,6 +32,7 @@ mod link;
 mod pipeline;
 mod send;
 mod source;
+mod splits;
 mod sticky;
 
 mod checkpoint;

@@ -100,6 +100,12 @@ pub(crate) struct Pipeline<'a> {
     pub sticky: Sticky,
     /// Read no more input.
     pub is_stopping: bool,
+    /// No more records come, so no batch is left incomplete.
+    pub(super) is_read: bool,
+    /// A split has left complete batches in lanes that no record may reach soon.
+    pub(super) has_regrouped: bool,
+    /// Records without a key go to so many partitions: those that there were before any split during the run.
+    pub(super) keyless_lanes: u32,
     /// Send no record at or after this position of the input.
     pub stop_at: Option<u64>,
     /// Number of records in failed batches that may have been stored nevertheless.
@@ -122,6 +128,9 @@ impl<'a> Pipeline<'a> {
         let lanes = usize::try_from(link.lanes()).unwrap_or(usize::MAX);
         let sticky = Sticky::begin(link.producer_id(), link.lanes());
         Self {
+            is_read: false,
+            has_regrouped: false,
+            keyless_lanes: link.lanes(),
             link,
             options,
             lanes: vec![Lane::default(); lanes],
@@ -200,9 +209,8 @@ impl<'a> Pipeline<'a> {
             }
             self.progress.set(self.read_to.offset, self.tally.written);
         }
-        for partition in 0..self.lanes.len() {
-            self.lane(partition).close();
-        }
+        self.is_read = true;
+        self.lanes.iter_mut().for_each(Lane::close);
         self.settle().await?;
         self.flush_rejects()
     }
@@ -214,6 +222,11 @@ impl<'a> Pipeline<'a> {
         loop {
             if self.is_stopping {
                 return Ok(None);
+            }
+            while std::mem::take(&mut self.has_regrouped) {
+                for partition in 0..self.lanes.len() {
+                    self.send_waiting(partition).await?;
+                }
             }
             if let Ok(chunk) = source.chunks.try_recv() {
                 return Ok(Some(chunk));

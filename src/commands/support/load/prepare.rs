@@ -3,7 +3,8 @@
 use std::{path::Path, sync::Arc};
 
 use prkdb_client::{
-    BatchAnswers, BatchWriter, Client, ClientError, ErrorCode, Purpose, WriterOptions, wire,
+    BatchAnswers, BatchWriter, Client, ClientError, ErrorCode, Partitions, Purpose, WriterOptions,
+    wire,
 };
 use prkdb_documents::failure::{Failure, Result};
 
@@ -58,6 +59,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     }
     let failed = |error| session::failure(&error);
     let partitions = client.partitions(&job.collection).await.map_err(failed)?;
+    let (partitions, count) = as_at_the_checkpoint(job, partitions)?;
     check_partition(job, partitions.count())?;
     let settings = partitions.collection().settings.unwrap_or_default();
     if partitions.has_client_partitioner() && settings.cleanup() == wire::Cleanup::Compact {
@@ -66,10 +68,11 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         (options.max_key, options.max_value) =
             (options.max_key.max(most), options.max_value.max(most));
     }
-    let bytes = batch_bytes(job, &limits, partitions.count())?;
+    let bytes = batch_bytes(job, &limits, count)?;
     options.cut.bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     options.cut.records = batch_records(job, &limits, partitions.collection());
-    let target = target(&metadata, partitions.collection(), &options.cut);
+    let target =
+        Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
     let state = state(session, job, target)?;
     let mut writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };
     if let Some(state) = &state {
@@ -82,6 +85,32 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     }
     let (writer, answers) = open_writer(session, &client, &job.collection, writer).await?;
     Ok(Prepared { link: Link::Batches { writer, answers, partitions }, options, state })
+}
+
+/// Returns the ranges by which an earlier run made its batches, and the number of partitions with which it began. It must
+/// make the same batches again, whatever was split since; their refusals then lead it to the new ranges.
+fn as_at_the_checkpoint(job: &Job<'_>, now: Arc<Partitions>) -> Result<(Arc<Partitions>, u32)> {
+    let count = now.count();
+    let Some(path) = job.run.checkpoint.as_ref().filter(|_| job.run.resume && now.has_ranges())
+    else {
+        return Ok((now, count));
+    };
+    let State { producer, target, .. } = checkpoint::read(path)?;
+    let starts = producer
+        .ranges
+        .iter()
+        .map(|(key, number)| (hex::decode(key).unwrap_or_default().into(), *number));
+    let is_same =
+        target.collection_id == now.collection().id && (1..=count).contains(&target.partitions);
+    match now.with_range_starts(starts).filter(|_| is_same) {
+        Some(then) => Ok((Arc::new(then), target.partitions)),
+        None if is_same => Err(Failure::checkpoint_mismatch(
+            "checkpoint: the collection never had its ranges".to_owned(),
+        )
+        .into()),
+        // The comparison of the targets names the difference.
+        None => Ok((now, count)),
+    }
 }
 
 /// Returns the options of the pipeline, before the limits of the server are known.

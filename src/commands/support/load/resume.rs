@@ -4,6 +4,7 @@ use prkdb_documents::failure::{Failure, Result, Stop};
 
 use super::{
     checkpoint::{Input, LaneState, Rejected, State},
+    link::Link,
     pipeline::Pipeline,
     read::InputPosition,
     rejects::Rejects,
@@ -69,6 +70,7 @@ pub(crate) fn restore(pipeline: &mut Pipeline<'_>, state: &State) {
         }
     }
     pipeline.marks = Marks::of(state);
+    pipeline.keyless_lanes = state.target.partitions;
     pipeline.read_to = state.place();
     pipeline.sticky = state.producer.sticky;
     pipeline.rejected_to = state.rejects.byte_offset;
@@ -129,6 +131,10 @@ pub(crate) fn snapshot(
     next.producer.id = pipeline.producer_id();
     next.producer.sticky = sticky;
     next.producer.lanes = lanes;
+    if let Link::Batches { partitions, .. } = &pipeline.link {
+        next.producer.ranges =
+            partitions.range_starts().map(|(key, number)| (hex::encode(key), number)).collect();
+    }
     Ok(next)
 }
 

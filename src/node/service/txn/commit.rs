@@ -6,7 +6,8 @@ use bytes::Bytes;
 use prkdb_proto::v1::{self, commit_txn_request::Part};
 use prkdb_storage::sequencer::{Basis, KeyChange, KeyRead, Transaction, WriteRequest};
 use prkdb_types::{
-    ErrorCode, Isolation, ProducerStamp, batch::check_key, limits, transaction::RangeRead,
+    ErrorCode, Isolation, ProducerStamp, batch::check_key, command::PartitionPlace, limits,
+    transaction::RangeRead,
 };
 
 use super::snapshots::Kept;
@@ -45,6 +46,14 @@ pub(super) fn bounds(range: Option<&v1::KeyRange>) -> (Bound<Bytes>, Bound<Bytes
         Some(to) => Bound::Excluded(Bytes::copy_from_slice(to)),
     };
     (from, to)
+}
+
+/// Returns the partitions that may have keys of a range.
+pub(super) fn places_in(
+    route: &Route,
+    (from, to): &(Bound<Bytes>, Bound<Bytes>),
+) -> Vec<PartitionPlace> {
+    route.places_between(from.as_ref().map(Bytes::as_ref), to.as_ref().map(Bytes::as_ref))
 }
 
 /// State collected from the parts of a commit.
@@ -101,7 +110,7 @@ pub(super) fn request(
         },
     };
     for part in request.parts {
-        gathered.take(part)?;
+        gathered.take(&part)?;
     }
     let Some(shard) = gathered.shard.filter(|_| !gathered.transaction.changes.is_empty()) else {
         return Err(invalid("the transaction writes nothing"));
@@ -112,10 +121,10 @@ pub(super) fn request(
 }
 
 impl Gathered<'_> {
-    fn take(&mut self, part: Part) -> Result<(), Failure> {
+    fn take(&mut self, part: &Part) -> Result<(), Failure> {
         if !part.changes.is_empty() {
             let route = self.route(Action::Write, &part.collection)?;
-            self.take_changes(&route, &part)?;
+            self.take_changes(&route, part)?;
         }
         if !part.reads.is_empty() || !part.ranges.is_empty() {
             let route = self.route(Action::Read, &part.collection)?;
@@ -130,6 +139,10 @@ impl Gathered<'_> {
         if self.kept.as_ref().is_some_and(is_later) {
             // Refused as such, unless it is the repeat of a commit that was applied.
             self.transaction.basis = Basis::Lost;
+            if self.routes.is_empty() && route.collection.can_reshape() {
+                // Its keys may have left the snapshot's shard.
+                (self.shard, self.kept) = (None, None);
+            }
         }
         self.routes.push(Arc::clone(&route));
         Ok(route)
@@ -141,7 +154,9 @@ impl Gathered<'_> {
             if let Some(value) = &change.value {
                 convert::check_value(node, value)?;
             }
-            let partition = self.place(route, &change.key)?;
+            // A client that has missed a split may be repeating a commit, so the sequencer decides.
+            let is_known = |number| part.sequences.iter().any(|known| known.partition == number);
+            let partition = self.place(route, &change.key, is_known)?;
             self.transaction.changes.push(KeyChange {
                 partition,
                 collection: route.collection.id,
@@ -162,13 +177,13 @@ impl Gathered<'_> {
         Ok(())
     }
 
-    fn take_reads(&mut self, route: &Route, part: Part) -> Result<(), Failure> {
+    fn take_reads(&mut self, route: &Route, part: &Part) -> Result<(), Failure> {
         let too_many = |what: &str, limit: usize| {
             let message = format!("a transaction has at most {limit} {what}");
             Failure::new(ErrorCode::MessageTooLarge, message)
         };
         for key in &part.reads {
-            let partition = self.place(route, key)?;
+            let partition = self.place(route, key, |_| true)?;
             self.transaction.reads.push(KeyRead {
                 partition,
                 collection: route.collection.id,
@@ -178,13 +193,13 @@ impl Gathered<'_> {
         if self.transaction.reads.len() > limits::MAX_TRANSACTION_READS {
             return Err(too_many("keys read", limits::MAX_TRANSACTION_READS));
         }
-        if !part.ranges.is_empty() {
-            for shard in route.shards() {
-                self.meet(shard)?;
+        for (count, range) in part.ranges.iter().enumerate() {
+            let bounds = bounds(Some(range));
+            // Every range of hashed keys is in the same partitions.
+            if count == 0 || route.collection.has_ranges() {
+                places_in(route, &bounds).iter().try_for_each(|place| self.meet(place.shard))?;
             }
-        }
-        for range in part.ranges {
-            let (from, to) = bounds(Some(&range));
+            let (from, to) = bounds;
             self.transaction.ranges.push(RangeRead { collection: route.collection.id, from, to });
         }
         if self.transaction.ranges.len() > limits::MAX_TRANSACTION_RANGES {
@@ -194,13 +209,22 @@ impl Gathered<'_> {
     }
 
     /// Returns the partition of a key, which must be in the transaction's shard.
-    fn place(&mut self, route: &Route, key: &Bytes) -> Result<u32, Failure> {
+    fn place(
+        &mut self,
+        route: &Route,
+        key: &Bytes,
+        is_known: impl Fn(u32) -> bool,
+    ) -> Result<u32, Failure> {
         check_key(key, self.context.node.config().max_key)?;
         if !route.is_keyed() {
             let name = route.collection.name.as_str();
             return Err(invalid(format!("collection '{name}' has no key index")));
         }
-        let place = route.of(key)?;
+        let place = if route.collection.has_ranges() {
+            route.place(route.known_partition_of(key, is_known))?
+        } else {
+            route.of(key)?
+        };
         self.meet(place.shard)?;
         Ok(place.partition)
     }

@@ -68,14 +68,21 @@ impl Kept {
     }
 
     /// Refuses a collection that got its name after the snapshot: the transaction may have read another one by that name.
+    /// Also refuses one whose keys have changed their partition or shard since.
     pub(super) fn check_collection(&self, collection: &CollectionEntry) -> Result<(), Failure> {
-        if self.catalog.by_name(&collection.name).is_some_and(|row| row.id == collection.id) {
-            return Ok(());
-        }
+        let what =
+            match self.catalog.by_name(&collection.name).filter(|row| row.id == collection.id) {
+                None => "created or renamed",
+                Some(row)
+                    if collection.can_reshape() && row.partitions != collection.partitions =>
+                {
+                    "split or moved"
+                }
+                Some(_) => return Ok(()),
+            };
         let name = collection.name.as_str();
-        let message = format!(
-            "collection '{name}' was created or renamed after the snapshot: run the transaction again"
-        );
+        let message =
+            format!("collection '{name}' was {what} after the snapshot: run the transaction again");
         Err(Failure::new(ErrorCode::SnapshotGone, message))
     }
 }

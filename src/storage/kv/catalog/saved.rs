@@ -1,19 +1,22 @@
 //! The catalogue in a checkpoint: each row as the command that creates it, followed by the versions.
 
-use prkdb_types::{
-    ShardCommand,
-    command::{CollectionProperties, PartitionPut, PreferredLeader},
-};
+use prkdb_types::command::{CollectionProperties, PartitionPut, PreferredLeader};
+use prost::Message as _;
 
-use super::{Catalog, PagedMap, Subject};
+use super::{Catalog, Extension, PagedMap, Subject};
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
 
 impl Catalog {
     /// Adds the catalogue to a section.
     pub(crate) fn save(&self, to: &mut Vec<u8>) {
-        to.put_number((self.collections.len() + self.leaders.len() + self.properties.len()) as u64);
+        let records = self.collections.len() + self.leaders.len() + self.properties.len();
+        to.put_number((records + self.roles.len()) as u64);
+        for (partition, role) in self.roles.entries() {
+            let (role, role_of) = (Some(role.clone()), Some(*partition));
+            to.put_bytes(&Extension { layout: None, role, role_of }.encode_to_vec());
+        }
         for entry in self.collections.values() {
-            to.put_bytes(&entry.command().to_record());
+            to.put_bytes(&entry.record());
         }
         for (shard, node) in &self.leaders {
             to.put_bytes(&PreferredLeader { shard: *shard, node: *node }.to_record());
@@ -58,8 +61,13 @@ impl Catalog {
                 catalog.set_properties(properties);
                 continue;
             }
-            let command = ShardCommand::parse_record(record).map_err(|_| Malformed)?;
-            catalog.apply(&command).map_err(|_| Malformed)?;
+            if let Ok(Extension { role: Some(role), role_of: Some(partition), .. }) =
+                Extension::decode(record)
+            {
+                catalog.roles.insert(partition, role);
+                continue;
+            }
+            catalog.apply_record(record).map_err(|_| Malformed)?;
         }
         for _ in 0..from.count()? {
             let put = PartitionPut {

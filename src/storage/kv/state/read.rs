@@ -91,16 +91,28 @@ impl State {
 
     /// Returns the earliest expired keys of one partition, with their versions.
     pub fn expired(&self, time_ms: i64, keys_max: usize, bytes_max: usize) -> Option<Expired> {
-        let due = self.indexes.iter().filter(|(_, index)| !index.due.is_empty());
-        let (_, collection, index) = due
-            .filter_map(|(collection, index)| Some((index.due.next_ms()?, *collection, index)))
-            .min_by_key(|(next_ms, collection, _)| (*next_ms, *collection))?;
+        let due = self.indexes.iter().filter_map(|(id, index)| Some((index.due.next_ms()?, *id)));
+        let mut due: Vec<(i64, u32)> = due.filter(|(next_ms, _)| *next_ms <= time_ms).collect();
+        due.sort_unstable();
+        // The keys of one collection may all have to wait for the end of a split or a move.
+        due.into_iter().find_map(|(_, id)| self.expired_in(id, time_ms, keys_max, bytes_max))
+    }
+
+    fn expired_in(
+        &self,
+        collection: u32,
+        time_ms: i64,
+        keys_max: usize,
+        bytes_max: usize,
+    ) -> Option<Expired> {
+        let index = self.indexes.get(&collection)?;
         let mut expired = index.due.expired(time_ms);
         let mut found: Option<Expired> = None;
         let mut bytes = 0;
         // Keys of other partitions are skipped: a later call returns them.
         for key in expired.by_ref().take(4 * keys_max) {
-            let Some(leaf) = index.tree.get(key) else { continue };
+            let leaf = index.tree.get(key).filter(|leaf| self.is_at_home(leaf.partition, key));
+            let Some(leaf) = leaf else { continue };
             let partition = leaf.partition;
             let found = found.get_or_insert(Expired { collection, partition, keys: Vec::new() });
             if found.partition != leaf.partition {

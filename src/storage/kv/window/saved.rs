@@ -39,6 +39,47 @@ impl Windows {
         }
         Ok(())
     }
+
+    /// Encodes about `bytes` bytes of the windows of a partition, from a producer on. Also returns the next producer.
+    pub(crate) fn save_of(
+        &self,
+        partition: u32,
+        producer: i64,
+        bytes: usize,
+    ) -> (Vec<u8>, Option<i64>) {
+        let (first, last) =
+            (ProducerKey { partition, producer }, ProducerKey { partition, producer: i64::MAX });
+        let mut section = Vec::new();
+        for (key, touched) in self.by_producer.range(first..=last) {
+            if section.len() >= bytes {
+                return (section, Some(key.producer));
+            }
+            touched.save(*key, &mut section);
+        }
+        (section, None)
+    }
+
+    /// Gives a partition the windows that [`Windows::save_of`] has encoded in another shard.
+    pub(crate) fn adopt(
+        &mut self,
+        partition: u32,
+        mut from: Take<'_>,
+        now_ms: i64,
+    ) -> Result<(), Malformed> {
+        while !from.is_empty() {
+            let (key, touched) = Touched::load(&mut from)?;
+            let (key, touch) = (ProducerKey { partition, ..key }, self.next_touch);
+            self.next_touch += 1;
+            self.bytes += touched.window.bytes();
+            self.by_touch.insert(touch, key);
+            if let Some(before) = self.by_producer.insert(key, Touched { touch, ..touched }) {
+                self.bytes -= before.window.bytes();
+                self.by_touch.remove(&before.touch);
+            }
+            self.forget(now_ms);
+        }
+        Ok(())
+    }
 }
 
 impl Touched {

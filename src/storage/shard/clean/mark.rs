@@ -147,12 +147,14 @@ impl Shard {
             !is_full
         })?;
         let mut found = Findings { marked_to, ..Findings::default() };
+        let given = self.given_away(partition);
         self.for_each_record(partition, (pass.log_start, marked_to), pace, |segment, record| {
             // A record without a key is an event, and stays.
             let (Some(key), offset) = (record.key, record.offset) else { return true };
             let is_tombstone = record.value.is_none();
             if (is_tombstone && offset < pass.tombstones_before)
                 || last.replaces(key, offset)
+                || given.as_ref().is_some_and(|given| !is_tombstone && *key >= *given.from)
                 || pass.known.get(&segment).is_some_and(|known| known.contains(offset))
             {
                 found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);

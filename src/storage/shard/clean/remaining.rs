@@ -12,7 +12,8 @@ use crate::{
     StorageError,
     bug::bug,
     kv::{
-        catalog::CONTROL_PARTITION,
+        catalog::{CONTROL_PARTITION, Catalog},
+        role::Phase,
         state::{DECOMPRESSED_BYTES_MAX, State, is_indexed},
         tree::Root,
     },
@@ -41,6 +42,8 @@ struct Hosted {
     log_start: u64,
     /// The key index says which of its records are obsolete.
     is_compacted: bool,
+    /// A split or a move needs its tombstones.
+    keeps_tombstones: bool,
 }
 
 /// The positions of the keys' latest records in some segments, in order.
@@ -122,6 +125,7 @@ impl CleaningView {
                 collection: put.collection,
                 log_start: stats.map_or(0, |stats| stats.log_start),
                 is_compacted: put.compact && !marked.contains_key(&put.partition),
+                keeps_tombstones: catalog.phase(put.partition) != Phase::Serving,
             };
             (put.partition, hosted)
         });
@@ -130,7 +134,7 @@ impl CleaningView {
             indexed: roots.keys().copied().collect(),
             partitions: hosted.collect(),
             marked,
-            tombstones_before_ms: tombstones_go.then_some(cut_ms),
+            tombstones_before_ms: (tombstones_go && !keeps_tombstones(catalog)).then_some(cut_ms),
         };
         (view, roots)
     }
@@ -205,12 +209,16 @@ impl CleaningView {
             return Ok(Some(frame.clone()));
         }
         let Some(hosted) = self.partitions.get(&frame.partition) else { return Ok(None) };
-        if frame.base_offset + u64::from(frame.record_count) <= hosted.log_start {
+        if frame.is_note() || frame.base_offset + u64::from(frame.record_count) <= hosted.log_start
+        {
             return Ok(None);
         }
         if let Some(marked) = self.marked.get(&frame.partition) {
             return match marked.get(&place.segment.into()) {
-                Some(obsolete) => retained(frame, |_, record| !obsolete.contains(record.offset)),
+                Some(obsolete) => retained(frame, |_, record| {
+                    !obsolete.contains(record.offset)
+                        || (hosted.keeps_tombstones && record.value.is_none())
+                }),
                 None => Ok(Some(frame.clone())),
             };
         }
@@ -230,6 +238,12 @@ impl CleaningView {
         };
         retained(frame, keeps)
     }
+}
+
+/// Returns whether a split or a move needs tombstones that the key index would let go. Segments count the tombstones of
+/// all partitions together, so all are kept meanwhile.
+pub(super) fn keeps_tombstones(catalog: &Catalog) -> bool {
+    catalog.reshaping().any(|(put, _)| put.compact && put.key_index)
 }
 
 /// Returns a frame with the records that `keeps` accepts; `None` if there are none.

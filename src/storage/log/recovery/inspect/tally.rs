@@ -82,7 +82,8 @@ pub fn records(item: &Item) -> u64 {
     match item {
         Item::Entry(entry) if !entry.is_void => match &entry.payload {
             Payload::Normal(write) => {
-                write.frames.iter().map(|frame| u64::from(frame.record_count)).sum()
+                let frames = write.frames.iter().filter(|frame| !frame.is_note());
+                frames.map(|frame| u64::from(frame.record_count)).sum()
             }
             Payload::Blank | Payload::Membership(_) => 0,
         },
@@ -91,14 +92,15 @@ pub fn records(item: &Item) -> u64 {
 }
 
 /// Reads every record of an entry; returns the frame whose records contradict its header, and why. In a history segment
-/// a frame may hold fewer records than it has offsets.
+/// and in a copy, a frame may hold fewer records than it has offsets.
 pub(super) fn wrong_records(entry: &Entry, is_history: bool) -> Option<(usize, String)> {
     let Payload::Normal(write) = &entry.payload else { return None };
-    for (number, frame) in write.frames.iter().enumerate() {
+    let has_gaps = is_history || write.frames.iter().any(crate::log::entry::Frame::is_note);
+    for (number, frame) in write.frames.iter().enumerate().filter(|(_, frame)| !frame.is_note()) {
         let header = frame.batch.header();
         let (says, has) = (frame.record_count, header.record_count());
         let offsets = i64::from(header.last_offset_delta) + 1;
-        if (has != says && !is_history) || offsets != i64::from(says) {
+        if (has != says && !has_gaps) || offsets != i64::from(says) {
             let found = format!("{has} records at {offsets} offsets where the frame says {says}");
             return Some((number, found));
         }

@@ -1,0 +1,107 @@
+//! Ranges, and the splits and moves of partitions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prkdb_proto::v1;
+use prkdb_types::ErrorCode;
+
+use super::{Client, latest::pinned};
+use crate::{attempts::Effect, error::ClientError, link::Link, wire};
+
+impl Client {
+    /// Creates a collection whose partitions are ranges of keys: one below the first split key, and one from each of them
+    /// on. The partitioner and the number of partitions in the settings are ignored.
+    ///
+    /// # Errors
+    /// `Conflict` if it exists with other settings; `Invalid` for a split key that is empty, too long or given twice.
+    pub async fn create_range_collection(
+        &self,
+        name: &str,
+        settings: wire::CollectionSettings,
+        split_keys: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Result<wire::CreateCollectionReply, ClientError> {
+        let ranges = Some(v1::SplitKeys { keys: split_keys.into_iter().map(Into::into).collect() });
+        let request = v1::CreateCollectionRequest {
+            name: name.to_owned(),
+            settings: Some(settings),
+            ranges,
+            ..Default::default()
+        };
+        Ok(pinned(&self.latest().create(request).await?))
+    }
+
+    /// Gives the keys of a partition from `at` on, or from its middle key on, to a new partition, and returns its number.
+    /// Both serve at once, while the cluster finishes the split. It cannot be undone.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection or the partition does not exist; `AlterRefused` if keys are hashed, if the key is not
+    /// strictly inside the range, or while the partition is being split or moved.
+    pub async fn split_partition(
+        &self,
+        collection: &str,
+        partition: u32,
+        at: Option<&[u8]>,
+    ) -> Result<u32, ClientError> {
+        let attempts = self.attempts("split partition", Effect::Once);
+        let message = v1::SplitPartitionRequest {
+            name: collection.to_owned(),
+            partition,
+            at: at.map(Bytes::copy_from_slice),
+        };
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().split(request).await };
+        let reply = self.shared.call(attempts, message, call).await?;
+        if let Some(known) = self.shared.routes.known(collection) {
+            self.shared.routes.forget(&known);
+        }
+        Ok(reply.partition)
+    }
+
+    /// Begins to move a partition to a shard; to its present shard, that cancels a move. Returns false if it is there
+    /// already, or on its way.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection, the partition or the shard does not exist; `AlterRefused` if the collection is not
+    /// movable, or while the partition is being split; `DiskFull` and `IndexMemory` if the shard has no room.
+    pub async fn move_partition(
+        &self,
+        collection: &str,
+        partition: u32,
+        to_shard: u32,
+    ) -> Result<bool, ClientError> {
+        let attempts = self.attempts("move partition", Effect::Repeatable);
+        let message = v1::MovePartitionRequest { name: collection.to_owned(), partition, to_shard };
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().r#move(request).await };
+        Ok(self.shared.call(attempts, message, call).await?.changed)
+    }
+
+    /// Lets the partitions of a collection move to other shards. A transaction over keys of two shards then fails with
+    /// `cross_shard`. It cannot be undone.
+    ///
+    /// # Errors
+    /// `NotFound` if the collection does not exist; `AlterRefused` if producers choose the partitions of its keys.
+    pub async fn make_movable(
+        &self,
+        name: &str,
+    ) -> Result<wire::AlterCollectionReply, ClientError> {
+        Ok(pinned(&self.latest().make_movable(name).await?))
+    }
+}
+
+/// Fails if the node has ignored ranges or the mark of a movable collection, as older nodes do.
+pub(super) fn check_layout(
+    has_ranges: bool,
+    is_movable: bool,
+    now: Option<&v1::Collection>,
+) -> Result<(), ClientError> {
+    let lacks =
+        |it: &v1::Collection| (has_ranges && it.ranges.is_empty()) || (is_movable && !it.movable);
+    let Some(collection) = now.filter(|collection| lacks(collection)) else { return Ok(()) };
+    let message = format!(
+        "the node is too old for ranges and moves: collection '{}' exists without them",
+        collection.name
+    );
+    Err(ClientError::Request { code: ErrorCode::Unsupported, message })
+}

@@ -1,0 +1,79 @@
+//! Passes a stored row on to the data shards that have its partitions. It needs no lock: commands have versions.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prkdb_storage::{
+    kv::catalog::CollectionEntry,
+    sequencer::{Reshape, WriteRequest},
+};
+use prkdb_types::{ShardCommand, command::PartitionPlace};
+use tokio::time::Instant;
+
+use super::turn::WRITE_TIME_MAX;
+use crate::{Node, forward, outcome::Failure};
+
+/// Number of commands in one entry: those of a large collection need several, and those of all ranges fit.
+const COMMANDS_AT_ONCE: usize = 4096;
+
+/// Returns the commands of a row for a shard, without those that a replica on this node has applied.
+pub(super) fn missing_commands(node: &Node, row: &CollectionEntry, shard: u32) -> Vec<Bytes> {
+    let hosted = node.shards().get(shard).map(|handle| handle.shard.catalog());
+    let is_missing = |place: &PartitionPlace| {
+        place.shard == shard
+            && hosted.as_ref().is_none_or(|it| it.partition_version(place.partition) < row.version)
+    };
+    row.all_places().filter(is_missing).map(|place| row.partition_record(&place)).collect()
+}
+
+/// Lets one shard apply a row, here or at its leader.
+pub(super) async fn update_one(
+    node: &Node,
+    row: &CollectionEntry,
+    shard: u32,
+) -> Result<(), Failure> {
+    for some in missing_commands(node, row, shard).chunks(COMMANDS_AT_ONCE) {
+        match node.leader_elsewhere(shard) {
+            Some(leader) => forward::catalog::commands(node, &leader, shard, some.to_vec()).await?,
+            None => {
+                write_commands(node, shard, some.to_vec(), Instant::now() + WRITE_TIME_MAX).await?
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Lets some shards apply a row, all at once. Fails only for a shard that serves a partition of the row: the target of
+/// a move may be gone for good.
+pub(super) async fn update(
+    node: &Node,
+    row: &CollectionEntry,
+    shards: BTreeSet<u32>,
+) -> Result<(), Failure> {
+    let results = join_all(shards.iter().map(|shard| update_one(node, row, *shard))).await;
+    let serves = |shard: u32| row.partitions.iter().any(|place| place.shard == shard);
+    shards.into_iter().zip(results).try_for_each(|(shard, result)| {
+        result.or_else(|failure| if serves(shard) { Err(failure) } else { Ok(()) })
+    })
+}
+
+/// Writes commands for partitions to a shard that this node leads, unless it has applied them.
+pub(crate) async fn write_commands(
+    node: &Node,
+    shard: u32,
+    mut records: Vec<Bytes>,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let hosted = node.shard(shard)?.shard.catalog();
+    let is_applied = |command: ShardCommand| {
+        u32::try_from(command.id)
+            .is_ok_and(|partition| hosted.partition_version(partition) >= command.version)
+    };
+    records.retain(|record| !ShardCommand::parse_record(record).is_ok_and(is_applied));
+    if records.is_empty() {
+        return Ok(());
+    }
+    let request = WriteRequest::Reshape(Arc::new(Reshape::Host { records }));
+    node.write(shard, request, Some(deadline)).await.map(drop)
+}

@@ -1,0 +1,78 @@
+//! What a shard knows about the range, the split or the move of one of its partitions.
+//!
+//! The role follows from the collection's row, and arrives with the partition's command. Most partitions have none.
+
+use bytes::Bytes;
+use prost::Message;
+
+/// What may be done with a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum Phase {
+    /// Everything.
+    Serving = 0,
+    /// It is read and written, and is the source or the new half of a copy: it is not trimmed, and keeps its tombstones.
+    Held = 1,
+    /// It is about to be served by another shard: only the copy reads it, and nothing is appended.
+    Sealed = 2,
+    /// Another shard serves it: only the copy appends to it, and nothing reads it.
+    Arriving = 3,
+    /// It has left, or its move was cancelled. It is removed when the key index has forgotten its keys.
+    Gone = 4,
+}
+
+impl Phase {
+    /// Returns whether clients may read and write.
+    pub fn is_served(self) -> bool {
+        matches!(self, Self::Serving | Self::Held)
+    }
+}
+
+/// The role of a partition in its shard. Field numbers are format.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Role {
+    /// What may be done with it.
+    #[prost(enumeration = "Phase", tag = "1")]
+    pub phase: i32,
+    /// The first key of its range.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub from: Bytes,
+    /// The first key after its range; empty if there is none.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub to: Bytes,
+    /// The number in frames of the partition whose keys it is inheriting.
+    #[prost(uint32, optional, tag = "4")]
+    pub parent: Option<u32>,
+    /// Added to the shard's term, it gives the leader epoch that Kafka clients see.
+    #[prost(uint32, tag = "5")]
+    pub epoch_base: u32,
+    /// The keys that other partitions have inherited from it.
+    #[prost(message, optional, tag = "6")]
+    pub given: Option<Given>,
+}
+
+/// Keys that a partition has given to others by splits that have ended.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Given {
+    /// The first of the keys.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: Bytes,
+    /// Their records are before this offset.
+    #[prost(uint64, tag = "2")]
+    pub before: u64,
+    /// When the last of these splits began, in milliseconds since 1970.
+    #[prost(int64, tag = "3")]
+    pub split_ms: i64,
+}
+
+impl Role {
+    /// Returns whether a key is in the partition's range. Without ranges, every key is.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.from <= *key && (self.to.is_empty() || *key < *self.to)
+    }
+
+    /// Returns whether some keys are outside the partition's range.
+    pub fn is_bounded(&self) -> bool {
+        !self.from.is_empty() || !self.to.is_empty()
+    }
+}

@@ -1,0 +1,384 @@
+//! Decides the steps of splits and moves, and refuses the writes that they forbid.
+//!
+//! A change of roles is a barrier: nothing else is decided until it is applied, so every check here needs only the
+//! applied state.
+
+use bytes::Bytes;
+use prkdb_types::{
+    Batch, BatchBuilder, BatchError, Compression, DecompressLimit, ErrorCode, ProducerStamp,
+    ShardCommand,
+    command::ShardChange,
+    headers::{self, Operation},
+};
+
+use super::{
+    Answer, Sequencer, Target, Transaction, Verdict,
+    overlay::{KeyUnderWay, Version},
+    refused,
+};
+use crate::{
+    kv::{
+        layout::role_in,
+        note::{KeySpan, Listing, Note},
+        role::{Phase, Role},
+        state::{DECOMPRESSED_BYTES_MAX, State},
+        tree::{Leaf, NEVER},
+    },
+    log::entry::{FRAME_HEADER_BYTES, Frame},
+};
+
+/// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
+const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
+
+/// A step of a split or a move. Partitions are named by their number in frames.
+#[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a request holds it in an Arc")]
+pub enum Reshape {
+    /// The records of commands for this shard's partitions, with their roles.
+    Host {
+        /// In order, applied as one.
+        records: Vec<Bytes>,
+    },
+    /// Writes keys into the child of a split, unless they have changed.
+    Inherit {
+        /// The child.
+        partition: u32,
+        /// Records of the parent.
+        records: Vec<Inherited>,
+    },
+    /// Appends a piece of a partition's source to its arriving copy.
+    Copy {
+        /// The copy.
+        partition: u32,
+        /// The piece.
+        piece: Copied,
+    },
+    /// Removes keys of a partition that is gone from the index, and at last the partition.
+    Forget {
+        /// The partition.
+        partition: u32,
+        /// The keys.
+        keys: KeySpan,
+    },
+}
+
+/// The latest record of a key, in the parent of its partition.
+#[derive(Clone, Debug)]
+pub struct Inherited {
+    pub(crate) key: Bytes,
+    pub(crate) version: u64,
+    pub(crate) value: Bytes,
+    pub(crate) timestamp_ms: i64,
+    pub(crate) headers: Vec<(String, Option<Bytes>)>,
+}
+
+/// A piece of a partition whose batches are verified.
+#[derive(Clone, Debug)]
+pub struct Copied {
+    /// The offset at which the copy must end before the piece.
+    pub(crate) from: u64,
+    pub(crate) batches: Vec<Batch>,
+    /// Its end is that of the piece.
+    pub(crate) listing: Listing,
+    /// What follows the last record of a sealed source.
+    pub(crate) ending: Option<Note>,
+}
+
+/// The frames of one step in one partition.
+struct Frames {
+    partition: u32,
+    next_offset: u64,
+    all: Vec<Frame>,
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of map_err")]
+fn invalid(error: BatchError) -> Verdict {
+    refused(error.code(), error.to_string())
+}
+
+/// The refusal of a partition that this shard does not serve at present. Clients of every release try again.
+pub(super) fn moving() -> Verdict {
+    refused(ErrorCode::NoLeader, "the partition is moving to another shard".to_owned())
+}
+
+fn outdated(partition: u32) -> Verdict {
+    refused(
+        ErrorCode::NoLeader,
+        format!("the split or move of partition {partition} is at another step"),
+    )
+}
+
+impl Frames {
+    fn note(&mut self, note: &Note, gap: u32) -> Result<(), Verdict> {
+        self.all.push(note.frame(self.partition, self.next_offset, gap).map_err(invalid)?);
+        self.next_offset += u64::from(gap);
+        Ok(())
+    }
+
+    /// Leaves the offsets up to one without records.
+    fn skip_to(&mut self, offset: u64) -> Result<(), Verdict> {
+        while self.next_offset < offset {
+            self.note(
+                &Note::default(),
+                u32::try_from(offset - self.next_offset).unwrap_or(u32::MAX),
+            )?;
+        }
+        if self.next_offset == offset { Ok(()) } else { Err(outdated(self.partition)) }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.all.iter().map(|frame| (FRAME_HEADER_BYTES + frame.batch.len()) as u64).sum()
+    }
+}
+
+impl Sequencer {
+    pub(super) fn decide_reshape(
+        &mut self,
+        state: &State,
+        step: &Reshape,
+    ) -> Result<Verdict, Verdict> {
+        match step {
+            Reshape::Host { records } => self.decide_host(state, records),
+            Reshape::Inherit { partition, records } => {
+                self.decide_inherit(state, *partition, records)
+            }
+            Reshape::Copy { partition, piece } => self.decide_copy(state, *partition, piece),
+            Reshape::Forget { partition, keys } => {
+                let mut frames = self.frames_in(state, *partition, Phase::Gone)?;
+                frames.note(&Note { forgets: Some(keys.clone()), ..Note::default() }, 0)?;
+                self.check_step_room(frames.bytes())?;
+                if keys.last.is_none() {
+                    self.barrier = self.gathering;
+                }
+                Ok(self.place_frames(frames))
+            }
+        }
+    }
+
+    /// A new child begins at the end of its parent, in the entry that narrows the parent.
+    fn decide_host(&mut self, state: &State, records: &[Bytes]) -> Result<Verdict, Verdict> {
+        let (mut children, mut dropped, mut changes_roles) = (Vec::new(), Vec::new(), false);
+        for record in records {
+            let command = ShardCommand::parse_record(record)
+                .map_err(|error| refused(error.code(), error.to_string()))?;
+            let partition = match command.change {
+                Some(ShardChange::PartitionPut(put)) => put.partition,
+                Some(ShardChange::PartitionDrop(drop)) => {
+                    dropped.push(drop.partition);
+                    drop.partition
+                }
+                _ => continue,
+            };
+            let role = role_in(record);
+            changes_roles |= role.is_some() || state.catalog().role(partition).is_some();
+            let is_new = |role: &Role| role.phase() == Phase::Held && !state.has_hosted(partition);
+            if let Some(parent) = role.filter(is_new).and_then(|role| role.parent) {
+                let log_start = self.overlay.next_offset(state, parent).unwrap_or_default();
+                let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
+                frames.skip_to(log_start)?;
+                frames.note(&Note { log_start, ..Note::default() }, 0)?;
+                children.push(frames);
+            }
+        }
+        // A pending drop of a child would make apply ignore its command.
+        if !children.is_empty() && !self.overlay.is_empty() {
+            return Err(Verdict::WaitFor(self.gathering - u64::from(self.frames.is_empty())));
+        }
+        let verdict = self.decide_records(state, records.iter().cloned(), self.now_ms)?;
+        for frames in children {
+            self.place_frames(frames);
+        }
+        for partition in dropped {
+            self.overlay.drop_partition(self.gathering, partition);
+        }
+        if changes_roles {
+            self.barrier = self.gathering;
+        }
+        Ok(verdict)
+    }
+
+    fn decide_inherit(
+        &mut self,
+        state: &State,
+        partition: u32,
+        records: &[Inherited],
+    ) -> Result<Verdict, Verdict> {
+        let mut frames = self.frames_in(state, partition, Phase::Held)?;
+        let role = state.catalog().role(partition).ok_or_else(|| outdated(partition))?;
+        let collection = state.partition(partition).map_or(0, |stats| stats.collection);
+        let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
+        let (mut listed, mut written, mut passed_over) = (Vec::new(), Vec::new(), None);
+        for record in records {
+            let is_latest =
+                |leaf: &Leaf| (Some(leaf.partition), leaf.version) == (role.parent, record.version);
+            let Some(leaf) = state.leaf(collection, &record.key).filter(is_latest) else {
+                continue;
+            };
+            assert!(role.contains(&record.key), "a child inherits only the keys of its range");
+            match self.overlay.writes_key(partition, collection, &record.key) {
+                KeyUnderWay::No => {}
+                KeyUnderWay::Yes(entry) => {
+                    passed_over = passed_over.max(Some(entry));
+                    continue;
+                }
+                KeyUnderWay::Maybe(entry) => return Err(Verdict::WaitFor(entry)),
+            }
+            let offset = frames.next_offset + u64::from(builder.count());
+            let is_live = !leaf.is_expired(self.now_ms);
+            record.push_to(&mut builder, is_live, self.now_ms).map_err(invalid)?;
+            listed.push((offset, leaf.expires_ms));
+            let version = Version { offset, expires: leaf.expires_ms != NEVER };
+            written.push((record.key.clone(), is_live.then_some(version)));
+        }
+        if written.is_empty() {
+            return Err(Verdict::Answered {
+                rests_on: passed_over,
+                answer: Answer::Absent { partition },
+            });
+        }
+        let target = Target { partition, base_offset: frames.next_offset };
+        let listing = Listing::new(&listed, target.base_offset + u64::from(builder.count()));
+        frames.note(&Note { listing: Some(listing), ..Note::default() }, 0)?;
+        let batch = builder.finish().map_err(invalid)?;
+        self.check_step_room(frames.bytes() + (FRAME_HEADER_BYTES + batch.len()) as u64)?;
+        self.place_frames(frames);
+        let header = batch.header();
+        let verdict = self.place(state, &target, batch, &header);
+        for (key, version) in written {
+            self.overlay.write_key(self.gathering, collection, key, version);
+        }
+        Ok(verdict)
+    }
+
+    fn decide_copy(
+        &mut self,
+        state: &State,
+        partition: u32,
+        piece: &Copied,
+    ) -> Result<Verdict, Verdict> {
+        let mut frames = self.frames_in(state, partition, Phase::Arriving)?;
+        if frames.next_offset != piece.from {
+            return Err(outdated(partition));
+        }
+        let is_keyed =
+            state.partition(partition).is_some_and(|stats| state.has_index(stats.collection));
+        if is_keyed && state.index_bytes() > self.limits.index_bytes_max {
+            return Err(self.index_memory(state));
+        }
+        frames.note(&Note { listing: Some(piece.listing.clone()), ..Note::default() }, 0)?;
+        for batch in &piece.batches {
+            let (base_offset, record_count) = (batch.base_offset(), batch.header().offset_count());
+            frames.skip_to(base_offset)?;
+            frames.all.push(Frame { partition, record_count, base_offset, batch: batch.clone() });
+            frames.next_offset = batch.next_offset();
+        }
+        frames.skip_to(piece.listing.end)?;
+        if let Some(ending) = &piece.ending {
+            frames.note(ending, 0)?;
+        }
+        self.check_step_room(frames.bytes())?;
+        Ok(self.place_frames(frames))
+    }
+
+    /// Begins the frames of a step, which needs its partition in a phase.
+    fn frames_in(&self, state: &State, partition: u32, phase: Phase) -> Result<Frames, Verdict> {
+        let next = self.overlay.next_offset(state, partition);
+        let next_offset = next.filter(|_| state.catalog().phase(partition) == phase);
+        Ok(Frames {
+            partition,
+            next_offset: next_offset.ok_or_else(|| outdated(partition))?,
+            all: Vec::new(),
+        })
+    }
+
+    fn check_step_room(&self, bytes: u64) -> Result<(), Verdict> {
+        match self.check_room(bytes, "a copied batch") {
+            Err(_) if !self.frames.is_empty() => Err(Verdict::Full),
+            Err(too_large) if bytes > STEP_BYTES_MAX => Err(too_large),
+            _ => Ok(()),
+        }
+    }
+
+    fn place_frames(&mut self, frames: Frames) -> Verdict {
+        let (sequence, frame) = (self.gathering, self.frames.len());
+        let base_offset = frames.all.first().map_or(0, |first| first.base_offset);
+        self.frames_bytes += frames.bytes();
+        self.overlay.place(sequence, frames.partition, frames.next_offset, 0);
+        self.frames.extend(frames.all);
+        Verdict::Accepted { sequence, frame, base_offset }
+    }
+}
+
+impl Inherited {
+    /// Adds the record as it is, or the tombstone of a key that has expired.
+    fn push_to(
+        &self,
+        builder: &mut BatchBuilder,
+        is_live: bool,
+        now_ms: i64,
+    ) -> Result<(), BatchError> {
+        if !is_live {
+            let why = [(headers::OPERATION, Operation::Expired.name().as_bytes())];
+            return builder.push(now_ms, Some(&self.key), None, &why);
+        }
+        let headers: Vec<(&str, Option<&[u8]>)> =
+            self.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
+        builder.push_with(self.timestamp_ms, Some(&self.key), Some(&self.value), &headers)
+    }
+}
+
+/// Refuses a key outside the range of its partition. The check for repeats comes first: the range may have been wider.
+pub(super) fn check_range(state: &State, partition: u32, key: &[u8]) -> Result<(), Verdict> {
+    if state.catalog().role(partition).is_none_or(|role| role.contains(key)) {
+        return Ok(());
+    }
+    let number = state.catalog().partitions.get(&partition).map_or(0, |put| put.number);
+    let key = key.get(..64).unwrap_or(key).escape_ascii();
+    Err(refused(
+        ErrorCode::WrongPartition,
+        format!("key \"{key}\" is outside the range of partition {number}"),
+    ))
+}
+
+/// As [`check_range`], for each key of a batch.
+pub(super) fn check_batch_range(
+    state: &State,
+    partition: u32,
+    batch: &Batch,
+) -> Result<(), Verdict> {
+    if !state.catalog().role(partition).is_some_and(Role::is_bounded) {
+        return Ok(());
+    }
+    for record in &batch.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX)).map_err(invalid)? {
+        if let Some(key) = record.map_err(invalid)?.key.filter(|key| !key.is_empty()) {
+            check_range(state, partition, key)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a transaction that writes outside a range, or has read what another shard may have changed.
+pub(super) fn check_transaction(state: &State, transaction: &Transaction) -> Result<(), Verdict> {
+    for change in &transaction.changes {
+        check_range(state, change.partition, &change.key)?;
+    }
+    let catalog = state.catalog();
+    let is_scanned =
+        |collection| transaction.ranges.iter().any(|range| range.collection == collection);
+    let is_leaving =
+        transaction.reads.iter().any(|read| !catalog.phase(read.partition).is_served())
+            || (!transaction.ranges.is_empty()
+                && catalog
+                    .reshaping()
+                    .any(|(put, phase)| phase == Phase::Sealed && is_scanned(put.collection)));
+    if is_leaving { Err(moving()) } else { Ok(()) }
+}
+
+/// Refuses to remove the oldest records of a partition that a split or a move is reading.
+pub(super) fn check_trim(state: &State, partition: u32) -> Result<(), Verdict> {
+    if state.catalog().phase(partition) == Phase::Serving {
+        return Ok(());
+    }
+    let message = "the partition is being split or moved: truncate it when that has ended";
+    Err(refused(ErrorCode::AlterRefused, message.to_owned()))
+}
