@@ -193,9 +193,9 @@ impl Cursor<'_> {
                 // The rest is aborted or compacted away, and clients advance by batches alone.
                 let filler = if fetched.aborted > 0 { commit_marker } else { empty_batch };
                 let skipped = (fetched.next_offset > from).then(|| fetched.next_offset - 1);
-                self.data
-                    .batches
-                    .extend(skipped.map(|last| filler(last, int32(handle.current_term()))));
+                let epoch =
+                    handle.current_term() + u64::from(self.route.collection.epoch_base(number));
+                self.data.batches.extend(skipped.map(|last| filler(last, int32(epoch))));
                 return Ok(false);
             }
             call.node().metrics().fetched(self.route.collection.id, &fetched);

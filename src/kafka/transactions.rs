@@ -50,6 +50,7 @@ pub(super) fn refused(call: &Call, refusal: Refusal, knows_fenced: bool) -> Erro
         Refusal::Fenced => Code::InvalidProducerEpoch,
         Refusal::UnknownProducer => Code::InvalidProducerIdMapping,
         Refusal::InvalidState => Code::InvalidTxnState,
+        Refusal::Moving => Code::ConcurrentTransactions,
         Refusal::NotOwner => Code::TransactionalIdAuthorizationFailed,
         Refusal::InvalidTimeout => Code::InvalidTransactionTimeout,
         Refusal::Limit(limit) => {
@@ -100,6 +101,11 @@ fn epoch(row: &Row) -> i16 {
 }
 
 fn partition_of(route: &Route, index: i32) -> Result<Partition> {
+    if route.collection.has_ranges() {
+        // A split would have to divide the pending keys of a transaction.
+        warn!(topic = %route.collection.name, "a transaction is refused: a collection with ranges takes none");
+        return Err(Code::InvalidTopicException.into());
+    }
     Ok(Partition {
         collection: route.collection.id,
         number: route.place(index.cast_unsigned())?.number,

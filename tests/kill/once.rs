@@ -117,13 +117,19 @@ async fn movable_outputs_and_automatic_commits_are_refused() {
         tx.append(collection, Record::new(b"event")).unwrap();
         tx.commit().await
     };
-    let error = append("in").await.unwrap_err();
+    let settings = wire::CollectionSettings {
+        partitions: 1,
+        key_index: wire::KeyIndex::Off.into(),
+        ..Default::default()
+    };
+    client.create_collection("events", settings).await.unwrap();
+    let error = append("events").await.unwrap_err();
     assert_eq!(
         (error.code(), error.hint()),
-        (ErrorCode::CrossShard, Some("prkdb collection alter in --colocate"))
+        (ErrorCode::CrossShard, Some("prkdb collection alter events --colocate"))
     );
-    client.latest().colocate("in").await.unwrap();
-    append("in").await.unwrap();
+    client.latest().colocate("events").await.unwrap();
+    append("events").await.unwrap();
     client.ensure_collection("spread", 2).await.unwrap();
     assert_eq!(
         client.latest().colocate("spread").await.unwrap_err().code(),

@@ -31,6 +31,7 @@ pub(crate) struct Coordinator {
     /// The decision of each id that is being sent, and the shards that have not confirmed it.
     sent: Mutex<HashMap<String, (EndTransaction, BTreeSet<u32>)>>,
     pub(super) requests: LastRequests,
+    pub(super) closed: super::moves::Closed,
 }
 
 impl Coordinator {
@@ -206,6 +207,11 @@ pub(super) async fn end_in(node: &Node, shard: u32, end: EndTransaction) -> Resu
     if let Some(leader) = node.leader_elsewhere(shard) {
         return forward::transactions::end(node, &leader, shard, end).await;
     }
+    end_here(node, shard, end).await
+}
+
+/// Ends a transaction in a shard that this node leads.
+pub(crate) async fn end_here(node: &Node, shard: u32, end: EndTransaction) -> Result<(), Failure> {
     node.write(shard, WriteRequest::End(end), Some(Instant::now() + CHANGE_TIME_MAX))
         .await
         .map(drop)

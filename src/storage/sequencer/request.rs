@@ -10,7 +10,7 @@ use prkdb_types::{
     headers::{Operation, Ttl},
 };
 
-use super::{pending::PendingBatch, transaction::Transaction};
+use super::{PendingBatch, Reshape, transaction::Transaction};
 use crate::stream::TrimPoint;
 
 /// The condition of a write.
@@ -90,6 +90,8 @@ pub enum WriteRequest {
     Pending(Box<PendingBatch>),
     /// The end of a Kafka transaction in this shard.
     End(EndTransaction),
+    /// A step of a split or a move. A clone counts a reference.
+    Reshape(Arc<Reshape>),
     /// Metadata records.
     Control {
         /// In order, applied as one.
@@ -118,7 +120,11 @@ impl WriteRequest {
                 transaction.producers.values().next().map(|stamp| stamp.id)
             }
             Self::Pending(pending) => pending.batch.producer(),
-            Self::End(_) | Self::Sweep { .. } | Self::Control { .. } | Self::Catalog { .. } => None,
+            Self::End(_)
+            | Self::Reshape(_)
+            | Self::Sweep { .. }
+            | Self::Control { .. }
+            | Self::Catalog { .. } => None,
         }
     }
 
@@ -134,7 +140,9 @@ impl WriteRequest {
                 keys.chain(transaction.events().map(|it| (it.collection, it.partition))).collect()
             }
             Self::Pending(pending) => vec![(pending.collection, pending.partition)],
-            Self::End(_) | Self::Control { .. } | Self::Catalog { .. } => Vec::new(),
+            Self::End(_) | Self::Reshape(_) | Self::Control { .. } | Self::Catalog { .. } => {
+                Vec::new()
+            }
         }
     }
 

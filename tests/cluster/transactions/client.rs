@@ -87,6 +87,7 @@ impl Producer {
                 let response = exchange(&mut socket, version, request)?;
                 match ResponseError::try_from_code(code(&response)) {
                     None => Some(Ok(response)),
+                    Some(ResponseError::ConcurrentTransactions) => None,
                     Some(error) => (!error.is_retriable()).then_some(Err(error)),
                 }
             });
@@ -96,6 +97,10 @@ impl Producer {
     }
 
     pub(super) fn begin(&self) {
+        self.try_begin().unwrap();
+    }
+
+    pub(super) fn try_begin(&self) -> Result<(), ResponseError> {
         let topic = AddPartitionsToTxnTopic::default()
             .with_name(topic())
             .with_partitions(PARTITIONS.into());
@@ -113,7 +118,7 @@ impl Producer {
                 .unwrap()
                 .partition_error_code
         });
-        added.unwrap();
+        added.map(drop)
     }
 
     pub(super) fn write(

@@ -85,8 +85,8 @@ fn invalid(message: &str) -> ClientError {
 }
 
 impl Transaction {
-    /// Appends an event to a colocated collection. It is kept here until the commit, and the transaction's reads do
-    /// not see it.
+    /// Appends an event to a collection whose partitions cannot move. It is kept here until the commit, and the
+    /// transaction's reads do not see it.
     ///
     /// An event without a key or a partition goes to the partition with the number of the first consumed one, modulo
     /// the number of partitions, so it keeps the order of its input.

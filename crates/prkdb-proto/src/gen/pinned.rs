@@ -1449,12 +1449,25 @@ pub struct Collection {
     #[prost(message, repeated, tag = "5")]
     pub partitions: ::prost::alloc::vec::Vec<crate::v1::PartitionPlace>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionState {
+    #[prost(message, optional, tag = "1")]
+    pub place: ::core::option::Option<crate::v1::PartitionPlace>,
+    #[prost(uint64, tag = "2")]
+    pub leader_node: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "4")]
+    pub log_end: u64,
+    #[prost(uint64, tag = "5")]
+    pub size_bytes: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionState {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
     #[prost(message, repeated, tag = "2")]
-    pub partitions: ::prost::alloc::vec::Vec<crate::v1::PartitionState>,
+    pub partitions: ::prost::alloc::vec::Vec<PartitionState>,
     #[prost(uint64, tag = "3")]
     pub keys: u64,
 }
@@ -1506,6 +1519,20 @@ pub struct AlterCollectionReply {
 pub struct RenameCollectionReply {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SplitPartitionReply {
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<Collection>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MovePartitionReply {
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<Collection>,
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TruncateCollectionRequest {
@@ -4168,66 +4195,6 @@ pub mod commit_txn_request {
         pub partition: u32,
         #[prost(uint32, tag = "2")]
         pub sequence: u32,
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CommitEventsRequest {
-    #[prost(message, optional, tag = "1")]
-    pub transaction: ::core::option::Option<CommitTxnRequest>,
-    #[prost(message, repeated, tag = "2")]
-    pub events: ::prost::alloc::vec::Vec<commit_events_request::Events>,
-    #[prost(string, tag = "3")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub member: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "5")]
-    pub member_sequence: u64,
-    #[prost(message, repeated, tag = "6")]
-    pub consumed: ::prost::alloc::vec::Vec<commit_events_request::Consumed>,
-}
-/// Nested message and enum types in `CommitEventsRequest`.
-pub mod commit_events_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Header {
-        #[prost(string, tag = "1")]
-        pub name: ::prost::alloc::string::String,
-        #[prost(bytes = "bytes", tag = "2")]
-        pub value: ::prost::bytes::Bytes,
-    }
-    #[derive(Clone, PartialEq, ::prost::Message)]
-    pub struct Event {
-        #[prost(bytes = "bytes", optional, tag = "1")]
-        pub key: ::core::option::Option<::prost::bytes::Bytes>,
-        #[prost(bytes = "bytes", optional, tag = "2")]
-        pub value: ::core::option::Option<::prost::bytes::Bytes>,
-        #[prost(message, repeated, tag = "3")]
-        pub headers: ::prost::alloc::vec::Vec<Header>,
-        #[prost(int64, optional, tag = "4")]
-        pub timestamp_ms: ::core::option::Option<i64>,
-    }
-    #[derive(Clone, PartialEq, ::prost::Message)]
-    pub struct Events {
-        #[prost(string, tag = "1")]
-        pub collection: ::prost::alloc::string::String,
-        #[prost(uint32, tag = "2")]
-        pub partition: u32,
-        #[prost(uint32, tag = "3")]
-        pub sequence: u32,
-        #[prost(message, repeated, tag = "4")]
-        pub events: ::prost::alloc::vec::Vec<Event>,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Consumed {
-        #[prost(string, tag = "1")]
-        pub collection: ::prost::alloc::string::String,
-        #[prost(uint32, tag = "2")]
-        pub collection_id: u32,
-        #[prost(uint32, tag = "3")]
-        pub partition: u32,
-        #[prost(uint64, tag = "4")]
-        pub from: u64,
-        #[prost(uint64, tag = "5")]
-        pub next: u64,
     }
 }
 /// Generated client implementations.

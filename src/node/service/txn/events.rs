@@ -8,7 +8,7 @@ use std::{
 use prkdb_proto::v1::{self, commit_events_request};
 use prkdb_storage::sequencer::{Attached, Basis, Events, WriteRequest};
 use prkdb_types::{
-    BatchBuilder, BatchError, Compression, ErrorCode, Placement, ProducerStamp,
+    BatchBuilder, BatchError, Compression, ErrorCode, ProducerStamp,
     batch::Keyless,
     limits::{MAX_KEYED_BATCH_RECORDS, MAX_TRANSACTION_WRITES},
     sequence_after, shell,
@@ -49,7 +49,7 @@ pub(super) async fn commit(
 ) -> Result<Written, Failure> {
     for events in &request.events {
         let route = context.known_route(Action::Write, &events.collection).await?;
-        if check_colocated(&route).is_err() {
+        if check_takes_events(&route).is_err() {
             context.node.catch_up_catalog().await?;
         }
     }
@@ -111,13 +111,18 @@ fn offsets_elsewhere(group: &str, shard: u32) -> Failure {
 }
 
 /// Refuses a collection whose partitions may move: a move would break a service that works today.
-fn check_colocated(route: &Route) -> Result<(), Failure> {
-    if route.collection.settings.placement == Placement::Colocated {
+fn check_takes_events(route: &Route) -> Result<(), Failure> {
+    let name = route.collection.name.as_str();
+    if route.collection.has_ranges() {
+        return Err(invalid(format!(
+            "collection '{name}' has ranges: a transaction can put its keys, and append no events"
+        )));
+    }
+    if !route.collection.is_movable() {
         return Ok(());
     }
-    let name = route.collection.name.as_str();
     let message = format!(
-        "collection '{name}' is not colocated, so a transaction cannot append events to it"
+        "the partitions of collection '{name}' can move, so a transaction cannot append events to it"
     );
     let hint = format!("prkdb collection alter {}", shell::name_with(name, "--colocate"));
     Err(Failure::new(ErrorCode::CrossShard, message).with_hint(hint))
@@ -144,7 +149,7 @@ fn batches_of(
     let (mut batches, mut named) = (Vec::new(), BTreeSet::new());
     for commit_events_request::Events { collection, partition: number, sequence, events } in all {
         let route = gathered.route(Action::Write, collection)?;
-        check_colocated(&route)?;
+        check_takes_events(&route)?;
         let place = route.place(*number)?;
         gathered.meet(place.shard)?;
         if !named.insert(place.partition) {

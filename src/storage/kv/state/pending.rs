@@ -161,7 +161,7 @@ impl Index {
     pub(super) fn add_pending(
         &mut self,
         (frame, place): (&Frame, LogPosition),
-        lifetime: Lifetime,
+        lifetime: Lifetime<'_>,
         mut effects: Option<&mut Effects>,
         keys: &mut Vec<Bytes>,
     ) -> Result<(), String> {

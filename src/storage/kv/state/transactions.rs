@@ -128,7 +128,12 @@ impl State {
         let (mut keys, mut added) = (std::mem::take(&mut open.keys), Ok(()));
         let hosted = self.catalog.partitions.get(&frame.partition);
         let default_ttl_ms = hosted.map(|put| put.ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
-        let lifetime = Lifetime { default_ttl_ms, append_time_ms, time_before_ms: append_time_ms };
+        let lifetime = Lifetime {
+            default_ttl_ms,
+            append_time_ms,
+            time_before_ms: append_time_ms,
+            listed: None,
+        };
         self.change_index(frame.partition, |index, effects| {
             added = index.add_pending((frame, place), lifetime, effects, &mut keys);
         });
