@@ -34,6 +34,8 @@ def test_readers_skip_aborted_records_and_reach_the_end(node):
     reader = node.member("t")
     assert read(reader, 1)[0].value() == b"kept"
     until("the end is reached", lambda: not reader.consume(1, 0.05) and reader.position([TopicPartition("t", 0)])[0].offset == 3)
+    reader.commit(offsets=[TopicPartition("t", 0, 1)], asynchronous=False)
+    assert node.prkdb("consumer describe g --no-headers --columns lag").split() == ["0"]
     everything = node.member("t", {"group.id": "all", "isolation.level": "read_uncommitted"})
     assert [message.value() for message in read(everything, 3)] == [b"kept", b"aborted", b"aborted too"]
     assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept"]

@@ -10,7 +10,8 @@ use super::{
     collections_of,
     commits::{catch_up, committed_to, not_found, read},
     join::sets,
-    lag, store, visible_part,
+    lag::lag_in,
+    store, visible_part,
 };
 use crate::{
     Node,
@@ -118,7 +119,12 @@ async fn describe(
                 committed: commit.map(|commit| commit.offset),
                 log_start: bounds.log_start,
                 log_end: bounds.high_watermark,
-                lag: lag(commit.map(|commit| commit.offset), group.is_added(key), bounds),
+                lag: lag_in(
+                    node,
+                    *place,
+                    (commit.map(|commit| commit.offset), group.is_added(key)),
+                    bounds,
+                ),
                 committed_ms: commit.map(|commit| commit.committed_ms),
             });
         }
