@@ -4197,6 +4197,66 @@ pub mod commit_txn_request {
         pub sequence: u32,
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitEventsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub transaction: ::core::option::Option<CommitTxnRequest>,
+    #[prost(message, repeated, tag = "2")]
+    pub events: ::prost::alloc::vec::Vec<commit_events_request::Events>,
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub member_sequence: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub consumed: ::prost::alloc::vec::Vec<commit_events_request::Consumed>,
+}
+/// Nested message and enum types in `CommitEventsRequest`.
+pub mod commit_events_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Header {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub value: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Event {
+        #[prost(bytes = "bytes", optional, tag = "1")]
+        pub key: ::core::option::Option<::prost::bytes::Bytes>,
+        #[prost(bytes = "bytes", optional, tag = "2")]
+        pub value: ::core::option::Option<::prost::bytes::Bytes>,
+        #[prost(message, repeated, tag = "3")]
+        pub headers: ::prost::alloc::vec::Vec<Header>,
+        #[prost(int64, optional, tag = "4")]
+        pub timestamp_ms: ::core::option::Option<i64>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Events {
+        #[prost(string, tag = "1")]
+        pub collection: ::prost::alloc::string::String,
+        #[prost(uint32, tag = "2")]
+        pub partition: u32,
+        #[prost(uint32, tag = "3")]
+        pub sequence: u32,
+        #[prost(message, repeated, tag = "4")]
+        pub events: ::prost::alloc::vec::Vec<Event>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Consumed {
+        #[prost(string, tag = "1")]
+        pub collection: ::prost::alloc::string::String,
+        #[prost(uint32, tag = "2")]
+        pub collection_id: u32,
+        #[prost(uint32, tag = "3")]
+        pub partition: u32,
+        #[prost(uint64, tag = "4")]
+        pub from: u64,
+        #[prost(uint64, tag = "5")]
+        pub next: u64,
+    }
+}
 /// Generated client implementations.
 pub mod txn_client {
     #![allow(
