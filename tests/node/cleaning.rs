@@ -14,8 +14,8 @@ use crate::rig::{Rig, Settings, put, refused};
 async fn create(rig: &Rig, name: &str, settings: CollectionSettings) {
     let request = CreateCollectionRequest {
         name: name.to_owned(),
-        compaction: None,
         settings: Some(settings),
+        ..CreateCollectionRequest::default()
     };
     rig.collections().create(request).await.unwrap();
 }
@@ -218,8 +218,8 @@ async fn settings_that_contradict_each_other_are_refused() {
     ] {
         let request = CreateCollectionRequest {
             name: "c".to_owned(),
-            compaction: None,
             settings: Some(settings),
+            ..CreateCollectionRequest::default()
         };
         let status = rig.collections().create(request).await.unwrap_err();
         refused(&status, Code::InvalidArgument, "invalid_argument");

@@ -20,7 +20,11 @@ async fn create(
     name: &str,
     settings: Option<CollectionSettings>,
 ) -> Result<CreateCollectionReply, Status> {
-    let request = CreateCollectionRequest { name: name.to_owned(), compaction: None, settings };
+    let request = CreateCollectionRequest {
+        name: name.to_owned(),
+        settings,
+        ..CreateCollectionRequest::default()
+    };
     rig.collections().create(request).await.map(tonic::Response::into_inner)
 }
 
@@ -84,7 +88,7 @@ async fn of_many_who_create_one_collection_one_does() {
     for _ in 0..8 {
         let mut collections = rig.collections();
         let request =
-            CreateCollectionRequest { name: "one".into(), compaction: None, settings: None };
+            CreateCollectionRequest { name: "one".into(), ..CreateCollectionRequest::default() };
         tries.spawn(async move { collections.create(request).await.unwrap().into_inner() });
     }
     let replies = tries.join_all().await;

@@ -38,8 +38,8 @@ async fn what_is_acknowledged_can_be_read() {
     };
     let create = CreateCollectionRequest {
         name: "events".to_owned(),
-        compaction: None,
         settings: Some(settings),
+        ..CreateCollectionRequest::default()
     };
     rig.collections().create(create).await.unwrap();
     let open = Open { collection: "events".to_owned(), collection_id: 0 };

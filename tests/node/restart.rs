@@ -27,7 +27,7 @@ async fn count(rig: &Rig) -> u64 {
 async fn keys_collections_and_identity_survive_a_stop() {
     let rig = Rig::with(|settings| settings.shards = 2).await;
     let request =
-        CreateCollectionRequest { name: "flights".into(), compaction: None, settings: None };
+        CreateCollectionRequest { name: "flights".into(), ..CreateCollectionRequest::default() };
     rig.collections().create(request.clone()).await.unwrap();
     for number in 0..200 {
         rig.kv().put(put(&format!("key-{number}"), &number.to_string())).await.unwrap();

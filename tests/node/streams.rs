@@ -33,8 +33,8 @@ pub(crate) async fn create(rig: &Rig, partitions: u32) {
     };
     let request = CreateCollectionRequest {
         name: EVENTS.to_owned(),
-        compaction: None,
         settings: Some(settings),
+        ..CreateCollectionRequest::default()
     };
     rig.collections().create(request).await.unwrap();
 }

@@ -109,8 +109,11 @@ async fn a_collection_gives_its_values_a_time_to_live() {
     let settings =
         CollectionSettings { partitions: 2, ttl_ms: 3_600_000, ..CollectionSettings::default() };
     let name = "sessions".to_owned();
-    let create =
-        CreateCollectionRequest { name: name.clone(), compaction: None, settings: Some(settings) };
+    let create = CreateCollectionRequest {
+        name: name.clone(),
+        settings: Some(settings),
+        ..CreateCollectionRequest::default()
+    };
     rig.collections().create(create).await.unwrap();
     let put_in =
         |key: &str, ttl_ms| PutRequest { collection: name.clone(), ttl_ms, ..put(key, "v") };
@@ -153,8 +156,8 @@ async fn a_time_to_live_beyond_the_limit_is_refused() {
     let settings = CollectionSettings { ttl_ms: too_long, ..CollectionSettings::default() };
     let create = CreateCollectionRequest {
         name: "c".to_owned(),
-        compaction: None,
         settings: Some(settings),
+        ..CreateCollectionRequest::default()
     };
     let status = rig.collections().create(create).await.unwrap_err();
     refused(&status, Code::InvalidArgument, "invalid_argument");
