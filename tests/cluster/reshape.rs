@@ -9,7 +9,6 @@ use std::{
     process::Stdio,
     sync::atomic::{AtomicBool, Ordering},
     thread,
-    time::Duration,
 };
 
 use prkdb_testkit::{Process, wait_until};
@@ -27,7 +26,7 @@ const STEPS: [&str; 4] = [
 /// What a reader has got wrong of the values from 0 on: lost, doubled, and out of order for a key.
 fn faults(text: &str, count: u64) -> [u64; 3] {
     let (mut seen, mut last, mut doubled, mut unordered) = (BTreeSet::new(), BTreeMap::new(), 0, 0);
-    for line in text.split_inclusive('\n').filter(|line| line.ends_with('\n')) {
+    for line in text.split_inclusive('\n').filter(|line| line.ends_with("}\n")) {
         let row: Value = serde_json::from_str(line).unwrap();
         let text = |name| row.get(name).unwrap().as_str().unwrap().to_owned();
         let value: u64 = text("value").parse().unwrap();
@@ -120,7 +119,8 @@ fn a_move_outlives_its_leaders() {
         read("watch -c moving --initial -o ndjson", &watched),
         read("consume moving --group g -o ndjson", &consumed),
     ];
-    wait_until("the watch has begun", || fs::metadata(&watched).unwrap().len() > 0);
+    let watched_bytes = || fs::metadata(&watched).unwrap().len();
+    wait_until("the watch has begun", || watched_bytes() > 0);
     let mut load = cluster
         .patient("batch-put -c moving --format delimited")
         .stdin(Stdio::piped())
@@ -135,11 +135,11 @@ fn a_move_outlives_its_leaders() {
         let stop = Raise(&is_over);
         let writer = scope.spawn(|| {
             let mut count = 1;
-            while !is_over.load(Ordering::Relaxed)
-                && writeln!(input, "k{},{count}", count % 50).is_ok()
-            {
-                count += 1;
-                thread::sleep(Duration::from_millis(2));
+            while !is_over.load(Ordering::Relaxed) {
+                let before = watched_bytes();
+                (count..count + 20).for_each(|it| writeln!(input, "k{},{it}", it % 7).unwrap());
+                count += 20;
+                wait_until("the watch goes on", || watched_bytes() > before);
             }
             count
         });

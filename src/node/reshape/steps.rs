@@ -140,7 +140,7 @@ async fn inherit(node: &Node, shard: &Shard, place: Place, mut offset: u64) -> R
         let next = next.map_err(unreadable(node))?.ok_or_else(|| not_ready(place))?;
         match next.write {
             Some(write) => {
-                drop(node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?)
+                node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
             }
             None => tokio::task::yield_now().await,
         }
@@ -196,7 +196,7 @@ async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::C
         })?;
         match piece.write(partition, offset).map_err(|error| Failure::from(&error))? {
             Some(write) => {
-                drop(node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?)
+                node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
             }
             None if step.is_sealed => return Err(not_ready(source)),
             None => {}
