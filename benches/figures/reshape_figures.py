@@ -71,7 +71,7 @@ class Writer(threading.Thread):
 
 def load(cluster: Cluster, name: str, keys: int) -> None:
     """Fills a collection, in an order that is not that of the keys."""
-    command = [cluster.binary, "-q", "batch-put", "-c", name, "--format", "delimited", "--compression", "none"]
+    command = [cluster.binary, "-q", "batch-put", "-c", name, "--format", "delimited"]
     with subprocess.Popen(command, env=cluster.env, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True) as process:
         assert process.stdin
         process.stdin.writelines(f"k{number * 7919 % keys:09},{VALUE}\n" for number in range(keys))

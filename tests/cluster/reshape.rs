@@ -122,7 +122,7 @@ fn a_move_outlives_its_leaders() {
     let watched_bytes = || fs::metadata(&watched).unwrap().len();
     wait_until("the watch has begun", || watched_bytes() > 0);
     let mut load = cluster
-        .patient("batch-put -c moving --format delimited")
+        .patient("batch-put -c moving --format delimited --batch-size 5")
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
