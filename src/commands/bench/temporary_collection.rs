@@ -137,6 +137,20 @@ mod tests {
             Err(Status::unimplemented("not here"))
         }
 
+        async fn split(
+            &self,
+            _: Request<v1::SplitPartitionRequest>,
+        ) -> std::result::Result<Response<v1::SplitPartitionReply>, Status> {
+            Err(Status::unimplemented("not here"))
+        }
+
+        async fn r#move(
+            &self,
+            _: Request<v1::MovePartitionRequest>,
+        ) -> std::result::Result<Response<v1::MovePartitionReply>, Status> {
+            Err(Status::unimplemented("not here"))
+        }
+
         async fn rename(
             &self,
             _: Request<v1::RenameCollectionRequest>,
