@@ -247,7 +247,7 @@ async fn copy(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Fai
     }
     match term {
         Some(term) => {
-            row.commit_move(number, u32::try_from(term + TERMS_MARGIN).unwrap_or(u32::MAX))
+            row.commit_move(number, u32::try_from(term + TERMS_MARGIN).unwrap_or(u32::MAX));
         }
         None => row.set_sealed(number, false),
     }

@@ -37,7 +37,7 @@ pub(super) async fn update_one(
         match node.leader_elsewhere(shard) {
             Some(leader) => forward::catalog::commands(node, &leader, shard, some.to_vec()).await?,
             None => {
-                write_commands(node, shard, some.to_vec(), Instant::now() + WRITE_TIME_MAX).await?
+                write_commands(node, shard, some.to_vec(), Instant::now() + WRITE_TIME_MAX).await?;
             }
         }
     }

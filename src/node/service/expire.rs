@@ -27,6 +27,13 @@ pub(super) fn ttl(ttl_ms: u64) -> Result<Ttl, Failure> {
         .with_hint("leave it out for a value that does not expire"))
 }
 
+fn check_version(version: u64, wanted: Option<u64>) -> Result<(), Failure> {
+    let Some(wanted) = wanted.filter(|wanted| *wanted != version) else { return Ok(()) };
+    let message = format!("the key has version {version}, not {wanted}");
+    let failure = Failure::new(ErrorCode::VersionMismatch, message);
+    Err(Failure { current_version: Some(version), ..failure })
+}
+
 /// Serves one request.
 pub(super) async fn serve(
     context: &Context,
@@ -54,11 +61,7 @@ pub(super) async fn serve(
                 ..v1::ExpireReply::default()
             });
         };
-        if let Some(wanted) = request.if_version.filter(|wanted| *wanted != leaf.version) {
-            let message = format!("the key has version {}, not {wanted}", leaf.version);
-            let failure = Failure::new(ErrorCode::VersionMismatch, message);
-            return Err(Failure { current_version: Some(leaf.version), ..failure });
-        }
+        check_version(leaf.version, request.if_version)?;
         let place = if route.has_client_partitioner() {
             route.place(route.number_of(leaf.partition))?
         } else {

@@ -141,7 +141,7 @@ impl World {
                 let records = vec![(key(first), Some(value)), (key(first + 1), None)];
                 let mut builder = BatchBuilder::new(stamp, Compression::Lz4);
                 records.iter().for_each(|(key, value)| {
-                    builder.push(4, Some(key), value.as_deref(), &[]).unwrap()
+                    builder.push(4, Some(key), value.as_deref(), &[]).unwrap();
                 });
                 let batch = CheckedBatch::check(builder.finish_bytes().unwrap(), None).unwrap();
                 (WriteRequest::Batch { partition, collection, batch }, records)
@@ -163,7 +163,19 @@ impl World {
                 (put, vec![(key(first), Some(value))])
             }
         };
-        let (shard, number) = (place.shard as usize, place.number);
+        self.send(place, request, records, own_ttl);
+    }
+
+    /// Stages the records of a request that is accepted.
+    fn send(
+        &mut self,
+        place: PartitionPlace,
+        request: WriteRequest,
+        records: Vec<(Bytes, Option<Bytes>)>,
+        own_ttl: Option<u64>,
+    ) {
+        let PartitionPlace { partition, number, shard } = place;
+        let shard = shard as usize;
         let engine = &mut self.shards[shard];
         match engine.decide(&request) {
             Verdict::Accepted { base_offset, .. } => {
@@ -185,7 +197,7 @@ impl World {
                 self.counts.outside += usize::from(refusal.code == WrongPartition);
             }
             other => {
-                assert!(matches!(other, Verdict::Answered { answer: Answer::Absent { .. }, .. }))
+                assert!(matches!(other, Verdict::Answered { answer: Answer::Absent { .. }, .. }));
             }
         }
     }
@@ -396,5 +408,7 @@ fn splits_and_moves_change_nothing_that_was_written() {
 #[should_panic(expected = "the expiry of")]
 fn a_copy_that_begins_a_time_to_live_again_is_caught() {
     let _planted = plant(Bug::CopyRestartsTtl);
-    (0..5).for_each(|seed| drop(run(seed)));
+    for seed in 0..5 {
+        run(seed);
+    }
 }

@@ -82,7 +82,9 @@ impl World {
                 self.counts.cancelled += 1;
             }
             (Activity::Moving { .. }, 2) => self.row.set_sealed(number, false),
-            (Activity::Idle, 0..=3) if is_inside => self.row.begin_split(place, at, partition, 0),
+            (Activity::Idle, kind) if kind <= 3 && is_inside => {
+                self.row.begin_split(place, at, partition, 0)
+            }
             (Activity::Idle, kind @ 3..) => {
                 let shard = (place.shard + 1 + u32::from(kind == 5)) % 3;
                 self.row.begin_move(PartitionPlace { partition, number, shard }, [1; 16]);
@@ -104,7 +106,7 @@ impl World {
         match busy.get(at).map(|place| (*place, self.row.target(place.number))) {
             Some((source, Some(target))) => self.copy(source, target),
             Some((child, None)) if self.row.layout.range(child.number).unwrap().is_inheriting => {
-                self.inherit(child)
+                self.inherit(child);
             }
             _ => {
                 let leftovers = &self.row.layout.leftovers;
