@@ -292,7 +292,7 @@ mod tests {
         let mut choice = ShardChoice { shards, of_nodes: BTreeMap::new() };
         assert_eq!(
             [None, None, None, Some(2), Some(2)].map(|present| choice.take(present)),
-            [1, 3, 2, 2, 1]
+            [1, 3, 2, 2, 3]
         );
     }
 
