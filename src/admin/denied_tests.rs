@@ -46,6 +46,8 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Collections/Describe", &["observe collection"]),
     ("Collections/Alter", &["manage collection"]),
     ("Collections/Rename", &["manage collection"]),
+    ("Collections/Split", &["manage collection"]),
+    ("Collections/Move", &["administer cluster"]),
     ("Collections/Drop", &["manage collection"]),
     ("Collections/Truncate", &["manage collection"]),
     ("Groups/ListGroups", &["observe cluster"]),
@@ -88,6 +90,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Peer/ReadIndex", &["replicate cluster"]),
     ("Peer/Define", &["replicate cluster"]),
     ("Peer/NoteRepeat", &["replicate cluster"]),
+    ("Peer/Reshape", &["replicate cluster"]),
     ("Peer/Command", &["replicate cluster"]),
     ("Peer/InstallSnapshot", &["replicate cluster"]),
     ("Peer/SharedIndex", &["replicate cluster"]),
@@ -98,6 +101,12 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Txn/Read", &["read collection"]),
     ("Txn/Scan", &["read collection"]),
     ("Txn/Commit", &["observe cluster", "write collection", "read collection"]),
+    (
+        "Txn/CommitEvents",
+        &["observe cluster", "write collection", "commit group", "read collection"],
+    ),
+    ("Txn/List", &["monitor cluster"]),
+    ("Txn/Abort", &["administer cluster"]),
     ("Txn/Rollback", &["observe cluster"]),
     ("Watch/Watch", &["read collection"]),
 ];
@@ -157,6 +166,12 @@ fn request(method: &str) -> Bytes {
                 ..Default::default()
             };
             bytes(&v1::CommitTxnRequest { parts: vec![part], ..Default::default() })
+        }
+        "Txn/CommitEvents" => {
+            use v1::commit_events_request::{Consumed, Events};
+            let events = vec![Events { collection: collection.clone(), ..Default::default() }];
+            let consumed = vec![Consumed { collection, ..Default::default() }];
+            bytes(&v1::CommitEventsRequest { events, group, consumed, ..Default::default() })
         }
         _ => Bytes::new(),
     }

@@ -25,7 +25,6 @@ use super::{
     access::operations,
     call::{Call, distinct, int32, message, text, topic_name},
     errors::{Code, Error, Result},
-    produce::no_transactions,
     topics,
 };
 
@@ -101,7 +100,14 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         let partitions = route.collection.partitions.iter().map(|place| {
             let common =
                 shards.entry(place.shard).or_insert_with(|| brokers.partition(node, place.shard));
-            common.clone().with_partition_index(int32(place.number))
+            let mut partition = common.clone().with_partition_index(int32(place.number));
+            if partition.leader_epoch >= 0 {
+                // The terms of a partition's new shard may be lower than those of its old one.
+                partition.leader_epoch = partition
+                    .leader_epoch
+                    .saturating_add(int32(route.collection.epoch_base(place.number)));
+            }
+            partition
         });
         MetadataResponseTopic::default()
             .with_name(Some(topic_name(&route)))
@@ -217,7 +223,9 @@ pub(super) async fn coordinator(
                 .find(call.node().coordinator_of(key))
                 .ok_or(Code::CoordinatorNotAvailable)?)
         }
-        1 => Err(no_transactions()),
+        1 => {
+            Ok(brokers.find(call.node().leader_of_shard(0)).ok_or(Code::CoordinatorNotAvailable)?)
+        }
         _ => Err(Error::Kafka(
             Code::InvalidRequest,
             "PrkDB does not support share groups".to_owned(),

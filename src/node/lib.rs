@@ -43,6 +43,7 @@ mod proposer;
 mod raft;
 pub mod read;
 mod repeats;
+pub mod reshape;
 pub mod router;
 mod rows;
 pub mod scrub;
@@ -54,6 +55,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod threads;
+pub mod transactions;
 pub mod watch;
 
 pub use cluster::{Cluster, LeaderMove, Removal, Voters};

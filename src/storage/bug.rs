@@ -39,6 +39,12 @@ pub enum Bug {
     SweptUnexpired,
     /// A sweep ignores pending writes.
     SweptUnseen,
+    /// The end of a Kafka transaction also ends a later one of its producer.
+    EndOfAnyNumber,
+    /// Compaction removes a record whose successor is behind an open transaction.
+    ReplacedNotHeld,
+    /// A key with a record of an open transaction gets a tombstone when it expires.
+    SweptPending,
     /// Expiry skips the keys of a partition that has a pending batch.
     SweepPassesOver,
     /// Cleaning removes only trimmed records.
@@ -65,6 +71,10 @@ pub enum Bug {
     CheckpointInRelocation,
     /// Readers ignore the expiry of keys.
     ExpiryNotRead,
+    /// A record that a split or a move has copied begins its time to live again.
+    CopyRestartsTtl,
+    /// A move pauses after each of its steps, so that a test can kill a node there.
+    MovePauses,
     /// A decoder trusts a length without checking that the bytes exist.
     LengthBelieved,
     /// A transaction may write a key that was written since its snapshot.

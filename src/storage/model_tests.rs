@@ -3,6 +3,8 @@
 mod compaction;
 mod engine;
 mod held;
+mod reshape;
+mod transactions;
 mod trims;
 mod ttl;
 
@@ -368,6 +370,7 @@ fn a_range_of_a_collection_that_goes_is_waited_for() {
     }];
     engine.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
     let request = WriteRequest::Transaction(Arc::new(Transaction {
+        attached: None,
         basis: Basis::Snapshot(snapshot),
         isolation: Isolation::Serializable,
         changes: vec![KeyChange {

@@ -32,6 +32,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Kv/BatchPut", "", "batch-put -c t pairs --format delimited --separator ,", "put -c t k later", RECORDS),
     ("Stream/Produce", "", "produce t pairs", "put -c t k later", RECORDS),
     ("Txn/Commit", "", "@transaction", "put -c t k later", RECORDS),
+    ("Txn/CommitEvents", "collection alter t --colocate", "@append", "put -c t k later", RECORDS),
     ("Groups/CommitOffsets", "", "@commit", "reset-offset g --topic t --to-latest --yes", OFFSETS),
     ("Admin/ResetConsumerOffset", "", "reset-offset g --topic t --to-earliest --yes", "reset-offset g --topic t --to-latest --yes", OFFSETS),
     ("Groups/DeleteOffsets", "", "consumer delete-offsets g --topic t --yes", "@commit", OFFSETS),
@@ -43,6 +44,8 @@ const ON_ONE_NODE: &[Row] = &[
     ("Collections/Alter", "collection create u", "collection alter u --ttl 1h", "collection alter u --ttl 2h", "collection describe u"),
     ("Collections/Rename", "", "collection rename u v", "collection rename v u", "collection list --columns name"),
     ("Collections/Drop", "", "collection drop u --confirm u", "collection create u", "collection list --columns name"),
+    ("Collections/Split", "collection create r --partitioner range --colocate", "partition split r:0 --at m --yes", "collection drop r --confirm r;collection create r --partitioner range", "collection describe r --columns partition,from,to"),
+    ("Collections/Move", "", "partition move r:0 --to-shard 1", "collection drop r --confirm r", "collection list --columns name"),
     ("Admin/CreateSnapshot", "", "snapshot create", "put -c t k later", RECORDS),
     ("Admin/ConfirmBackup", "", "backup create first", "backup create later", "metrics --match last_backup"),
     ("Access/CreateUser", "", "user create ann --role monitor --no-token", "user drop ann --yes", "user list"),
@@ -73,12 +76,14 @@ const READS: &[&str] = &[
     "Admin/Version", "Admin/Backup", "Admin/ListSnapshots", "Admin/PlanOffsetReset", "Collections/List",
     "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
-    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Watch/Watch", "Admin/History",
+    "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
 ];
 
 #[test]
 fn every_rpc_has_a_row_or_stores_nothing() {
     let rows = ON_ONE_NODE.iter().chain(ON_TWO_NODES).map(|row| row.0);
+    // `transactions.rs` has the late attempt of this one, which needs a Kafka client.
+    let rows = rows.chain(["Txn/Abort"]);
     let known: BTreeSet<String> = rows.chain(READS.iter().copied()).map(str::to_owned).collect();
     let of_clients = methods().into_iter().filter(|method| !method.starts_with("Peer/"));
     assert_eq!(known, of_clients.collect());
@@ -176,6 +181,11 @@ impl Scene {
             "transaction" => {
                 let mut transaction = client.begin();
                 transaction.put("t", "k", "first").unwrap();
+                transaction.commit().await.unwrap();
+            }
+            "append" => {
+                let mut transaction = client.begin();
+                transaction.append("t", prkdb_client::Record::new(b"first").key(b"k")).unwrap();
                 transaction.commit().await.unwrap();
             }
             "commit" => {

@@ -33,16 +33,20 @@ mod moved;
 mod moves;
 mod names;
 mod nodes;
+mod once;
+mod ranges;
 #[path = "../../src/admin/test_calls.rs"]
 mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;
 mod relay;
 mod repair;
+mod reshape;
 mod security;
 mod shell;
 mod snapshots;
 mod start;
+mod transactions;
 mod watch;
 mod wires;
 #[path = "../kill/writers.rs"]

@@ -65,6 +65,8 @@ methods! {
     KafkaOffsetCommit = "Kafka/OffsetCommit";
     /// A Kafka request for committed offsets.
     KafkaOffsetFetch = "Kafka/OffsetFetch";
+    /// A Kafka request that adds to a transaction, or ends it.
+    KafkaTransaction = "Kafka/Transaction";
     /// A Kafka consumer that joins, syncs or leaves.
     KafkaRebalance = "Kafka/Rebalance";
     /// A heartbeat of a Kafka consumer.
@@ -103,8 +105,14 @@ methods! {
     ScanTxn = "Txn/Scan";
     /// The commit of a transaction.
     CommitTxn = "Txn/Commit";
+    /// The commit of a transaction with events or offsets.
+    CommitEvents = "Txn/CommitEvents";
     /// The end of a transaction that is not committed.
     RollbackTxn = "Txn/Rollback";
+    /// The list of open Kafka transactions.
+    ListTransactions = "Txn/List";
+    /// An operator's abort of a Kafka transaction.
+    AbortTransaction = "Txn/Abort";
     /// The list of collections.
     ListCollections = "Collections/List";
     /// The creation of a collection.
@@ -115,6 +123,10 @@ methods! {
     AlterCollection = "Collections/Alter";
     /// Another name for a collection.
     RenameCollection = "Collections/Rename";
+    /// The split of a range.
+    SplitPartition = "Collections/Split";
+    /// Another shard for a partition.
+    MovePartition = "Collections/Move";
     /// The removal of a collection's oldest records.
     TruncateCollection = "Collections/Truncate";
     /// The removal of a collection.

@@ -27,6 +27,13 @@ pub(super) fn ttl(ttl_ms: u64) -> Result<Ttl, Failure> {
         .with_hint("leave it out for a value that does not expire"))
 }
 
+fn check_version(version: u64, wanted: Option<u64>) -> Result<(), Failure> {
+    let Some(wanted) = wanted.filter(|wanted| *wanted != version) else { return Ok(()) };
+    let message = format!("the key has version {version}, not {wanted}");
+    let failure = Failure::new(ErrorCode::VersionMismatch, message);
+    Err(Failure { current_version: Some(version), ..failure })
+}
+
 /// Serves one request.
 pub(super) async fn serve(
     context: &Context,
@@ -44,7 +51,9 @@ pub(super) async fn serve(
     for _ in 0..TRIES {
         context.check_deadline()?;
         handle.read_barrier().await?;
-        let Some(leaf) = handle.shard.leaf(route.collection.id, &request.key) else {
+        let leaf = handle.shard.leaf(route.collection.id, &request.key);
+        context.node.check_served(&route, place.shard, std::iter::once(place))?;
+        let Some(leaf) = leaf else {
             let revision = handle.shard.revision();
             return Ok(v1::ExpireReply {
                 partition: place.number,
@@ -52,12 +61,12 @@ pub(super) async fn serve(
                 ..v1::ExpireReply::default()
             });
         };
-        if let Some(wanted) = request.if_version.filter(|wanted| *wanted != leaf.version) {
-            let message = format!("the key has version {}, not {wanted}", leaf.version);
-            let failure = Failure::new(ErrorCode::VersionMismatch, message);
-            return Err(Failure { current_version: Some(leaf.version), ..failure });
-        }
-        let place = route.place(route.number_of(leaf.partition))?;
+        check_version(leaf.version, request.if_version)?;
+        let place = if route.has_client_partitioner() {
+            route.place(route.number_of(leaf.partition))?
+        } else {
+            place
+        };
         let expired_before = leaf.expires_ms != NEVER;
         let reply = v1::ExpireReply {
             existed: true,

@@ -103,7 +103,7 @@ impl Hubs {
         let known = hubs.entry(source.route.collection.id).or_default();
         let hub = known
             .upgrade()
-            .filter(|hub| hub.source.route.table.partitions() == source.route.table.partitions())
+            .filter(|hub| hub.source.route.collection.version == source.route.collection.version)
             .filter(|hub| hub.source.shards.values().all(|handle| handle.check_running().is_ok()))
             .unwrap_or_else(|| {
                 let state =
@@ -265,7 +265,7 @@ async fn confirm(source: &Source, state: &Mutex<State>) {
     let mut last = Instant::now();
     loop {
         sleep(PROGRESS_INTERVAL).await;
-        match source.confirm().await.and_then(|time_s| Ok((time_s, source.ends()?))) {
+        match source.confirm().await.and_then(|time_s| Ok((time_s, source.log_ends()?))) {
             Ok(confirmed) => {
                 last = Instant::now();
                 let mut state = lock(state);

@@ -16,6 +16,9 @@ use crate::{
 
 impl Sequencer {
     pub(super) fn target(&self, state: &State, partition: u32) -> Result<Target, Verdict> {
+        if !state.catalog().phase(partition).is_served() {
+            return Err(super::reshape::moving());
+        }
         match self.overlay.next_offset(state, partition) {
             Some(base_offset) => Ok(Target { partition, base_offset }),
             None => Err(refused(
@@ -121,6 +124,7 @@ impl Sequencer {
             return Ok(());
         }
         let (version, rests_on) = self.version(state, write)?;
+        super::pending::check_not_pending(state, write.collection, write.key)?;
         let message = match (write.condition, version) {
             (Condition::IfAbsent, Some(version)) => {
                 return Err(Verdict::Answered {

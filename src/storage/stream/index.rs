@@ -1,6 +1,7 @@
 //! All segments of a shard: which of them a partition is in, and how far it is readable.
 
 mod moved;
+mod notes;
 mod saved;
 
 use std::{
@@ -12,12 +13,14 @@ use std::{
 use super::{
     marks::Marks,
     obsolete::Marking,
+    rate::Rate,
     sidecar::{SegmentTracks, SidecarDone, SidecarJob},
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
 };
 use crate::{
     disk::Disk,
+    kv::transactions::Visibility,
     log::{
         LogPosition,
         entry::{Entry, Payload, batch_positions},
@@ -29,7 +32,8 @@ use crate::{
 pub struct Bounds {
     /// The first there is.
     pub log_start: u64,
-    /// The one that the next record gets: after the last record that is durable and applied.
+    /// The end for readers: after the last record that is durable and applied, or where the first open transaction
+    /// begins. Only then is it less than [`Shard::log_end`](crate::Shard::log_end).
     pub high_watermark: u64,
 }
 
@@ -51,6 +55,8 @@ pub(crate) struct StreamIndex {
     has_failed: bool,
     /// How much of each segment is still needed.
     pub(super) usage: BTreeMap<u64, Usage>,
+    /// The offsets of open and aborted transactions.
+    pub(crate) visibility: Visibility,
 }
 
 /// A partition.
@@ -67,6 +73,8 @@ pub(super) struct Partition {
     pub(super) marking: Option<Marking>,
     /// Its bytes in the finished segments that were measured.
     pub(super) sizes: BTreeMap<u64, u64>,
+    /// How many records are appended at present.
+    pub(super) rate: Rate,
 }
 
 impl Partition {
@@ -106,6 +114,7 @@ impl StreamIndex {
             is_under_way: false,
             has_failed: false,
             usage: BTreeMap::new(),
+            visibility: Visibility::default(),
         }
     }
 
@@ -123,9 +132,21 @@ impl StreamIndex {
         Self::track(&mut self.tracks, entry, place);
         let usage = self.usage.entry(segment).or_default();
         usage.last_ms = usage.last_ms.max(write.append_time_ms);
+        // The partition of the last note: its frames are copies, and may have fewer records than offsets.
+        let mut copied = None;
         for frame in &write.frames {
-            usage.records += u64::from(frame.record_count);
             let partition = self.partitions.entry(frame.partition).or_default();
+            if frame.is_note() {
+                partition.take_note(frame);
+                copied = Some(frame.partition);
+                continue;
+            }
+            if copied == Some(frame.partition) {
+                usage.records += u64::from(frame.batch.header().record_count());
+            } else {
+                usage.records += u64::from(frame.record_count);
+                partition.rate.count(write.append_time_ms, frame.record_count);
+            }
             if partition.segments.last().is_none_or(|(last, _)| *last != segment) {
                 partition.segments.push((segment, frame.base_offset));
             }
@@ -143,6 +164,9 @@ impl StreamIndex {
             return;
         }
         for (frame, position) in write.frames.iter().zip(batch_positions(write)) {
+            if frame.is_note() {
+                continue;
+            }
             let found = FrameRef {
                 base_offset: frame.base_offset,
                 offset_count: frame.record_count,
@@ -167,6 +191,12 @@ impl StreamIndex {
 
     /// Returns the readable offsets of a partition. One from which nothing was applied is empty.
     pub(crate) fn bounds(&self, partition: u32) -> Bounds {
+        let all = self.all_bounds(partition);
+        Bounds { high_watermark: self.visibility.stable_end(partition, all.high_watermark), ..all }
+    }
+
+    /// As [`StreamIndex::bounds`], with the records of open transactions.
+    pub(crate) fn all_bounds(&self, partition: u32) -> Bounds {
         self.partitions.get(&partition).map(|partition| partition.bounds).unwrap_or_default()
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 use prost::Message;
 
-use super::{Client, Listing, incomplete};
+use super::{Client, Listing, incomplete, partitions::check_layout};
 use crate::{Health, attempts::Effect, error::ClientError, link::Link};
 
 pub use prkdb_proto::v1 as wire;
@@ -59,26 +59,23 @@ impl Latest<'_> {
         name: &str,
         settings: wire::CollectionSettings,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
-        self.create_with_compaction(name, settings, None).await
+        let (name, settings) = (name.to_owned(), Some(settings));
+        self.create(wire::CreateCollectionRequest { name, settings, ..Default::default() }).await
     }
 
-    /// As [`Client::create_collection`], with times of compaction.
-    pub async fn create_with_compaction(
+    /// As [`Client::create_collection`], with every field of the request.
+    pub async fn create(
         self,
-        name: &str,
-        settings: wire::CollectionSettings,
-        compaction: Option<wire::Compaction>,
+        message: wire::CreateCollectionRequest,
     ) -> Result<wire::CreateCollectionReply, ClientError> {
         let attempts = self.0.attempts("create collection", Effect::Repeatable);
-        let message = wire::CreateCollectionRequest {
-            name: name.to_owned(),
-            settings: Some(settings),
-            compaction,
-        };
+        let (compaction, has_ranges, is_movable) =
+            (message.compaction, message.ranges.is_some(), message.movable);
         let call =
             |link: Arc<Link>, request| async move { link.collections().create(request).await };
         let reply = self.0.shared.call(attempts, message, call).await?;
         check_compaction(compaction, reply.collection.as_ref())?;
+        check_layout(has_ranges, is_movable, reply.collection.as_ref())?;
         Ok(reply)
     }
 
@@ -127,6 +124,54 @@ impl Latest<'_> {
         self.send_alter(name, message).await
     }
 
+    /// Keeps the partitions of a collection in the first data shard, where they must be already.
+    pub async fn colocate(self, name: &str) -> Result<wire::AlterCollectionReply, ClientError> {
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            colocate: true,
+            ..Default::default()
+        };
+        let reply = self.send_alter(name, message).await?;
+        let settings = reply.collection.as_ref().and_then(|collection| collection.settings);
+        if settings.is_none_or(|settings| settings.placement() != wire::Placement::Colocated) {
+            // Older nodes ignore the field.
+            let message = "the node is too old to colocate a collection".to_owned();
+            return Err(ClientError::Request { code: ErrorCode::InvalidArgument, message });
+        }
+        Ok(reply)
+    }
+
+    /// Lists the transactions of Kafka clients that have not ended.
+    pub async fn list_transactions(self) -> Result<Vec<wire::OpenTransaction>, ClientError> {
+        let attempts = self.0.attempts("list transactions", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.txn().list(request).await };
+        Ok(self.0.shared.call(attempts, wire::ListTransactionsRequest {}, call).await?.transactions)
+    }
+
+    /// Aborts a transaction that was listed, and fences its producer.
+    pub async fn abort_transaction(
+        self,
+        listed: &wire::OpenTransaction,
+    ) -> Result<(), ClientError> {
+        let attempts = self.0.attempts("abort transaction", Effect::Repeatable);
+        let message =
+            wire::AbortTransactionRequest { id: listed.id.clone(), number: listed.number };
+        let call = |link: Arc<Link>, request| async move { link.txn().abort(request).await };
+        self.0.shared.call(attempts, message, call).await.map(drop)
+    }
+
+    /// As [`Client::make_movable`].
+    pub async fn make_movable(self, name: &str) -> Result<wire::AlterCollectionReply, ClientError> {
+        let message = wire::AlterCollectionRequest {
+            name: name.to_owned(),
+            movable: true,
+            ..Default::default()
+        };
+        let reply = self.send_alter(name, message).await?;
+        check_layout(false, true, reply.collection.as_ref())?;
+        Ok(reply)
+    }
+
     /// Changes settings, the cleanup unless that is unspecified, and the times of compaction.
     pub async fn alter(
         self,
@@ -154,6 +199,8 @@ impl Latest<'_> {
             retention_bytes,
             cleanup: cleanup.into(),
             client_partitioner: false,
+            colocate: false,
+            movable: false,
             compaction,
         };
         let reply = self.send_alter(name, message).await?;

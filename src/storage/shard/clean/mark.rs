@@ -147,12 +147,14 @@ impl Shard {
             !is_full
         })?;
         let mut found = Findings { marked_to, ..Findings::default() };
+        let given = self.given_away(partition);
         self.for_each_record(partition, (pass.log_start, marked_to), pace, |segment, record| {
             // A record without a key is an event, and stays.
             let (Some(key), offset) = (record.key, record.offset) else { return true };
             let is_tombstone = record.value.is_none();
             if (is_tombstone && offset < pass.tombstones_before)
                 || last.replaces(key, offset)
+                || given.as_ref().is_some_and(|given| !is_tombstone && *key >= *given.from)
                 || pass.known.get(&segment).is_some_and(|known| known.contains(offset))
             {
                 found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);
@@ -174,11 +176,15 @@ impl Shard {
     ) -> Result<(), Ended> {
         let mut next = from;
         while next < to {
-            let frames = self.stream().frames_from(partition, next, PIECE_BYTES);
+            // An aborted record replaces nothing.
+            let (first, end) = self.stream().visibility.next_run(partition, next, to);
+            let frames = self.stream().frames_from(partition, first, PIECE_BYTES);
             if frames.frames.is_empty() {
                 break;
             }
-            for frame in frames.frames.iter().take_while(|frame| frame.base_offset < to) {
+            for frame in
+                frames.frames.iter().take_while(|frame| first < end && frame.base_offset < end)
+            {
                 if !pace(frame.bytes.into()) {
                     return Err(Ended::Stopped);
                 }
@@ -197,7 +203,7 @@ impl Shard {
                     }
                 }
             }
-            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset);
+            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset).min(end);
         }
         Ok(())
     }
