@@ -335,9 +335,9 @@ tests:
     input_series:
       - series: prkdb_oldest_transaction_seconds{job="prkdb",instance="a"}
         values: 0+60x20
+      - series: prkdb_oldest_transaction_seconds{job="younger",instance="b"}
+        values: 0+50x20
     alert_rule_test:
-      - alertname: PrkdbTransactionOld
-        eval_time: 14m
       - alertname: PrkdbTransactionOld
         eval_time: 17m
         exp_alerts:

@@ -93,7 +93,7 @@ COLLECTIONS = [
           busiest("prkdb_collection_append_bytes_total")),
     Panel("Bytes read", "binBps", "The ten collections that consumers read most.", busiest("prkdb_collection_fetch_bytes_total")),
     Panel("Size", "bytes", "The ten largest collections: one replica, before compaction.",
-          {COLLECTION: "topk(10, max by (collection) (prkdb_collection_size_bytes))"}),
+          {COLLECTION: "topk(10, sum by (collection) (prkdb_collection_led_bytes))"}),
     Panel("Lag in records", "short", "Records after the committed offsets. Run prkdb consumer describe GROUP.",
           {"{{group}} in {{collection}}": "topk(10, max by (group, collection) (prkdb_group_collection_lag))"}),
     Panel("Lag in time", "s", "Age of the oldest record that a group has not committed, by its timestamp.",

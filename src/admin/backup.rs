@@ -1,9 +1,15 @@
-//! Backups: a snapshot of every shard, sent as files.
+//! Backups: a snapshot of every shard, sent as files. Those of shards on other nodes are passed through.
 
 use std::{collections::VecDeque, sync::Arc};
 
-use futures_util::stream;
-use prkdb_node::{Node, outcome::Failure, service::to_status};
+use futures_util::{StreamExt as _, future::try_join_all, stream};
+use prkdb_node::{
+    Leader,
+    context::Context,
+    forward::parts::{PartReplies, failure_in},
+    outcome::Failure,
+    service::to_status,
+};
 use prkdb_proto::v1::{self, backup_reply::Message};
 use prkdb_storage::{CopyPart, ShardCopy, SnapshotVersion};
 use prkdb_types::ErrorCode;
@@ -22,6 +28,8 @@ pub(super) struct Backup {
     /// Keeps the files of the snapshots until the backup ends.
     _held: Vec<Arc<SnapshotVersion>>,
     parts: VecDeque<(u32, CopyPart)>,
+    /// The files of other nodes, which follow those of this one.
+    remote: VecDeque<PartReplies<v1::BackupReply>>,
     /// Position in the first file; `None` before its name was sent.
     position: Option<u64>,
     files: u32,
@@ -30,29 +38,44 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    /// Takes a checkpoint of every shard.
+    /// Takes a checkpoint of every shard that the caller asks for.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Errors of the disk; a shard has no leader.
     pub(super) async fn begin(
-        node: &Node,
+        context: &Context,
         is_stale: bool,
         stop: CancellationToken,
     ) -> Result<Self, Failure> {
-        let pause = if is_stale { None } else { prkdb_node::transactions::pause(node).await.ok() };
-        if !is_stale {
+        let (node, is_led) = (&context.node, !is_stale && context.part.is_none());
+        let pause = if is_led { prkdb_node::transactions::pause(node).await.ok() } else { None };
+        let _catalog_lock = node.catalog_lock().lock().await;
+        if is_led {
             // The catalogue of another shard may change meanwhile.
             node.check_leads(0).map_err(|failure| {
                 failure.with_hint("--consistency stale backs up what the node itself has")
             })?;
-            // Other nodes may lead other shards: their acknowledged writes belong in the backup.
-            for handle in node.shards().all()? {
-                handle.read_barrier().await?;
+        }
+        let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
+        for shard in context
+            .part
+            .map_or_else(|| node.shards().numbers(), |it| it.shard..it.shard.saturating_add(1))
+        {
+            match node.holder_elsewhere(shard)?.filter(|_| context.part.is_none()) {
+                Some(holder) => elsewhere.push((holder, shard)),
+                None => here.push(node.shard(shard)?),
             }
         }
-        let (mut shards, mut held) = (Vec::new(), Vec::new());
-        let mut parts = VecDeque::new();
-        for (shard, copy) in snapshots::take(node).await? {
+        // Other nodes may lead other shards: their acknowledged writes belong in the backup.
+        for handle in here.iter().filter(|_| !is_stale) {
+            handle.read_barrier().await?;
+        }
+        let begun =
+            elsewhere.iter().map(|(holder, shard)| begin_at(context, (holder, *shard), is_stale));
+        let (begun, taken) = tokio::try_join!(try_join_all(begun), snapshots::take(here))?;
+        let (mut shards, remote): (Vec<_>, VecDeque<_>) = begun.into_iter().unzip();
+        let (mut held, mut parts) = (Vec::new(), VecDeque::new());
+        for (shard, copy) in taken {
             let ShardCopy { version, parts: files } = copy;
             shards.push(v1::backup_reply::Shard {
                 shard,
@@ -63,9 +86,10 @@ impl Backup {
             held.push(version);
             parts.extend(files.into_iter().map(|part| (shard, part)));
         }
+        shards.sort_by_key(|shard| shard.shard);
         match pause {
             Some(pause) => pause.end().await?,
-            None if is_stale => {}
+            None if !is_led => {}
             None => return Err(Failure::new(ErrorCode::NoLeader, "the leader has changed")),
         }
         let begin = v1::backup_reply::Begin {
@@ -80,6 +104,7 @@ impl Backup {
             begin: Some(begin),
             _held: held,
             parts,
+            remote,
             position: None,
             files: 0,
             bytes: 0,
@@ -90,13 +115,13 @@ impl Backup {
     /// Returns the messages. Files are read as the transport asks for them.
     pub(super) fn replies(self) -> impl stream::Stream<Item = Result<v1::BackupReply, Status>> {
         stream::unfold(self, async |mut backup| {
-            let reply = backup.next().transpose()?;
+            let reply = backup.next().await.transpose()?;
             backup.is_over |= reply.is_err();
             Some((reply.map_err(|failure| to_status(&failure)), backup))
         })
     }
 
-    fn next(&mut self) -> Result<Option<v1::BackupReply>, Failure> {
+    async fn next(&mut self) -> Result<Option<v1::BackupReply>, Failure> {
         if self.is_over {
             return Ok(None);
         }
@@ -105,33 +130,46 @@ impl Backup {
         }
         let message = match self.begin.take() {
             Some(begin) => Message::Begin(begin),
-            None => self.next_of_file()?,
+            None => match self.next_of_file()? {
+                Some(message) => message,
+                None => self.next_of_remote().await?,
+            },
         };
         Ok(Some(v1::BackupReply { message: Some(message) }))
     }
 
-    fn next_of_file(&mut self) -> Result<Message, Failure> {
+    /// Returns the next message of another node's files, and after the last one the end of the backup.
+    async fn next_of_remote(&mut self) -> Result<Message, Failure> {
+        while let Some(replies) = self.remote.front_mut() {
+            match next_message(replies).await? {
+                Message::End(end) => {
+                    (self.files, self.bytes) = (self.files + end.files, self.bytes + end.bytes);
+                    self.remote.pop_front();
+                }
+                message => return Ok(message),
+            }
+        }
+        self.is_over = true;
+        Ok(Message::End(v1::backup_reply::End { files: self.files, bytes: self.bytes }))
+    }
+
+    /// Returns the next message of this node's files; `None` after the last one.
+    fn next_of_file(&mut self) -> Result<Option<Message>, Failure> {
         loop {
-            let Some((shard, part)) = self.parts.front() else {
-                self.is_over = true;
-                return Ok(Message::End(v1::backup_reply::End {
-                    files: self.files,
-                    bytes: self.bytes,
-                }));
-            };
+            let Some((shard, part)) = self.parts.front() else { return Ok(None) };
             match &mut self.position {
                 None => {
                     self.position = Some(0);
                     self.files += 1;
                     let (shard, name, bytes) = (*shard, part.name.clone(), part.len);
-                    return Ok(Message::File(v1::backup_reply::File { shard, name, bytes }));
+                    return Ok(Some(Message::File(v1::backup_reply::File { shard, name, bytes })));
                 }
                 Some(position) if *position < part.len => {
                     let data =
                         part.read(*position, CHUNK_BYTES).map_err(|error| Failure::from(&error))?;
                     *position += data.len() as u64;
                     self.bytes += data.len() as u64;
-                    return Ok(Message::Data(data));
+                    return Ok(Some(Message::Data(data)));
                 }
                 Some(_) => {
                     self.parts.pop_front();
@@ -140,4 +178,30 @@ impl Backup {
             }
         }
     }
+}
+
+/// Lets another node take a checkpoint of a shard; returns what it has taken, and its files.
+async fn begin_at(
+    context: &Context,
+    (holder, shard): (&Leader, u32),
+    is_stale: bool,
+) -> Result<(v1::backup_reply::Shard, PartReplies<v1::BackupReply>), Failure> {
+    let mut replies = context.backup_at((holder, shard), v1::BackupRequest { is_stale }).await?;
+    match next_message(&mut replies).await? {
+        Message::Begin(begin) if begin.cluster_id == context.node.cluster_id().as_slice() => {
+            let taken = begin.shards.into_iter().find(|taken| taken.shard == shard);
+            Ok((taken.ok_or_else(cut_short)?, replies))
+        }
+        _ => Err(cut_short()),
+    }
+}
+
+async fn next_message(replies: &mut PartReplies<v1::BackupReply>) -> Result<Message, Failure> {
+    let reply = replies.next().await.transpose().map_err(|status| failure_in(&status))?;
+    reply.and_then(|reply| reply.message).ok_or_else(cut_short)
+}
+
+fn cut_short() -> Failure {
+    Failure::new(ErrorCode::NoLeader, "another node has not sent all of its shard")
+        .with_hint("prkdb status")
 }

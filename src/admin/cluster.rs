@@ -1,7 +1,7 @@
 //! The service `Members`: the nodes of the cluster, and its leaders.
 
 use prkdb_node::{
-    LeaderMove, Node, Removal, Voters,
+    Node, Removal, Voters,
     context::{Admission, Context},
     metrics::Method,
     outcome::Failure,
@@ -52,45 +52,6 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
     let mut members: Vec<v1::ClusterMember> = replicas.collect();
     members.sort_by_key(|member| member.node);
     Ok(members)
-}
-
-/// Returns the shards as the leader knows them.
-fn list_shards(node: &Node) -> Result<Vec<v1::ClusterShard>, Failure> {
-    node.check_leads(0)?;
-    let shards = node.shards().all()?.into_iter().map(|handle| {
-        let last = handle.shard.log_state().last.map_or(0, |last| last.index);
-        let leader =
-            node.leader_elsewhere(handle.number).map_or(node.node_id(), |leader| leader.node_id);
-        let replicas = handle.replicas().into_iter().map(|replica| {
-            // A replica that was alone when it was registered has no address: it is this node.
-            let of =
-                if replica.member.node_id == 0 { node.node_id() } else { replica.member.node_id };
-            v1::ShardReplica {
-                node: of,
-                replica: replica.id,
-                is_voter: replica.is_voter,
-                is_leader: of == leader,
-                lag: match replica
-                    .matched
-                    .or_else(|| node.cluster().known_end(handle.number, replica.id))
-                {
-                    _ if of == leader => Some(0),
-                    matched => matched.map(|matched| last.saturating_sub(matched)),
-                },
-            }
-        });
-        v1::ClusterShard {
-            shard: handle.number,
-            leader: node.leader_of_shard(handle.number).unwrap_or(0),
-            term: handle.current_term(),
-            committed: handle.shard.committed().map_or(0, |id| id.index),
-            applied: handle.shard.revision(),
-            partitions: u32::try_from(handle.shard.catalog().partitions.len()).unwrap_or(u32::MAX),
-            log_bytes: handle.shard.stats().log_bytes,
-            replicas: replicas.collect(),
-        }
-    });
-    Ok(shards.collect())
 }
 
 /// Names the node of a change for the audit log.
@@ -152,9 +113,9 @@ impl Members for MembersService {
         let removed = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             note_member(&context, node, dry_run);
-            let voters =
-                context.node.cluster().remove_member(node, Removal::ForGood, dry_run).await?;
-            Ok(v1::RemoveMemberReply { voters: Some(to_message(voters)) })
+            let (voters, is_pending) =
+                Box::pin(context.node.cluster().retire_member(node, dry_run)).await?;
+            Ok(v1::RemoveMemberReply { voters: Some(to_message(voters)), is_pending })
         };
         context.answer(Method::RemoveMember, removed).await
     }
@@ -182,7 +143,7 @@ impl Members for MembersService {
         let context = self.admission.of(&request);
         let listed = async {
             context.authorise(Action::Observe, Resource::Cluster)?;
-            Ok(v1::ListShardsReply { shards: list_shards(&context.node)? })
+            context.node.cluster().list_shards().await
         };
         context.answer_read(Method::ListShards, listed).await
     }
@@ -192,16 +153,26 @@ impl Members for MembersService {
         request: Request<v1::RebalanceRequest>,
     ) -> Result<Response<v1::RebalanceReply>, Status> {
         let context = self.admission.of(&request);
-        let v1::RebalanceRequest { dry_run } = request.into_inner();
         let planned = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
-            let moves = context.node.cluster().rebalance(dry_run).await?;
-            let moves = moves.into_iter().map(|LeaderMove { shard, from, to, reason }| {
-                v1::LeaderMove { shard, from, to, reason }
-            });
-            Ok(v1::RebalanceReply { moves: moves.collect() })
+            Box::pin(context.node.cluster().rebalance(request.into_inner())).await
         };
         context.answer(Method::Rebalance, planned).await
+    }
+
+    async fn move_shard(
+        &self,
+        request: Request<v1::MoveShardRequest>,
+    ) -> Result<Response<v1::MoveShardReply>, Status> {
+        let context = self.admission.of(&request);
+        let v1::MoveShardRequest { shard, from, to } = request.into_inner();
+        let moved = async {
+            context.authorise(Action::Administer, Resource::Cluster)?;
+            context.changes(format_args!("shard {shard} from node {from} to node {to}"));
+            let is_changed = Box::pin(context.node.cluster().move_shard(shard, from, to)).await?;
+            Ok(v1::MoveShardReply { is_changed })
+        };
+        context.answer(Method::MoveShard, moved).await
     }
 
     async fn drain(

@@ -73,12 +73,14 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Members/RemoveMember", &["administer cluster"]),
     ("Members/ReplaceMember", &["administer cluster"]),
     ("Members/Rebalance", &["administer cluster"]),
+    ("Members/MoveShard", &["administer cluster"]),
     ("Members/TransferLeader", &["administer cluster"]),
     ("Members/Drain", &["administer cluster"]),
     ("Members/ListShards", &["observe cluster"]),
     ("Peer/Introduce", &["replicate cluster"]),
     ("Peer/Admit", &["replicate cluster"]),
     ("Peer/Replace", &["replicate cluster"]),
+    ("Peer/Figures", &["replicate cluster"]),
     ("Peer/Adopt", &["replicate cluster"]),
     ("Peer/Append", &["replicate cluster"]),
     ("Peer/Vote", &["replicate cluster"]),
@@ -155,7 +157,7 @@ fn request(method: &str) -> Bytes {
             bytes(&v1::ExchangeRequest { operation, ..Default::default() })
         }
         "Kv/BatchPut" | "Peer/BatchPut" | "Peer/Produce" | "Stream/Produce" => opening(),
-        "Members/Rebalance" => bytes(&v1::RebalanceRequest { dry_run: true }),
+        "Members/Rebalance" => bytes(&v1::RebalanceRequest { dry_run: true, ..Default::default() }),
         "Members/Drain" => bytes(&v1::DrainRequest { undo: true }),
         "Txn/Commit" => {
             let change = v1::commit_txn_request::Change { key: "key".into(), ..Default::default() };

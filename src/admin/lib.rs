@@ -245,7 +245,7 @@ impl Admin for AdminService {
             } else {
                 context.authorise(Action::BackUp, Resource::Cluster)?;
             }
-            let backup = Backup::begin(&context.node, is_stale, self.stop.clone()).await?;
+            let backup = Box::pin(Backup::begin(&context, is_stale, self.stop.clone())).await?;
             let replies: Self::BackupStream = Box::pin(backup.replies());
             Ok(context.while_allowed(replies, |context| {
                 context.permits(Action::BackUp, Resource::Cluster)

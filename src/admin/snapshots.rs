@@ -1,21 +1,21 @@
 //! Snapshots: the files of each shard, as of the entry of its last checkpoint.
 
-use prkdb_node::{Node, outcome::Failure};
+use std::sync::Arc;
+
+use prkdb_node::{Node, outcome::Failure, shards::ShardHandle};
 use prkdb_proto::{membership::Members, v1};
 use prkdb_storage::{ShardCopy, SnapshotVersion};
 use prkdb_types::ErrorCode;
 use sha2::{Digest as _, Sha256};
 
-/// Takes a checkpoint of every shard and returns them as files.
+/// Takes a checkpoint of each of these shards and returns them as files.
 ///
-/// The catalogue does not change until all of them are taken: otherwise a shard could lack a partition that the
-/// catalogue of another one has. Writes continue.
+/// The caller holds the catalogue's lock: otherwise a shard could lack a partition that the catalogue of another one has.
+/// Writes continue.
 ///
 /// # Errors
 /// Errors of the disk.
-pub(super) async fn take(node: &Node) -> Result<Vec<(u32, ShardCopy)>, Failure> {
-    let _catalog_lock = node.catalog_lock().lock().await;
-    let shards = node.shards().all()?;
+pub(super) async fn take(shards: Vec<Arc<ShardHandle>>) -> Result<Vec<(u32, ShardCopy)>, Failure> {
     for handle in &shards {
         handle.checkpoint().await?;
     }
@@ -31,7 +31,7 @@ pub(super) async fn take(node: &Node) -> Result<Vec<(u32, ShardCopy)>, Failure> 
     Ok(taken)
 }
 
-/// Takes a snapshot of every shard.
+/// Takes a snapshot of every shard of this node.
 ///
 /// # Errors
 /// `NotFound` if the request names another node; the errors of the disk.
@@ -45,7 +45,8 @@ pub(super) async fn create(
         return Err(Failure::new(ErrorCode::NodeNotFound, message)
             .with_hint("prkdb status shows the nodes and their addresses"));
     }
-    let taken = take(node).await?;
+    let _catalog_lock = node.catalog_lock().lock().await;
+    let taken = take(node.shards().local().collect()).await?;
     let snapshots: Result<_, Failure> =
         taken.iter().map(|(shard, copy)| message(*shard, &copy.version, 0)).collect();
     Ok(v1::CreateSnapshotReply { node_id, snapshots: snapshots? })

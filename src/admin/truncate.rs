@@ -4,7 +4,7 @@ use prkdb_node::{
     context::Context,
     forward,
     outcome::{Failure, Outcome},
-    read::{Position, resolve},
+    read::Position,
     router::Route,
     security::Action,
     service::check_same,
@@ -43,14 +43,11 @@ pub(super) async fn serve(
         return Err(Failure::new(ErrorCode::AlterRefused, message)
             .with_hint(format!("wait until its state is ok: prkdb collection describe {name}")));
     }
-    for shard in
-        route.shards().into_iter().filter(|shard| places.iter().any(|place| place.shard == *shard))
-    {
-        context.node.shard(shard)?.read_barrier().await?;
-    }
+    let asked: Vec<_> = places.iter().map(|place| (*place, position)).collect();
     let mut partitions = Vec::with_capacity(places.len());
-    for place in &places {
-        let found = resolve(&context.node, *place, position)?;
+    for (place, found) in
+        places.iter().zip(forward::figures::resolve_all(&context.node, &asked).await?)
+    {
         let (from, end) = (found.bounds.log_start, found.bounds.high_watermark);
         let log_start = found.offset.clamp(from, end);
         partitions.push(reply::Partition {

@@ -9,15 +9,29 @@ use std::{
     time::Duration,
 };
 
+use prkdb_client::{Client, ClientOptions};
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_proto::v1::RebalanceRequest;
 use prkdb_types::ErrorCode;
 
-use crate::support::{output::Object, runtime::block_on, session::Session};
+use crate::{
+    rebalance,
+    support::{
+        output::Object,
+        runtime::block_on,
+        session::{self, Session},
+    },
+};
+
+/// The replicas of each shard in a larger cluster, and how long they may take to get to their nodes.
+const REPLICAS: u16 = 3;
+const PLACING_TIME_MAX: Duration = Duration::from_mins(2);
 
 const EXAMPLES: &str = "\
 Examples:
   prkdb dev
   prkdb dev --nodes 1
+  prkdb dev --nodes 5
   prkdb dev --port 50051";
 
 /// Interval of checks whether a node has ended.
@@ -27,11 +41,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
+    /// Number of nodes; with more than three, each shard is on three of them
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     /// Port of the first node, the others follow [default: free ones]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65531))]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65527))]
     port: Option<u16>,
 }
 
@@ -55,6 +69,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         for node in &mut cluster.nodes {
             node.ready().await?;
         }
+        if args.nodes > REPLICAS {
+            place_replicas(&addresses).await?;
+        }
         print_addresses(session, &addresses, dir.path())?;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -65,6 +82,17 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
             }
         }
     })
+}
+
+/// Gives each node a shard, and each shard its replicas.
+async fn place_replicas(addresses: &[SocketAddr]) -> Result {
+    let failed = |error| session::failure(&error);
+    let servers = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let client =
+        Client::connect(ClientOptions::at(&servers).map_err(failed)?).await.map_err(failed)?;
+    let asks = RebalanceRequest { dry_run: false, replicas: REPLICAS.into(), shards: 0 };
+    let plan = client.latest().rebalance(asks).await.map_err(failed)?;
+    rebalance::await_plan(&client, &plan.moves, PLACING_TIME_MAX).await
 }
 
 /// Prints the addresses of the nodes.

@@ -10,11 +10,15 @@ use prkdb_documents::{
     failure::{Failure, Result},
     values,
 };
+use prkdb_proto::v1::{self, ListShardsReply};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{
-    output::{Cell, Column, Kind, Listing, Object},
-    session::{self, Session},
+use crate::{
+    shard::await_shards,
+    support::{
+        output::{Cell, Column, Kind, Listing, Object},
+        session::{self, Session},
+    },
 };
 
 /// Interval at which `--wait` checks the node.
@@ -54,7 +58,7 @@ enum Command {
     Add(AddArgs),
     /// Give a standby a vote
     Promote(PromoteArgs),
-    /// Remove a node permanently
+    /// Remove a node permanently; other nodes get its replicas first
     Remove(RemoveArgs),
     /// Replace the data of a node that lost its directory: it joins again with an empty one
     Replace(ReplaceArgs),
@@ -93,12 +97,15 @@ struct PromoteArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb member remove 4 --dry-run\n  prkdb member remove 4 --yes"
+    after_help = "Examples:\n  prkdb member remove 4 --dry-run\n  prkdb member remove 4 --wait --yes"
 )]
 struct RemoveArgs {
     /// Id of the node, which may run
     #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
     node: u64,
+    /// Wait until its replicas have moved and it is removed, at most for this time [default: 1h]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
+    wait: Option<Duration>,
     /// Check everything, print which nodes would vote, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -153,18 +160,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             let change = Change { node, is_changed: !dry_run, voters };
             print(session, &change, dry_run, &format!("node {node} votes"))
         }
-        Command::Remove(RemoveArgs { node, dry_run }) => {
-            let client = session.client().await?;
-            if !dry_run {
-                session
-                    .confirmation
-                    .destructive(&format!("remove node {node} from the cluster for good"))?;
-            }
-            let removed = session.writing(client.remove_member(node, dry_run)).await;
-            let voters = removed.map_err(|error| session::failure(&error))?;
-            let change = Change { node, is_changed: !dry_run, voters };
-            print(session, &change, dry_run, &format!("node {node} is removed; its process ends"))
-        }
+        Command::Remove(args) => remove(session, args).await,
         Command::Replace(args) => replace(session, args).await,
     }
 }
@@ -217,6 +213,33 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     wait_for_vote(session, &client, node, wait.filter(|_| !dry_run)).await
 }
 
+async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
+    let RemoveArgs { node, wait, dry_run } = args;
+    let client = session.client().await?;
+    if !dry_run {
+        session
+            .confirmation
+            .destructive(&format!("remove node {node} from the cluster for good"))?;
+    }
+    let removed = session.writing(client.latest().remove_member(node, dry_run)).await;
+    let removed = removed.map_err(|error| session::failure(&error))?;
+    if let Some(limit) = wait.filter(|_| !dry_run) {
+        let missing = |list: &ListShardsReply| {
+            let has = |shard: &&v1::ClusterShard| shard.replicas.iter().any(|it| it.node == node);
+            let shard = list.shards.iter().rfind(has)?.shard;
+            Some(format!("node {node} still has shard {shard}"))
+        };
+        await_shards(&client, limit, missing).await?;
+    }
+    let text = if removed.is_pending && wait.is_none() {
+        format!("node {node} leaves: its process ends when other nodes have its replicas")
+    } else {
+        format!("node {node} is removed; its process ends")
+    };
+    let voters = removed.voters.unwrap_or_default();
+    print(session, &Change { node, is_changed: !dry_run, voters }, dry_run, &text)
+}
+
 async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
     let ReplaceArgs { node, wait, dry_run } = args;
     let client = session.client().await?;
@@ -257,12 +280,16 @@ async fn wait_for_vote(
     session.output.confirmation(&format!("node {node} has everything after {took:.1} s"))
 }
 
-/// Waits until a node votes in every shard and has all entries that were committed at that time.
+/// Waits until a node votes in every shard that it is to have, and has all entries that were committed at that time.
 async fn votes(client: &Client, node: u64) {
     let mut wanted: Option<Vec<u64>> = None;
     loop {
         // The asked node may be stopping, or taking over the leadership: try again.
-        let shards = client.list_shards().await.unwrap_or_default();
+        let ListShardsReply { mut shards, replicas, .. } =
+            client.latest().list_shards().await.unwrap_or_default();
+        shards.retain(|it| {
+            replicas == 0 || it.shard == 0 || it.replicas.iter().any(|own| own.node == node)
+        });
         let has = shards.iter().map(|shard| {
             let own = shard.replicas.iter().find(|own| own.node == node && own.is_voter)?;
             Some(shard.committed.saturating_sub(own.lag?))

@@ -1,15 +1,14 @@
-//! `prkdb rebalance`: spreads the leaders of the shards over the nodes.
+//! `prkdb rebalance`: spreads leaders, replicas and partitions over the nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use prkdb_client::{Client, ErrorCode, wire::LeaderMove};
-use prkdb_documents::{
-    failure::{Failure, Result},
-    values,
-};
-use tokio::time::{Instant, sleep, timeout};
+use prkdb_client::Client;
+use prkdb_documents::{failure::Result, values};
+use prkdb_proto::v1::{LeaderMove, ListShardsReply, PlanStep, RebalanceRequest};
+use tokio::time::{sleep, timeout};
 
 use crate::{
+    shard::await_shards,
     status,
     support::{
         output::{Cell, Column, Kind, Listing},
@@ -17,7 +16,10 @@ use crate::{
     },
 };
 
-/// Interval at which `--wait` checks the leaders.
+/// How long `--wait` waits by default: for leaders, and for data that is copied.
+const LEADERS_TIME: Duration = Duration::from_mins(1);
+const COPIES_TIME: Duration = Duration::from_hours(1);
+/// Interval at which `--wait` checks the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long `--wait` then waits for all nodes to know the new leaders.
 const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -29,6 +31,8 @@ const MOVES: Listing = Listing {
         Column::new("FROM", "from", Kind::Number),
         Column::new("TO", "to", Kind::Number),
         Column::new("WHY", "why", Kind::Text),
+        Column::new("WHAT", "what", Kind::Text),
+        Column::new("SIZE", "size", Kind::Size),
     ],
     empty: "(the leaders are spread evenly)",
 };
@@ -36,53 +40,66 @@ const MOVES: Listing = Listing {
 /// Arguments of `rebalance`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb rebalance --dry-run\n  prkdb rebalance --wait\n\nTo let one node lead everything again: prkdb leader transfer"
+    after_help = "Examples:\n  prkdb rebalance --dry-run\n  prkdb rebalance --wait\n  prkdb rebalance --replicas 3 --wait\n\nTo let one node lead everything again: prkdb leader transfer"
 )]
 pub struct Args {
-    /// Print which shards would get another leader, and change nothing
+    /// Keep each shard on this many nodes from now on, and spread movable collections [default: as the last time; at first on every node]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    replicas: Option<u32>,
+    /// Number of data shards from now on; it cannot fall [default: as the last time; at first one for each node]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    shards: Option<u32>,
+    /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Wait until the new leaders have taken over, at most for this time
-    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1m", value_parser = values::duration, conflicts_with = "dry_run")]
-    wait: Option<Duration>,
+    /// Wait until everything is in its place, at most for this time [default: 1m; with replicas 1h]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, value_parser = values::duration, conflicts_with = "dry_run")]
+    #[expect(clippy::option_option, reason = "clap reads an option with an optional value so")]
+    wait: Option<Option<Duration>>,
 }
 
 /// Runs `rebalance`.
 ///
 /// # Errors
-/// 7 if a node does not answer or runs an older release, 5 if the shards do not get their leaders in time.
+/// 7 if a node does not answer or runs an older release, or the replicas do not fit; 5 if `--wait` ends first.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     session.output.begin(MOVES)?;
-    let Args { dry_run, wait } = args;
+    let Args { replicas, shards, dry_run, wait } = args;
     if !dry_run {
-        session.confirmation.routine("rebalance the leaders")?;
+        session.confirmation.routine("rebalance the cluster")?;
     }
     let client = session.client().await?;
-    let moves = session.writing(client.rebalance(dry_run)).await;
-    let moves = moves.map_err(|error| session::failure(&error))?;
+    let asks =
+        RebalanceRequest { dry_run, replicas: replicas.unwrap_or(0), shards: shards.unwrap_or(0) };
+    let plan = session.writing(client.latest().rebalance(asks)).await;
+    let plan = plan.map_err(|error| session::failure(&error))?;
     if let Some(limit) = wait {
-        await_leaders(&client.with_deadline(None), &moves, limit).await?;
-        await_agreement(session, &moves).await;
+        let limit = limit.unwrap_or(if plan.replicas == 0 { LEADERS_TIME } else { COPIES_TIME });
+        await_plan(&client, &plan.moves, limit).await?;
+        await_agreement(session, &plan.moves).await;
     }
-    session.output.list(MOVES, moves.iter().map(row).collect(), &session.stderr)
+    let rows = plan.steps.iter().map(step_row).chain(plan.moves.iter().map(leader_row));
+    session.output.list(MOVES, rows.collect(), &session.stderr)
 }
 
-async fn await_leaders(client: &Client, moves: &[LeaderMove], limit: Duration) -> Result {
-    let until = Instant::now() + limit;
-    loop {
-        let shards = client.list_shards().await.map_err(|error| session::failure(&error))?;
-        let leaders: BTreeMap<u32, u64> =
-            shards.into_iter().map(|shard| (shard.shard, shard.leader)).collect();
-        let missing = moves.iter().find(|step| leaders.get(&step.shard) != Some(&step.to));
-        let Some(LeaderMove { shard, to, .. }) = missing else { return Ok(()) };
-        if Instant::now() >= until {
-            let message = format!("node {to} does not lead shard {shard} yet");
-            let failure = Failure::of(ErrorCode::Deadline, message);
-            return Err(failure.hint("the node may still be catching up: prkdb shard list").into());
+/// Waits until replicas and partitions are in their places, and the new leaders have taken over.
+pub(crate) async fn await_plan(client: &Client, moves: &[LeaderMove], limit: Duration) -> Result {
+    let missing = |list: &ListShardsReply| {
+        let mut data = list.shards.iter().filter(|shard| list.replicas > 0 && shard.shard != 0);
+        if let Some(shard) = data.find(|shard| shard.state != "ok") {
+            return Some(format!("shard {} is still {}", shard.shard, shard.state));
         }
-        sleep(POLL_INTERVAL).await;
-    }
+        if list.replicas > 0 && list.is_spreading {
+            return Some("partitions are still moving".to_owned());
+        }
+        let leads = |step: &&LeaderMove| {
+            list.shards.iter().any(|it| (it.shard, it.leader) == (step.shard, step.to))
+        };
+        let LeaderMove { shard, to, .. } = moves.iter().find(|step| !leads(step))?;
+        Some(format!("node {to} does not lead shard {shard} yet"))
+    };
+    await_shards(client, limit, missing).await
 }
 
 /// Waits until no node reports a moved shard as leaderless: the nodes learn of a new leader one after the other.
@@ -101,11 +118,24 @@ async fn await_agreement(session: &Session, moves: &[LeaderMove]) {
     let _timed_out = timeout(AGREEMENT_TIME_MAX, agreed).await;
 }
 
-fn row(step: &LeaderMove) -> Vec<Cell> {
+/// Returns a node or a shard; 0 is none.
+fn place(number: u64) -> Cell {
+    if number == 0 { Cell::Absent } else { Cell::Number(number) }
+}
+
+fn leader_row(step: &LeaderMove) -> Vec<Cell> {
+    let (shard, why) = (Cell::Number(step.shard.into()), Cell::from(step.reason.as_str()));
+    vec![shard, place(step.from), place(step.to), why, Cell::from("leader"), Cell::Absent]
+}
+
+fn step_row(step: &PlanStep) -> Vec<Cell> {
+    let (shard, why) = (Cell::Number(step.shard.into()), Cell::from(step.reason.as_str()));
     vec![
-        Cell::Number(step.shard.into()),
-        if step.from == 0 { Cell::Absent } else { Cell::Number(step.from) },
-        Cell::Number(step.to),
-        Cell::from(step.reason.as_str()),
+        shard,
+        place(step.from),
+        place(step.to),
+        why,
+        Cell::from(step.what.as_str()),
+        Cell::Size(step.bytes),
     ]
 }

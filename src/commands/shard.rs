@@ -1,20 +1,28 @@
-//! `prkdb shard`: lists shards and their replicas.
+//! `prkdb shard`: lists shards, and moves their replicas.
 
-use prkdb_client::{
-    ErrorCode,
-    wire::{ClusterShard, ShardReplica},
+use std::time::Duration;
+
+use prkdb_client::{Client, ErrorCode};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    values,
 };
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_proto::v1::{ClusterShard, ListShardsReply, MoveShardRequest, ShardReplica};
+use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    output::{Cell, Column, Kind, Listing},
+    output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
 };
+
+/// Interval at which `--wait` checks the shards.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
   prkdb shard list
-  prkdb shard describe 1";
+  prkdb shard describe 1
+  prkdb shard move 1 --from 2 --to 5 --wait";
 
 const SHARDS: Listing = Listing {
     schema: "prkdb.shard-list/1",
@@ -27,6 +35,8 @@ const SHARDS: Listing = Listing {
         Column::new("APPLIED", "applied", Kind::Number),
         Column::new("PARTITIONS", "partitions", Kind::Number),
         Column::new("SIZE", "size", Kind::Size),
+        Column::new("NODES", "nodes", Kind::Text),
+        Column::new("STATE", "state", Kind::Text),
     ],
     empty: "(no shards)",
 };
@@ -56,6 +66,8 @@ enum Command {
     List(ListArgs),
     /// Print the replicas of a shard
     Describe(DescribeArgs),
+    /// Move a replica of a shard to another node
+    Move(MoveArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -70,22 +82,43 @@ struct DescribeArgs {
     shard: u32,
 }
 
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb shard move 1 --from 2 --to 5 --wait\n\nA move back cancels a move."
+)]
+struct MoveArgs {
+    /// Number of the shard
+    #[arg(value_name = "SHARD")]
+    shard: u32,
+    /// Id of a node that has the shard
+    #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
+    from: u64,
+    /// Id of the node that gets it
+    #[arg(long, value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
+    to: u64,
+    /// Wait until the replica has moved, at most for this time [default: 1h]
+    #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
+    wait: Option<Duration>,
+}
+
 /// Runs `shard`.
 ///
 /// # Errors
-/// 3 if there is no such shard.
+/// 3 if there is no such shard or node, 7 if a move is refused, 5 if it takes longer than `--wait`.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
-    let listing = match args.command {
-        Command::List(_) => SHARDS,
-        Command::Describe(_) => REPLICAS,
+    let (listing, described) = match args.command {
+        Command::List(ListArgs {}) => (SHARDS, None),
+        Command::Describe(DescribeArgs { shard }) => (REPLICAS, Some(shard)),
+        Command::Move(args) => return move_replica(session, args).await,
     };
     session.output.begin(listing)?;
     let client = session.client().await?;
-    let shards = client.list_shards().await.map_err(|error| session::failure(&error))?;
-    let rows = match args.command {
-        Command::List(ListArgs {}) => shards.iter().map(shard_row).collect(),
-        Command::Describe(DescribeArgs { shard: number }) => {
+    let shards =
+        client.latest().list_shards().await.map_err(|error| session::failure(&error))?.shards;
+    let rows = match described {
+        None => shards.iter().map(shard_row).collect(),
+        Some(number) => {
             let shard = shards.into_iter().find(|shard| shard.shard == number);
             let mut shard = shard.ok_or_else(|| {
                 let failure = Failure::of(
@@ -101,6 +134,66 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.list(listing, rows, &session.stderr)
 }
 
+async fn move_replica(session: &mut Session, args: MoveArgs) -> Result {
+    let MoveArgs { shard, from, to, wait } = args;
+    session.confirmation.routine(&format!("move shard {shard} from node {from} to node {to}"))?;
+    let client = session.client().await?;
+    let moved =
+        session.writing(client.latest().move_shard(MoveShardRequest { shard, from, to })).await;
+    let is_changed = moved.map_err(|error| session::failure(&error))?;
+    if let Some(limit) = wait {
+        let missing = |list: &ListShardsReply| {
+            let nodes =
+                list.shards.iter().find(|it| it.shard == shard).map(voters).unwrap_or_default();
+            let has_moved = nodes.contains(&to) && (from == to || !nodes.contains(&from));
+            (!has_moved).then(|| format!("shard {shard} has not moved to node {to} yet"))
+        };
+        await_shards(&client, limit, missing).await?;
+    }
+    if session.output.options.format.is_json() {
+        let mut document = Object::document("prkdb.shard-move/1");
+        document.add("shard", shard).add("from", from).add("to", to).add("changed", is_changed);
+        return session.output.document(&document);
+    }
+    let verb = if wait.is_some() { "has moved" } else { "moves" };
+    session.output.confirmation(&format!("shard {shard} {verb} from node {from} to node {to}"))
+}
+
+/// Lists the shards until `missing` names nothing. Leaders may change meanwhile.
+///
+/// # Errors
+/// 5 with what was missing last, if the time ends first.
+pub(crate) async fn await_shards(
+    client: &Client,
+    limit: Duration,
+    missing: impl Fn(&ListShardsReply) -> Option<String>,
+) -> Result {
+    let (client, mut last) =
+        (client.with_deadline(None), "the shards could not be listed".to_owned());
+    let waiting = async {
+        loop {
+            match client.latest().list_shards().await.map(|list| missing(&list)) {
+                Ok(None) => return Ok(()),
+                Ok(Some(what)) => last = what,
+                Err(error) if error.code().exit_code() == ErrorCode::NoLeader.exit_code() => {}
+                Err(error) => return Err(session::failure(&error).into()),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let waited = timeout(limit, waiting).await;
+    let hint = "the work goes on: prkdb shard list shows it, and prkdb status says if it is stuck";
+    waited.unwrap_or_else(|_| Err(Failure::of(ErrorCode::Deadline, last).hint(hint).into()))
+}
+
+/// Returns the nodes that vote in a shard, in ascending order.
+fn voters(shard: &ClusterShard) -> Vec<u64> {
+    let voters = shard.replicas.iter().filter(|replica| replica.is_voter);
+    let mut nodes: Vec<u64> = voters.map(|replica| replica.node).collect();
+    nodes.sort_unstable();
+    nodes
+}
+
 fn shard_row(shard: &ClusterShard) -> Vec<Cell> {
     vec![
         Cell::Number(shard.shard.into()),
@@ -111,6 +204,8 @@ fn shard_row(shard: &ClusterShard) -> Vec<Cell> {
         Cell::Number(shard.applied),
         Cell::Number(shard.partitions.into()),
         Cell::Size(shard.log_bytes),
+        Cell::Numbers(voters(shard)),
+        if shard.state.is_empty() { Cell::Absent } else { Cell::from(shard.state.as_str()) },
     ]
 }
 
@@ -124,6 +219,6 @@ fn replica_row(replica: &ShardReplica) -> Vec<Cell> {
         Cell::Number(replica.node),
         Cell::from(role),
         replica.lag.map_or(Cell::Absent, Cell::Number),
-        Cell::Number(replica.replica),
+        if replica.replica == 0 { Cell::Absent } else { Cell::Number(replica.replica) },
     ]
 }

@@ -92,6 +92,8 @@ pub enum Cell {
     Time(i64),
     /// Several such texts.
     List(Vec<String>),
+    /// Several ids.
+    Numbers(Vec<u64>),
     /// No value.
     Absent,
 }
@@ -182,6 +184,9 @@ impl Cell {
             (Self::Float(value), _) => value.to_string(),
             (Self::Flag(is_set), _) => is_set.to_string(),
             (Self::Time(ms), _) => time.text(*ms),
+            (Self::Numbers(ids), _) => {
+                Self::List(ids.iter().map(u64::to_string).collect()).text(units, time)
+            }
             (Self::List(texts), _) if texts.is_empty() => "-".to_owned(),
             (Self::List(texts), _) => one_line(&texts.join(",")),
             (Self::Absent, _) => "-".to_owned(),
@@ -214,6 +219,7 @@ impl Cell {
             Self::Time(ms) if time == TimeStyle::EpochMs => Value::from(*ms),
             Self::Time(ms) => Value::from(time.text(*ms)),
             Self::List(texts) => Value::from(texts.as_slice()),
+            Self::Numbers(ids) => Value::from(ids.as_slice()),
             Self::Absent => Value::Null,
         };
         object.add(column.json_name(), value);

@@ -168,7 +168,7 @@ pub fn cluster(asked: &[Asked]) -> (String, u64, String) {
     let reply =
         asked.iter().find_map(|node| node.answer.as_ref().ok()).cloned().unwrap_or_default();
     let node = reply.node.unwrap_or_default();
-    (hex::encode(&reply.cluster_id), u64::from(node.shards), node.version)
+    (hex::encode(&reply.cluster_id), u64::from(reply.shards.max(node.shards)), node.version)
 }
 
 pub fn reason_object(reason: &wire::Reason) -> Object {

@@ -88,7 +88,7 @@ fn of_broker(call: &Call, name: &str) -> Result<Vec<(&'static str, String, i8)>>
     }
     let all = [
         ("auto.create.topics.enable", config.kafka.auto_create.to_string()),
-        ("default.replication.factor", node.voters_of_shard(0).len().to_string()),
+        ("default.replication.factor", node.replication_factor().to_string()),
         ("delete.topic.enable", "true".to_owned()),
         ("log.cleanup.policy", "delete".to_owned()),
         ("log.retention.ms", "-1".to_owned()),

@@ -73,7 +73,7 @@ impl Brokers {
             .with_isr_nodes(up)
             .with_offline_replicas(down);
         // Read the term first: clients ignore metadata with a lower epoch than one that they have seen.
-        let term = node.shard(shard).map_or(0, |handle| handle.current_term());
+        let term = node.term_of_shard(shard);
         match self.find(node.leader_of_shard(shard)) {
             Some(leader) => partition.with_leader_id(leader).with_leader_epoch(int32(term)),
             None => partition

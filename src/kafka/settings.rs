@@ -225,7 +225,7 @@ pub(super) fn effective(node: &Node, configs: &Configs) -> Vec<(&'static str, St
         MAX_MESSAGE_BYTES => node.config().max_message.to_string(),
 
         "segment.bytes" => node.config().segment_bytes.to_string(),
-        "min.insync.replicas" => (node.voters_of_shard(0).len() / 2 + 1).to_string(),
+        "min.insync.replicas" => (node.replication_factor() / 2 + 1).to_string(),
         _ => fixed.to_owned(),
     };
     // Tools copy these settings to Kafka, which would refuse our own and one that it has removed.

@@ -79,9 +79,7 @@ pub(super) async fn create(call: &Call, request: CreateTopicsRequest) -> CreateT
                     node.route(&topic.name).map(|route| call.topic_id(&route)).unwrap_or_default(),
                 )
                 .with_num_partitions(int32(definition.settings.partitions))
-                .with_replication_factor(
-                    node.voters_of_shard(0).len().try_into().unwrap_or(i16::MAX),
-                )
+                .with_replication_factor(node.replication_factor().try_into().unwrap_or(i16::MAX))
                 .with_configs(Some(configs.collect()));
         }
         response.topics.push(result.with_name(topic.name));
@@ -100,7 +98,7 @@ fn definition(call: &Call, topic: &CreatableTopic) -> Result<Definition> {
     call.authorise(Action::Manage, &topic.name)?;
     let name = free_name(call, &topic.name)?;
     // Every voter has every partition. Fewer copies than requested would be a broken promise.
-    let (factor, voters) = (topic.replication_factor, int32(call.node().voters_of_shard(0).len()));
+    let (factor, voters) = (topic.replication_factor, int32(call.node().replication_factor()));
     if factor != -1 && !(1..=voters).contains(&factor.into()) {
         let message = format!("replication factor {factor}: this cluster takes 1 to {voters}");
         return Err(Error::Kafka(Code::InvalidReplicationFactor, message));

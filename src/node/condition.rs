@@ -13,11 +13,16 @@ pub fn not_ready(node: &Node) -> Option<String> {
             Some(if reason.is_empty() { "replaying log".to_owned() } else { reason })
         }
         Phase::Stopping => Some("stopping".to_owned()),
-        Phase::Serving => node.shards().numbers().find_map(|number| match node.shard(number) {
-            Err(failure) => Some(failure.message.into_owned()),
-            Ok(handle) if node.leader_of_shard(number).is_some() => lacks_room(&handle),
-            Ok(_) => Some(format!("shard {number} has no leader")),
-        }),
+        Phase::Serving => {
+            // A shard that is on some nodes only must not take all nodes out of a load balancer.
+            let unserved =
+                node.shards().numbers_everywhere().find_map(|number| match node.shard(number) {
+                    Err(failure) => Some(failure.message.into_owned()),
+                    Ok(_) if node.leader_of_shard(number).is_some() => None,
+                    Ok(_) => Some(format!("shard {number} has no leader")),
+                });
+            unserved.or_else(|| node.shards().local().find_map(|handle| lacks_room(&handle)))
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     Node,
     core::Phase,
+    forward::parts::Part,
     limits::{Connection, HeldBytes, REQUEST_TIME_MAX},
     metrics::Method,
     outcome::{Failure, Outcome},
@@ -51,6 +52,8 @@ pub struct Context {
     connection: Option<Connection>,
     /// Which attempt of which request this is, if the client says so.
     pub(crate) attempt: Option<Attempt>,
+    /// Set if another node asks for one shard's part of the answer.
+    pub part: Option<Part>,
     /// When the caller of a single request stops waiting.
     pub deadline: Instant,
 }
@@ -95,6 +98,7 @@ impl Admission {
             audited: None,
             connection,
             attempt: None,
+            part: None,
             deadline: deadline_after(timeout),
         }
     }
@@ -292,7 +296,10 @@ impl Context {
     /// Counts an answer; `None` is success.
     pub fn count(&self, method: Method, began: Duration, failure: Option<&Failure>) {
         let took = self.now().saturating_sub(began);
-        self.node.metrics().rpc(method, failure.map(|failure| failure.code), took);
+        // The node that has gathered the parts counts the call.
+        if self.part.is_none() {
+            self.node.metrics().rpc(method, failure.map(|failure| failure.code), took);
+        }
         if let Some(failure) = failure {
             self.node.note_failure(failure);
         }

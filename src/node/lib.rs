@@ -33,6 +33,7 @@ pub mod groups;
 mod janitor;
 mod kafka_config;
 pub mod last_backup;
+mod layout;
 pub mod limits;
 mod log_time;
 pub mod metrics;
@@ -58,7 +59,7 @@ mod threads;
 pub mod transactions;
 pub mod watch;
 
-pub use cluster::{Cluster, LeaderMove, Removal, Voters};
+pub use cluster::{Cluster, Removal, Voters};
 pub use config::Config;
 pub use core::Node;
 pub use error::NodeError;

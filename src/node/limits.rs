@@ -28,8 +28,8 @@ pub const CONNECTION_ANSWERS_MAX: u64 = 64 << 20;
 const CONNECTIONS_BEYOND_MAX: u64 = 64;
 /// Longest duration of a single call, whatever its deadline.
 pub const REQUEST_TIME_MAX: Duration = Duration::from_mins(1);
-/// Connections reserved for other nodes: each has three, and may be replacing them.
-const PEER_CONNECTIONS_MAX: u64 = 64;
+/// Connections reserved for other nodes: each of 20 has up to eleven, and may be replacing some.
+const PEER_CONNECTIONS_MAX: u64 = 256;
 /// Maximum number of addresses of other nodes that are remembered.
 const PEER_ADDRESSES_MAX: usize = 64;
 /// Time limit for a connection's HTTP/2 preface.

@@ -1,11 +1,13 @@
 //! Which node leads a shard, which nodes have a copy of it, and which one coordinates a group, as
 //! this node knows. All code that needs a leader asks here: each shard may have another one.
+//!
+//! A shard that runs here knows its leader. For the others, the reports of their leaders answer.
 
 use std::collections::BTreeSet;
 
 use prkdb_types::ErrorCode;
 
-use super::{Node, groups, outcome::Failure, proposer::no_leader};
+use super::{Node, groups, outcome::Failure, proposer::no_leader, shards::not_here};
 
 /// Another node that leads a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,11 +20,21 @@ pub struct Leader {
     pub(crate) replica: u64,
 }
 
+impl Leader {
+    /// Returns the refusal that sends a client to this leader.
+    fn redirect(self, shard: u32) -> Failure {
+        let message = format!("shard {shard} is led by node {}", self.node_id);
+        Failure { leader_address: self.advertised, ..Failure::new(ErrorCode::NotLeader, message) }
+    }
+}
+
 impl Node {
     /// Returns the node that leads a shard, if it is another one. Without a majority no node leads.
     pub fn leader_elsewhere(&self, shard: u32) -> Option<Leader> {
-        let handle = self.shards().get(shard).filter(|handle| !handle.is_leading())?;
-        let (replica, member) = handle.group.leader()?;
+        let Some(handle) = self.shards().get(shard) else {
+            return self.cluster().reported_leader(shard);
+        };
+        let (replica, member) = Some(&handle).filter(|it| !it.is_leading())?.group.leader()?;
         (replica != handle.group.replica() && !handle.group.is_cut_off()).then(|| Leader {
             node_id: member.node_id,
             address: self.connections().address(&member),
@@ -33,10 +45,16 @@ impl Node {
 
     /// Returns the node that leads a shard; `None` while none does.
     pub fn leader_of_shard(&self, shard: u32) -> Option<u64> {
-        if self.shards().get(shard)?.is_leading() {
+        if self.shards().get(shard).is_some_and(|handle| handle.is_leading()) {
             return Some(self.node_id());
         }
         self.leader_elsewhere(shard).map(|leader| leader.node_id)
+    }
+
+    /// Returns the term of a shard, which each election raises; 0 if it is not known.
+    pub fn term_of_shard(&self, shard: u32) -> u64 {
+        let own = self.shards().get(shard).map(|handle| handle.current_term());
+        own.or_else(|| self.cluster().reported_shard(shard, |_, led| led.term)).unwrap_or(0)
     }
 
     /// Returns the term in which this node leads a shard.
@@ -47,33 +65,90 @@ impl Node {
         if let term @ 1.. = self.shard(shard)?.term() {
             return Ok(term);
         }
-        let leader = self.leader_elsewhere(shard).ok_or_else(no_leader)?;
-        let message = format!("shard {shard} is led by node {}", leader.node_id);
-        Err(Failure {
-            leader_address: leader.advertised,
-            ..Failure::new(ErrorCode::NotLeader, message)
-        })
+        Err(self.leader_elsewhere(shard).map_or_else(no_leader, |leader| leader.redirect(shard)))
     }
 
-    /// Returns the data shards that may get partitions, in ascending order.
-    pub fn working_shards(&self) -> Vec<u32> {
-        (1..=self.shards().data_shards().max(1)).collect()
+    /// Returns the refusal of a request that needs a replica which this node lacks.
+    pub(crate) fn lacks(&self, shard: u32) -> Failure {
+        match self.leader_elsewhere(shard) {
+            Some(leader) => leader.redirect(shard),
+            None if self.shards().has_row(shard) => {
+                Failure::new(ErrorCode::NoLeader, format!("shard {shard} has no leader"))
+            }
+            None => not_here(shard),
+        }
+    }
+
+    /// Returns the node that answers reads of a shard for this one; `None` if the shard runs here.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NoLeader`] if no node with the shard is up.
+    pub fn holder_elsewhere(&self, shard: u32) -> Result<Option<Leader>, Failure> {
+        if self.shards().get(shard).is_some() || !self.shards().has_row(shard) {
+            return Ok(None);
+        }
+        let holder = self.leader_elsewhere(shard).or_else(|| self.cluster().reported_holder(shard));
+        holder.map(Some).ok_or_else(|| self.lacks(shard))
     }
 
     /// Returns the nodes that have a replica of a shard.
     pub fn nodes_of_shard(&self, shard: u32) -> BTreeSet<u64> {
-        let Ok(handle) = self.shard(shard) else { return BTreeSet::new() };
-        let node = |id| if id == 0 { self.node_id() } else { id };
-        // A replica that was alone when it was registered has no id of its node: it is this one.
-        handle.replicas().iter().map(|replica| node(replica.member.node_id)).collect()
+        self.replicas_of_shard(shard).into_iter().map(|(node, _)| node).collect()
     }
 
     /// Returns the nodes that vote in a shard.
     pub fn voters_of_shard(&self, shard: u32) -> BTreeSet<u64> {
-        let mut nodes = self.nodes_of_shard(shard);
-        let replicas = self.shard(shard).map(|handle| handle.replicas()).unwrap_or_default();
-        nodes.retain(|id| replicas.iter().all(|one| one.is_voter || one.member.node_id != *id));
-        nodes
+        let replicas = self.replicas_of_shard(shard).into_iter();
+        replicas.filter_map(|(node, is_voter)| is_voter.then_some(node)).collect()
+    }
+
+    /// Returns the nodes of a shard, and whether each votes.
+    fn replicas_of_shard(&self, shard: u32) -> Vec<(u64, bool)> {
+        if let Some(handle) = self.shards().get(shard) {
+            // A replica that was alone when it was registered has no id of its node: it is this one.
+            let node = |id| if id == 0 { self.node_id() } else { id };
+            return handle
+                .replicas()
+                .iter()
+                .map(|it| (node(it.member.node_id), it.is_voter))
+                .collect();
+        }
+        let reported = self.cluster().reported_shard(shard, |_, led| {
+            led.replicas.iter().map(|replica| (replica.node, replica.is_voter)).collect()
+        });
+        let planned = || {
+            let layout = self.shards().layout()?;
+            Some(layout.rows.get(&shard)?.nodes.iter().map(|node| (*node, true)).collect())
+        };
+        reported.or_else(planned).unwrap_or_default()
+    }
+
+    /// Returns the number of nodes that vote on each record.
+    pub fn replication_factor(&self) -> usize {
+        let placed = self.shards().layout().map(|layout| layout.replicas as usize);
+        placed.unwrap_or_else(|| self.voters_of_shard(0).len())
+    }
+
+    /// Returns the number of data shards, from shard 1 on, that have the collections which are not movable.
+    pub(crate) fn first_shards(&self) -> u32 {
+        self.shards().layout().map_or_else(|| self.shards().data_shards(), |it| it.first_shards)
+    }
+
+    /// Returns the data shards that can take a new partition.
+    pub(crate) fn working_shards(&self) -> Vec<u32> {
+        let Some(layout) = self.shards().layout() else {
+            return (1..=self.shards().data_shards().max(1)).collect();
+        };
+        let begun = layout.rows.iter().filter(|(_, row)| row.founder.is_none());
+        let begun: Vec<u32> = begun.map(|(shard, _)| *shard).collect();
+        let mut working = begun.clone();
+        working.retain(|shard| {
+            let voters = self.voters_of_shard(*shard);
+            let up = voters.iter().filter(|node| self.cluster().is_up(**node)).count();
+            self.leader_of_shard(*shard).is_some() && up > voters.len() / 2
+        });
+        // A shard is needed in any case: the write to it then says what is wrong.
+        if working.is_empty() { begun } else { working }
     }
 
     /// Returns the node that coordinates a consumer group; `None` while none does.

@@ -50,6 +50,8 @@ pub const PROBLEMS: &[Problem] = &[
         advice: "Free space on the node's disk. One full follower only degrades the cluster.",
     },
     degraded("repairing", "Wait: the node [rebuilds a replica](../guide/repair.md). `prkdb status` names the cause."),
+    degraded("under_replicated", "Start the node that is down. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
+    degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck): `prkdb status` says why, and what helps."),
     degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
     degraded("disk_low", "Less than 10 % of the disk is free: free space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
@@ -152,27 +154,32 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
         }
     }
     report_node(node, space, &mut report);
+    report_layout(node, &mut report);
     reasons.extend(crate::transactions::stuck(node));
-    reasons.extend(node.shards().local().filter_map(|handle| of_log(node, &handle)));
+    let first = |shard| node.shards().both(shard).next();
+    reasons.extend(
+        node.shards().numbers().filter_map(|shard| of_log(node, shard, first(shard).as_deref())),
+    );
     reasons
 }
 
 /// Returns the problems of the logs that keep a starting node from serving.
 pub fn of_lost_logs(node: &Node) -> Vec<v1::Reason> {
     let is_lost = |handle: &ShardHandle| {
-        handle.group.is_in_doubt() || node.cluster().repairs.is_filling(handle)
+        !node.shards().has_row(handle.number)
+            && (handle.group.is_in_doubt() || node.cluster().repairs.is_filling(handle))
     };
     node.shards()
         .local()
         .filter(|handle| is_lost(handle))
-        .filter_map(|handle| of_log(node, &handle))
+        .filter_map(|handle| of_log(node, handle.number, Some(&handle)))
         .collect()
 }
 
 /// Returns what is wrong with the log of a replica, and what is done about it.
-fn of_log(node: &Node, handle: &ShardHandle) -> Option<v1::Reason> {
+fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::Reason> {
     use v1::Severity::{Critical, Degraded};
-    let (number, damage) = (handle.number, handle.damage());
+    let damage = handle.map(ShardHandle::damage).unwrap_or_default();
     let places =
         || format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
     let (severity, code, message, hint) = match node.cluster().repairs.of(number) {
@@ -195,7 +202,7 @@ fn of_log(node: &Node, handle: &ShardHandle) -> Option<v1::Reason> {
             let hint = "the log of the node names them; an earlier backup may have what is lost, and so may other nodes";
             (Critical, "damaged", places(), hint.to_owned())
         }
-        None if handle.group.is_in_doubt() && !handle.group.is_alone() => {
+        None if handle.is_some_and(|it| it.group.is_in_doubt() && !it.group.is_alone()) => {
             let message = format!(
                 "the start cut the end off the log of shard {number}: this node votes again when a leader or all other \
                  voters have answered"
@@ -208,6 +215,70 @@ fn of_log(node: &Node, handle: &ShardHandle) -> Option<v1::Reason> {
     let (severity, code, node, shard) =
         (severity.into(), code.to_owned(), Some(node.node_id()), Some(number));
     Some(v1::Reason { severity, code, node, shard, message, hint })
+}
+
+/// Reports the shards that are not where the layout wants them, and cannot get there at present.
+fn report_layout(
+    node: &Node,
+    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
+) {
+    use v1::Severity::{Critical, Degraded};
+    let (cluster, layout) = (node.cluster(), node.shards().layout().unwrap_or_default());
+    for (shard, row) in &layout.rows {
+        let mut report = |severity, code, message, hint: &str| {
+            report(severity, code, Some(*shard), message, hint);
+        };
+        if let Some(obstacle) = cluster.repairs.obstacle_of_move(*shard) {
+            let message =
+                format!("shard {shard} cannot move to node {}: {obstacle}", node.node_id());
+            report(Degraded, "move_stuck", message, "or choose another node: prkdb shard move");
+        }
+        if node.check_leads(*shard).is_ok() {
+            let voters = node.voters_of_shard(*shard);
+            let (up, wanted) =
+                (voters.iter().filter(|it| cluster.is_up(**it)).count(), row.nodes.len());
+            for down in row.nodes.difference(&voters).filter(|it| !cluster.is_up(**it)) {
+                let message = format!("shard {shard} is to move to node {down}, which is down");
+                let hint = format!(
+                    "start it, or choose another node: prkdb shard move {shard} --from {down} --to NODE"
+                );
+                report(Degraded, "move_stuck", message, &hint);
+            }
+            if up < wanted && row.founder.is_none() {
+                let message = format!("shard {shard} has {up} of its {wanted} replicas");
+                let hint =
+                    "start the nodes that are down, or wait until others have their replicas";
+                report(Degraded, "under_replicated", message, hint);
+            }
+        } else if node.check_leads(0).is_ok() && node.leader_of_shard(*shard).is_none() {
+            // The nodes of the shard report this, too, but all of them may be down.
+            match row.founder {
+                Some(founder) if !cluster.is_up(founder.node) => {
+                    let message = format!(
+                        "the new shard {shard} waits for node {}, which is down",
+                        founder.node
+                    );
+                    report(
+                        Degraded,
+                        "move_stuck",
+                        message,
+                        "start it, or remove it: prkdb member replace",
+                    );
+                }
+                None if node.shards().get(*shard).is_none() => {
+                    let nodes: Vec<String> = row.nodes.iter().map(u64::to_string).collect();
+                    let hint = format!("it needs a majority of the nodes {}", nodes.join(", "));
+                    report(
+                        Critical,
+                        "leaderless_shard",
+                        format!("shard {shard} has no leader"),
+                        &hint,
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
 }
 
 /// Reports the problems that belong to no single shard.

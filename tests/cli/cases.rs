@@ -65,6 +65,7 @@ const CASES: &[Case] = &[
     case("shard", "", "--help", 0),
     case("shard list", "--columns nope", "", 4),
     case("shard describe", "x", "1", 4),
+    case("shard move", "1 --from 1", "1 --from 1 --to 2", 4),
     case("consumer", "", "--help", 0),
     case("consumer list", "--columns nope", "", 4),
     case("consumer describe", "", "g", 4),

@@ -96,12 +96,13 @@ fn expected(example: &str) -> i32 {
         // There is no terminal.
         "prkdb top" | "prkdb top --interval 5s" => 2,
         // One node has none beside it.
-        "prkdb leader transfer" => 7,
+        "prkdb leader transfer" | "prkdb rebalance --replicas 3 --wait" => 7,
         "prkdb leader transfer --to 2"
         | "prkdb member replace 3 --yes"
         | "prkdb member replace 3 --yes --wait 10m"
         | "prkdb consumer remove-member my-group pod-3"
         | "prkdb transaction abort billing"
+        | "prkdb shard move 1 --from 2 --to 5 --wait"
         | "prkdb drain 2"
         | "prkdb partition move users:3 --to-shard 2 --wait"
         | "prkdb drain 2 --undo" => 3,

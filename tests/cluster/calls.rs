@@ -9,7 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use prkdb_client::{Client, ClientConfig, ClientError, Delete, Outcome, PrkDbClient, Put, Written};
+use prkdb_client::{
+    Client, ClientConfig, ClientError, Delete, Get, Outcome, PrkDbClient, Put, Written,
+};
 use prkdb_testkit::{TIME_LIMIT, within_limit};
 use prkdb_types::ErrorCode;
 use tokio::{sync::watch, task::JoinSet};
@@ -28,6 +30,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// What the clients share.
 #[derive(Debug)]
 struct Shared {
+    collection: &'static str,
     start: u64,
     history: History,
     calls: AtomicU64,
@@ -58,7 +61,13 @@ pub(crate) struct Told {
 impl Calls {
     /// Starts clients; each was told of one of the nodes.
     pub(crate) async fn start(nodes: &[SocketAddr]) -> Self {
+        Self::start_in("default", nodes).await
+    }
+
+    /// As [`Calls::start`], on another collection.
+    pub(crate) async fn start_in(collection: &'static str, nodes: &[SocketAddr]) -> Self {
         let shared = Arc::new(Shared {
+            collection,
             start: STARTS.fetch_add(1, Ordering::Relaxed),
             history: History::default(),
             calls: AtomicU64::new(0),
@@ -105,7 +114,7 @@ async fn call(client: PrkDbClient, shared: Arc<Shared>) {
         let began = Instant::now();
         let begun = shared.history.begin();
         let failed = if call.is_multiple_of(2) {
-            let (wanted, answer) = write(client.client(), &key, call).await;
+            let (wanted, answer) = write(client.client(), (shared.collection, &key), call).await;
             match answer {
                 Ok(did) => {
                     shared.history.answered(&key, begun, did);
@@ -120,10 +129,10 @@ async fn call(client: PrkDbClient, shared: Arc<Shared>) {
                 }
             }
         } else {
-            match client.get(&key).await {
+            match client.client().get(Get::new(shared.collection, key.clone())).await {
                 Ok(found) => {
                     let value = |found: &[u8]| std::str::from_utf8(found).unwrap().parse().unwrap();
-                    let found = found.as_deref().map(value);
+                    let found = found.value.map(|found| value(&found.value));
                     shared.history.answered(&key, begun, Did::Got(found));
                     None
                 }
@@ -140,11 +149,15 @@ async fn call(client: PrkDbClient, shared: Arc<Shared>) {
 }
 
 /// Puts, creates or deletes a key. Returns what was wanted, and what the answer says.
-async fn write(client: &Client, key: &str, call: u64) -> (Did, Result<Did, ClientError>) {
-    let put = || Put::new("default", key.to_owned(), call.to_string());
+async fn write(
+    client: &Client,
+    (collection, key): (&str, &str),
+    call: u64,
+) -> (Did, Result<Did, ClientError>) {
+    let put = || Put::new(collection, key.to_owned(), call.to_string());
     match call % 10 {
         2 => {
-            let deleted = client.delete(Delete::new("default", key.to_owned())).await;
+            let deleted = client.delete(Delete::new(collection, key.to_owned())).await;
             let existed = |done: Written| (!done.duplicate).then_some(done.existed);
             (Did::Deleted(None), deleted.map(|done| Did::Deleted(existed(done))))
         }

@@ -67,6 +67,7 @@ const ON_TWO_NODES: &[Row] = &[
     ("Members/TransferLeader", "member promote 2", "leader transfer --to 2", "@first-leads", "shard list --columns shard,leader"),
     ("Members/Rebalance", "", "rebalance", "@first-leads", "rebalance --dry-run"),
     ("Members/Drain", "", "@drain", "drain 1 --undo;@first-leads", "shard list --columns shard,leader"),
+    ("Members/MoveShard", "rebalance --replicas 1 --wait;shard move 1 --from 2 --to 1 --wait", "shard move 1 --from 1 --to 2 --wait", "shard move 1 --from 2 --to 1 --wait", "shard describe 1 --columns node"),
 ];
 
 /// The RPCs of clients that store nothing.

@@ -16,14 +16,17 @@ mod clients;
 mod consistency;
 mod dev;
 mod drained;
+mod elsewhere;
 mod failover;
 mod frozen;
 mod groups;
+mod growth;
 mod history;
 mod joining;
 mod kafka;
 mod kills;
 mod late;
+mod layout;
 #[expect(dead_code, reason = "the tests of one node use all of it")]
 #[path = "../kill/ledger.rs"]
 mod ledger;

@@ -91,6 +91,10 @@ async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, Client
     if partitions.has_client_partitioner() {
         cluster.use_client_partitioner(target).await?;
     }
+    // The node ends the Kafka transactions of the backup by itself. Until then, partitions end at their first records.
+    while !backup.latest().list_transactions().await?.is_empty() {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     let bounds = backup.list_offsets(name, Vec::new()).await?;
     let until = bounds.iter().map(|bound| (bound.partition, bound.log_end)).collect();
     let options = ConsumerOptions { until, ..ConsumerOptions::default() };

@@ -86,7 +86,7 @@ impl<'a> Events<'a> {
             key_index: wire::KeyIndex::Off.into(),
             ..Default::default()
         };
-        let collection = made.create(&client, settings).await?;
+        let collection = made.create(&client, settings, false).await?;
         let pool = random(POOL_BYTES)?;
         Ok(Self { client, collection, args, value_size, key_size, pool })
     }

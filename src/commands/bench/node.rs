@@ -60,8 +60,12 @@ impl Bench {
         let transport = if args.unary { Transport::Unary } else { Transport::Stream };
         let options = ClientOptions { transport, ..session.options.clone() };
         let client = Client::connect(options).await.map_err(|error| session::failure(&error))?;
-        let settings = wire::CollectionSettings { partitions: 3, ..Default::default() };
-        let collection = made.create(&client, settings).await?;
+        // Where shards are on some nodes only, the keys are in all of them.
+        let list = client.latest().list_shards().await.ok().filter(|list| list.replicas > 0);
+        let spread = list.and_then(|list| u32::try_from(list.shards.len().checked_sub(1)?).ok());
+        let settings =
+            wire::CollectionSettings { partitions: 3 * spread.unwrap_or(1), ..Default::default() };
+        let collection = made.create(&client, settings, spread.is_some()).await?;
         // Twice as long as a value: each value is a different part of it.
         let payload = Rc::from(random(value_size * 2 + 1)?);
         Ok(Self { client, collection, keys: args.keyspace.get(), key_size, payload })

@@ -4,6 +4,7 @@ use std::{cell::RefCell, time::Duration};
 
 use prkdb_client::{Client, ClientError, ErrorKind, wire};
 use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_proto::v1::CreateCollectionRequest;
 
 use super::machine::random;
 use crate::support::session;
@@ -24,11 +25,18 @@ impl TemporaryCollection {
         &self,
         client: &Client,
         settings: wire::CollectionSettings,
+        movable: bool,
     ) -> Result<String> {
         let name = format!("__bench_{}", hex::encode(random(8)?));
         // Store it before it exists: a signal may arrive while it is being created.
         self.0.replace(Some((client.clone(), name.clone())));
-        let created = client.create_collection(&name, settings).await;
+        let asks = CreateCollectionRequest {
+            name: name.clone(),
+            settings: Some(settings),
+            movable,
+            ..Default::default()
+        };
+        let created = client.latest().create(asks).await;
         created.map_err(|error| session::failure(&error))?;
         Ok(name)
     }
@@ -99,7 +107,7 @@ mod tests {
     impl collections_server::Collections for Names {
         async fn create(
             &self,
-            request: Request<v1::CreateCollectionRequest>,
+            request: Request<CreateCollectionRequest>,
         ) -> std::result::Result<Response<v1::CreateCollectionReply>, Status> {
             self.names.lock().unwrap().insert(request.into_inner().name);
             Ok(Response::new(v1::CreateCollectionReply::default()))
@@ -180,7 +188,7 @@ mod tests {
         };
         let client = Client::connect(options).await.unwrap();
         let made = TemporaryCollection::default();
-        made.create(&client, wire::CollectionSettings::default()).await.unwrap();
+        made.create(&client, wire::CollectionSettings::default(), false).await.unwrap();
         assert_eq!(server.names.lock().unwrap().len(), 1);
         let stop = made.drop_after(exit::INTERRUPTED).await;
         task.abort();

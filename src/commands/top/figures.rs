@@ -164,11 +164,17 @@ impl Figures {
         };
         let totals: Vec<_> =
             ["puts", "gets", "in", "out"].into_iter().zip(NODES).enumerate().map(total).collect();
+        // No node may have all of a collection. Older releases, and shards without a leader, have no sum.
+        let mut sizes = largest("prkdb_collection_size_bytes", "collection");
+        let led = readings.iter().flat_map(|it| it.values("prkdb_collection_led_bytes"));
+        for (name, sum) in join(led, "collection", |a, b| a + b) {
+            sizes.entry(name).and_modify(|size| *size = size.max(sum));
+        }
         let collections = [
             rates("prkdb_collection_records_total", "collection"),
             rates(BYTES_IN, "collection"),
             rates("prkdb_collection_fetch_bytes_total", "collection"),
-            largest("prkdb_collection_size_bytes", "collection"),
+            sizes,
         ];
         let groups = [
             largest("prkdb_group_lag", "group"),

@@ -68,6 +68,8 @@ pub(super) fn run(session: &mut Session, args: &VerifyArgs) -> Result {
 pub(super) fn missing(place: &OpenDirectory, shards: &[u32]) -> Vec<Failure> {
     let named = Names::read(place).shards();
     let end = shards.last().copied().max(named.last().copied()).map_or(0, |last| last + 1);
+    // A cluster with a layout has only shard 0 on every node.
+    let end = if place.dir().is_placed() { 1 } else { end };
     let lost = (0..end).filter(|shard| !shards.contains(shard));
     let failure = |shard| {
         let path = place.dir().shard_path(shard);

@@ -101,7 +101,8 @@ pub fn says_no_leader(reason: &wire::Reason) -> bool {
 /// cannot reach it.
 fn unled(asked: &[Asked]) -> Option<wire::Reason> {
     let answers = asked.iter().filter_map(|node| node.answer.as_ref().ok()?.node.as_ref());
-    let shards = answers.clone().map(|status| status.shards).max()?;
+    let of_cluster = asked.iter().filter_map(|node| Some(node.answer.as_ref().ok()?.shards));
+    let shards = answers.clone().map(|status| status.shards).chain(of_cluster).max()?;
     let led: u32 = answers.map(|status| status.leads).sum();
     let silent: Vec<&str> = asked
         .iter()

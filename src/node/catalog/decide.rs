@@ -293,7 +293,7 @@ fn next_row(
         _ if known.name.as_str() == crate::transactions::COLLECTION => 0,
         _ if [security::COLLECTION, repeats::COLLECTION].contains(&known.name.as_str()) => 0,
         Placement::Spread if let Some(choice) = &mut choice => choice.take(None),
-        Placement::Spread => 1 + number % node.shards().data_shards().max(1),
+        Placement::Spread => 1 + number % node.first_shards().max(1),
         Placement::Colocated => 1,
     };
     let mut row = CollectionEntry { version: known.version + 1, settings, ..known.clone() };

@@ -25,6 +25,7 @@ pub(crate) use mover::finish_splits_and_moves;
 pub use partitions::{move_partition, range_layout, split_partition};
 use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings, KeyIndex};
+pub(crate) use shards::Confirmed;
 pub(crate) use shards::write_commands;
 pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};

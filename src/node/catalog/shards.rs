@@ -1,9 +1,13 @@
 //! Passes a stored row on to the data shards that have its partitions. It needs no lock: commands have versions.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use prkdb_driver::signal::lock;
 use prkdb_storage::{
     kv::catalog::CollectionEntry,
     sequencer::{Reshape, WriteRequest},
@@ -17,8 +21,18 @@ use crate::{Node, forward, outcome::Failure};
 /// Number of commands in one entry: those of a large collection need several, and those of all ranges fit.
 const COMMANDS_AT_ONCE: usize = 4096;
 
-/// Returns the commands of a row for a shard, without those that a replica on this node has applied.
+/// By shard and collection, the version of the row that a shard on other nodes has confirmed.
+#[derive(Debug, Default)]
+pub(crate) struct Confirmed(Mutex<BTreeMap<(u32, u32), u64>>);
+
+/// Returns the commands of a row for a shard, without those that it is known to have applied.
 pub(super) fn missing_commands(node: &Node, row: &CollectionEntry, shard: u32) -> Vec<Bytes> {
+    if lock(&node.confirmed_rows.0)
+        .get(&(shard, row.id))
+        .is_some_and(|version| *version >= row.version)
+    {
+        return Vec::new();
+    }
     let hosted = node.shards().get(shard).map(|handle| handle.shard.catalog());
     let is_missing = |place: &PartitionPlace| {
         place.shard == shard
@@ -40,6 +54,11 @@ pub(super) async fn update_one(
                 write_commands(node, shard, some.to_vec(), Instant::now() + WRITE_TIME_MAX).await?;
             }
         }
+    }
+    if node.shards().get(shard).is_none() {
+        let mut confirmed = lock(&node.confirmed_rows.0);
+        let version = confirmed.entry((shard, row.id)).or_default();
+        *version = row.version.max(*version);
     }
     Ok(())
 }

@@ -1,6 +1,9 @@
 //! The right to write the catalogue: its lock, and the term in which this node leads the metadata shard.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use prkdb_storage::{
@@ -8,7 +11,7 @@ use prkdb_storage::{
     sequencer::WriteRequest,
 };
 use prkdb_types::{
-    ErrorCode,
+    CollectionName, ErrorCode,
     command::{CollectionProperties, PreferredLeader},
 };
 use tokio::{sync::MutexGuard, time::Instant};
@@ -18,6 +21,7 @@ use crate::{
     Node,
     cluster::LEVEL_OF_PROPERTIES,
     outcome::{Failure, Outcome},
+    router::RENAMES,
 };
 
 /// How long one entry of a change may take.
@@ -105,7 +109,7 @@ impl<'a> Turn<'a> {
         let takes_name = !row.is_dropped && self.node.catalog().by_name(&row.name).is_none();
         if takes_name && *self.finished_in != Some(self.term) {
             // Nothing of this change is written yet.
-            self.finish_changes()
+            self.finish_changes_of(&row.name)
                 .await
                 .map_err(|failure| Failure { outcome: Outcome::NotApplied, ..failure })?;
         }
@@ -116,12 +120,41 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Makes the shards match the catalogue, which finishes interrupted changes.
+    /// Makes the shards match the catalogue, which finishes interrupted changes. A shard without a leader delays no other.
     pub(super) async fn finish_changes(&mut self) -> Result<(), Failure> {
+        let (mut result, mut failed) = (Ok(()), BTreeSet::new());
         for row in self.node.catalog().collections.values() {
-            self.update_shards(row).await?;
+            if row.all_shards().is_disjoint(&failed)
+                && let Err(failure) = self.update_shards(row).await
+            {
+                let is_leaderless = |shard: &u32| self.node.leader_of_shard(*shard).is_none();
+                let leaderless: Vec<u32> =
+                    row.all_shards().into_iter().filter(is_leaderless).collect();
+                if leaderless.is_empty() {
+                    return Err(failure);
+                }
+                failed.extend(leaderless);
+                result = Err(failure);
+            }
         }
-        *self.finished_in = Some(self.term);
+        *self.finished_in = result.is_ok().then_some(self.term);
+        result
+    }
+
+    /// As [`Turn::finish_changes`], at least for the rows that may have had a name.
+    async fn finish_changes_of(&mut self, name: &CollectionName) -> Result<(), Failure> {
+        if !self.node.shards().is_placed() {
+            return self.finish_changes().await;
+        }
+        // Here the other shards go on while one has no majority, and every rename is counted.
+        let catalog = self.node.catalog();
+        for row in catalog.collections.values() {
+            let is_renamed =
+                catalog.properties.get(&row.id).is_some_and(|it| it.contains_key(RENAMES));
+            if is_renamed || row.name.folded() == name.folded() {
+                self.update_shards(row).await?;
+            }
+        }
         Ok(())
     }
 

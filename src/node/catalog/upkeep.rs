@@ -15,6 +15,8 @@ use crate::{Node, append_notifier::Subscriber, outcome::Failure, shards::ShardHa
 const CATALOG_EVERY: Duration = Duration::from_secs(10);
 /// Pause after a failed check of the catalogue.
 const CATALOG_PAUSE: Duration = Duration::from_millis(100);
+/// The same pause, if a shard has no leader.
+const LEADERLESS_PAUSE: Duration = Duration::from_millis(500);
 /// Interval of checks whether every shard has a leader.
 const LEADER_PAUSE: Duration = Duration::from_millis(10);
 
@@ -32,7 +34,8 @@ pub(crate) async fn keep(node: Arc<Node>) {
 async fn keep_with(node: &Arc<Node>, mut leading: watch::Receiver<u64>) {
     loop {
         let Ok(term) = leading.wait_for(|term| *term != 0).await.map(|term| *term) else { return };
-        while node.shards().numbers().any(|shard| node.leader_of_shard(shard).is_none()) {
+        while node.shards().numbers_everywhere().any(|shard| node.leader_of_shard(shard).is_none())
+        {
             tokio::time::sleep(LEADER_PAUSE).await;
         }
         match reconcile(node).await {
@@ -43,6 +46,11 @@ async fn keep_with(node: &Arc<Node>, mut leading: watch::Receiver<u64>) {
                 }
             }
             Err(failure) => {
+                // A shard on other nodes may lack its leader for long, and `status` says so.
+                if node.shards().numbers().any(|shard| node.leader_of_shard(shard).is_none()) {
+                    tokio::time::sleep(LEADERLESS_PAUSE).await;
+                    continue;
+                }
                 warn!(%failure, "cannot update the catalogue; will retry");
                 tokio::time::sleep(CATALOG_PAUSE).await;
             }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_proto::v1;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
@@ -19,19 +20,6 @@ use crate::{
 /// How long other leaders may take to hand their shards over, and the polling interval.
 const GATHER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 const GATHER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
-
-/// A shard that gets another leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaderMove {
-    /// Its number.
-    pub shard: u32,
-    /// The node that leads the shard; 0: none does.
-    pub from: u64,
-    /// The new leader.
-    pub to: u64,
-    /// The reason for the move.
-    pub reason: String,
-}
 
 /// Returns the node that is to lead each shard. `homes` has those that do now, or that are preferred. The data shards are
 /// spread evenly over `nodes`, with as few moves as that takes. The metadata shard has little to do, and stays.
@@ -78,14 +66,18 @@ fn plan(homes: &BTreeMap<u32, u64>, nodes: &BTreeSet<u64>) -> BTreeMap<u32, u64>
 }
 
 impl Cluster<'_> {
-    /// Spreads the leaderships evenly over the nodes that can lead, and notes them as preferred.
-    /// Returns the shards that get another leader. With `is_dry_run` changes nothing.
+    /// Spreads the leaderships evenly over the nodes that can lead, and notes them as preferred. In a cluster that has
+    /// or is to get a layout, it places replicas and partitions, too. Returns the plan.
     ///
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`]; [`prkdb_types::ErrorCode::MemberRefused`] if a node
     /// does not answer, or runs an older release: it would undo this.
-    pub async fn rebalance(self, is_dry_run: bool) -> Result<Vec<LeaderMove>, Failure> {
-        let turn = Turn::take(self.node).await?;
+    pub async fn rebalance(
+        self,
+        asks: v1::RebalanceRequest,
+    ) -> Result<v1::RebalanceReply, Failure> {
+        let turn =
+            if asks.dry_run { Turn::take(self.node).await? } else { self.layout_turn().await? };
         let nodes = self.fit_to_lead().await?;
         let catalog = self.node.catalog();
         let leader = |shard| self.node.leader_of_shard(shard).unwrap_or_default();
@@ -94,22 +86,24 @@ impl Cluster<'_> {
         let home = |(shard, leader): (&u32, &u64)| {
             (*shard, catalog.leaders.get(shard).copied().unwrap_or(*leader))
         };
-        let plan = plan(&leaders.iter().map(home).collect(), &nodes);
-        if !is_dry_run {
-            let changed =
-                plan.iter().filter(|(shard, node)| catalog.leaders.get(shard) != Some(node));
-            let changed =
-                changed.map(|(shard, node)| PreferredLeader { shard: *shard, node: *node });
-            self.require_level(&turn, LEVEL_OF_LEADERS, "rebalance").await?;
-            turn.prefer(changed.collect()).await?;
+        let mut reply = v1::RebalanceReply::default();
+        let plan = if asks.replicas > 0 || asks.shards > 0 || self.node.shards().is_placed() {
+            self.place_shards(&turn, asks, &mut reply).await?
+        } else {
+            let plan = plan(&leaders.iter().map(home).collect(), &nodes);
+            if !asks.dry_run {
+                self.require_level(&turn, LEVEL_OF_LEADERS, "rebalance").await?;
+                turn.prefer(self.other_leaders(&plan)).await?;
+            }
+            plan
+        };
+        if !asks.dry_run {
             // Without a request, a shard returns to its preferred leader only after a delay.
-            let shards = self.node.shards().all()?;
-            let returns = shards.iter().filter_map(|handle| {
-                let to = plan.get(&handle.number)?;
-                (catalog.leaders.get(&handle.number) == Some(to) && leader(handle.number) != *to)
-                    .then(|| self.ask_to_hand_over(handle, *to))
+            let returns = plan.iter().filter(|(shard, to)| {
+                catalog.leaders.get(shard) == Some(to) && leader(**shard) != **to
             });
-            let returns: Vec<_> = returns.collect();
+            let returns: Vec<_> =
+                returns.map(|(shard, to)| self.ask_to_hand_over(*shard, *to)).collect();
             futures_util::future::join_all(returns).await;
         }
         let count =
@@ -121,16 +115,26 @@ impl Cluster<'_> {
             } else {
                 format!("node {from} leads {} shards, node {to} leads {}", count(from), count(*to))
             };
-            (from != *to).then_some(LeaderMove { shard: *shard, from, to: *to, reason })
+            (from != *to).then_some(v1::LeaderMove { shard: *shard, from, to: *to, reason })
         });
-        Ok(moves.collect())
+        Ok(v1::RebalanceReply { moves: moves.collect(), ..reply })
     }
 
-    /// Returns the nodes that can lead: they vote, run, and are not drained.
+    /// Returns those leaders of a plan that are not the preferred ones yet.
+    pub(super) fn other_leaders(self, plan: &BTreeMap<u32, u64>) -> Vec<PreferredLeader> {
+        let catalog = self.node.catalog();
+        let changed = plan.iter().filter(|(shard, node)| catalog.leaders.get(shard) != Some(node));
+        changed.map(|(shard, node)| PreferredLeader { shard: *shard, node: *node }).collect()
+    }
+
+    /// Returns the nodes that can lead: they vote, run, and are not drained. Every node that may get a replica has then
+    /// reported.
     async fn fit_to_lead(self) -> Result<BTreeSet<u64>, Failure> {
         let replicas = self.node.shard(0)?.replicas();
+        let is_placed = self.node.shards().is_placed();
         let others = replicas.into_iter().filter(|replica| {
-            replica.is_voter && ![0, self.node.node_id()].contains(&replica.member.node_id)
+            (replica.is_voter || (is_placed && !replica.member.is_standby))
+                && ![0, self.node.node_id()].contains(&replica.member.node_id)
         });
         let asked = others.map(async |replica| {
             let node = replica.member.node_id;
@@ -145,6 +149,10 @@ impl Cluster<'_> {
                     );
                 }
             };
+            if from.node_id == node && from.cluster_id == self.node.cluster_id().as_slice() {
+                // A node that has just started would otherwise get no replica.
+                self.node.connections().set_down(node, false);
+            }
             if from.level < LEVEL_OF_LEADERS {
                 let message =
                     format!("node {node} runs an older release, which would take the shards back");
@@ -165,13 +173,14 @@ impl Cluster<'_> {
     /// Returns for how long this node has been able to lead; 0 if it cannot or must not.
     pub(super) fn ready_ms(self) -> u64 {
         let is_fit = |handle: &ShardHandle| !handle.is_drained() && !handle.shard.disk_is_full();
-        if self.node.phase() != Phase::Serving || !self.node.shards().are_all(is_fit) {
+        if self.node.phase() != Phase::Serving || !self.node.shards().are_all_here(is_fit) {
             return 0;
         }
         u64::try_from(self.node.uptime().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Makes this node, which leads the metadata shard, lead all shards for a while: members change in all of them.
+    /// Makes this node, which leads the metadata shard, lead for a while all shards that every node has: members
+    /// change in all of them.
     ///
     /// # Errors
     /// [`prkdb_types::ErrorCode::NotLeader`] if another node leads the metadata shard;
@@ -179,7 +188,7 @@ impl Cluster<'_> {
     pub(super) async fn lead_all(self) -> Result<(), Failure> {
         self.node.check_leads(0)?;
         let until = Instant::now() + GATHER_TIME_MAX;
-        for handle in self.node.shards().all()? {
+        for handle in self.node.shards().everywhere()? {
             while !handle.is_leading() {
                 if Instant::now() >= until {
                     let message = format!(
@@ -188,7 +197,7 @@ impl Cluster<'_> {
                     );
                     return Err(refused(message).with_hint("prkdb shard list"));
                 }
-                self.ask_to_hand_over(&handle, self.node.node_id()).await;
+                self.ask_to_hand_over(handle.number, self.node.node_id()).await;
                 sleep(GATHER_POLL_INTERVAL).await;
             }
         }
@@ -196,15 +205,14 @@ impl Cluster<'_> {
     }
 
     /// Asks the leader of a shard to hand it over to a node.
-    async fn ask_to_hand_over(self, handle: &ShardHandle, to: u64) {
-        if handle.leads_group() && to != self.node.node_id() {
-            return hand_over(self.node, handle, to).await;
+    pub(super) async fn ask_to_hand_over(self, shard: u32, to: u64) {
+        let led = self.node.shards().get(shard).filter(|handle| handle.leads_group());
+        if let Some(handle) = led.filter(|_| to != self.node.node_id()) {
+            return hand_over(self.node, &handle, to).await;
         }
-        let Some(leader) = self.node.leader_elsewhere(handle.number) else { return };
-        let asks = prkdb_proto::v1::HandOverRequest {
-            to: Some(replica_address(self.node, handle.number, &leader)),
-            node: to,
-        };
+        let Some(leader) = self.node.leader_elsewhere(shard) else { return };
+        let asks =
+            v1::HandOverRequest { to: Some(replica_address(self.node, shard, &leader)), node: to };
         if let Ok(mut client) = self.node.connections().at(&leader.address, Purpose::Control) {
             let _asked = tokio::time::timeout(GATHER_TIME_MAX, client.hand_over(asks)).await;
         }
@@ -214,6 +222,10 @@ impl Cluster<'_> {
 /// Takes the next step to transfer a shard that this node leads to another node. If the first start of the cluster was
 /// interrupted, the other node has no vote in the shard yet.
 pub(crate) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
+    if node.shards().has_row(handle.number) {
+        // Its row alone says which nodes vote.
+        return hand_over(node, handle, to).await;
+    }
     let members = node.shard(0).map(|metadata| metadata.replicas()).unwrap_or_default();
     let member =
         members.into_iter().find(|replica| replica.is_voter && replica.member.node_id == to);

@@ -13,7 +13,7 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 
 use super::{
-    introduction::PROTOCOL,
+    introduction::{PROTOCOL, data_shards_everywhere},
     joining::{find_cluster, wait_for_adoption},
     levels::LEVEL_OF_REPAIRS,
 };
@@ -35,7 +35,7 @@ pub(crate) enum Role {
     Join {
         /// That cluster.
         cluster_id: ClusterId,
-        /// Its data shards.
+        /// Its data shards that every node has: none if it has a layout.
         data_shards: u32,
         /// The id that this node has there.
         node_id: u64,
@@ -322,7 +322,7 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
         let cluster_id = member.cluster_id.first_chunk().copied().map(ClusterId);
         return Ok(match cluster_id.filter(|_| member.data_shards > 0) {
             Some(cluster_id) => {
-                let (data_shards, node_id) = (member.data_shards, own.said.node_id);
+                let (data_shards, node_id) = (data_shards_everywhere(member), own.said.node_id);
                 let mut replies = peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok());
                 let needs_entries = replies.any(|reply| own.needs_entries(reply));
                 Decision::Go(Role::Join { cluster_id, data_shards, node_id, needs_entries })

@@ -102,7 +102,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Refuses to remove a node if too few of the others answer.
-    async fn check_rest(self, node_id: u64) -> Result<Voters, Failure> {
+    pub(super) async fn check_rest(self, node_id: u64) -> Result<Voters, Failure> {
         let before = self.voters()?;
         let mut after = before.clone();
         after.retain(|voter| *voter != node_id);
@@ -169,7 +169,7 @@ impl<'a> Cluster<'a> {
         }
         let _leaving = self.candidates.turn_away(node_id);
         // The metadata shard last: until then the node is a member, and the command can be repeated.
-        for handle in self.node.shards().all()?.into_iter().rev() {
+        for handle in self.node.shards().everywhere()?.into_iter().rev() {
             for replica in handle.group.replicas() {
                 if node_of(self.node, &replica) != node_id {
                     continue;
@@ -322,9 +322,8 @@ impl<'a> Cluster<'a> {
             }
         }
         // Only a shard's leader knows how far a replica is.
-        for handle in
-            self.node.shards().local().filter(|handle| !is_dry_run || handle.leads_group())
-        {
+        let everywhere = self.node.shards().everywhere()?.into_iter();
+        for handle in everywhere.filter(|handle| !is_dry_run || handle.leads_group()) {
             let own = handle.replicas().into_iter().find(|own| own.member.node_id == node_id);
             if !own.as_ref().is_some_and(|own| handle.is_near(own)) {
                 let matched = own.and_then(|own| own.matched).unwrap_or(0);
@@ -347,7 +346,7 @@ impl<'a> Cluster<'a> {
         if is_dry_run {
             return Ok(voters);
         }
-        for handle in self.node.shards().all()? {
+        for handle in self.node.shards().everywhere()? {
             let is_own = |replica: &Replica| replica.member.node_id == node_id;
             let ids = handle.replicas().into_iter().filter(is_own).map(|it| it.id).collect();
             // During a repair the node has two replicas, and the new one will get the vote.

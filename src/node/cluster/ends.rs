@@ -96,7 +96,8 @@ impl Cluster<'_> {
     /// Returns how far the replicas of a starting node have come, as this node knows from leading or from a leader.
     pub(super) fn acknowledged(self, asks: &v1::AdmitRequest) -> Vec<v1::ReplicaEnd> {
         let known = logs_of(asks).into_iter().filter_map(|log| {
-            let replicas = self.node.shards().get(log.shard)?.group.replicas();
+            let own = self.node.shards().get(log.shard);
+            let replicas = own.map(|handle| handle.group.replicas()).unwrap_or_default();
             let matched = replicas.iter().find(|it| it.id == log.replica).and_then(|it| it.matched);
             Some(v1::ReplicaEnd {
                 entry: matched.max(self.known_end(log.shard, log.replica))?,

@@ -47,7 +47,7 @@ pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
             }
             let reached = reached(&node, candidates).await;
             let caught_up = caught_up(&node, &reached, &mut goals);
-            for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+            for handle in led_everywhere(&node) {
                 if let Err(reason) = take_in(&node, &handle, &reached, &caught_up).await {
                     // Another change is in progress, or the leader changed: the next round retries.
                     debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
@@ -56,6 +56,11 @@ pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
         }
         pause(&stop).await;
     }
+}
+
+/// Returns the shards that this node leads, and that every node has.
+fn led_everywhere(node: &Node) -> impl Iterator<Item = Arc<ShardHandle>> {
+    node.shards().local().filter(|it| it.leads_group() && !node.shards().has_row(it.number))
 }
 
 async fn pause(stop: &CancellationToken) {
@@ -68,7 +73,7 @@ async fn pause(stop: &CancellationToken) {
 /// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
 async fn finish_changes(node: &Node) {
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-        if handle.group.is_half_changed() {
+        if handle.group.is_half_changed() && !handle.group.is_changing() {
             info!(shard = handle.number, "finished an interrupted change of voters");
             let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
             if let Err(reason) = finished.unwrap_or_else(|_| Err("no majority answered".into())) {
@@ -83,8 +88,7 @@ async fn finish_changes(node: &Node) {
 
 /// Returns whether the membership has an outdated address of this leader.
 fn has_moved(node: &Node) -> bool {
-    let led = node.shards().local().filter(|handle| handle.leads_group());
-    led.filter(|handle| !handle.group.is_alone()).any(|handle| {
+    led_everywhere(node).filter(|handle| !handle.group.is_alone()).any(|handle| {
         let replicas = handle.replicas();
         let known = replicas.iter().find(|replica| replica.id == handle.group.replica());
         known.is_some_and(|known| known.member.address != node.advertised())
@@ -150,7 +154,7 @@ fn caught_up(node: &Node, reached: &[Candidate], goals: &mut Goals) -> BTreeSet<
         }
     };
     let mut nodes: BTreeSet<u64> = reached.iter().map(|it| it.member.node_id).collect();
-    let Ok(shards) = node.shards().all() else { return BTreeSet::new() };
+    let Ok(shards) = node.shards().everywhere() else { return BTreeSet::new() };
     for handle in shards {
         let mut replicas = handle.replicas();
         replicas.retain(|replica| replica.is_voter || has_caught_up(&handle, replica));

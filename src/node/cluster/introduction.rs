@@ -16,6 +16,11 @@ pub(super) const NO_ANSWER: &str = "no answer";
 /// Time limit of a peer's introduction.
 const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// Returns the number of data shards that every node of a member's cluster has.
+pub(super) fn data_shards_everywhere(member: &v1::Introduction) -> u32 {
+    if member.is_placed { 0 } else { member.data_shards }
+}
+
 impl Cluster<'_> {
     /// Returns this node's introduction.
     pub(crate) fn introduction(self) -> v1::Introduction {
@@ -28,6 +33,7 @@ impl Cluster<'_> {
             peers.push(self.node.node_id());
             peers.sort_unstable();
         }
+        let (disk_free_bytes, disk_total_bytes) = self.disk_space();
         v1::Introduction {
             protocol: PROTOCOL,
             node_id: self.node.node_id(),
@@ -47,6 +53,11 @@ impl Cluster<'_> {
             links: Some(v1::Links { down: self.down().into_iter().collect() }),
             ready_ms: self.ready_ms(),
             replicas: self.own_reports(),
+            rack: self.node.config().rack.clone(),
+            disk_free_bytes,
+            disk_total_bytes,
+            is_placed: self.node.shards().is_placed(),
+            led: self.led_shards(),
         }
     }
 

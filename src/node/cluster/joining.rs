@@ -17,6 +17,7 @@ use super::{
     admission::VOTERS_MAX,
     bootstrap::{Own, Role, refuse, refuse_twin},
     ends::{Short, short_logs},
+    introduction::data_shards_everywhere,
 };
 use crate::{Node, NodeError, fatal::Fatal, outcome::Failure, raft::Purpose};
 
@@ -222,7 +223,8 @@ pub(crate) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: Cancellatio
     loop {
         let others = node.cluster().others();
         // Only a shard's leader knows the log ends of its replicas, and every node needs them.
-        let leads = node.shards().are_all(crate::shards::ShardHandle::leads_group);
+        let leads = !node.shards().is_placed()
+            && node.shards().are_all(crate::shards::ShardHandle::leads_group);
         if !others.is_empty()
             && !leads
             && let Answer::Refused(error) =
@@ -324,5 +326,7 @@ fn found(
     super::bootstrap::check_protocol(from)?;
     let cluster_id = from.cluster_id.first_chunk().copied().map(ClusterId);
     let is_member = from.replica != 0 && from.data_shards > 0;
-    Ok(cluster_id.filter(|_| is_member).map(|cluster_id| (cluster_id, from.data_shards)))
+    Ok(cluster_id
+        .filter(|_| is_member)
+        .map(|cluster_id| (cluster_id, data_shards_everywhere(from))))
 }

@@ -80,7 +80,9 @@ pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
                 if is_fit(*preferred) {
                     returns.give_back(&node, &handle, *preferred).await;
                 }
-            } else if let Some(leader) = leader.as_ref().filter(|it| is_fit(it.node_id)) {
+            } else if let Some(leader) = leader.as_ref().filter(|it| is_fit(it.node_id))
+                && !node.shards().has_row(handle.number)
+            {
                 // It may have become the leader of the metadata shard before it had a vote in this one.
                 let _late =
                     timeout(TRANSFER_TIME_MAX, let_lead(&node, &handle, leader.node_id)).await;
@@ -190,7 +192,7 @@ pub(crate) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken
 }
 
 /// Returns the other node that is best placed to lead a shard: it runs, is sound, and has the most entries.
-fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
+pub(super) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
     let mut others = handle.replicas();
     others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
     let rank = |replica: &Replica| {
@@ -240,7 +242,7 @@ impl Cluster<'_> {
         self.node.shards().local().for_each(|handle| handle.group.set_drained(false));
     }
 
-    /// Transfers every shard to another node (`None`: the most up-to-date one), and clears the
+    /// Transfers the shards that every node has to another node (`None`: the most up-to-date one), and clears their
     /// preferred leaders. Returns the new leader.
     ///
     /// # Errors
@@ -258,12 +260,13 @@ impl Cluster<'_> {
         };
         {
             let turn = Turn::take(self.node).await?;
-            let preferred = self.node.catalog().leaders.keys().copied().collect::<Vec<u32>>();
+            let mut preferred = self.node.catalog().leaders.keys().copied().collect::<Vec<u32>>();
+            preferred.retain(|shard| !self.node.shards().has_row(*shard));
             let none = preferred.into_iter().map(|shard| PreferredLeader { shard, node: 0 });
             turn.prefer(none.collect()).await?;
         }
         let until = Instant::now() + TRANSFER_TIME_MAX;
-        for handle in self.node.shards().all()? {
+        for handle in self.node.shards().everywhere()? {
             while node_id != self.node.node_id()
                 && self.node.leader_of_shard(handle.number) != Some(node_id)
             {

@@ -28,12 +28,14 @@ pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 pub(super) const LEVEL_OF_LEADERS: u32 = 1;
 /// The level that lets each replica of a node have an id of its own.
 pub(super) const LEVEL_OF_REPAIRS: u32 = 2;
+/// The level that lets a shard be on some nodes only.
+pub(super) const LEVEL_OF_ROWS: u32 = 2;
 
 /// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
 const CLUSTER_ROW: u32 = 0;
 const PROPERTY: &str = "level";
 /// Interval of checks whether the level can be raised.
-const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// The level that each other node reported last, by node id.
 #[derive(Debug, Default)]

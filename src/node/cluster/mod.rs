@@ -6,10 +6,15 @@
 //! `leaders`). Each node finds out where the others are (`addresses`), and what they store (`reports`). A node with a damaged
 //! or lost replica starts a new one (`repair`), which the shard's leader puts in the old one's place (`replacing`).
 //!
+//! Once an operator has stored a layout (`placing`, by `plan`), each data shard is on some nodes only. Nodes start and delete
+//! their replicas (`moving`), each shard's leader changes its own members (`arranging`), and the leader of the metadata shard
+//! replaces dead nodes (`layout_upkeep`).
+//!
 //! Does not know: the requests of clients.
 
 mod addresses;
 mod admission;
+mod arranging;
 mod balance;
 mod bootstrap;
 mod brokers;
@@ -18,25 +23,31 @@ mod ends;
 mod intake;
 mod introduction;
 mod joining;
+mod layout_upkeep;
 mod leaders;
 mod levels;
 mod links;
+mod moving;
+mod placing;
+mod plan;
 mod repair;
 mod replacing;
 mod reports;
+mod shard_list;
 
 pub(super) use addresses::keep_addresses;
 pub(super) use admission::VOTERS_MAX;
-pub use balance::LeaderMove;
 pub(super) use balance::let_lead;
 pub(super) use bootstrap::{Role, check_peers, meet};
 pub use changes::{Removal, Voters};
 pub(super) use ends::check_directory;
 pub(super) use intake::admit_candidates;
 pub(super) use joining::stay_member;
+pub(super) use layout_upkeep::keep_layout;
 pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
 pub(super) use repair::{Repair, keep_replicas_sound};
+pub(super) use reports::announce_leaderships;
 
 use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
 use crate::Node;

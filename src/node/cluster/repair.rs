@@ -2,6 +2,8 @@
 //!
 //! It starts an empty replica with a new id, and asks the shard's leader to put that in the old one's place. A damaged
 //! replica serves and votes meanwhile. Only when a majority has stored the change are the old files deleted.
+//!
+//! A replica that moves to this node is filled in the same way, and has no old one beside it.
 
 mod state;
 
@@ -16,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::state::{Repair, Repairs};
 use super::{
-    Cluster, bootstrap::refuse, levels::LEVEL_OF_REPAIRS, replacing::STEP_TIME_MAX,
+    Cluster, bootstrap::refuse, levels::LEVEL_OF_REPAIRS, moving, replacing::STEP_TIME_MAX,
     reports::Fitness,
 };
 use crate::{
@@ -33,24 +35,45 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The pause of a repair that is blocked.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
 
-/// Repairs every replica that needs it, until the node stops.
+/// A question to the leader of a shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Question {
+    /// The next step for this new replica; 0 only asks whether the leader would fill one.
+    Fill(u64),
+    IsRemoved,
+}
+
+/// Repairs, starts and deletes replicas as they need it, until the node stops.
 pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
-    let repairs = node.shards().numbers().map(async |shard| {
+    let keep = async |shard| {
         let mut pause = Duration::ZERO;
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
+            stop.run_until_cancelled(node.cluster().arrange(shard)).await;
             match step(&node, shard, &stop).await {
                 Ok(next) => pause = next,
                 Err(error) => return fatal.raise(error),
             }
         }
-    });
+    };
+    let repairs = async {
+        let (mut keeping, mut count) = (FuturesUnordered::new(), 0);
+        while !stop.is_cancelled() {
+            // A rebalance adds shards.
+            let end = node.shards().numbers().end.max(count);
+            keeping.extend((std::mem::replace(&mut count, end)..end).map(&keep));
+            if matches!(timeout(PAUSE, keeping.next()).await, Ok(None)) {
+                return;
+            }
+        }
+        keeping.count().await;
+    };
     // A step can wait for a leader for seconds, and reads must not.
     let watching = async {
         while stop.run_until_cancelled(sleep(PAUSE)).await.is_some() {
             node.shards().local().for_each(|handle| node.cluster().watch_damage(&handle));
         }
     };
-    tokio::join!(join_all(repairs), watching);
+    tokio::join!(repairs, watching);
 }
 
 /// Takes the next step in the repair of a shard, if it has one; returns the pause before the next.
@@ -60,30 +83,54 @@ async fn step(
     stop: &CancellationToken,
 ) -> Result<Duration, NodeError> {
     let (cluster, shards) = (node.cluster(), node.shards());
-    let Some(finding) = cluster.repairs.finding(shard) else { return Ok(PAUSE) };
+    if shards.has_row(shard) {
+        shards.mark_placed(node).await?;
+    }
+    let Some(finding) = cluster.repairs.finding(shard) else {
+        if shards.has_row(shard) {
+            moving::check_place(node, shard).await?;
+        }
+        return Ok(if cluster.repairs.finding(shard).is_some() { Duration::ZERO } else { PAUSE });
+    };
     let new = shards.both(shard).find(|handle| cluster.repairs.is_filling(handle));
-    if let Some(new) = &new
-        && let Some(old) = shards.get(shard).filter(|old| !Arc::ptr_eq(old, new))
+    if let Some(new) = new.as_ref().filter(|_| shards.second(shard).is_some())
         && new.group.has_vote()
-        // No reader may go back in time.
-        && (new.shard.revision() >= old.shard.revision() || new.leads_group())
+        && shards.get(shard).is_none_or(|old| {
+            // No reader may go back in time.
+            !Arc::ptr_eq(&old, new)
+                && (new.shard.revision() >= old.shard.revision() || new.leads_group())
+        })
     {
         shards.exchange(shard).await;
+    }
+    if shards.has_row(shard) && cluster.role_in(shard, node.node_id()).is_none() {
+        moving::check_removed(node, shard).await?;
+        if cluster.repairs.finding(shard).is_none() {
+            return Ok(PAUSE);
+        }
+    }
+    if finding.cause == Cause::Moved
+        && new.as_ref().is_none_or(|new| new.shard.log_state().last.is_none())
+        && cluster.founds(shard)
+    {
+        return moving::found(node, shard, new, finding).await.map(|()| PAUSE);
     }
     let blocked = |reason| {
         cluster.repairs.block(shard, Some(reason));
         Ok(BLOCKED_PAUSE)
     };
-    if let Some(reason) = cluster.own_obstacle(shard, new.as_deref()) {
+    if let Some(reason) = cluster.own_obstacle(shard, finding.cause, new.as_deref()) {
         return blocked(reason);
     }
     let id = new.as_ref().map_or(0, |new| new.group.replica());
-    let Some(reply) = stop.run_until_cancelled(cluster.ask_leader(shard, id)).await.flatten()
+    let Some(reply) =
+        stop.run_until_cancelled(cluster.ask_leader(shard, Question::Fill(id))).await.flatten()
     else {
         return Ok(PAUSE);
     };
     match (reply.state(), new) {
         (State::Unspecified, _) | (State::Done, None) => {}
+        (State::Removed, _) => moving::delete(node, shard).await?,
         (State::Blocked, _) => return blocked(reply.reason),
         (State::Refused, _) => {
             let hint = "stop one of the two".to_owned();
@@ -115,7 +162,7 @@ async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeErro
     shards.stop_second(shard).await;
     let (owner, dir) = (Arc::clone(node), new.dir.clone());
     let remove = move || {
-        files::remove_replaced(&owner.config().data_dir, &dir)?;
+        files::remove_replicas(&owner.config().data_dir, shard, Some(&dir))?;
         owner.cluster().repairs.finish(&owner, shard);
         Ok(())
     };
@@ -131,7 +178,7 @@ impl Cluster<'_> {
             if let Some(finding) = &handle.begun_for {
                 self.repairs.begin(handle.number, finding, now_ms);
                 self.repairs.fills(&handle);
-                if shards.second(handle.number).is_some() {
+                if shards.both(handle.number).count() == 2 {
                     // The old replica does not remember where it is damaged.
                     self.node.damage().scrub_soon();
                 }
@@ -158,6 +205,8 @@ impl Cluster<'_> {
                 return None;
             }
             match peers.iter().map(|peer| peer.data_shards).max() {
+                // Only shard 0 is on every node.
+                Some(1..) if peers.iter().any(|peer| peer.is_placed) => return Some(1),
                 Some(data_shards @ 1..) => return Some(data_shards + 1),
                 _ if !needs_number => return Some(0),
                 _ => self
@@ -250,9 +299,16 @@ impl Cluster<'_> {
         })
     }
 
-    /// Returns why this node does not repair a shard at present.
-    fn own_obstacle(self, shard: u32, new: Option<&ShardHandle>) -> Option<String> {
+    /// Returns why this node does not fill a new replica of a shard at present.
+    fn own_obstacle(self, shard: u32, cause: Cause, new: Option<&ShardHandle>) -> Option<String> {
         let config = self.node.config();
+        if cause == Cause::Moved {
+            let needed =
+                self.reported_shard(shard, |_, led| led.log_bytes).filter(|_| new.is_none())?;
+            let (free, _) = self.disk_space();
+            return (needed > free)
+                .then(|| format!("it needs {needed} bytes, and {free} are free: free space"));
+        }
         if new.is_none() && !config.repairs {
             return Some("the node runs with --no-repair".to_owned());
         }
@@ -275,10 +331,18 @@ impl Cluster<'_> {
         })
     }
 
-    /// Asks all nodes for the next step in putting the replica `new` in the place of the old one; returns the answer
-    /// of the one that leads the shard.
-    async fn ask_leader(self, shard: u32, new: u64) -> Option<v1::ReplaceReply> {
-        let request = v1::ReplaceRequest { from: Some(self.introduction()), shard, replica: new };
+    /// Asks all nodes; returns the answer of the one that leads the shard.
+    pub(super) async fn ask_leader(
+        self,
+        shard: u32,
+        question: Question,
+    ) -> Option<v1::ReplaceReply> {
+        let (new, asks_if_removed) = match question {
+            Question::Fill(new) => (new, false),
+            Question::IsRemoved => (0, true),
+        };
+        let from = Some(self.introduction());
+        let request = v1::ReplaceRequest { from, shard, replica: new, asks_if_removed };
         if let Some(own) = self.node.shards().both(shard).find(|handle| handle.leads_group()) {
             let hands_over = own.group.replica() != new && self.fitter_voter(&own).is_some();
             return if hands_over { None } else { Some(self.answer_replace(request).await) };
@@ -289,7 +353,9 @@ impl Cluster<'_> {
             let reply = timeout(STEP_TIME_MAX * 2, client.replace(request.clone())).await;
             Some(reply.ok()?.ok()?.into_inner())
         };
-        let mut addresses = self.others();
+        // A leader that has reported is the only one to ask.
+        let reported = self.reported_leader(shard).map(|leader| vec![leader.address]);
+        let mut addresses = reported.unwrap_or_else(|| self.others());
         let mut asked: FuturesUnordered<_> = addresses.iter().cloned().map(ask).collect();
         let mut until = Instant::now() + STEP_TIME_MAX * 2;
         while let Ok(Some(reply)) = tokio::time::timeout_at(until, asked.next()).await {

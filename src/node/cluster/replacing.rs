@@ -1,14 +1,16 @@
-//! The leader's side of a repair: it checks the node that asks, and takes the next step in its shard.
+//! The leader's side of a repair or a move: it checks the node that asks, and takes the next step in its shard.
 
 use std::time::Duration;
 
 use prkdb_proto::v1::{self, replace_reply::State};
 use tokio::time::timeout;
-use tracing::debug;
+use tracing::{debug, info};
 
-use super::{Cluster, addresses::find_replica, levels::LEVEL_OF_REPAIRS};
+use super::{
+    Cluster, addresses::find_replica, admission::node_of, levels::LEVEL_OF_REPAIRS, moving::Holding,
+};
 use crate::{
-    raft::{Member, Replacement},
+    raft::{Member, Replacement, Replica},
     shards::ShardHandle,
 };
 
@@ -16,11 +18,11 @@ use crate::{
 pub(super) const STEP_TIME_MAX: Duration = Duration::from_secs(10);
 
 fn reply(state: State, reason: String) -> v1::ReplaceReply {
-    v1::ReplaceReply { state: state.into(), reason, leader: String::new() }
+    v1::ReplaceReply { state: state.into(), reason, ..v1::ReplaceReply::default() }
 }
 
 impl Cluster<'_> {
-    /// Answers a node that wants a new replica in the place of its old one.
+    /// Answers a node that wants a new replica to be a member, in the place of its old one if it has one.
     pub(crate) async fn answer_replace(self, asks: v1::ReplaceRequest) -> v1::ReplaceReply {
         let from = asks.from.unwrap_or_default();
         if from.cluster_id != self.node.cluster_id().as_slice() {
@@ -32,7 +34,68 @@ impl Cluster<'_> {
         };
         let member =
             Member { address: from.address.clone(), node_id: from.node_id, is_standby: false };
-        if let Err(refusal) = self.check_asker(&handle, &from, &member, asks.replica).await {
+        let is_own = |it: &Replica| node_of(self.node, it) == from.node_id && it.id != asks.replica;
+        let has_old = handle.group.replicas().iter().any(is_own);
+        if self.node.shards().has_row(asks.shard) && (asks.asks_if_removed || !has_old) {
+            let new = Some((asks.replica, member)).filter(|_| !asks.asks_if_removed);
+            let step = timeout(STEP_TIME_MAX, self.take_in(&handle, from.node_id, new)).await;
+            return step.ok().and_then(Result::ok).unwrap_or_default();
+        }
+        if asks.asks_if_removed {
+            return v1::ReplaceReply::default();
+        }
+        let answer = self.answer_repair(&handle, &from, member, asks.replica).await;
+        v1::ReplaceReply { is_repair: true, ..answer }
+    }
+
+    /// Takes the next step for a node without an old replica in a shard that has a row. `None` asks whether it is removed.
+    async fn take_in(
+        self,
+        handle: &ShardHandle,
+        node: u64,
+        new: Option<(u64, Member)>,
+    ) -> Result<v1::ReplaceReply, String> {
+        self.node.catch_up_catalog().await.map_err(|failure| failure.to_string())?;
+        let _alone = handle.group.begin_change().await?;
+        let (shard, role) = (handle.number, self.role_in(handle.number, node));
+        let mut own = handle.group.replicas();
+        own.retain(|replica| node_of(self.node, replica) == node);
+        let state = match (own.as_slice(), new.zip(role)) {
+            _ if !handle.group.is_membership_applied() => State::Underway,
+            ([], None) => State::Removed,
+            ([], Some(((0, _), _))) => State::Underway,
+            ([], Some(((id, member), role))) => {
+                let known = self.node.connections().address(&member);
+                // A request may also arrive after its replica was given up.
+                if find_replica(self.node, id, &[known, member.address.clone()]).await.is_none() {
+                    let reason =
+                        format!("the leader does not reach the node at {}", member.address);
+                    return Ok(reply(State::Blocked, reason));
+                }
+                info!(shard, node, replica = id, "a new replica is filled");
+                let member = Member { is_standby: role == Holding::Standby, ..member };
+                handle.group.add_learners([(id, member)].into()).await?;
+                State::Underway
+            }
+            ([one], Some(((id, _), role)))
+                if one.id == id && (one.is_voter || role == Holding::Standby) =>
+            {
+                State::Done
+            }
+            _ => State::Underway,
+        };
+        Ok(reply(state, String::new()))
+    }
+
+    /// Takes the next step in putting the replica `new` in the place of a node's old one.
+    async fn answer_repair(
+        self,
+        handle: &ShardHandle,
+        from: &v1::Introduction,
+        member: Member,
+        new: u64,
+    ) -> v1::ReplaceReply {
+        if let Err(refusal) = self.check_asker(handle, from, &member, new).await {
             return refusal;
         }
         if !self.has_level(LEVEL_OF_REPAIRS) {
@@ -44,15 +107,13 @@ impl Cluster<'_> {
         let Ok(_turn) = timeout(STEP_TIME_MAX / 10, self.member_changes.lock()).await else {
             return reply(State::Underway, String::new());
         };
-        let step =
-            timeout(STEP_TIME_MAX, handle.group.replace(from.node_id, (asks.replica, member)))
-                .await;
+        let step = timeout(STEP_TIME_MAX, handle.group.replace(from.node_id, (new, member))).await;
         match step.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
             Ok(Replacement::Underway) => reply(State::Underway, String::new()),
             Ok(Replacement::Blocked(reason)) => reply(State::Blocked, reason),
             Ok(Replacement::Done) => reply(State::Done, String::new()),
             Err(reason) => {
-                debug!(shard = asks.shard, reason, "cannot go on with a repair; will retry");
+                debug!(shard = handle.number, reason, "cannot go on with a repair; will retry");
                 v1::ReplaceReply::default()
             }
         }

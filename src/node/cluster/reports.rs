@@ -1,16 +1,31 @@
-//! What other nodes say about their replicas, and which of them are fit to lead a shard.
+//! What other nodes say about their replicas and disks, which shards they lead, and which of them are fit to.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
+use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
+use prkdb_storage::disk::{Disk as _, RealDisk};
+use tokio_util::sync::CancellationToken;
 
 use super::Cluster;
-use crate::{raft::Replica, shards::ShardHandle};
+use crate::{
+    Node,
+    placement::Leader,
+    raft::{Member, Replica},
+    shards::ShardHandle,
+};
 
-/// The last report of each other node, by node id.
+/// Interval of checks whether this node has news of a shard that it leads.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The last introduction of each other node, by node id.
 #[derive(Debug, Default)]
-pub(super) struct Reports(Mutex<BTreeMap<u64, Report>>);
+pub(super) struct Reports(Mutex<BTreeMap<u64, Arc<v1::Introduction>>>);
 
 #[derive(Clone, Debug, Default)]
 struct Report {
@@ -50,6 +65,24 @@ pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64>
     replicas.iter().find(|replica| replica.shard == shard).map(|replica| replica.replica)
 }
 
+/// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have.
+pub(crate) async fn announce_leaderships(node: Arc<Node>, stop: CancellationToken) {
+    let mut announced = Vec::new();
+    // A node that does not answer must not delay the next announcement.
+    let mut announcing = tokio::task::JoinSet::new();
+    while stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
+        let led =
+            node.shards().local().filter(|it| it.is_leading() && node.shards().has_row(it.number));
+        let led: Vec<(u32, u64)> = led.map(|handle| (handle.number, handle.term())).collect();
+        if led != announced {
+            announced = led;
+            let node = Arc::clone(&node);
+            announcing.spawn(async move { node.cluster().refresh_reports().await });
+        }
+        while announcing.try_join_next().is_some() {}
+    }
+}
+
 impl Cluster<'_> {
     /// Returns the replicas that run on this node.
     pub(super) fn own_reports(self) -> Vec<v1::ReplicaReport> {
@@ -59,27 +92,125 @@ impl Cluster<'_> {
             shard: handle.number,
             replica: handle.group.replica(),
             is_damaged: handle.group.is_damaged(),
-            is_filling: self.repairs.is_filling(&handle),
+            is_filling: self.repairs.is_filling(&handle)
+                && self.repairs.of(handle.number).is_some(),
         });
         reports.collect()
     }
 
-    /// Keeps the report in another node's introduction.
-    pub(super) fn note_report(self, peer: &v1::Introduction) {
-        let report = Report { replicas: peer.replicas.clone(), is_ready: peer.ready_ms > 0 };
-        lock(&self.reports.0).insert(peer.node_id, report);
+    /// Returns the shards that this node leads, as far as other nodes may lack them.
+    pub(super) fn led_shards(self) -> Vec<v1::ClusterShard> {
+        let shards = self.node.shards();
+        let led =
+            shards.local().filter(|handle| handle.is_leading() && shards.has_row(handle.number));
+        led.map(|handle| self.view_of(&handle)).collect()
+    }
+
+    /// Returns the free and the total bytes of this node's disk.
+    pub(super) fn disk_space(self) -> (u64, u64) {
+        RealDisk.space(&self.node.config().data_dir).map_or((0, 0), |it| (it.free, it.total))
+    }
+
+    /// Keeps what another node of this cluster says about itself.
+    pub(crate) fn note_report(self, peer: &v1::Introduction) {
+        lock(&self.reports.0).insert(peer.node_id, Arc::new(peer.clone()));
+    }
+
+    /// Exchanges introductions with every member that is up.
+    pub(super) async fn refresh_reports(self) {
+        let others = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();
+        let others = others.into_iter().map(|replica| replica.member).filter(|member| {
+            ![0, self.node.node_id()].contains(&member.node_id)
+                && !self.node.connections().is_down(member.node_id)
+        });
+        join_all(
+            others.map(async |member| {
+                self.introduce(&self.node.connections().address(&member)).await
+            }),
+        )
+        .await;
+    }
+
+    /// Returns what a node has last said about itself.
+    pub(super) fn introduction_of(self, node_id: u64) -> Option<Arc<v1::Introduction>> {
+        if node_id == self.node.node_id() {
+            return Some(Arc::new(self.introduction()));
+        }
+        lock(&self.reports.0).get(&node_id).cloned()
+    }
+
+    /// Returns the last report of another node that is up and leads a shard.
+    pub(crate) fn reported_shard<T>(
+        self,
+        shard: u32,
+        read: impl FnOnce(&v1::Introduction, &v1::ClusterShard) -> T,
+    ) -> Option<T> {
+        let reports = lock(&self.reports.0);
+        let claims = reports.values().filter_map(|peer| {
+            let led = peer.led.iter().find(|led| led.shard == shard)?;
+            (!self.node.connections().is_down(peer.node_id)).then_some((peer, led))
+        });
+        claims.max_by_key(|(_, led)| led.term).map(|(peer, led)| read(peer, led))
+    }
+
+    /// Returns the other node that leads a shard, by the reports.
+    pub(crate) fn reported_leader(self, shard: u32) -> Option<Leader> {
+        self.reported_shard(shard, |peer, _| self.holder(peer, shard))?
+    }
+
+    /// Returns some other node that is up and serves a shard, by the reports.
+    pub(crate) fn reported_holder(self, shard: u32) -> Option<Leader> {
+        let nodes = self.node.nodes_of_shard(shard);
+        let up = nodes.iter().filter(|node| !self.node.connections().is_down(**node));
+        let reports = lock(&self.reports.0);
+        up.filter_map(|node| reports.get(node)).find_map(|peer| self.holder(peer, shard))
+    }
+
+    fn holder(self, peer: &v1::Introduction, shard: u32) -> Option<Leader> {
+        let member =
+            Member { address: peer.address.clone(), node_id: peer.node_id, is_standby: false };
+        Some(Leader {
+            node_id: peer.node_id,
+            address: self.node.connections().address(&member),
+            advertised: member.address,
+            replica: serving(&peer.replicas, shard)?,
+        })
+    }
+
+    /// Returns whether another node has reported a replica of a shard.
+    pub(super) fn is_reported(self, shard: u32) -> bool {
+        let reports = lock(&self.reports.0);
+        let mut up = reports.values().filter(|peer| self.is_up(peer.node_id));
+        up.any(|peer| serving(&peer.replicas, shard).is_some())
+    }
+
+    /// Returns whether a node is a member, and answers this one.
+    pub(crate) fn is_up(self, node_id: u64) -> bool {
+        node_id == self.node.node_id()
+            || (!self.node.connections().is_down(node_id)
+                && self.members().iter().any(|member| member.node_id == node_id))
     }
 
     fn report_of(self, node_id: u64) -> Report {
         if node_id == self.node.node_id() {
             return Report { replicas: self.own_reports(), is_ready: self.ready_ms() > 0 };
         }
-        lock(&self.reports.0).get(&node_id).cloned().unwrap_or_default()
+        let report = |peer: &Arc<v1::Introduction>| Report {
+            replicas: peer.replicas.clone(),
+            is_ready: peer.ready_ms > 0,
+        };
+        lock(&self.reports.0).get(&node_id).map(report).unwrap_or_default()
     }
 
     /// Returns the id of another node's replica of a shard, if it has reported one.
     pub(super) fn reported_replica(self, node_id: u64, shard: u32) -> Option<u64> {
         serving(&self.report_of(node_id).replicas, shard)
+    }
+
+    /// Returns whether a node has reported that it repairs its replica of a shard.
+    pub(super) fn is_repairing(self, node_id: u64, shard: u32) -> bool {
+        let mut replicas = self.report_of(node_id).replicas.into_iter();
+        replicas.any(|it| it.shard == shard && (it.is_damaged || it.is_filling))
     }
 
     /// Returns how well a node can lead a shard, as it has last reported.

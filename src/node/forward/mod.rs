@@ -4,15 +4,18 @@
 
 pub(crate) mod batches;
 pub mod catalog;
+pub mod figures;
+pub(crate) mod keys;
+pub mod parts;
 pub(crate) mod transactions;
 
 use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
-use tonic::{Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
 
-use crate::{Node, outcome::Failure, placement::Leader};
+use crate::{Node, outcome::Failure, placement::Leader, service::from_status};
 
 /// The header of a client's call that a node has forwarded: it is not forwarded again.
 const FORWARDED: &str = "prkdb-handed-on";
@@ -40,6 +43,20 @@ fn lost(leader_id: u64, reason: &str) -> Failure {
     let unknown =
         Failure::unknown(format!("node {leader_id} leads the shard and did not confirm: {reason}"));
     Failure { code: ErrorCode::NoLeader, ..unknown }
+}
+
+/// Returns whether a status comes from the connection, and not from the other node's handler.
+fn is_of_transport(status: &Status) -> bool {
+    status.details().is_empty()
+        && matches!(
+            status.code(),
+            Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
+        )
+}
+
+/// Returns the failure that another node has answered with, or that of a lost connection.
+fn failure_of(node_id: u64, status: &Status) -> Failure {
+    from_status(status).unwrap_or_else(|| lost(node_id, status.message()))
 }
 
 /// Waits for the leader's answer to a call.

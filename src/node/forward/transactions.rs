@@ -9,9 +9,9 @@ use std::{
 use prkdb_proto::v1::{self, txn_client::TxnClient};
 use prkdb_types::command::{EndTransaction, TransactionRecord};
 use tokio::time::Instant;
-use tonic::{Code, Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status, transport::Channel};
 
-use super::{connect, is_forwarded, lost, mark};
+use super::{connect, is_forwarded, is_of_transport, lost, mark};
 use crate::{
     Node,
     context::{Context, of_a_read},
@@ -86,13 +86,6 @@ async fn send<T>(
     let client = TxnClient::new(connect(node, leader)?)
         .max_decoding_message_size(usize::MAX)
         .max_encoding_message_size(usize::MAX);
-    let is_of_transport = |status: &Status| {
-        status.details().is_empty()
-            && matches!(
-                status.code(),
-                Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal
-            )
-    };
     match call(client).await {
         Err(status) if is_of_transport(&status) => Err(lost(leader.node_id, status.message())),
         answer => Ok(answer),

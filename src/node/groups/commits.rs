@@ -1,9 +1,6 @@
 //! Reads, writes and deletes committed offsets.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_proto::v1;
 use prkdb_types::{ErrorCode, shell};
@@ -16,9 +13,10 @@ use super::{
 use crate::{
     Node, catalog,
     context::Context,
+    forward::figures::{bounds, resolve_all},
     limits::REQUEST_TIME_MAX,
     outcome::Failure,
-    read::{Position, resolve},
+    read::Position,
     router::Route,
     rows::Attempts,
     security::{Action, Resource},
@@ -67,7 +65,7 @@ pub(super) async fn read(node: &Arc<Node>, name: &str) -> Result<Group, Failure>
     store::read(node, name).await
 }
 
-/// Waits until this node has all acknowledged writes of the partitions.
+/// Waits until [`bounds`] knows all acknowledged writes of the partitions.
 ///
 /// # Errors
 /// [`ErrorCode::PartitionNotFound`], [`ErrorCode::NoLeader`].
@@ -75,11 +73,8 @@ pub(super) async fn catch_up(
     node: &Node,
     partitions: impl Iterator<Item = (&Arc<Route>, u32)>,
 ) -> Result<(), Failure> {
-    let shards = partitions.map(|(route, number)| Ok(route.place(number)?.shard));
-    for shard in shards.collect::<Result<BTreeSet<u32>, Failure>>()? {
-        node.shard(shard)?.read_barrier().await?;
-    }
-    Ok(())
+    let places = partitions.map(|(route, number)| Ok((route.place(number)?, Position::Latest)));
+    resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await.map(drop)
 }
 
 /// Refuses a group that has members.
@@ -176,15 +171,21 @@ pub async fn commit(
     };
     check_same(&route, request.collection_id)?;
     let node = &context.node;
+    let is_known = |one: &&v1::CommittedOffset| {
+        let known = route.place(one.partition).and_then(|place| bounds(node, place));
+        known.is_ok_and(|known| one.offset <= known.high_watermark)
+    };
+    // Another node may have more of these partitions by now.
+    let doubtful: Vec<_> = request
+        .offsets
+        .iter()
+        .filter(|one| !is_known(one))
+        .map(|one| (&route, one.partition))
+        .collect();
+    Box::pin(catch_up(node, doubtful.into_iter())).await?;
     let mut wanted = BTreeMap::new();
     for v1::CommittedOffset { partition, offset } in request.offsets {
-        let place = route.place(partition)?;
-        let mut end = resolve(node, place, Position::Latest)?.offset;
-        if offset > end {
-            // Another node may have more of the partition by now.
-            node.shard(place.shard)?.read_barrier().await?;
-            end = resolve(node, place, Position::Latest)?.offset;
-        }
+        let end = bounds(node, route.place(partition)?)?.high_watermark;
         if offset > end {
             let name = route.collection.name.as_str();
             let message = format!("{name}/{partition} ends at {end}: there is no offset {offset}");

@@ -1,6 +1,6 @@
 //! Converts consumer groups into messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1;
 
@@ -16,8 +16,8 @@ use super::{
 use crate::{
     Node,
     context::Context,
+    forward::figures,
     outcome::Failure,
-    read::{Position, resolve},
     security::{Action, Resource},
 };
 
@@ -50,13 +50,28 @@ pub async fn describe_all(
         context.authorise(Action::Observe, Resource::Group(name))?;
     }
     let node = &context.node;
-    check_coordinates(node, names.first().map(String::as_str))?;
-    let (is_all, names) =
-        if names.is_empty() { (true, store::names(node).await?) } else { (false, names) };
-    let (mut named, mut described) = (BTreeSet::new(), Vec::new());
+    if context.part.is_none() {
+        check_coordinates(node, names.first().map(String::as_str))?;
+    }
+    let (is_all, mut named, mut described) = (names.is_empty(), BTreeSet::new(), Vec::new());
+    let shards = store::shards(node)?.into_iter().filter(|shard| is_all && context.covers(*shard));
+    let mut names = names;
+    for shard in shards {
+        match node.holder_elsewhere(shard)?.filter(|_| context.part.is_none()) {
+            Some(holder) => {
+                described.extend(context.describe_groups_at((&holder, shard), Vec::new()).await?);
+            }
+            None => names.extend(store::names_in(node, shard).await?),
+        }
+    }
     for name in names {
         // Each group once, however often it is named.
         if !context.lists(Resource::Group(&name)) || !named.insert(name.clone()) {
+            continue;
+        }
+        let shard = store::shard_of(node, &name)?;
+        if let Some(holder) = node.holder_elsewhere(shard)?.filter(|_| context.part.is_none()) {
+            described.extend(context.describe_groups_at((&holder, shard), vec![name]).await?);
             continue;
         }
         let group = read(node, &name).await?;
@@ -67,7 +82,32 @@ pub async fn describe_all(
             (None, false) => return Err(not_found(&name)),
         }
     }
+    if is_all {
+        described.sort_by_cached_key(|one| one.group.as_ref().map(|group| group.name.clone()));
+    }
     Ok(v1::DescribeGroupsReply { groups: described })
+}
+
+/// Returns the committed offsets of a group that any node may coordinate.
+///
+/// # Errors
+/// [`prkdb_types::ErrorCode::GroupNotFound`], and the errors of reading a group.
+pub(super) async fn offsets_of(
+    context: &Context,
+    name: &str,
+) -> Result<BTreeMap<CommitKey, u64>, Failure> {
+    let (node, shard) = (&context.node, store::shard_of(&context.node, name)?);
+    let Some(holder) = node.holder_elsewhere(shard)? else {
+        let group = store::read(node, name).await?;
+        let offsets = group.commits.iter().map(|(key, commit)| (*key, commit.offset));
+        return group.version.map(|_| offsets.collect()).ok_or_else(|| not_found(name));
+    };
+    let described = context.describe_groups_at((&holder, shard), vec![name.to_owned()]).await?;
+    let offsets = described.into_iter().flat_map(|group| group.partitions).filter_map(|one| {
+        let collection = node.route(&one.collection).ok()?.collection.id;
+        Some((CommitKey { collection, partition: one.partition }, one.committed?))
+    });
+    Ok(offsets.collect())
 }
 
 /// Describes a group, partition by partition.
@@ -112,7 +152,7 @@ async fn describe(
         for place in &route.collection.partitions {
             let key = CommitKey { collection: route.collection.id, partition: place.number };
             let commit = group.commits.get(&key);
-            let bounds = resolve(node, *place, Position::Latest)?.bounds;
+            let bounds = figures::bounds(node, *place)?;
             partitions.push(v1::GroupPartition {
                 collection: collection.clone(),
                 partition: place.number,

@@ -12,7 +12,7 @@ use prkdb_types::ErrorCode;
 use super::{
     Change, CommitKey, Edit, Group, ResetOffset, ResetRow, Roster, RowEdit,
     commits::{admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write},
-    describe::state,
+    describe::{offsets_of, state},
     is_visible,
     plan::{OutOfRange, Wanted, plan},
     store, visible_part,
@@ -20,8 +20,9 @@ use super::{
 use crate::{
     Node,
     context::Context,
+    forward::figures::{self, resolve_all},
     outcome::Failure,
-    read::{Position, Resolved, resolve},
+    read::Position,
     router::Route,
     rows::Attempts,
     security::{Action, Resource},
@@ -84,7 +85,7 @@ pub async fn plan_reset(
         if !request.allow_new {
             planner.check_known(&request.group, &scopes)?;
         }
-        planner.add_scopes(scopes, &destination, timestamp_ms).await?;
+        planner.add_scopes(context, scopes, &destination, timestamp_ms).await?;
     }
     Ok(v1::PlanOffsetResetReply {
         state,
@@ -116,20 +117,20 @@ impl Planner<'_> {
     /// Plans the same destination for all partitions. `time_ms` is the time that the destination means.
     async fn add_scopes(
         &mut self,
+        context: &Context,
         scopes: Vec<(Arc<Route>, u32)>,
         destination: &Destination,
         time_ms: Option<i64>,
     ) -> Result<(), Failure> {
         let node = self.node;
-        catch_up(node, scopes.iter().map(|(route, partition)| (route, *partition))).await?;
+        let position = time_ms.map_or(Position::Latest, Position::Time);
+        let places = scopes.iter().map(|(route, number)| Ok((route.place(*number)?, position)));
+        let found = resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
         let like = match destination {
-            Destination::GroupLike(name) => {
-                let like = store::read(node, name).await?;
-                Some(like.version.map(|_| like).ok_or_else(|| not_found(name))?)
-            }
+            Destination::GroupLike(name) => Some(offsets_of(context, name).await?),
             _ => None,
         };
-        for (route, partition) in scopes {
+        for ((route, partition), found) in scopes.into_iter().zip(found) {
             let wanted = match destination {
                 Destination::Earliest(_) => Wanted::Earliest,
                 Destination::Latest(_) => Wanted::Latest,
@@ -137,16 +138,14 @@ impl Planner<'_> {
                 Destination::Offset(offset) => Wanted::Offset(*offset),
                 Destination::Shift(by) => Wanted::Shift(*by),
                 Destination::TimestampMs(_) | Destination::BackMs(_) => {
-                    let position = Position::Time(time_ms.unwrap_or_default());
-                    let found = resolve(node, route.place(partition)?, position)?;
                     Wanted::Time(found.timestamp_ms.map(|_| found.offset))
                 }
                 Destination::GroupLike(_) | Destination::Targets(_) => {
                     let key = CommitKey { collection: route.collection.id, partition };
-                    let commit = like.as_ref().and_then(|like| like.commits.get(&key));
+                    let commit = like.as_ref().and_then(|like| like.get(&key));
                     // The other group has no committed offset here.
                     let Some(commit) = commit else { continue };
-                    Wanted::Offset(commit.offset)
+                    Wanted::Offset(*commit)
                 }
             };
             self.add(&route, partition, wanted)?;
@@ -199,8 +198,7 @@ impl Planner<'_> {
     fn add(&mut self, route: &Route, partition: u32, wanted: Wanted) -> Result<(), Failure> {
         let name = route.collection.name.as_str();
         let collection_id = route.collection.id;
-        let Resolved { bounds, .. } =
-            resolve(self.node, route.place(partition)?, Position::Latest)?;
+        let bounds = figures::bounds(self.node, route.place(partition)?)?;
         let commit = self.group.commits.get(&CommitKey { collection: collection_id, partition });
         let current = commit.map(|commit| commit.offset);
         let called = format!("{name}/{partition}");
@@ -365,7 +363,7 @@ fn check_current(
 
 /// Refuses an offset whose record was removed.
 fn check_there(node: &Node, route: &Route, planned: &v1::PlannedOffset) -> Result<(), Failure> {
-    let bounds = resolve(node, route.place(planned.partition)?, Position::Latest)?.bounds;
+    let bounds = figures::bounds(node, route.place(planned.partition)?)?;
     let there = bounds.log_start..=bounds.high_watermark;
     match planned.new.filter(|new| !there.contains(new)) {
         None => Ok(()),

@@ -167,6 +167,8 @@ methods! {
     TransferLeader = "Members/TransferLeader";
     /// Shards that get other leaders.
     Rebalance = "Members/Rebalance";
+    /// The move of a replica.
+    MoveShard = "Members/MoveShard";
     /// A node that hands its leaderships over.
     Drain = "Members/Drain";
     /// The list of shards.

@@ -75,6 +75,8 @@ const TABLE: &[(Description, Read)] = &[
         |it| it.by_collection(|figures| figures.fetch_bytes)),
     gauge("prkdb_collection_size_bytes", COLLECTION, "Bytes of retained batches on this node, before compaction",
         |it| it.by_collection(|figures| figures.size_bytes)),
+    gauge("prkdb_collection_led_bytes", COLLECTION, "As `prkdb_collection_size_bytes`, in the shards that this node leads; the sum over all nodes is the collection's size",
+        |it| it.by_collection(|figures| figures.led_bytes)),
 
     gauge("prkdb_group_lag", &["group"], "Records that a consumer group has not read",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.records)))),

@@ -68,6 +68,7 @@ pub(super) struct CollectionFigures {
     pub(super) append_bytes: u64,
     pub(super) fetch_bytes: u64,
     pub(super) size_bytes: u64,
+    pub(super) led_bytes: u64,
 }
 
 pub(super) struct Scrape<'n> {
@@ -149,11 +150,12 @@ fn collections(node: &Node) -> BTreeMap<String, CollectionFigures> {
             figures.append_bytes += bytes;
         }
         figures.fetch_bytes += fetched.get(&entry.id).map_or(0, |(_, bytes)| *bytes);
-        let states = entry
-            .partitions
-            .iter()
-            .filter_map(|it| node.shard(it.shard).ok()?.shard.partition_state(it.partition));
-        figures.size_bytes += states.map(|state| state.size_bytes).sum::<u64>();
+        for place in &entry.partitions {
+            let Some(handle) = node.shards().get(place.shard) else { continue };
+            let bytes = handle.shard.partition_state(place.partition).map_or(0, |it| it.size_bytes);
+            figures.size_bytes += bytes;
+            figures.led_bytes += if handle.is_leading() { bytes } else { 0 };
+        }
     }
     all
 }

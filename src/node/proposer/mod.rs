@@ -16,7 +16,7 @@ mod tests;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -63,6 +63,8 @@ pub(super) struct Proposer {
     pub(super) shard: Arc<Shard>,
     pub(super) metadata: Metadata,
     pub(super) limits: SequencerLimits,
+    /// The present limit of the key index, which replaces that in `limits`.
+    pub(super) index_limit: Arc<AtomicU64>,
     pub(super) queue: QueueReceiver,
     pub(super) stop: CancellationToken,
     /// The term the sequencer is open in; 0 = closed.
@@ -162,6 +164,7 @@ impl Proposer {
                     }
                 }
                 _ = quorum.tick() => {
+                    term.sequencer.limit_index(self.index_limit.load(Ordering::Relaxed));
                     let is_full = self.shard.disk_is_full();
                     self.full_since =
                         is_full.then(|| self.full_since.unwrap_or_else(Instant::now));

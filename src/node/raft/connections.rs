@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 use tracing::{info, warn};
 
 use super::membership::Member;
-use crate::{config::WINDOW_BYTES, security::Security};
+use crate::{config::WINDOW_BYTES, limits::CONNECTION_STREAMS_MAX, security::Security};
 
 /// Time limit for connecting.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -40,10 +40,16 @@ pub(crate) enum Purpose {
     Snapshot,
     /// Forwarded requests of clients; one of [`REQUEST_CONNECTIONS`].
     Requests(u8),
+    /// As `Requests`, for reads that stay open.
+    Streams(u8),
 }
 
 /// Number of connections to a node for forwarded requests: each has at most 1024 streams.
 const REQUEST_CONNECTIONS: u8 = 4;
+
+/// What a read that stays open may receive ahead of its client. The window of its connection has room for that of all
+/// its streams, so a slow client delays no other.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 /// A node's connections to its peers, shared by its shards.
 #[derive(Debug, Default)]
@@ -82,16 +88,28 @@ impl PeerConnections {
         self.channel(address, Purpose::Requests(turn))
     }
 
+    /// Returns a connection for a client's read that stays open.
+    pub(crate) fn for_streams(&self, address: &str) -> io::Result<Channel> {
+        let turn = self.requests.fetch_add(1, Ordering::Relaxed) % REQUEST_CONNECTIONS;
+        self.channel(address, Purpose::Streams(turn))
+    }
+
     fn channel(&self, address: &str, purpose: Purpose) -> io::Result<Channel> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (address.to_owned(), purpose);
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
+        let (connection_window, stream_window) = match purpose {
+            Purpose::Streams(_) => {
+                (STREAM_WINDOW_BYTES * (CONNECTION_STREAMS_MAX + 1), STREAM_WINDOW_BYTES)
+            }
+            _ => (WINDOW_BYTES, WINDOW_BYTES),
+        };
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?
-            .initial_connection_window_size(WINDOW_BYTES)
-            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(connection_window)
+            .initial_stream_window_size(stream_window)
             .connect_timeout(CONNECT_TIME_MAX)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)

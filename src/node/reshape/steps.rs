@@ -16,7 +16,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{Node, forward, outcome::Failure};
+use crate::{Node, forward, outcome::Failure, shards::ShardHandle};
 
 /// A step ends with the first piece after this time, so that it notices a change of its plan.
 const STEP_TIME: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub(crate) async fn answer(node: &Node, place: Place, step: Step) -> Reply {
             handle.read_barrier().await?;
             measure(&handle.shard, place)
         }
-        Step::Room(size) => check_room(node, &handle.shard, place.0, size),
+        Step::Room(size) => check_room(node, &handle, size),
         Step::Inherit(step) => inherit(node, &handle.shard, place, step.offset).await,
         Step::Copy(step) => Box::pin(copy(node, &handle.shard, place, step)).await,
         Step::Read(step) => read(node, place, step),
@@ -109,8 +109,8 @@ fn separator(below: &[u8], mut key: Vec<u8>) -> Bytes {
     key.into()
 }
 
-fn check_room(node: &Node, shard: &Shard, number: u32, size: PartitionSize) -> Reply {
-    let (config, id) = (node.config(), node.node_id());
+fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
+    let (config, id, shard, number) = (node.config(), node.node_id(), &handle.shard, handle.number);
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
     if let Some(space) = RealDisk.space(&config.data_dir).ok().filter(|space| space.free < needed) {
         let message = format!(
@@ -120,7 +120,7 @@ fn check_room(node: &Node, shard: &Shard, number: u32, size: PartitionSize) -> R
         return Err(Failure::new(ErrorCode::DiskFull, message)
             .with_hint("free space there, or choose another shard"));
     }
-    let share = config.index_memory / u64::from(node.shards().data_shards().max(1));
+    let share = handle.index_bytes_max();
     let left = share.saturating_sub(shard.stats().index_bytes);
     if size.index_bytes > left {
         let message = format!(

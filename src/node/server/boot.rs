@@ -43,7 +43,7 @@ pub(crate) async fn start(
             "--trust-log: this node votes whatever its logs have lost; remove the option after this start"
         );
     }
-    let data_shards = opened.last().map_or(0, |last| last.dir.shard());
+    let data_shards = opened.chunk_by(|one, next| one.dir.shard() == next.dir.shard()).count() - 1;
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
     let is_alone = is_alone(node, metadata)? && node.config().peers.is_empty();
     if let Some(offset_ms) = directory.clock_offset_ms(&RealDisk) {
@@ -67,7 +67,7 @@ pub(crate) async fn start(
         fatal: fatal.clone(),
         metadata: Arc::new(ArcSwap::new(Arc::clone(&metadata.log.shard))),
         // The metadata shard has no keys: the others share the memory.
-        index_bytes_max: node.config().index_memory / u64::from(data_shards.max(1)),
+        index_bytes_max: node.config().index_memory / data_shards.max(1) as u64,
         is_alone,
         election_timeout,
     };
@@ -81,6 +81,9 @@ pub(crate) async fn start(
     let stop = CancellationToken::new();
     let tasks = vec![
         tokio::spawn(cluster::keep_replicas_sound(Arc::clone(node), fatal.clone(), stop.clone())),
+        tokio::spawn(cluster::keep_layout(Arc::clone(node), stop.clone())),
+        tokio::spawn(cluster::announce_leaderships(Arc::clone(node), stop.clone())),
+        tokio::spawn(crate::groups::keep_remote_lags(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::lead_as_last_resort(Arc::clone(node), stop.clone())),

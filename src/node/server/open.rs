@@ -61,7 +61,11 @@ pub(crate) async fn open_replicas(
 ) -> Result<(Vec<Found<Open>>, bool), NodeError> {
     let path = directory.path();
     if !files::is_begun(path)? {
-        match *met(node, &mut role).await? {
+        let role = *met(node, &mut role).await?;
+        if matches!(role, Role::Join { data_shards: 0, .. }) {
+            files::mark_placed(path)?;
+        }
+        match role {
             Role::Begin => files::create_shards(path, node.config().shards)?,
             Role::Join { needs_entries: true, .. } => {}
             Role::Join { data_shards, .. } => files::create_shards(path, data_shards)?,
@@ -144,6 +148,9 @@ async fn expect_catalogued(
     let metadata = replicas.sound().first().filter(|found| found.dir.shard() == 0);
     let Some(metadata) = metadata else { return Ok(()) };
     let catalog = metadata.log.shard.catalog();
+    if files::is_placed(directory.path())? {
+        return Ok(());
+    }
     if replicas.shards() == 1 && catalog.collections.is_empty() && metadata.dir.id().is_none() {
         // A first start of an earlier release that ended here.
         files::create_shards(directory.path(), node.config().shards)?;

@@ -9,8 +9,8 @@ use crate::{Node, cluster, problems, raft::Replica, shards::ShardHandle};
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Waits until every shard has a leader, this node votes for it and has applied the committed entries, and a new
-/// cluster has all of its nodes.
+/// Waits until the shards that are on every node have leaders, this node votes in them and has applied the committed
+/// entries, and a new cluster has all of its nodes. The other shards serve one by one.
 ///
 /// Cancel safety: nothing is lost.
 pub(super) async fn serves(node: &Node) {
@@ -18,7 +18,7 @@ pub(super) async fn serves(node: &Node) {
         node.waits(distrusted(node).unwrap_or(reason));
         tokio::time::sleep(PAUSE).await;
     }
-    for number in node.shards().numbers() {
+    for number in node.shards().numbers_everywhere() {
         // Catch up on missed writes before serving requests. A repair may exchange the replica meanwhile.
         while let Some(handle) = node.shards().get(number)
             && let Err(reason) = handle.group.read_barrier().await
@@ -52,7 +52,7 @@ fn missing(node: &Node) -> Option<String> {
     if let Some(reason) = problems::of_lost_logs(node).into_iter().next() {
         return Some(format!("{}; {}", reason.message, reason.hint));
     }
-    for handle in node.shards().local() {
+    for handle in node.shards().local().filter(|handle| !node.shards().has_row(handle.number)) {
         let number = handle.number;
         let replicas = handle.replicas();
         let begins = begins(&handle);
@@ -92,6 +92,9 @@ fn missing(node: &Node) -> Option<String> {
 
 /// Returns whether a shard hosts a partition that the catalogue assigns to it.
 fn hosts(node: &Node, place: &PartitionPlace) -> bool {
+    if node.shards().has_row(place.shard) {
+        return true;
+    }
     let hosted = node.shard(place.shard).map(|handle| handle.shard.catalog());
     hosted.is_ok_and(|hosted| hosted.partitions.contains_key(&place.partition))
 }

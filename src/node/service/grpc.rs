@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status};
 use super::{kv::Replies, to_status};
 use crate::{
     context::{Admission, Context, of_a_read},
+    forward::parts::Part,
     repeats::{self, Attempt},
     router::Route,
 };
@@ -54,6 +55,7 @@ impl Admission {
         };
         let attempt = request.metadata().get(prkdb_proto::ATTEMPT_HEADER);
         context.attempt = attempt.and_then(|value| Attempt::parse(value.to_str().ok()?));
+        context.part = Part::asked(request);
         context
     }
 }

@@ -14,11 +14,14 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     convert::{self, ReplyShape, Routed, write_reply},
-    exchange, expire,
+    exchange, expire, gathered,
     produce::{self, BatchCall},
     scan,
 };
-use crate::context::{Admission, Context};
+use crate::{
+    context::{Admission, Context},
+    forward::keys,
+};
 use crate::{
     core::Submission,
     limits::HeldBytes,
@@ -184,24 +187,53 @@ pub(super) fn multi_get(
     route: &Route,
     request: &v1::MultiGetRequest,
 ) -> Result<v1::MultiGetReply, Failure> {
-    if request.keys.len() > KEYS_MAX {
-        let message = format!("{} keys, limit {KEYS_MAX} (multi-get-keys)", request.keys.len());
-        return Err(Failure::new(prkdb_types::ErrorCode::MessageTooLarge, message));
-    }
+    check_key_count(request)?;
     let mut replies = Vec::with_capacity(request.keys.len());
     let mut bytes = 0;
     for key in &request.keys {
         let reply = get(context, route, key)?;
         bytes += reply.found.as_ref().map_or(0, |found| found.value.len());
-        // A single value is treated like a get: it may have been written under a higher limit.
-        if bytes > context.node.config().max_message && request.keys.len() > 1 {
-            let limit = context.node.config().max_message;
-            let message = format!("the values are more than {limit} bytes (max-message)");
-            return Err(Failure::new(prkdb_types::ErrorCode::MessageTooLarge, message));
-        }
+        check_values(context, request, bytes)?;
         replies.push(reply);
     }
     Ok(v1::MultiGetReply { replies })
+}
+
+pub(super) fn check_key_count(request: &v1::MultiGetRequest) -> Result<(), Failure> {
+    if request.keys.len() <= KEYS_MAX {
+        return Ok(());
+    }
+    let message = format!("{} keys, limit {KEYS_MAX} (multi-get-keys)", request.keys.len());
+    Err(Failure::new(prkdb_types::ErrorCode::MessageTooLarge, message))
+}
+
+/// Refuses values that do not fit into one reply. A single value is treated like a get: it may have been written under a
+/// higher limit.
+pub(super) fn check_values(
+    context: &Context,
+    request: &v1::MultiGetRequest,
+    bytes: usize,
+) -> Result<(), Failure> {
+    let limit = context.node.config().max_message;
+    if bytes <= limit || request.keys.len() <= 1 {
+        return Ok(());
+    }
+    let message = format!("the values are more than {limit} bytes (max-message)");
+    Err(Failure::new(prkdb_types::ErrorCode::MessageTooLarge, message))
+}
+
+/// Reads keys of which some are on other nodes. Returns `None` if this node has the shards of all.
+pub(super) async fn gather(
+    context: &Context,
+    request: &v1::MultiGetRequest,
+) -> Result<Option<v1::MultiGetReply>, Failure> {
+    let route = context.known_route(Action::Read, &request.collection).await?;
+    let shards = request.keys.iter().filter_map(|key| route.shard_of(key).ok());
+    // Each key is checked against the route of the node that reads it, so the versions need not be equal.
+    if context.part.is_some() || !context.must_gather(&route, shards)? {
+        return Ok(None);
+    }
+    Box::pin(gathered::keys::get(context, &*keyed(route)?, request)).await.map(Some)
 }
 
 /// Returns the routed write of a put.
@@ -226,6 +258,13 @@ impl Kv for KvService {
         request: Request<v1::PutRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let context = self.admission.of(&request);
+        // PrkDB's own clients name the partition, and go to its leader by themselves.
+        if let v1::PutRequest { collection, key, partition: None, .. } = request.get_ref()
+            && let Some(leader) = keys::leader(&context, &request, (collection, key)).await
+        {
+            return keys::write(&context, &leader, request, async |mut kv, put| kv.put(put).await)
+                .await;
+        }
         let put = async {
             let put = request.into_inner();
             let bytes = put.encoded_len();
@@ -246,6 +285,14 @@ impl Kv for KvService {
             let request = request.into_inner();
             context.authorise(Action::Read, Resource::Collection(&request.collection))?;
             context.check_deadline()?;
+            if context.node.shards().is_placed() {
+                let (collection, keys) = (request.collection.clone(), vec![request.key.clone()]);
+                let one =
+                    v1::MultiGetRequest { collection, keys, consistency: request.consistency };
+                if let Some(mut reply) = gather(&context, &one).await? {
+                    return Ok(reply.replies.pop().unwrap_or_default());
+                }
+            }
             let (key, consistency) =
                 (std::slice::from_ref(&request.key), consistency(request.consistency)?);
             let route = wait_to_read(&context, &request.collection, key, consistency).await?;
@@ -259,6 +306,12 @@ impl Kv for KvService {
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let context = self.admission.of(&request);
+        if let v1::DeleteRequest { collection, key, partition: None, .. } = request.get_ref()
+            && let Some(leader) = keys::leader(&context, &request, (collection, key)).await
+        {
+            return keys::write(&context, &leader, request, async |mut kv, it| kv.delete(it).await)
+                .await;
+        }
         let delete = async {
             let delete = request.into_inner();
             let bytes = delete.encoded_len();
@@ -275,6 +328,11 @@ impl Kv for KvService {
         request: Request<v1::ExpireRequest>,
     ) -> Result<Response<v1::ExpireReply>, Status> {
         let context = self.admission.of(&request);
+        let v1::ExpireRequest { collection, key, .. } = request.get_ref();
+        if let Some(leader) = keys::leader(&context, &request, (collection, key)).await {
+            return keys::write(&context, &leader, request, async |mut kv, it| kv.expire(it).await)
+                .await;
+        }
         let expired = async {
             let request = request.into_inner();
             let _held = context.hold(request.encoded_len())?;
@@ -294,6 +352,9 @@ impl Kv for KvService {
             context.authorise(Action::Read, Resource::Collection(&request.collection))?;
             context.check_deadline()?;
             let (_held, consistency) = (context.hold(bytes)?, consistency(request.consistency)?);
+            if let Some(reply) = gather(&context, &request).await? {
+                return Ok(reply);
+            }
             let route =
                 wait_to_read(&context, &request.collection, &request.keys, consistency).await?;
             multi_get(&context, &route, &request)

@@ -11,12 +11,14 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     kv::Replies,
+    paced,
     produce::{self, BatchCall},
     to_status,
 };
 use crate::{
     catalog::{Definition, define_here, write_commands},
     cluster::let_lead,
+    forward::figures,
     outcome::Failure,
     raft::Group,
     security::{Action, Principal, Resource},
@@ -68,7 +70,7 @@ impl PeerService {
         if to.cluster_id != node.cluster_id().as_slice() {
             return Err(Status::failed_precondition("this node belongs to another cluster"));
         }
-        if node.shards().get(to.shard).is_none() {
+        if node.shards().both(to.shard).next().is_none() {
             return Err(Status::unavailable(format!(
                 "shard {} is not open on this node yet",
                 to.shard
@@ -104,6 +106,10 @@ impl Peer for PeerService {
         let node = &self.admission.node;
         if let Some(peer) = request.into_inner().from {
             node.connections().announce(peer.node_id, &peer.address);
+            // Of a process that is no member, for example a second one with a member's id, nothing is kept.
+            if peer.replica != 0 && peer.cluster_id == node.cluster_id().as_slice() {
+                node.cluster().note_report(&peer);
+            }
         }
         let from = Some(node.cluster().introduction());
         Ok(Response::new(v1::IntroduceReply { from, members: node.cluster().members() }))
@@ -125,6 +131,18 @@ impl Peer for PeerService {
         Ok(Response::new(self.admission.node.cluster().answer_replace(request.into_inner()).await))
     }
 
+    async fn figures(
+        &self,
+        request: Request<v1::FiguresRequest>,
+    ) -> Result<Response<v1::FiguresReply>, Status> {
+        self.admit(&request)?;
+        if request.get_ref().cluster_id != self.admission.node.cluster_id().as_slice() {
+            return Err(Status::failed_precondition("this node belongs to another cluster"));
+        }
+        let figures = figures::answer(&self.admission.node, request.get_ref()).await;
+        figures.map(Response::new).map_err(|failure| to_status(&failure))
+    }
+
     async fn adopt(
         &self,
         request: Request<v1::AdoptRequest>,
@@ -144,6 +162,7 @@ impl Peer for PeerService {
         let opening = requests.message().await?.unwrap_or_default();
         // The leader opens another stream when the node is back.
         let stop = self.stop.clone();
+        let requests = paced::entries(&self.admission.node, opening.to.as_ref(), requests);
         let replies = self.group(opening.to.as_ref())?.append(requests, stop);
         Ok(Response::new(Box::pin(replies.map(|reply| reply.map_err(stopped)))))
     }
@@ -218,6 +237,7 @@ impl Peer for PeerService {
         let Some(v1::snapshot_request::Message::Offer(offer)) = opening else {
             return Err(Status::invalid_argument("a transfer begins with an offer"));
         };
+        let requests = paced::snapshot(&self.admission.node, offer.to.as_ref(), requests);
         let replies = self.group(offer.to.as_ref())?.receive(offer, requests);
         let replies = replies.map(|reply| reply.map_err(stopped));
         Ok(Response::new(Box::pin(replies.take_until(self.stop.clone().cancelled_owned()))))

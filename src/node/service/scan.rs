@@ -3,16 +3,22 @@
 //! Every shard is read at one revision: the roots are taken when the scan begins. Values are read
 //! from the log page by page, as the client takes them.
 
-use std::{cmp::Ordering, collections::VecDeque, ops::Bound, sync::Arc};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeSet, VecDeque},
+    ops::Bound,
+    sync::Arc,
+};
 
 use futures_util::stream;
 use prkdb_proto::v1;
 use prkdb_storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf};
-use prkdb_types::ErrorCode;
+use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     convert::expiry,
+    gathered,
     kv::{Replies, consistency, keyed, stopping},
     status::to_status,
 };
@@ -21,11 +27,11 @@ use crate::{outcome::Failure, router::Route};
 
 /// A page that has this many bytes is sent. Its last row may be as large as a value can be, and the page must still fit
 /// into a message.
-const PAGE_BYTES: usize = 768 << 10;
+pub(super) const PAGE_BYTES: usize = 768 << 10;
 /// Maximum size of a row besides its key and value.
-const ROW_OVERHEAD_BYTES: usize = 72;
+pub(super) const ROW_OVERHEAD_BYTES: usize = 72;
 /// A page has at most this many rows.
-const PAGE_ROWS: usize = 1000;
+pub(super) const PAGE_ROWS: usize = 1000;
 
 /// One shard's part of the range: its next key, and the rest.
 struct Part {
@@ -74,24 +80,46 @@ fn as_slice(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
     }
 }
 
+fn shards_of(places: &[PartitionPlace]) -> BTreeSet<u32> {
+    places.iter().map(|place| place.shard).collect()
+}
+
+async fn route_of(context: &Context, request: &v1::ScanRequest) -> Result<Arc<Route>, Failure> {
+    keyed(if consistency(request.consistency)? == v1::Consistency::Stale {
+        context.known_route(Action::Read, &request.collection).await?
+    } else {
+        context.current_route(Action::Read, &request.collection).await?
+    })
+}
+
 /// Serves one scan.
 pub(super) async fn serve(
     context: &Context,
     request: v1::ScanRequest,
     stop: CancellationToken,
 ) -> Result<Replies<v1::ScanReply>, Failure> {
+    let route = route_of(context, &request).await?;
+    let (from, to) = bounds(&request);
+    let shards = shards_of(&route.places_between(as_slice(&from), as_slice(&to)));
+    if context.must_gather(&route, shards.iter().copied())? {
+        return Box::pin(gathered::scan::serve(context, (&route, shards), request, stop)).await;
+    }
+    serve_here(context, route, request, stop).await
+}
+
+/// Scans the shards of this node that the caller asks for.
+pub(super) async fn serve_here(
+    context: &Context,
+    route: Arc<Route>,
+    request: v1::ScanRequest,
+    stop: CancellationToken,
+) -> Result<Replies<v1::ScanReply>, Failure> {
     let consistency = consistency(request.consistency)?;
-    let route = keyed(if consistency == v1::Consistency::Stale {
-        context.known_route(Action::Read, &request.collection).await?
-    } else {
-        context.current_route(Action::Read, &request.collection).await?
-    })?;
     let (from, to) = bounds(&request);
     let mut parts = Vec::new();
     let mut revisions = Vec::new();
     let places = route.places_between(as_slice(&from), as_slice(&to));
-    for number in places.iter().map(|place| place.shard).collect::<std::collections::BTreeSet<_>>()
-    {
+    for number in shards_of(&places).into_iter().filter(|shard| context.covers(*shard)) {
         let handle = context.node.shard(number)?;
         if consistency != v1::Consistency::Stale {
             handle.read_barrier().await?;

@@ -12,15 +12,19 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
+    gathered,
     kv::{Replies, stopping},
     produce::{self, BatchCall},
     status::{to_detail, to_status},
 };
-use crate::context::{Admission, Context};
+use crate::{
+    context::{Admission, Context},
+    forward::figures::resolve_all,
+};
 use crate::{
     metrics::Method,
     outcome::Failure,
-    read::{Piece, Position, Reader, resolve},
+    read::{Piece, Position, Reader},
     router::Route,
     security::{Action, Resource},
 };
@@ -62,7 +66,11 @@ impl StreamService {
         Self { admission, stop }
     }
 
-    async fn open(&self, context: Context, request: v1::FetchRequest) -> Result<Fetch, Failure> {
+    async fn open(
+        &self,
+        context: Context,
+        request: v1::FetchRequest,
+    ) -> Result<Replies<v1::FetchReply>, Failure> {
         let route = context.current_route(Action::Read, &request.collection).await?;
         let cluster_id = Bytes::copy_from_slice(&context.node.cluster_id());
         if !request.cluster_id.is_empty() && request.cluster_id != cluster_id {
@@ -78,45 +86,14 @@ impl StreamService {
         if request.starts.is_empty() {
             return Err(invalid("a fetch must name a partition"));
         }
-        let starts = request
-            .starts
-            .iter()
-            .map(|start| Ok((start.partition, position(start.from)?)))
-            .collect::<Result<Vec<(u32, Position)>, Failure>>()?;
-        let mut reader = Reader::open(&context.node, &route, &starts).await?;
-        if !request.partition_errors
-            && let Some((_, failure)) = reader.take_failure()
-        {
-            return Err(failure);
+        let places = request.starts.iter().filter_map(|start| route.place(start.partition).ok());
+        // Each partition is looked up in the route of the node that reads it, so the versions need not be equal.
+        if context.part.is_none() && context.must_gather(&route, places.map(|place| place.shard))? {
+            let request = v1::FetchRequest { collection_id: route.collection.id, ..request };
+            return Box::pin(gathered::fetch::serve(&context, &route, request, self.stop.clone()))
+                .await;
         }
-        if request.follow {
-            reader.watch_catalog(&context.node)?;
-        }
-        let wait = request.max_wait_ms.map_or(WAIT_DEFAULT, |ms| Duration::from_millis(ms.into()));
-        let end = (!request.follow).then(|| End {
-            deadline: Instant::now() + wait.min(WAIT_MAX),
-            bytes_min: request.min_bytes.max(1),
-            bytes_max: match request.max_bytes {
-                0 => FETCH_BYTES_DEFAULT,
-                bytes => bytes,
-            },
-        });
-        let collection_id = route.collection.id;
-        let mut fetch = Fetch {
-            context,
-            route,
-            cluster_id,
-            collection_id,
-            partitions: 0,
-            stop: self.stop.clone(),
-            reader,
-            partition_errors: request.partition_errors,
-            end,
-            bytes: 0,
-            is_over: false,
-        };
-        fetch.partitions = fetch.count_partitions();
-        Ok(fetch)
+        fetch_here(context, route, request, self.stop.clone()).await
     }
 
     async fn list(
@@ -134,13 +111,11 @@ impl StreamService {
             };
             request.items.iter().map(ask).collect::<Result<_, _>>()?
         };
-        let node = &context.node;
-        for shard in route.shards() {
-            node.shard(shard)?.read_barrier().await?;
-        }
+        let places = asked.iter().map(|(number, position)| Ok((route.place(*number)?, *position)));
+        let found =
+            resolve_all(&context.node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
         let mut items = Vec::with_capacity(asked.len());
-        for (number, position) in asked {
-            let found = resolve(node, route.place(number)?, position)?;
+        for ((number, _), found) in asked.into_iter().zip(found) {
             items.push(v1::list_offsets_reply::Item {
                 partition: number,
                 log_start: found.bounds.log_start,
@@ -151,6 +126,48 @@ impl StreamService {
         }
         Ok(v1::ListOffsetsReply { items })
     }
+}
+
+/// Reads partitions whose shards run here.
+pub(super) async fn fetch_here(
+    context: Context,
+    route: Arc<Route>,
+    request: v1::FetchRequest,
+    stop: CancellationToken,
+) -> Result<Replies<v1::FetchReply>, Failure> {
+    let starts = request
+        .starts
+        .iter()
+        .map(|start| Ok((start.partition, position(start.from)?)))
+        .collect::<Result<Vec<(u32, Position)>, Failure>>()?;
+    let mut reader = Reader::open(&context.node, &route, &starts).await?;
+    if !request.partition_errors
+        && let Some((_, failure)) = reader.take_failure()
+    {
+        return Err(failure);
+    }
+    if request.follow {
+        reader.watch_catalog(&context.node)?;
+    }
+    let (end, cluster_id) = (End::of(&request), Bytes::copy_from_slice(&context.node.cluster_id()));
+    let collection_id = route.collection.id;
+    let mut fetch = Fetch {
+        context,
+        route,
+        cluster_id,
+        collection_id,
+        partitions: 0,
+        stop,
+        reader,
+        partition_errors: request.partition_errors,
+        end,
+        bytes: 0,
+        is_over: false,
+    };
+    fetch.partitions = fetch.count_partitions();
+    let (context, route) = (fetch.context.clone(), Arc::clone(&fetch.route));
+    let replies = stream::unfold(fetch, async |mut fetch| Some((fetch.next().await?, fetch)));
+    Ok(context.while_readable(Box::pin(replies), route))
 }
 
 fn invalid(message: &'static str) -> Failure {
@@ -177,10 +194,24 @@ fn position(position: Option<v1::Position>) -> Result<Position, Failure> {
 
 /// When a fetch ends that does not follow.
 #[derive(Clone, Copy, Debug)]
-struct End {
-    deadline: Instant,
-    bytes_min: u64,
-    bytes_max: u64,
+pub(super) struct End {
+    pub(super) deadline: Instant,
+    pub(super) bytes_min: u64,
+    pub(super) bytes_max: u64,
+}
+
+impl End {
+    pub(super) fn of(request: &v1::FetchRequest) -> Option<Self> {
+        let wait = request.max_wait_ms.map_or(WAIT_DEFAULT, |ms| Duration::from_millis(ms.into()));
+        (!request.follow).then(|| Self {
+            deadline: Instant::now() + wait.min(WAIT_MAX),
+            bytes_min: request.min_bytes.max(1),
+            bytes_max: match request.max_bytes {
+                0 => FETCH_BYTES_DEFAULT,
+                bytes => bytes,
+            },
+        })
+    }
 }
 
 /// A stream of batches. It reads when the transport takes more, and not ahead of it.
@@ -266,7 +297,8 @@ impl Fetch {
         let catalog = node.catalog();
         let Some(row) = catalog.collections.get(&self.collection_id) else { return known };
         let is_there = |place: &&PartitionPlace| {
-            node.shard(place.shard).is_ok_and(|handle| handle.shard.hosts(place.partition))
+            let own = node.shards().get(place.shard);
+            own.map_or(node.shards().has_row(place.shard), |it| it.shard.hosts(place.partition))
         };
         let later = row.partitions.iter().skip(usize::try_from(known).unwrap_or(usize::MAX));
         known + u32::try_from(later.take_while(is_there).count()).unwrap_or_default()
@@ -339,14 +371,7 @@ impl Stream for StreamService {
         let opened = async {
             context.check_deadline()?;
             // The clone counts references.
-            let fetch = self.open(context.clone(), request.into_inner()).await?;
-            let route = Arc::clone(&fetch.route);
-            let replies = stream::unfold(fetch, async |mut fetch| {
-                let reply = fetch.next().await?;
-                Some((reply, fetch))
-            });
-            let replies: Self::FetchStream = Box::pin(replies);
-            Ok(context.while_readable(replies, route))
+            self.open(context.clone(), request.into_inner()).await
         };
         context.open_read(Method::Fetch, opened).await
     }

@@ -8,10 +8,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use super::{
+    gathered,
     kv::{Replies, stopping},
     status::to_status,
 };
-use crate::context::Admission;
+use crate::{
+    context::{Admission, Context},
+    outcome::Failure,
+    router::Route,
+};
 use crate::{
     metrics::Method,
     security::Action,
@@ -41,33 +46,49 @@ impl Watch for WatchService {
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let context = self.admission.of(&request);
-        let v1::WatchRequest { collection, prefix, initial, token, prev_value } =
-            request.into_inner();
-        let start = match (token.is_empty(), initial) {
-            (false, _) => Start::Token(token),
-            (true, true) => Start::Initial,
-            (true, false) => Start::Now,
-        };
         let opened = async {
-            let route = context.current_route(Action::Read, &collection).await?;
-            let options = WatchOptions { prefix, start, previous: prev_value };
-            let watcher = Watcher::open(&context.node, Arc::clone(&route), options).await?;
-            let state = Box::new((watcher, context.clone(), route, self.stop.child_token()));
-            let replies = stream::try_unfold(state, async |mut state| {
-                let (watcher, context, route, stop) = &mut *state;
-                let page = stop.run_until_cancelled(watcher.next()).await;
-                // A watch can last for days: it ends when its right is revoked, or its collection renamed.
-                let allowed = context.check_readable(route);
-                match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
-                    Ok(page) => Ok(Some((reply(page), state))),
-                    Err(failure) => Err(to_status(&context.node.read_failed(failure))),
-                }
-            });
-            let replies: Self::WatchStream = Box::pin(replies);
-            Ok(replies)
+            let (request, stop) = (request.into_inner(), self.stop.child_token());
+            let route = context.current_route(Action::Read, &request.collection).await?;
+            if context.must_gather(&route, route.shards().into_iter())? {
+                return Box::pin(gathered::watch::serve(&context, route, request, stop)).await;
+            }
+            watch_here(&context, route, request, stop).await
         };
         context.open_read(Method::Watch, opened).await
     }
+}
+
+/// Watches the shards of this node that the caller asks for.
+pub(super) async fn watch_here(
+    context: &Context,
+    route: Arc<Route>,
+    request: v1::WatchRequest,
+    stop: CancellationToken,
+) -> Result<Replies<v1::WatchReply>, Failure> {
+    let v1::WatchRequest { prefix, initial, token, prev_value, .. } = request;
+    let start = match (token.is_empty(), initial) {
+        (false, _) => Start::Token(token),
+        (true, true) => Start::Initial,
+        (true, false) => Start::Now,
+    };
+    let options = WatchOptions {
+        prefix,
+        start,
+        previous: prev_value,
+        shard: context.part.map(|it| it.shard),
+    };
+    let watcher = Watcher::open(&context.node, Arc::clone(&route), options).await?;
+    let state = Box::new((watcher, context.clone(), route, stop));
+    Ok(Box::pin(stream::try_unfold(state, async |mut state| {
+        let (watcher, context, route, stop) = &mut *state;
+        let page = stop.run_until_cancelled(watcher.next()).await;
+        // A watch can last for days: it ends when its right is revoked, or its collection renamed.
+        let allowed = context.check_readable(route);
+        match allowed.and(page.unwrap_or_else(|| Err(stopping()))) {
+            Ok(page) => Ok(Some((reply(page), state))),
+            Err(failure) => Err(to_status(&context.node.read_failed(failure))),
+        }
+    })))
 }
 
 fn reply(page: Page) -> v1::WatchReply {

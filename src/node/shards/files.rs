@@ -69,10 +69,24 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeEr
     move |source| NodeError::Io { action, path, source }
 }
 
-/// Returns one replica of each shard in a directory. Their numbers rise by one from 0.
+/// Returns whether a data directory has only some of the data shards.
+pub(crate) fn is_placed(data_dir: &Path) -> Result<bool, NodeError> {
+    Ok(ReplicaDir::are_placed(&RealDisk, data_dir)?)
+}
+
+/// Makes [`is_placed`] true.
+pub(crate) fn mark_placed(data_dir: &Path) -> Result<(), NodeError> {
+    Ok(ReplicaDir::mark_placed(&RealDisk, data_dir)?)
+}
+
+/// Returns one replica of each shard in a directory.
+///
+/// # Errors
+/// A shard is missing that every node has.
 pub(crate) fn existing_shards(data_dir: &Path) -> Result<Vec<ReplicaDir>, NodeError> {
     let dirs = ReplicaDir::list_current(&RealDisk, data_dir)?;
-    match (0..).zip(&dirs).find(|(expected, found)| *expected != found.shard()) {
+    let everywhere = if is_placed(data_dir)? { 0..1 } else { 0..u32::MAX };
+    match everywhere.zip(&dirs).find(|(expected, found)| *expected != found.shard()) {
         Some((lost, _)) => Err(Loss::missing(data_dir, lost).error),
         None => Ok(dirs),
     }
@@ -121,13 +135,6 @@ pub(super) fn report_recovery(node: &Node, found: &Found<Open>) {
     }
 }
 
-/// Returns the directories of a shard's replicas, except one.
-fn others_of(data_dir: &Path, kept: &ReplicaDir) -> Result<Vec<ReplicaDir>, NodeError> {
-    let mut dirs = ReplicaDir::list(&RealDisk, data_dir)?;
-    dirs.retain(|dir| dir.shard() == kept.shard() && dir != kept);
-    Ok(dirs)
-}
-
 /// Returns the bytes of the largest replica of a shard in a data directory, and those of the replica that is filled.
 pub(crate) fn sizes(data_dir: &Path, shard: u32, filling: Option<&ReplicaDir>) -> (u64, u64) {
     let size = |path: &Path| -> u64 {
@@ -139,15 +146,20 @@ pub(crate) fn sizes(data_dir: &Path, shard: u32, filling: Option<&ReplicaDir>) -
     (largest.unwrap_or(0), filling.map_or(0, |dir| size(dir.path()) + size(&dir.incoming())))
 }
 
-/// Ends a repair on the disk: deletes the old replicas of a shard, and then the new one's note.
-pub(crate) fn remove_replaced(data_dir: &Path, new: &ReplicaDir) -> Result<(), NodeError> {
-    for old in others_of(data_dir, new)? {
+/// Deletes the replicas of a shard, except a new one that has taken their place: that one loses its note.
+pub(crate) fn remove_replicas(
+    data_dir: &Path,
+    shard: u32,
+    new: Option<&ReplicaDir>,
+) -> Result<(), NodeError> {
+    let dirs = ReplicaDir::list(&RealDisk, data_dir)?;
+    for old in dirs.iter().filter(|dir| dir.shard() == shard && Some(*dir) != new) {
         // It exists only after a snapshot that broke off.
         let _removed = fs::remove_dir_all(old.incoming());
         fs::rename(old.path(), old.sibling(REMOVED)).map_err(failed("remove", old.path()))?;
     }
     RealDisk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
-    new.erase(&RealDisk, Note::Filling)?;
+    new.map_or(Ok(()), |new| new.erase(&RealDisk, Note::Filling))?;
     remove_leftovers(data_dir);
     Ok(())
 }

@@ -15,9 +15,12 @@ pub enum Cause {
     Missing,
     /// The replica lacks entries that it has acknowledged, or has been replaced before.
     OldCopy,
+    /// Nothing is wrong: the layout gives the node a replica that it has not had.
+    Moved,
 }
 
 impl Cause {
+    /// The causes of repairs.
     pub(crate) const ALL: [Self; 5] = [
         Self::DamagedRecord,
         Self::DamagedLog,
@@ -33,6 +36,7 @@ impl Cause {
             Self::DamagedIdentity => "damaged_identity",
             Self::Missing => "missing",
             Self::OldCopy => "old_copy",
+            Self::Moved => "moved",
         }
     }
 }
@@ -59,7 +63,7 @@ impl Finding {
     /// Reads such a text. It may be damaged or cut short, and then says less.
     pub(crate) fn from_note(text: &str) -> Self {
         let (name, detail) = text.split_once('\n').unwrap_or_default();
-        match Cause::ALL.into_iter().find(|cause| cause.name() == name) {
+        match Cause::ALL.into_iter().chain([Cause::Moved]).find(|cause| cause.name() == name) {
             Some(cause) => Self::new(cause, &detail.trim_end()),
             None => Self::new(Cause::DamagedLog, &"an earlier start found damage"),
         }

@@ -1,10 +1,10 @@
 //! The shards that run on this node. Each one starts and stops by itself.
 //!
-//! Code that means "whatever runs here" asks [`Shards::local`]. Code that needs every shard of the cluster, such as a
-//! backup or a change of members, asks [`Shards::all`], which fails if one is missing.
+//! Code that means "whatever runs here" asks [`Shards::local`]. Until the cluster has a layout, every shard is on every
+//! node, and afterwards only shard 0 is. A change of the cluster's members needs those, and asks [`Shards::everywhere`].
 //!
-//! During a repair a shard has a *second* replica here, which takes part in consensus and serves no request: first the
-//! new one, and at the end the old one.
+//! A *second* replica takes part in consensus and serves no request. It is a new one until it votes, and at the end of a
+//! repair the old one.
 
 pub(crate) mod files;
 mod finding;
@@ -18,20 +18,23 @@ use std::{
     collections::BTreeMap,
     fmt,
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use arc_swap::ArcSwap;
 pub use finding::{Cause, Finding};
 pub use handle::ShardHandle;
-use prkdb_storage::Shard;
+use prkdb_storage::{Shard, kv::catalog::Catalog};
 use prkdb_types::ErrorCode;
 use recovery::{Found, Open};
 use running::Running;
 pub(crate) use running::{Host, own_replica};
 use tokio::sync::Mutex;
 
-use crate::{Node, NodeError, outcome::Failure};
+use crate::{Node, NodeError, layout::Layout, outcome::Failure, threads::off_runtime};
 
 /// The replica of shard 0 that serves: it has the catalogue of the cluster, and a repair may exchange it.
 pub type Metadata = Arc<ArcSwap<Shard>>;
@@ -44,8 +47,12 @@ pub struct Shards {
     /// As `handles`, of the second replicas.
     seconds: ArcSwap<BTreeMap<u32, Arc<ShardHandle>>>,
     metadata: OnceLock<Metadata>,
-    /// The number of shards in the cluster, once the logs are open.
-    count: OnceLock<u32>,
+    /// The number of shards that the start has found, and the cluster's id, once the logs are open.
+    opened: OnceLock<(u32, [u8; 16])>,
+    /// The layout in the catalogue that was asked last.
+    layout: ArcSwap<(Arc<Catalog>, Option<Arc<Layout>>)>,
+    /// The data directory says that it has only some shards.
+    is_marked: AtomicBool,
     started: Mutex<Option<Started>>,
 }
 
@@ -81,23 +88,35 @@ impl Shards {
         self.handles.load().values().cloned().collect::<Vec<_>>().into_iter()
     }
 
-    /// Returns every shard of the cluster, by number.
+    /// Returns the shards that every node has, by number.
     ///
     /// # Errors
     /// [`ErrorCode::NoLeader`] if one does not run here.
-    pub fn all(&self) -> Result<Vec<Arc<ShardHandle>>, Failure> {
-        self.numbers().map(|number| self.get(number).ok_or_else(|| not_here(number))).collect()
+    pub fn everywhere(&self) -> Result<Vec<Arc<ShardHandle>>, Failure> {
+        let numbers = self.numbers_everywhere();
+        numbers.map(|number| self.get(number).ok_or_else(|| not_here(number))).collect()
     }
 
-    /// Returns whether every shard of the cluster runs here and passes a test.
+    /// Returns whether each shard that every node has runs here, and passes a test.
     pub(crate) fn are_all(&self, test: impl Fn(&ShardHandle) -> bool) -> bool {
         let handles = self.handles.load();
-        self.numbers().all(|number| handles.get(&number).is_some_and(|handle| test(handle)))
+        self.numbers_everywhere().all(|number| handles.get(&number).is_some_and(|it| test(it)))
+    }
+
+    /// Returns whether each shard that runs here passes a test.
+    pub(crate) fn are_all_here(&self, test: impl Fn(&ShardHandle) -> bool) -> bool {
+        self.handles.load().values().all(|handle| test(handle))
+    }
+
+    /// Returns the numbers of the shards that every node has.
+    pub(crate) fn numbers_everywhere(&self) -> Range<u32> {
+        if self.is_placed() { 0..1 } else { self.numbers() }
     }
 
     /// Returns the numbers of the cluster's shards; none while the logs are opened.
     pub fn numbers(&self) -> Range<u32> {
-        0..self.count.get().copied().unwrap_or(0)
+        let found = self.opened.get().map_or(0, |(count, _)| *count);
+        0..self.layout().map_or(0, |layout| layout.data_shards() + 1).max(found)
     }
 
     /// Returns the number of the cluster's shards, without the metadata shard.
@@ -105,9 +124,41 @@ impl Shards {
         self.numbers().end.saturating_sub(1)
     }
 
+    /// Returns which nodes are to have each data shard, as this node knows; `None`: all of them.
+    pub(crate) fn layout(&self) -> Option<Arc<Layout>> {
+        let ((_, cluster), catalog) = (self.opened.get()?, self.metadata.get()?.load().catalog());
+        let known = self.layout.load();
+        if Arc::ptr_eq(&known.0, &catalog) {
+            return known.1.clone();
+        }
+        let layout = Layout::read(&catalog, *cluster).map(Arc::new);
+        self.layout.store(Arc::new((catalog, layout.clone())));
+        layout
+    }
+
+    /// Returns whether the cluster has a layout. A node that is catching up may not have read it yet.
+    pub fn is_placed(&self) -> bool {
+        self.is_marked.load(Ordering::Relaxed) || self.layout().is_some()
+    }
+
+    /// Returns whether a shard is on some nodes only.
+    pub(crate) fn has_row(&self, number: u32) -> bool {
+        number != 0 && self.is_placed()
+    }
+
+    /// Notes in the data directory that it has only some shards, so that no start takes a gap for a loss.
+    pub(crate) async fn mark_placed(&self, node: &Node) -> Result<(), NodeError> {
+        if !self.is_marked.load(Ordering::Relaxed) {
+            let path = node.config().data_dir.clone();
+            off_runtime("open", move || files::mark_placed(&path)).await??;
+            self.is_marked.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
     /// Returns whether the node has opened its logs.
     pub fn is_open(&self) -> bool {
-        self.count.get().is_some()
+        self.opened.get().is_some()
     }
 
     pub(crate) fn metadata(&self) -> Option<&Metadata> {
@@ -137,17 +188,21 @@ impl Shards {
         self.metadata.get_or_init(|| Arc::clone(&host.metadata));
         let started =
             started.insert(Started { running: BTreeMap::new(), seconds: BTreeMap::new(), host });
+        let is_placed = files::is_placed(started.host.directory.path())?;
+        self.is_marked.store(is_placed, Ordering::Relaxed);
         let mut count = 0;
         for found in opened {
             let number = found.dir.shard();
-            assert!(number == count || number + 1 == count, "shards are numbered from 0");
-            let list = if number == count { &mut started.running } else { &mut started.seconds };
+            assert!(number + 1 >= count && (is_placed || number <= count), "shards come in order");
+            // Other nodes answer for a shard that is being filled, unless the start waits for it.
+            let is_second = number < count || (is_placed && number != 0 && found.filling.is_some());
+            let list = if is_second { &mut started.seconds } else { &mut started.running };
             let earlier = list.insert(number, Running::start(node, &started.host, found).await?);
             assert!(earlier.is_none(), "a shard has at most two replicas on a node");
             count = number + 1;
         }
         self.publish(started);
-        self.count.get_or_init(|| count);
+        self.opened.get_or_init(|| (count, node.cluster_id()));
         Ok(())
     }
 
@@ -205,20 +260,17 @@ impl Shards {
         Ok(one)
     }
 
-    /// Lets the second replica of a shard serve, and makes the other one the second.
+    /// Lets the second replica of a shard serve. The one that has served, if there is one, becomes the second.
     pub(crate) async fn exchange(&self, number: u32) {
         let mut started = self.started.lock().await;
         let Some(started) = started.as_mut() else { return };
-        if let (Some(first), Some(second)) =
-            (started.running.get_mut(&number), started.seconds.get_mut(&number))
-        {
-            second.handle.group.set_drained(first.handle.is_drained());
-            std::mem::swap(first, second);
-            if number == 0 {
-                started.host.metadata.store(Arc::clone(&first.handle.shard));
-            }
-            self.publish(started);
+        let Some(second) = started.seconds.remove(&number) else { return };
+        second.handle.group.set_drained(self.get(0).is_some_and(|metadata| metadata.is_drained()));
+        if number == 0 {
+            started.host.metadata.store(Arc::clone(&second.handle.shard));
         }
+        started.seconds.extend(started.running.insert(number, second).map(|first| (number, first)));
+        self.publish(started);
     }
 
     /// Stops the second replica of a shard, if there is one. Its readers go to the one that serves.

@@ -72,6 +72,8 @@ pub(crate) struct Replicas<L> {
     losses: BTreeMap<u32, Loss>,
     /// Those that must never run, even if they open at a later start.
     to_retire: Vec<(ReplicaDir, Finding)>,
+    /// The directory has only some data shards. The running node finds out which it should have.
+    is_placed: bool,
 }
 
 impl Loss {
@@ -188,7 +190,12 @@ impl<L> Replicas<L> {
 
     /// Counts each of the first `shards` shards as lost that has no directory.
     pub(crate) fn expect(&mut self, data_dir: &Path, shards: u32) {
-        for shard in 0..shards.max(self.shards()) {
+        let count = if self.is_placed {
+            shards.max(self.shards()).min(1)
+        } else {
+            shards.max(self.shards())
+        };
+        for shard in 0..count {
             if !self.has(shard) {
                 self.losses.entry(shard).or_insert_with(|| Loss::missing(data_dir, shard));
             }
@@ -220,8 +227,9 @@ impl<L> Replicas<L> {
 impl Replicas<JudgedShard> {
     /// Reads every log of a data directory, and changes nothing.
     pub(crate) fn read(site: &mut Site<'_>) -> Result<Self, NodeError> {
+        let is_placed = ReplicaDir::are_placed(site.disk.as_ref(), site.path)?;
         let mut replicas =
-            Self { sound: Vec::new(), losses: BTreeMap::new(), to_retire: Vec::new() };
+            Self { sound: Vec::new(), losses: BTreeMap::new(), to_retire: Vec::new(), is_placed };
         for dir in ReplicaDir::list(site.disk.as_ref(), site.path)? {
             let shard = dir.shard();
             if let Some(text) = dir.read(site.disk.as_ref(), Note::Retired)? {
@@ -297,7 +305,7 @@ impl Replicas<JudgedShard> {
 
     /// Makes the sound logs ready for writes.
     pub(crate) fn settle(self, site: &Site<'_>) -> Result<Replicas<Open>, NodeError> {
-        let Self { sound: judged, mut losses, mut to_retire } = self;
+        let Self { sound: judged, mut losses, mut to_retire, is_placed } = self;
         let mut sound = Vec::new();
         for found in judged {
             let (dir, is_filling) = (found.dir.clone(), found.filling.is_some());
@@ -311,7 +319,7 @@ impl Replicas<JudgedShard> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Replicas { sound, losses, to_retire })
+        Ok(Replicas { sound, losses, to_retire, is_placed })
     }
 }
 
@@ -323,7 +331,7 @@ impl Replicas<Open> {
 
     /// Gives each lost shard a new replica; returns all that run, by shard.
     pub(crate) fn begin_repairs(self, site: &mut Site<'_>) -> Result<Vec<Found<Open>>, NodeError> {
-        let Self { mut sound, losses, to_retire } = self;
+        let Self { mut sound, losses, to_retire, .. } = self;
         for (dir, finding) in to_retire {
             dir.write(site.disk.as_ref(), Note::Retired, &finding.to_note())?;
         }

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicI64},
+        atomic::{AtomicBool, AtomicI64, AtomicU64},
     },
     time::Duration,
 };
@@ -133,7 +133,9 @@ impl Running {
         let (queue, writes) = queue::new();
         let (term, open_term) = watch::channel(0);
         let clock_skew_ms = Arc::new(AtomicI64::new(0));
+        let index_limit = Arc::new(AtomicU64::new(index_bytes_max));
         let proposer = Proposer {
+            index_limit: Arc::clone(&index_limit),
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
             metadata: Arc::clone(metadata),
@@ -184,6 +186,7 @@ impl Running {
             checkpointer,
             log_time,
             clock_skew_ms,
+            index_limit,
             is_leaderless: AtomicBool::new(false),
             stop,
         });

@@ -59,7 +59,7 @@ fn one_shard_stops_and_starts_again_while_the_others_serve() {
             reader.grown().await;
             assert_eq!(reader.next(1).unwrap().fetched.unwrap_err().code, ErrorCode::NoLeader);
             assert_eq!(shards.local().map(|handle| handle.number).collect::<Vec<_>>(), [0, 1]);
-            shards.all().unwrap_err();
+            shards.everywhere().unwrap_err();
             assert_eq!(not_ready(node).unwrap(), "shard 2 is not on this node");
 
             shards.start(node, 2).await.unwrap();

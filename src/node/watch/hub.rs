@@ -27,7 +27,7 @@ use crate::{append_notifier::Subscriber, outcome::Failure};
 /// Events that wait for one watcher (`watch-inbox-bytes`).
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// How often the hub confirms that this node is up to date, and watchers report progress.
-pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Watches end if this node reaches no majority for this long, so that their clients try another node.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
 /// An empty inbox makes room for this many events at its first one.
@@ -38,9 +38,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The hubs of a node, by the id of their collection.
+/// The hubs of a node, by the id of their collection, and their partitions if they watch only some.
 #[derive(Debug, Default)]
-pub(crate) struct Hubs(Mutex<BTreeMap<u32, Weak<Hub>>>);
+pub(crate) struct Hubs(Mutex<BTreeMap<HubKey, Weak<Hub>>>);
+
+type HubKey = (u32, Option<BTreeSet<u32>>);
 
 /// Ends its task when the last watcher has left.
 #[derive(Debug)]
@@ -100,7 +102,7 @@ impl Hubs {
     ) -> Subscription {
         let mut hubs = lock(&self.0);
         hubs.retain(|_, hub| hub.strong_count() > 0);
-        let known = hubs.entry(source.route.collection.id).or_default();
+        let known = hubs.entry((source.route.collection.id, source.only.clone())).or_default();
         let hub = known
             .upgrade()
             .filter(|hub| hub.source.route.collection.version == source.route.collection.version)
@@ -233,11 +235,14 @@ async fn follow(source: &Source, state: &Mutex<State>) {
     let subscriber = Arc::new(Subscriber::default());
     let places = &source.route.collection.partitions;
     let listen = source.shards.values().map(|handle| {
-        let here = places.iter().filter(|place| place.shard == handle.number);
+        let here = places
+            .iter()
+            .filter(|place| place.shard == handle.number && source.watches(place.number));
         handle.append_notifier().listen(here.map(|place| place.partition).collect(), &subscriber)
     });
     let _listeners: Vec<_> = listen.collect();
-    let mut grown: BTreeSet<u32> = places.iter().map(|place| place.partition).collect();
+    let watched = places.iter().filter(|place| source.watches(place.number));
+    let mut grown: BTreeSet<u32> = watched.map(|place| place.partition).collect();
     let mut pace = Pace::new(Instant::now());
     loop {
         grown.retain(|partition| lock(state).read(source, source.route.number_of(*partition)));

@@ -21,7 +21,10 @@ mod watcher;
 
 use bytes::Bytes;
 
-pub(super) use hub::Hubs;
+pub(super) use hub::{Hubs, PROGRESS_INTERVAL};
+pub(crate) use source::part_of;
+pub(crate) use token::Token;
+pub(crate) use watcher::PAGE_BYTES;
 pub use watcher::Watcher;
 
 /// The keys and the start of a watch.
@@ -33,6 +36,8 @@ pub struct WatchOptions {
     pub start: Start,
     /// Whether events carry the value that they replaced.
     pub previous: bool,
+    /// Only the partitions of this shard. The other offsets in its tokens have no meaning.
+    pub shard: Option<u32>,
 }
 
 /// Where a watch starts.

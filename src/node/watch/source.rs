@@ -1,6 +1,9 @@
 //! The partitions of a watched collection, and how their batches become events.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use prkdb_storage::{
@@ -12,7 +15,7 @@ use prkdb_types::{
     limits::MAX_DECOMPRESSED_BATCH,
 };
 
-use super::{Event, EventKind};
+use super::{Event, EventKind, Token};
 use crate::{Node, outcome::Failure, router::Route, scrub, shards::ShardHandle};
 
 /// One read decodes about this many bytes.
@@ -23,6 +26,8 @@ pub(super) const READ_BYTES: usize = 256 << 10;
 pub(super) struct Source {
     pub(super) route: Arc<Route>,
     pub(super) shards: BTreeMap<u32, Arc<ShardHandle>>,
+    /// Set if all other partitions count as empty.
+    pub(super) only: Option<BTreeSet<u32>>,
     metadata: Arc<ShardHandle>,
 }
 
@@ -34,10 +39,23 @@ pub(super) struct Read {
 }
 
 impl Source {
-    pub(super) fn new(node: &Node, route: Arc<Route>) -> Result<Self, Failure> {
+    /// With a shard, it is the part that [`part_of`] names.
+    pub(super) fn new(
+        node: &Node,
+        route: Arc<Route>,
+        shard: Option<u32>,
+        start: Option<&Token>,
+    ) -> Result<Self, Failure> {
         let handle = |number| Ok((number, node.shard(number)?));
-        let shards = route.shards().into_iter().map(handle).collect::<Result<_, Failure>>()?;
-        Ok(Self { route, shards, metadata: node.shard(0)? })
+        let shards =
+            route.shards().into_iter().filter(|number| shard.is_none_or(|it| it == *number));
+        let shards = shards.map(handle).collect::<Result<_, Failure>>()?;
+        let only = shard.map(|shard| part_of(&route, shard, start));
+        Ok(Self { route, shards, only, metadata: node.shard(0)? })
+    }
+
+    pub(super) fn watches(&self, number: u32) -> bool {
+        self.only.as_ref().is_none_or(|only| only.contains(&number))
     }
 
     /// Fails if the collection has got more partitions, or one may be moving. The client then opens the watch again with its token.
@@ -104,6 +122,9 @@ impl Source {
     }
 
     pub(super) fn bounds(&self, number: u32) -> Result<Bounds, Failure> {
+        if !self.watches(number) {
+            return Ok(Bounds::default());
+        }
         self.place(number).map(|(shard, partition)| shard.stream_bounds(partition))
     }
 
@@ -119,9 +140,8 @@ impl Source {
     /// Returns the offset that the next record of each partition gets.
     pub(super) fn log_ends(&self) -> Result<Vec<u64>, Failure> {
         let numbers = 0..self.route.table.partitions();
-        numbers
-            .map(|number| self.place(number).map(|(shard, partition)| shard.log_end(partition)))
-            .collect()
+        let end = |number| self.place(number).map(|(shard, partition)| shard.log_end(partition));
+        numbers.map(|number| if self.watches(number) { end(number) } else { Ok(0) }).collect()
     }
 
     /// Returns how far each partition can be read: an open transaction keeps that before its log's end.
@@ -190,6 +210,22 @@ impl Source {
         );
         Failure::new(ErrorCode::TokenTooOld, message).with_hint("start again with --initial")
     }
+}
+
+/// Returns the partitions of a shard that a watch of only that shard reads from a token on. A child of a split is left out
+/// while a parent in another shard is not read up to the split: its keys would otherwise change in the wrong order.
+pub(crate) fn part_of(route: &Route, shard: u32, start: Option<&Token>) -> BTreeSet<u32> {
+    let layout = &route.collection.layout;
+    let is_here = |number: u32| route.place(number).is_ok_and(|place| place.shard == shard);
+    let waits = |number: u32| {
+        let (Some(range), Some(token)) = (layout.range(number), start) else { return false };
+        // A child moves only after it has inherited its keys.
+        let parent = range.parent.filter(|parent| !range.is_inheriting && !is_here(*parent));
+        parent.is_some_and(|parent| token.offset(parent) < range.first_offset)
+    };
+    let own = (0..route.table.partitions()).filter(|number| is_here(*number));
+    own.filter(|number| !std::iter::once(*number).chain(layout.ancestors(*number)).any(waits))
+        .collect()
 }
 
 /// Copies a record into an event, so that a waiting event does not keep its whole batch in memory.

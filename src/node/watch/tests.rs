@@ -52,7 +52,7 @@ async fn write(node: &Node, key: &str, value: Option<&str>) {
 }
 
 async fn open(node: &Node, prefix: &'static str, start: Start) -> Watcher {
-    let options = WatchOptions { prefix: prefix.into(), start, previous: true };
+    let options = WatchOptions { prefix: prefix.into(), start, previous: true, shard: None };
     Watcher::open(node, node.route("c").unwrap(), options).await.unwrap()
 }
 

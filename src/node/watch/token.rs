@@ -10,36 +10,36 @@ use prkdb_types::{ErrorCode, crc::crc32c};
 use crate::outcome::Failure;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Token {
+pub(crate) struct Token {
     /// Checksum of the cluster's id.
-    pub(super) cluster: u32,
+    pub(crate) cluster: u32,
     /// Id of the collection.
-    pub(super) collection: u32,
+    pub(crate) collection: u32,
     /// Every unread record was appended at this time of the log or later, in seconds since 1970.
-    pub(super) time_s: u64,
+    pub(crate) time_s: u64,
     /// Next offset of each partition.
-    pub(super) offsets: Vec<u64>,
+    pub(crate) offsets: Vec<u64>,
     /// While initial keys are sent: the last one so far, or empty.
-    pub(super) initial_after: Option<Bytes>,
+    pub(crate) initial_after: Option<Bytes>,
 }
 
 impl Token {
-    pub(super) fn offset(&self, partition: u32) -> u64 {
+    pub(crate) fn offset(&self, partition: u32) -> u64 {
         self.offsets.get(partition as usize).copied().unwrap_or_default()
     }
 
-    pub(super) fn has_reached(&self, offsets: &[u64]) -> bool {
+    pub(crate) fn has_reached(&self, offsets: &[u64]) -> bool {
         self.offsets.iter().zip(offsets).all(|(own, other)| own >= other)
     }
 
     /// Moves a partition forward, never back.
-    pub(super) fn advance(&mut self, partition: u32, to: u64) {
+    pub(crate) fn advance(&mut self, partition: u32, to: u64) {
         if let Some(offset) = self.offsets.get_mut(partition as usize) {
             *offset = to.max(*offset);
         }
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text = String::with_capacity(48 + 8 * self.offsets.len());
         text.push_str("w1");
         for number in [self.cluster.into(), self.collection.into(), self.time_s] {
@@ -57,7 +57,7 @@ impl Token {
         text
     }
 
-    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
         Self::fields(text.trim()).ok_or_else(|| {
             Failure::new(ErrorCode::InvalidArgument, "the watch token is incomplete or damaged")
                 .with_hint("pass the whole token of an event, or start again with --initial")

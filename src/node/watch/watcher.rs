@@ -18,7 +18,7 @@ use super::{
 use crate::{Node, outcome::Failure, router::Route};
 
 /// A page is full with this many bytes.
-const PAGE_BYTES: usize = 512 << 10;
+pub(crate) const PAGE_BYTES: usize = 512 << 10;
 
 /// A watch of the keys with a prefix. It reads only when its caller asks, so a slow caller delays nobody else.
 #[derive(Debug)]
@@ -55,8 +55,9 @@ impl Watcher {
         route: Arc<Route>,
         options: WatchOptions,
     ) -> Result<Self, Failure> {
-        let WatchOptions { prefix, start, previous } = options;
-        let source = Arc::new(Source::new(node, route)?);
+        let WatchOptions { prefix, start, previous, shard } = options;
+        let given = if let Start::Token(text) = &start { Some(Token::parse(text)?) } else { None };
+        let source = Arc::new(Source::new(node, route, shard, given.as_ref())?);
         if !source.route.is_keyed() {
             let message = format!("collection '{}' has no key index", source.name());
             return Err(Failure::new(ErrorCode::InvalidArgument, message)
@@ -69,10 +70,10 @@ impl Watcher {
             offsets: source.ends()?,
             initial_after: None,
         };
-        let token = match start {
-            Start::Now => now,
-            Start::Initial => Token { initial_after: Some(Bytes::new()), ..now },
-            Start::Token(text) => checked(Token::parse(&text)?, &now, &source)?,
+        let token = match (given, start) {
+            (Some(given), _) => checked(given, &now, &source)?,
+            (None, Start::Initial) => Token { initial_after: Some(Bytes::new()), ..now },
+            (None, _) => now,
         };
         // The offsets are older than the snapshot, so no change falls between the two.
         let after = token.initial_after.as_ref();
@@ -222,9 +223,11 @@ impl Watcher {
 fn checked(mut token: Token, now: &Token, source: &Source) -> Result<Token, Failure> {
     if source.route.has_client_partitioner() || source.route.collection.has_ranges() {
         // Partitions that were added since are read from their beginning.
-        for number in (0..source.route.table.partitions()).skip(token.offsets.len()) {
-            token.offsets.push(source.first_offset(number)?);
-        }
+        token.offsets.resize(token.offsets.len().max(now.offsets.len()), 0);
+    }
+    for (number, offset) in (0..).zip(&mut token.offsets) {
+        *offset =
+            if source.watches(number) { source.first_offset(number)?.max(*offset) } else { 0 };
     }
     let origin = |token: &Token| (token.cluster, token.collection, token.offsets.len());
     if origin(&token) != origin(now) || !now.has_reached(&token.offsets) {

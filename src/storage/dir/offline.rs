@@ -26,6 +26,7 @@ pub struct OfflineDir {
     identity: Identity,
     holder: Option<Holder>,
     replicas: Vec<ReplicaDir>,
+    is_placed: bool,
     /// Never read.
     _lock: Option<Lock>,
 }
@@ -45,7 +46,8 @@ impl OfflineDir {
             Use::Change => (Some(lock::lock(disk, path)?), None),
         };
         let replicas = ReplicaDir::list_current(disk, path)?;
-        Ok(Self { path: path.into(), identity, holder, replicas, _lock: lock })
+        let is_placed = ReplicaDir::are_placed(disk, path)?;
+        Ok(Self { path: path.into(), identity, holder, replicas, is_placed, _lock: lock })
     }
 
     /// Returns the directory's path.
@@ -68,7 +70,13 @@ impl OfflineDir {
     /// # Errors
     /// `Io`.
     pub fn copy_identity(&self, disk: &dyn Disk, to: &Path) -> Result<(), DirError> {
-        self.identity.write(disk, to)
+        self.identity.write(disk, to)?;
+        if self.is_placed { ReplicaDir::mark_placed(disk, to) } else { Ok(()) }
+    }
+
+    /// Returns whether the directory has only some of its cluster's data shards.
+    pub fn is_placed(&self) -> bool {
+        self.is_placed
     }
 
     /// Returns the numbers of the shards that have a directory, in order.

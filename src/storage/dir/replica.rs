@@ -15,6 +15,8 @@ use crate::{
 };
 
 const PREFIX: &str = "shard-";
+/// The file in a data directory that has only some of the data shards.
+const PLACED: &str = "PLACED";
 /// The longest text of a note that is read.
 const NOTE_BYTES_MAX: usize = 4096;
 
@@ -93,6 +95,23 @@ impl ReplicaDir {
         Ok(ranked.into_iter().map(|(_, dir)| dir).collect())
     }
 
+    /// Returns whether a data directory has only some of the data shards, so that a gap is no loss.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn are_placed(disk: &dyn Disk, data_dir: &Path) -> Result<bool, DirError> {
+        let path = data_dir.join(PLACED);
+        disk.exists(&path).map_err(|source| io_error("look for", &path, source))
+    }
+
+    /// Makes [`ReplicaDir::are_placed`] true, durably.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn mark_placed(disk: &dyn Disk, data_dir: &Path) -> Result<(), DirError> {
+        write_once(disk, &data_dir.join(PLACED), "")
+    }
+
     /// Creates the directory of a new replica, with the note [`Note::Filling`].
     ///
     /// # Errors
@@ -167,18 +186,7 @@ impl ReplicaDir {
     /// # Errors
     /// `Io`.
     pub fn write(&self, disk: &dyn Disk, note: Note, why: &str) -> Result<(), DirError> {
-        let path = self.path.join(note.file_name());
-        let written = match disk.create(&path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            Err(error) => Err(error),
-            // An empty note needs no room on a full disk.
-            Ok(file) if why.is_empty() => file.sync_all(),
-            Ok(file) => {
-                file.write_at(0, &[IoSlice::new(why.as_bytes())]).and_then(|()| file.sync_all())
-            }
-        };
-        written.map_err(|source| io_error("write", &path, source))?;
-        sync_name(disk, &path)
+        write_once(disk, &self.path.join(note.file_name()), why)
     }
 
     /// Removes a note durably, if it exists.
@@ -193,6 +201,21 @@ impl ReplicaDir {
             Err(source) => Err(io_error("remove", &path, source)),
         }
     }
+}
+
+/// Makes a file durable. One that exists keeps its text.
+fn write_once(disk: &dyn Disk, path: &Path, why: &str) -> Result<(), DirError> {
+    let written = match disk.create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
+        // An empty note needs no room on a full disk.
+        Ok(file) if why.is_empty() => file.sync_all(),
+        Ok(file) => {
+            file.write_at(0, &[IoSlice::new(why.as_bytes())]).and_then(|()| file.sync_all())
+        }
+    };
+    written.map_err(|source| io_error("write", path, source))?;
+    sync_name(disk, path)
 }
 
 #[cfg(test)]

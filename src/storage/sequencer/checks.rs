@@ -15,6 +15,11 @@ use crate::{
 };
 
 impl Sequencer {
+    /// Changes the bytes that the key index may have.
+    pub fn limit_index(&mut self, bytes_max: u64) {
+        self.limits.index_bytes_max = bytes_max;
+    }
+
     pub(super) fn target(&self, state: &State, partition: u32) -> Result<Target, Verdict> {
         if !state.catalog().phase(partition).is_served() {
             return Err(super::reshape::moving());

@@ -193,6 +193,9 @@ fn a_backup_under_load_has_whole_transactions_and_its_open_ones_are_aborted() {
         let committed = restored.committed();
         assert!(committed.len() >= least && !committed.contains_key("never committed"));
         assert_eq!(committed.iter().find(|(_, count)| **count != 3), None);
+        scene.cluster.must(0, &format!("backup restore b{backup} --collection t --as t{backup}"));
+        let copied = scene.cluster.must(0, &format!("consume t{backup} --exit-at-end -f %v\\n"));
+        assert_eq!(copied.lines().count(), 3 * committed.len());
     }
     say(&format!(
         "{backups} backups during {} commits: 0 transactions torn, 0 left open",

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use super::Client;
+use prkdb_proto::v1;
+
+use super::{Client, latest::pinned};
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -58,12 +60,7 @@ impl Client {
         node: u64,
         dry_run: bool,
     ) -> Result<wire::Voters, ClientError> {
-        let attempts = self.attempts("remove member", Effect::Once);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().remove_member(request).await };
-        let message = wire::RemoveMemberRequest { node, dry_run };
-        let reply: wire::RemoveMemberReply = self.shared.call(attempts, message, call).await?;
-        Ok(reply.voters.unwrap_or_default())
+        Ok(pinned(&self.latest().remove_member(node, dry_run).await?.voters.unwrap_or_default()))
     }
 
     /// Removes a node that is down, so that it can join again with an empty directory. With `dry_run`, only checks.
@@ -131,11 +128,8 @@ impl Client {
     /// # Errors
     /// `MemberRefused` if a node does not answer, or runs an older release. See [`ClientError`].
     pub async fn rebalance(&self, is_dry_run: bool) -> Result<Vec<wire::LeaderMove>, ClientError> {
-        let attempts = self.attempts("rebalance", Effect::Repeatable);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().rebalance(request).await };
-        let message = wire::RebalanceRequest { dry_run: is_dry_run };
-        Ok(self.shared.call(attempts, message, call).await?.moves)
+        let asks = v1::RebalanceRequest { dry_run: is_dry_run, replicas: 0, shards: 0 };
+        Ok(self.latest().rebalance(asks).await?.moves.iter().map(pinned).collect())
     }
 
     /// Lists the shards, as their leader knows them.
@@ -143,11 +137,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn list_shards(&self) -> Result<Vec<wire::ClusterShard>, ClientError> {
-        let attempts = self.attempts("list shards", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().list_shards(request).await };
-        let message = wire::ListShardsRequest {};
-        Ok(self.shared.call(attempts, message, call).await?.shards)
+        Ok(self.latest().list_shards().await?.shards.iter().map(pinned).collect())
     }
 
     /// Moves all leaderships away from the node that this client is connected to, until it restarts. `undo` ends that.

@@ -4837,6 +4837,45 @@ pub mod txn_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMemberReply {
+    #[prost(message, optional, tag = "1")]
+    pub voters: ::core::option::Option<crate::v1::Voters>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RebalanceRequest {
+    #[prost(bool, tag = "1")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RebalanceReply {
+    #[prost(message, repeated, tag = "1")]
+    pub moves: ::prost::alloc::vec::Vec<crate::v1::LeaderMove>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListShardsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<ClusterShard>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterShard {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub leader: u64,
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    #[prost(uint64, tag = "4")]
+    pub committed: u64,
+    #[prost(uint64, tag = "5")]
+    pub applied: u64,
+    #[prost(uint32, tag = "6")]
+    pub partitions: u32,
+    #[prost(uint64, tag = "7")]
+    pub log_bytes: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub replicas: ::prost::alloc::vec::Vec<crate::v1::ShardReplica>,
+}
 /// Generated client implementations.
 pub mod members_client {
     #![allow(
@@ -5004,7 +5043,7 @@ pub mod members_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::RemoveMemberRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::RemoveMemberReply>,
+            tonic::Response<super::RemoveMemberReply>,
             tonic::Status,
         > {
             self.inner
@@ -5094,7 +5133,7 @@ pub mod members_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::ListShardsRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ListShardsReply>,
+            tonic::Response<super::ListShardsReply>,
             tonic::Status,
         > {
             self.inner
@@ -5154,7 +5193,7 @@ pub mod members_server {
             &self,
             request: tonic::Request<crate::v1::RemoveMemberRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::RemoveMemberReply>,
+            tonic::Response<super::RemoveMemberReply>,
             tonic::Status,
         >;
         async fn replace_member(
@@ -5178,10 +5217,7 @@ pub mod members_server {
         async fn list_shards(
             &self,
             request: tonic::Request<crate::v1::ListShardsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::ListShardsReply>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::ListShardsReply>, tonic::Status>;
     }
     #[derive(Debug)]
     pub struct MembersServer<T> {
@@ -5401,7 +5437,7 @@ pub mod members_server {
                         T: Members,
                     > tonic::server::UnaryService<crate::v1::RemoveMemberRequest>
                     for RemoveMemberSvc<T> {
-                        type Response = crate::v1::RemoveMemberReply;
+                        type Response = super::RemoveMemberReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -5579,7 +5615,7 @@ pub mod members_server {
                         T: Members,
                     > tonic::server::UnaryService<crate::v1::ListShardsRequest>
                     for ListShardsSvc<T> {
-                        type Response = crate::v1::ListShardsReply;
+                        type Response = super::ListShardsReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -5737,6 +5773,63 @@ pub struct ReplaceRequest {
     pub shard: u32,
     #[prost(uint64, tag = "3")]
     pub replica: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceReply {
+    #[prost(enumeration = "replace_reply::State", tag = "1")]
+    pub state: i32,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub leader: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `ReplaceReply`.
+pub mod replace_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Unspecified = 0,
+        Underway = 1,
+        Blocked = 2,
+        Done = 3,
+        Refused = 4,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "STATE_UNSPECIFIED",
+                Self::Underway => "STATE_UNDERWAY",
+                Self::Blocked => "STATE_BLOCKED",
+                Self::Done => "STATE_DONE",
+                Self::Refused => "STATE_REFUSED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_UNSPECIFIED" => Some(Self::Unspecified),
+                "STATE_UNDERWAY" => Some(Self::Underway),
+                "STATE_BLOCKED" => Some(Self::Blocked),
+                "STATE_DONE" => Some(Self::Done),
+                "STATE_REFUSED" => Some(Self::Refused),
+                _ => None,
+            }
+        }
+    }
 }
 /// Generated client implementations.
 pub mod peer_client {

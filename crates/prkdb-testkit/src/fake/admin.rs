@@ -96,7 +96,13 @@ impl admin_server::Admin for Fake {
         }
         let nodes = vec![v1::Node { id: 1, address: self.address.clone() }];
         let cluster_id = vec![7; 16].into();
-        Ok(Response::new(v1::StatusReply { cluster_id, node: Some(node), reasons, nodes }))
+        Ok(Response::new(v1::StatusReply {
+            cluster_id,
+            node: Some(node),
+            reasons,
+            nodes,
+            ..Default::default()
+        }))
     }
 
     async fn metrics(

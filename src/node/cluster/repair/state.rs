@@ -44,14 +44,12 @@ pub(crate) struct Repair {
 
 impl Repairs {
     /// Notes that a shard needs a repair, unless it has one.
-    pub(super) fn begin(&self, shard: u32, finding: &Finding, began_ms: i64) {
+    pub(crate) fn begin(&self, shard: u32, finding: &Finding, began_ms: i64) {
         lock(&self.0).open.entry(shard).or_insert_with(|| {
-            warn!(
-                shard,
-                cause = finding.cause.name(),
-                detail = finding.detail,
-                "a replica needs a repair"
-            );
+            if finding.cause != Cause::Moved {
+                let (cause, detail) = (finding.cause.name(), &finding.detail);
+                warn!(shard, cause, detail, "a replica needs a repair");
+            }
             Repair { finding: finding.clone(), obstacle: None, new: None, began_ms }
         });
     }
@@ -62,8 +60,13 @@ impl Repairs {
         lock(&self.0).open.retain(|number, repair| *number != shard || !is_unbegun(repair));
     }
 
+    /// Forgets the repair of a shard that has left the node.
+    pub(crate) fn cancel(&self, shard: u32) {
+        lock(&self.0).open.remove(&shard);
+    }
+
     /// Notes the new replica of a repair.
-    pub(super) fn fills(&self, new: &ShardHandle) {
+    pub(crate) fn fills(&self, new: &ShardHandle) {
         if let Some(repair) = lock(&self.0).open.get_mut(&new.number) {
             (repair.new, repair.obstacle) = (Some(new.group.replica()), None);
         }
@@ -73,7 +76,7 @@ impl Repairs {
     pub(super) fn block(&self, shard: u32, obstacle: Option<String>) {
         if let Some(repair) = lock(&self.0).open.get_mut(&shard) {
             if let Some(reason) = obstacle.as_ref().filter(|_| repair.obstacle != obstacle) {
-                warn!(shard, reason, "a repair has to wait");
+                warn!(shard, reason, "a new replica has to wait");
             }
             repair.obstacle = obstacle;
         }
@@ -83,6 +86,9 @@ impl Repairs {
     pub(super) fn finish(&self, node: &Node, shard: u32) {
         let (mut known, now_ms) = (lock(&self.0), node.clock().wall_ms());
         let Some(Repair { finding, began_ms, .. }) = known.open.remove(&shard) else { return };
+        if finding.cause == Cause::Moved {
+            return info!(shard, ms = now_ms - began_ms, "a replica has moved here");
+        }
         *known.ended.entry((shard, finding.cause)).or_default() += 1;
         known.history.retain(|at| at.abs_diff(now_ms) < DAY_MS);
         known.history.insert(began_ms);
@@ -113,11 +119,26 @@ impl Repairs {
 
     /// Returns the repair of a shard, if it has one.
     pub(crate) fn of(&self, shard: u32) -> Option<Repair> {
-        lock(&self.0).open.get(&shard).cloned()
+        lock(&self.0).open.get(&shard).filter(|it| it.finding.cause != Cause::Moved).cloned()
+    }
+
+    /// Returns whether a replica of a shard is moving to this node.
+    pub(crate) fn is_moving_here(&self, shard: u32) -> bool {
+        self.finding(shard).is_some_and(|finding| finding.cause == Cause::Moved)
+    }
+
+    /// Returns why a replica that is moving here does not go on.
+    pub(crate) fn obstacle_of_move(&self, shard: u32) -> Option<String> {
+        lock(&self.0)
+            .open
+            .get(&shard)
+            .filter(|it| it.finding.cause == Cause::Moved)?
+            .obstacle
+            .clone()
     }
 
     pub(super) fn finding(&self, shard: u32) -> Option<Finding> {
-        self.of(shard).map(|repair| repair.finding)
+        lock(&self.0).open.get(&shard).map(|repair| repair.finding.clone())
     }
 
     /// Returns whether a replica is the new one of a repair that has not ended.

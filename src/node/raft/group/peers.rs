@@ -2,10 +2,13 @@
 
 use std::io;
 
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{
+    Stream, StreamExt as _,
+    stream::{self, BoxStream},
+};
 use prkdb_proto::v1;
 use tokio_util::sync::CancellationToken;
-use tonic::Streaming;
+use tonic::Status;
 
 use super::Group;
 use crate::raft::messages;
@@ -24,12 +27,12 @@ impl Group {
     /// cannot be read ends the stream, as `stop` does.
     pub(crate) fn append(
         &self,
-        requests: Streaming<v1::AppendRequest>,
+        requests: BoxStream<'static, Result<v1::AppendRequest, Status>>,
         stop: CancellationToken,
     ) -> impl Stream<Item = Result<v1::AppendReply, String>> + Send + 'static {
         let shard = self.options.shard;
         let requests = stream::unfold(requests, move |mut requests| async move {
-            let request = requests.message().await.ok().flatten()?;
+            let request = requests.next().await?.ok()?;
             match messages::to_append(request) {
                 Ok(request) => Some((request, requests)),
                 Err(error) => {

@@ -2,13 +2,13 @@
 
 use std::{io, path::Path, sync::Arc};
 
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _, stream::BoxStream};
 use openraft::{Snapshot, type_config::alias::VoteOf};
 use prkdb_proto::v1::{self, snapshot_reply, snapshot_request};
 use prkdb_storage::{ShardCopy, StorageError, disk::RealDisk};
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::Status;
 use tracing::{info, warn};
 
 use super::Group;
@@ -41,7 +41,7 @@ impl Group {
     pub(crate) fn receive(
         self: &Arc<Self>,
         offer: snapshot_request::Offer,
-        requests: Streaming<v1::SnapshotRequest>,
+        requests: BoxStream<'static, Result<v1::SnapshotRequest, Status>>,
     ) -> impl Stream<Item = Result<v1::SnapshotReply, String>> + Send + use<> {
         let (replies, answers) = mpsc::channel(4);
         let group = Arc::clone(self);
@@ -81,7 +81,7 @@ impl Group {
     async fn take(
         &self,
         offer: snapshot_request::Offer,
-        mut requests: Streaming<v1::SnapshotRequest>,
+        mut requests: BoxStream<'static, Result<v1::SnapshotRequest, Status>>,
         say_held: impl AsyncFnOnce(Vec<u64>),
     ) -> io::Result<v1::Ballot> {
         // Two leaders may offer a snapshot, the deposed one first.
@@ -97,7 +97,7 @@ impl Group {
         let mut inbox = off_runtime(move || Inbox::open(dir, &offer.files)).await??;
         say_held(inbox.held()).await;
         while !inbox.is_whole() {
-            let request = requests.message().await.map_err(io::Error::other)?;
+            let request = requests.next().await.transpose().map_err(io::Error::other)?;
             let Some(snapshot_request::Message::Piece(piece)) = request.and_then(|it| it.message)
             else {
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it broke off"));

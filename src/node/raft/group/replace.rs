@@ -6,6 +6,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use openraft::ChangeMembers;
+use tokio::sync::MutexGuard;
 use tracing::info;
 
 use super::{Group, Leadership, Replica};
@@ -18,6 +19,7 @@ const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How far a replacement is.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(not(debug_assertions), expect(unreachable_pub, reason = "the simulation exports it"))]
 pub enum Replacement {
     /// It can begin, or goes on.
     Underway,
@@ -28,6 +30,40 @@ pub enum Replacement {
 }
 
 impl Group {
+    /// Returns the right to change the members, once a majority has confirmed that this replica leads and the last change
+    /// is finished.
+    ///
+    /// # Errors
+    /// This replica does not lead.
+    pub(crate) async fn begin_change(&self) -> Result<MutexGuard<'_, ()>, String> {
+        let alone = self.replacing.lock().await;
+        let Leadership::Leading(term) = self.leadership() else {
+            return Err("this replica does not lead".to_owned());
+        };
+        // A deposed leader has an outdated membership.
+        self.confirm_term(term).await?;
+        if self.is_half_changed() {
+            self.finish_change().await?;
+        }
+        Ok(alone)
+    }
+
+    /// Returns whether someone holds the right that [`Group::begin_change`] gives.
+    pub(crate) fn is_changing(&self) -> bool {
+        self.replacing.try_lock().is_err()
+    }
+
+    /// Gives a learner a vote. With `old`, it is the vote of that replica, which is removed in the same change.
+    ///
+    /// # Errors
+    /// As [`Group::add_learners`].
+    pub(crate) async fn pass_vote(&self, old: Option<&Replica>, new: u64) -> Result<(), String> {
+        match old {
+            Some(old) => self.change(self.swap(&[old], new), false).await,
+            None => self.add_voters([new].into()).await,
+        }
+    }
+
     /// Takes the next step in replacing the replicas of the node `from` by `new`. An id of 0 changes nothing, and only
     /// asks whether the work could begin.
     ///
@@ -40,15 +76,7 @@ impl Group {
         from: u64,
         (new, member): (u64, Member),
     ) -> Result<Replacement, String> {
-        let _alone = self.replacing.lock().await;
-        let Leadership::Leading(term) = self.leadership() else {
-            return Err("this replica does not lead".to_owned());
-        };
-        // A deposed leader has an outdated membership.
-        self.confirm_term(term).await?;
-        if self.is_half_changed() {
-            self.finish_change().await?;
-        }
+        let _alone = self.begin_change().await?;
         let replicas = self.replicas();
         let successor = replicas.iter().find(|replica| replica.id == new);
         let is_old = |replica: &&Replica| replica.member.node_id == from && replica.id != new;
@@ -101,7 +129,7 @@ impl Group {
 
     /// Returns whether a replica gets the entry that is the last one now. One that cannot be sent some entry never does,
     /// however near it is.
-    async fn catches_up(&self, replica: &Replica) -> bool {
+    pub(crate) async fn catches_up(&self, replica: &Replica) -> bool {
         if !self.is_near(replica) {
             return false;
         }
@@ -133,7 +161,8 @@ impl Group {
         ])
     }
 
-    fn is_membership_applied(&self) -> bool {
+    /// Returns whether the last change of the members is committed and applied.
+    pub(crate) fn is_membership_applied(&self) -> bool {
         let applied = self.shard.applied().1.map(|(id, _)| id.index);
         let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         applied == metrics.membership_config.log_id().map(|id| id.index)

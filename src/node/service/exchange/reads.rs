@@ -44,15 +44,31 @@ impl Reads {
     }
 
     async fn answer(&self, read: Read, mut responder: Responder) {
-        let waited = self.wait(&read).await;
-        let _turn = self.turn.lock().await;
-        let read = waited.and_then(|route| self.read(&route, &read));
+        let mut turn = None;
+        let read = async {
+            // The client of a single get follows `not_leader`, and then asks the right node from the start.
+            if let Read::Many(get) = &read
+                && self.context.node.shards().is_placed()
+            {
+                // The values arrive with the answer, so only one is asked for at a time.
+                turn = Some(self.turn.lock().await);
+                if let Some(reply) = kv::gather(&self.context, get).await? {
+                    return Ok(exchange_reply::Result::MultiGet(reply));
+                }
+                turn = None;
+            }
+            let waited = self.wait(&read).await;
+            turn = Some(self.turn.lock().await);
+            self.read(&*waited?, &read)
+        };
+        let read = read.await;
         // The request is finished; its share of memory passes to the reply.
         responder.share = None;
         if let Ok(result) = &read {
             responder.share = share(&self.bytes, result.encoded_len()).await;
         }
         responder.send(read.map_err(|failure| self.context.node.read_failed(failure)));
+        drop(turn);
     }
 
     /// Waits until this replica is fresh enough for the read; returns its route.

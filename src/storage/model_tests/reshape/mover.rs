@@ -83,7 +83,7 @@ impl World {
             }
             (Activity::Moving { .. }, 2) => self.row.set_sealed(number, false),
             (Activity::Idle, kind) if kind <= 3 && is_inside => {
-                self.row.begin_split(place, at, partition, 0)
+                self.row.begin_split(place, at, partition, 0);
             }
             (Activity::Idle, kind @ 3..) => {
                 let shard = (place.shard + 1 + u32::from(kind == 5)) % 3;

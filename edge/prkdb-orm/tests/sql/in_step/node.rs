@@ -1,6 +1,6 @@
 //! Sink and outbox with the node that `PRKDB_SERVER` names.
 
-use prkdb_client::{Client, ClientOptions, Get, Put};
+use prkdb_client::{Client, ClientOptions, Get, Put, wire};
 use prkdb_orm::prelude::*;
 use serde::{Deserialize, Serialize};
 
@@ -47,5 +47,35 @@ async fn node() -> anyhow::Result<()> {
     let read = client.get(Get::new("orders", "7")).await?;
     let value = read.value.expect("it has arrived").value;
     assert_eq!(serde_json::from_slice::<Order>(&value)?, order);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_sink_keeps_the_last_value_of_each_key_across_a_split() -> anyhow::Result<()> {
+    let place = fresh().await?;
+    let sql = SqlDb::connect(&place.url).await?;
+    let client = Client::connect(ClientOptions::from_env()?).await?;
+    let clicks = format!("ranged-clicks-{}", std::process::id());
+    client.create_range_collection(&clicks, wire::CollectionSettings::default(), ["9"]).await?;
+    let put_all = async |page: &str| {
+        for id in 1..=8 {
+            let click = serde_json::to_vec(&Click { id, page: page.into() })?;
+            client.put(Put::new(&clicks, id.to_string(), click)).await?;
+        }
+        anyhow::Ok(())
+    };
+    let mut sink = Sink::new("clicks", &client, &sql).rows(&clicks, |record| {
+        let value = record.value.as_deref().unwrap_or_default();
+        Ok(RowChange::Put(serde_json::from_slice::<Click>(value)?))
+    });
+    put_all("/first").await?;
+    assert_eq!(sink.catch_up().await?.rows, 8);
+
+    // The sink finds older values in the old partition, and newer ones in a partition that it has not seen.
+    put_all("/before").await?;
+    client.split_partition(&clicks, 0, Some(b"5")).await?;
+    put_all("/after").await?;
+    sink.catch_up().await?;
+    assert_eq!(sql.query::<Click>().where_page_eq("/after").count().await?, 8);
     Ok(())
 }

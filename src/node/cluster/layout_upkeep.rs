@@ -1,0 +1,145 @@
+//! What the leader of the metadata shard does with the layout by itself: it opens new shards for partitions, replaces nodes
+//! that stay down, removes those that are leaving, and begins the partition moves of a rebalance.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use prkdb_proto::v1::Introduction;
+use prkdb_types::ErrorCode;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use super::{Cluster, Removal, plan::Picture};
+use crate::{Node, catalog, layout::Layout, outcome::Failure};
+
+/// Interval of the checks.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Keeps the layout while this node leads the metadata shard, until the node stops.
+pub(crate) async fn keep_layout(node: Arc<Node>, stop: CancellationToken) {
+    // Only what this node has seen as the leader counts: before, it may have been cut off itself.
+    let mut down_since = BTreeMap::new();
+    let keeping = async {
+        loop {
+            sleep(PAUSE).await;
+            let leads = node.shard(0).is_ok_and(|it| it.is_leading() && !it.group.is_cut_off());
+            let Some(layout) = node.shards().layout().filter(|_| leads) else {
+                down_since.clear();
+                continue;
+            };
+            let dead = node.cluster().dead_nodes(&layout, &mut down_since);
+            if let Err(failure) = Box::pin(keep(&node, &layout, &dead)).await {
+                debug!(%failure, "cannot keep the layout; will retry");
+            }
+        }
+    };
+    stop.run_until_cancelled(keeping).await;
+}
+
+async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result<(), Failure> {
+    let cluster = node.cluster();
+    if cluster.next_layout(layout, dead).is_some() {
+        let turn = cluster.layout_turn().await?;
+        let layout = node.shards().layout().unwrap_or_default();
+        let Some((next, picture)) = cluster.next_layout(&layout, dead) else { return Ok(()) };
+        let has_replicas = |node: &&u64| layout.rows.values().any(|row| row.nodes.contains(node));
+        for node in dead.iter().filter(has_replicas) {
+            warn!(node, "a node stays down: other nodes get its replicas");
+        }
+        return cluster.store_layout(&turn, next, &picture).await;
+    }
+    let is_in_place = || {
+        layout.rows.iter().all(|(shard, row)| {
+            row.founder.is_none() && Cluster::is_in_place(&cluster.shard_view(*shard), row)
+        })
+    };
+    if (layout.leaving.is_empty() && !layout.spreads) || !is_in_place() {
+        return Ok(());
+    }
+    for leaving in &layout.leaving {
+        if layout.rows.values().all(|row| !row.nodes.contains(leaving)) {
+            cluster.remove_member(*leaving, Removal::ForGood, false).await?;
+            info!(node = leaving, "a node is removed: its replicas have moved");
+        }
+    }
+    if layout.spreads { spread(node, layout).await } else { Ok(()) }
+}
+
+/// Begins the partition moves of a rebalance.
+async fn spread(node: &Arc<Node>, layout: &Layout) -> Result<(), Failure> {
+    let cluster = node.cluster();
+    let mut begun = Ok(());
+    for step in cluster.picture(layout).spread(&cluster.movables().await) {
+        let (name, number) = (catalog::parse_name(&step.collection)?, step.part.number);
+        match catalog::move_partition(node, name, number, step.to).await {
+            Ok(_) => {}
+            // The next rebalance plans it again.
+            Err(failure)
+                if [ErrorCode::DiskFull, ErrorCode::IndexMemory].contains(&failure.code) =>
+            {
+                warn!(collection = step.collection, number, %failure, "a partition cannot move");
+            }
+            // A leader is changing, or the partition is being split.
+            Err(failure) => begun = Err(failure),
+        }
+    }
+    begun?;
+    let turn = cluster.layout_turn().await?;
+    match node.shards().layout().filter(|now| **now == *layout) {
+        Some(_) => turn.write(vec![Layout { spreads: false, ..layout.clone() }.to_record()]).await,
+        None => Ok(()),
+    }
+}
+
+impl Cluster<'_> {
+    /// Returns the nodes with replicas that have been down for longer than `--replace-after`.
+    fn dead_nodes(self, layout: &Layout, down_since: &mut BTreeMap<u64, Instant>) -> BTreeSet<u64> {
+        let nodes: BTreeSet<u64> =
+            layout.rows.values().flat_map(|row| &row.nodes).copied().collect();
+        let down = nodes.into_iter().filter(|node| !self.is_up(*node));
+        let since = |node| (node, down_since.get(&node).copied().unwrap_or_else(Instant::now));
+        *down_since = down.map(since).collect();
+        let limit = self.node.config().replace_after;
+        let dead =
+            down_since.iter().filter(|(_, since)| !limit.is_zero() && since.elapsed() >= limit);
+        dead.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the layout and its picture if they have to change.
+    fn next_layout(self, layout: &Layout, dead: &BTreeSet<u64>) -> Option<(Layout, Picture)> {
+        let is_quiet = layout.rows.values().all(|row| row.founder.is_none());
+        if is_quiet && dead.is_empty() && layout.leaving.is_empty() {
+            return None;
+        }
+        let (mut next, before) = (layout.clone(), self.picture(layout));
+        next.leaving.retain(|node| self.replicas_of(*node).is_ok());
+        let mut after =
+            self.without(before.clone(), &dead.union(&layout.leaving).copied().collect());
+        for ((shard, row), placed) in next.rows.iter_mut().zip(after.shards.values_mut()) {
+            let view = self.shard_view(*shard);
+            match row.founder {
+                Some(_) if Self::is_in_place(&view, row) => row.founder = None,
+                // A directory that is gone for good cannot return with another beginning of the log.
+                Some(founder) if view.leader == 0 && !self.is_reported(*shard) => {
+                    let is_other = |said: Arc<Introduction>| {
+                        said.replica != 0 && said.incarnation != founder.incarnation
+                    };
+                    let is_gone = self.replicas_of(founder.node).is_err()
+                        || self.introduction_of(founder.node).is_some_and(is_other);
+                    if is_gone && self.node.shards().both(*shard).next().is_none() {
+                        row.founder = self.founder(placed).or(row.founder);
+                    }
+                }
+                // Only the nodes that it has can bring back a shard without a majority.
+                _ if view.leader == 0 => placed.clone_from(before.shards.get(shard)?),
+                _ => {}
+            }
+        }
+        let has_moves = !before.moves_to(&after).is_empty();
+        (has_moves || next != *layout).then_some((next, after))
+    }
+}

@@ -1,0 +1,110 @@
+//! The state of every shard, as `shard list` shows it: from the replicas here, and the reports of the other leaders.
+
+use std::collections::BTreeSet;
+
+use prkdb_proto::v1;
+
+use super::{Cluster, admission::node_of};
+use crate::{layout::Row, outcome::Failure, shards::ShardHandle};
+
+impl Cluster<'_> {
+    /// Returns a shard as one of its replicas here knows it, without its state.
+    pub(super) fn view_of(self, handle: &ShardHandle) -> v1::ClusterShard {
+        let (node, last) = (self.node, handle.group.last_index());
+        let leader = node.leader_elsewhere(handle.number).map_or(node.node_id(), |it| it.node_id);
+        let replicas = handle.replicas().into_iter().map(|replica| {
+            let of = node_of(node, &replica);
+            let matched = replica.matched.or_else(|| self.known_end(handle.number, replica.id));
+            v1::ShardReplica {
+                node: of,
+                replica: replica.id,
+                is_voter: replica.is_voter,
+                is_leader: of == leader,
+                lag: if of == leader { Some(0) } else { matched.map(|it| last.saturating_sub(it)) },
+            }
+        });
+        v1::ClusterShard {
+            shard: handle.number,
+            leader: node.leader_of_shard(handle.number).unwrap_or(0),
+            term: handle.current_term(),
+            committed: handle.shard.committed().map_or(0, |id| id.index),
+            applied: handle.shard.revision(),
+            partitions: u32::try_from(handle.shard.catalog().partitions.len()).unwrap_or(u32::MAX),
+            log_bytes: handle.shard.stats().log_bytes,
+            replicas: replicas.collect(),
+            state: String::new(),
+        }
+    }
+
+    /// Returns a shard as its leader knows it, or else as well as this node can.
+    pub(super) fn shard_view(self, shard: u32) -> v1::ClusterShard {
+        let own = self.node.shards().get(shard);
+        let reported = || {
+            let is_elsewhere = own.as_ref().is_none_or(|handle| !handle.is_leading());
+            let leader = self.node.leader_of_shard(shard).filter(|_| is_elsewhere)?;
+            self.reported_shard(shard, |_, led| led.clone()).filter(|led| led.leader == leader)
+        };
+        reported().or_else(|| Some(self.view_of(own.as_ref()?))).unwrap_or_else(|| {
+            let voter = |node| v1::ShardReplica { node, is_voter: true, ..Default::default() };
+            let replicas = self.node.voters_of_shard(shard).into_iter().map(voter).collect();
+            v1::ClusterShard { shard, replicas, ..Default::default() }
+        })
+    }
+
+    /// Returns the nodes that are to have a shard with this row.
+    fn holders(self, row: &Row) -> BTreeSet<u64> {
+        let standbys = self.members().into_iter().filter(|member| member.is_standby);
+        standbys.map(|member| member.node_id).chain(row.nodes.iter().copied()).collect()
+    }
+
+    /// Returns whether a shard has a leader, and the voters of its row and no others.
+    pub(super) fn is_in_place(view: &v1::ClusterShard, row: &Row) -> bool {
+        let voters = view.replicas.iter().filter(|replica| replica.is_voter);
+        view.leader != 0 && voters.map(|it| it.node).collect::<BTreeSet<_>>() == row.nodes
+    }
+
+    fn state_of(self, view: &v1::ClusterShard, row: Option<&Row>) -> &'static str {
+        let voters = view.replicas.iter().filter(|replica| replica.is_voter);
+        let wanted = row.map_or(voters.clone().count(), |row| row.nodes.len());
+        if row.is_some_and(|row| row.founder.is_some()) {
+            "moving"
+        } else if view.leader == 0 || voters.filter(|it| self.is_up(it.node)).count() < wanted {
+            "under_replicated"
+        } else if view.replicas.iter().any(|it| self.is_repairing(it.node, view.shard)) {
+            "repairing"
+        } else if row.is_some_and(|row| {
+            !Self::is_in_place(view, row) || view.replicas.len() != self.holders(row).len()
+        }) {
+            "moving"
+        } else {
+            "ok"
+        }
+    }
+
+    /// Lists the shards of the cluster.
+    ///
+    /// # Errors
+    /// [`prkdb_types::ErrorCode::NotLeader`] unless this node leads the metadata shard.
+    pub async fn list_shards(self) -> Result<v1::ListShardsReply, Failure> {
+        self.node.check_leads(0)?;
+        if self.node.shards().is_placed() {
+            self.refresh_reports().await;
+        }
+        let layout = self.node.shards().layout().unwrap_or_default();
+        let shards = self.node.shards().numbers().map(|shard| {
+            let (mut view, row) = (self.shard_view(shard), layout.rows.get(&shard));
+            view.state = self.state_of(&view, row).to_owned();
+            for node in row.map(|row| self.holders(row)).unwrap_or_default() {
+                if view.replicas.iter().all(|replica| replica.node != node) {
+                    view.replicas.push(v1::ShardReplica { node, ..Default::default() });
+                }
+            }
+            view
+        });
+        Ok(v1::ListShardsReply {
+            shards: shards.collect(),
+            replicas: layout.replicas,
+            is_spreading: layout.spreads || self.has_moving_partitions(),
+        })
+    }
+}

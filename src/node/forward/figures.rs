@@ -1,0 +1,212 @@
+//! Offsets and sizes of partitions, whether their shard runs here or not.
+//!
+//! Of a shard elsewhere, the node remembers the last answer. Like a follower's own figures, these may be old unless the
+//! caller has caught up first.
+
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+
+use futures_util::future::join_all;
+use prkdb_driver::signal::lock;
+use prkdb_proto::v1::{FiguresReply, FiguresRequest, figures_reply::Item, figures_request};
+use prkdb_storage::{Bounds, Shard, kv::catalog::CollectionEntry};
+use prkdb_types::{BatchHeader, ErrorCode, command::PartitionPlace};
+use tokio::time::Instant;
+
+use super::{connect, parts::answer_by};
+use crate::{
+    Node,
+    outcome::Failure,
+    placement::Leader,
+    raft::of_peer,
+    read::{Position, Resolved, resolve},
+    shards::ShardHandle,
+};
+
+/// How long another node may take to answer.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+/// Enough of a batch for its header.
+const HEADER_BYTES: usize = 64;
+
+/// The last answers of other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteFigures {
+    /// By the partition's number in frames, of which there are at most `partitions-ever`.
+    partitions: Mutex<BTreeMap<u32, Item>>,
+    /// By shard and collection.
+    keys: Mutex<BTreeMap<(u32, u32), u64>>,
+}
+
+fn bounds_in(item: &Item) -> Bounds {
+    Bounds { log_start: item.log_start, high_watermark: item.log_end }
+}
+
+fn own_item(handle: &ShardHandle, partition: u32) -> Item {
+    let (state, bounds) =
+        (handle.shard.partition_state(partition), handle.shard.stream_bounds(partition));
+    Item {
+        log_start: bounds.log_start,
+        log_end: bounds.high_watermark,
+        size_bytes: state.map_or(0, |state| state.size_bytes),
+        writes_per_second: handle.write_rate(partition),
+        ..Item::default()
+    }
+}
+
+/// Returns the time of the batch that has an offset.
+pub(crate) fn time_at(shard: &Shard, partition: u32, offset: u64) -> Option<i64> {
+    let fetched = shard.fetch(partition, offset, 1).ok()?;
+    let header: Vec<u8> = fetched.parts.iter().flatten().take(HEADER_BYTES).copied().collect();
+    // Kafka's producers write -1 for a record without a time.
+    Some(BatchHeader::peek(&header)?.base_timestamp).filter(|ms| *ms >= 0)
+}
+
+/// Answers another node about a shard that runs here.
+pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<FiguresReply, Failure> {
+    let handle = node.shard(asks.shard)?;
+    if !asks.is_stale {
+        handle.read_barrier().await?;
+    }
+    let mut items = Vec::with_capacity(asks.items.len());
+    for asked in &asks.items {
+        let mut item = own_item(&handle, asked.partition);
+        if !asks.is_stale {
+            let place = PartitionPlace { partition: asked.partition, number: 0, shard: asks.shard };
+            let found =
+                resolve(node, place, asked.timestamp_ms.map_or(Position::Latest, Position::Time))?;
+            (item.offset, item.timestamp_ms) = (found.offset, found.timestamp_ms);
+        }
+        if let Some(offset) = asked.offset {
+            item.timestamp_ms = time_at(&handle.shard, asked.partition, offset);
+        }
+        items.push(item);
+    }
+    Ok(FiguresReply {
+        items,
+        keys: asks.collections.iter().map(|id| handle.shard.keys(*id)).collect(),
+    })
+}
+
+/// Asks another node, and remembers the answer.
+pub(crate) async fn ask(
+    node: &Node,
+    holder: &Leader,
+    asks: FiguresRequest,
+) -> Result<Vec<Item>, Failure> {
+    let asks = FiguresRequest { cluster_id: node.cluster_id().to_vec().into(), ..asks };
+    let mut client = of_peer(connect(node, holder)?);
+    let reply =
+        answer_by(Instant::now() + ANSWER_TIME_MAX, holder, client.figures(asks.clone())).await?;
+    assert_eq!(reply.items.len(), asks.items.len(), "a node answers each item");
+    let mut known = lock(&node.figures.partitions);
+    for (asked, item) in asks.items.iter().zip(&reply.items) {
+        let before = known.entry(asked.partition).or_default();
+        // Answers overtake each other.
+        if (item.log_end, item.log_start) >= (before.log_end, before.log_start) {
+            *before = *item;
+        }
+    }
+    let collections = asks.collections.iter().map(|id| (asks.shard, *id));
+    lock(&node.figures.keys).extend(collections.zip(reply.keys));
+    Ok(reply.items)
+}
+
+/// Resolves positions, after every write that was acknowledged before the call. The results are in the order asked.
+///
+/// # Errors
+/// [`ErrorCode::NoLeader`], and the errors of [`resolve`].
+pub async fn resolve_all(
+    node: &Node,
+    asked: &[(PartitionPlace, Position)],
+) -> Result<Vec<Resolved>, Failure> {
+    let mut by_shard = BTreeMap::<u32, Vec<_>>::new();
+    for (at, (place, position)) in asked.iter().enumerate() {
+        by_shard.entry(place.shard).or_default().push((at, *place, *position));
+    }
+    let of_shards = by_shard.into_iter().map(async |(shard, asked)| {
+        let Some(holder) = node.holder_elsewhere(shard)? else {
+            node.shard(shard)?.read_barrier().await?;
+            let found = asked
+                .into_iter()
+                .map(|(at, place, position)| Ok((at, resolve(node, place, position)?)));
+            return found.collect::<Result<Vec<_>, Failure>>();
+        };
+        let items = asked.iter().map(|(_, place, position)| figures_request::Item {
+            partition: place.partition,
+            timestamp_ms: if let Position::Time(time_ms) = position {
+                Some(*time_ms)
+            } else {
+                None
+            },
+            offset: None,
+        });
+        let asks = FiguresRequest { shard, items: items.collect(), ..FiguresRequest::default() };
+        let found = asked.into_iter().zip(ask(node, &holder, asks).await?);
+        Ok(found.map(|((at, _, position), item)| (at, resolved(&item, position))).collect())
+    });
+    let mut all = Vec::with_capacity(asked.len());
+    for found in join_all(of_shards).await {
+        all.extend(found?);
+    }
+    all.sort_unstable_by_key(|(at, _)| *at);
+    Ok(all.into_iter().map(|(_, found)| found).collect())
+}
+
+fn resolved(item: &Item, position: Position) -> Resolved {
+    let offset = match position {
+        Position::Offset(offset) => offset,
+        Position::Earliest => item.log_start,
+        Position::Latest | Position::Time(_) => item.offset,
+    };
+    Resolved { offset, timestamp_ms: item.timestamp_ms, bounds: bounds_in(item) }
+}
+
+/// Returns the offsets that a partition has, as this node knows them.
+///
+/// # Errors
+/// Its shard is elsewhere, and [`resolve_all`] has not asked for it.
+pub fn bounds(node: &Node, place: PartitionPlace) -> Result<Bounds, Failure> {
+    if node.shards().get(place.shard).is_some() {
+        return Ok(resolve(node, place, Position::Latest)?.bounds);
+    }
+    let known = lock(&node.figures.partitions).get(&place.partition).map(bounds_in);
+    known.ok_or_else(|| {
+        Failure::new(ErrorCode::NoLeader, format!("shard {} is on other nodes", place.shard))
+    })
+}
+
+/// Asks for the figures of the collections' partitions that are on other nodes.
+///
+/// # Errors
+/// No node of some shard answers. The other shards are asked nevertheless.
+pub async fn refresh(node: &Node, rows: &[&CollectionEntry]) -> Result<(), Failure> {
+    let mut by_shard = BTreeMap::<u32, FiguresRequest>::new();
+    for row in rows {
+        for place in row.partitions.iter().filter(|place| node.shards().get(place.shard).is_none())
+        {
+            let asks = by_shard.entry(place.shard).or_default();
+            asks.items
+                .push(figures_request::Item { partition: place.partition, ..Default::default() });
+            if asks.collections.last() != Some(&row.id) {
+                asks.collections.push(row.id);
+            }
+        }
+    }
+    let asked = by_shard.into_iter().map(async |(shard, asks)| {
+        let Some(holder) = node.holder_elsewhere(shard)? else { return Ok(()) };
+        ask(node, &holder, FiguresRequest { shard, is_stale: true, ..asks }).await.map(drop)
+    });
+    join_all(asked).await.into_iter().collect()
+}
+
+/// Returns the figures of a partition; zeros if they are not known.
+pub fn of(node: &Node, place: PartitionPlace) -> Item {
+    let own = node.shards().get(place.shard).map(|handle| own_item(&handle, place.partition));
+    own.or_else(|| lock(&node.figures.partitions).get(&place.partition).copied())
+        .unwrap_or_default()
+}
+
+/// Returns the number of a collection's keys in a shard; 0 if it is not known.
+pub fn keys(node: &Node, shard: u32, collection: u32) -> u64 {
+    let own = node.shards().get(shard).map(|handle| handle.shard.keys(collection));
+    own.or_else(|| lock(&node.figures.keys).get(&(shard, collection)).copied()).unwrap_or(0)
+}

@@ -1,0 +1,79 @@
+//! Where the shards of a cluster are, as `shard list` and the data directories show it.
+
+use std::{collections::BTreeSet, fs};
+
+use prkdb_testkit::wait_until;
+use serde_json::Value;
+
+use crate::{nodes::Cluster, shell::text};
+
+/// A row of `shard list`. Nodes are counted from 0, as everywhere in these tests.
+#[derive(Clone, Debug)]
+pub(crate) struct Shard {
+    pub(crate) leader: Option<usize>,
+    pub(crate) nodes: BTreeSet<usize>,
+    pub(crate) state: String,
+}
+
+fn index(id: &Value) -> Option<usize> {
+    Some(usize::try_from(id.as_u64()?).unwrap() - 1)
+}
+
+impl Cluster {
+    /// Returns the rows that a line prints as JSON.
+    pub(crate) fn rows(&self, node: usize, line: &str) -> Vec<Value> {
+        let printed = self.must(node, &format!("{line} -o ndjson"));
+        printed.lines().map(|row| serde_json::from_str(row).unwrap()).collect()
+    }
+
+    /// Returns the shards by number.
+    pub(crate) fn shards(&self, node: usize) -> Vec<Shard> {
+        let shard = |row: &Value| Shard {
+            leader: index(&row["leader"]),
+            nodes: row["nodes"].as_array().unwrap().iter().filter_map(index).collect(),
+            state: row["state"].as_str().unwrap().to_owned(),
+        };
+        self.rows(node, "shard list").iter().map(shard).collect()
+    }
+
+    /// Returns the data shards that a node has a directory of.
+    pub(crate) fn stored(&self, node: usize) -> BTreeSet<usize> {
+        let names = fs::read_dir(self.data(node)).unwrap().map(|entry| entry.unwrap().file_name());
+        let numbers =
+            names.filter_map(|name| name.to_str()?.strip_prefix("shard-")?.get(..10)?.parse().ok());
+        numbers.filter(|shard| *shard != 0).collect()
+    }
+
+    /// Waits until every data shard has its replicas on these nodes, and they store no others.
+    #[track_caller]
+    pub(crate) fn await_placed(&self, nodes: &[usize]) -> Vec<Shard> {
+        let mut shards = Vec::new();
+        wait_until("every replica is in its place", || {
+            shards = self.shards(nodes[0]);
+            let data = || shards.iter().enumerate().skip(1);
+            let of =
+                |node| data().filter(|(_, it)| it.nodes.contains(node)).map(|(at, _)| at).collect();
+            data().all(|(_, shard)| {
+                shard.state == "ok" && shard.nodes.iter().all(|it| nodes.contains(it))
+            }) && nodes.iter().all(|node| self.stored(*node) == of(node))
+        });
+        shards
+    }
+
+    /// Runs a line until it succeeds: a node that has just started or died may still count as the opposite.
+    #[track_caller]
+    pub(crate) fn insist(&self, node: usize, line: &str) {
+        wait_until(line, || self.line(node, line).output().unwrap().status.success());
+    }
+
+    /// Waits until `status` has a reason with this code and these words.
+    #[track_caller]
+    pub(crate) fn await_reason(&self, node: usize, code: &str, words: &str) {
+        wait_until(&format!("the status has {code}: {words}"), || {
+            let status = text(&self.line(node, "status -o json").output().unwrap());
+            let status: Value = serde_json::from_str(&status).unwrap_or_default();
+            let mut reasons = status["reasons"].as_array().into_iter().flatten();
+            reasons.any(|it| it["code"] == code && it["message"].as_str().unwrap().contains(words))
+        });
+    }
+}
