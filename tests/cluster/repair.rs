@@ -19,7 +19,7 @@ fn three(options: &[&'static str]) -> Cluster {
     cluster.start_again(&[0, 1, 2]);
     cluster.write_marker();
     // Repairs need the level, and it is not raised while a node is down.
-    let is_raised = |node| cluster.has_logged(node, "the level of the cluster is raised");
+    let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":2"#);
     wait_until("the cluster has its level", || (0..3).any(is_raised));
     cluster
 }
@@ -179,7 +179,9 @@ async fn a_replica_that_cut_its_tail_elects_nobody_until_the_operator_trusts_it(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_replaced_without_the_other_voters_or_beyond_the_limit() {
     let mut cluster = three(&["--scrub-every", "100ms", "--repairs-per-day", "1"]);
-    cluster.stop(0);
+    // A leader counts a node for two seconds after its last answer. After a restart, none has heard the first node.
+    (0..3).for_each(|node| cluster.stop(node));
+    cluster.start_again(&[1, 2]);
     cluster.await_status(1, "node_down");
     cluster.damage(2, 1);
     cluster.await_status(1, "only 1 of the 2 other voters can be reached");
