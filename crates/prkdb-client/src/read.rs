@@ -95,7 +95,7 @@ impl Shared {
                 let ticket = link.submit(operation, attempts).await?;
                 link.answer(ticket, attempts).await
             }
-            Transport::Unary => unary(&link, operation, attempts).await,
+            Transport::Unary => Box::pin(unary(&link, operation, attempts)).await,
         }
     }
 }

@@ -153,6 +153,15 @@ impl Shared {
         if let Some(known) = self.routes.known(collection) {
             return Ok(known);
         }
+        // Boxed, because it would make the future of every write larger.
+        Box::pin(self.ask_for_partitions(collection, effect)).await
+    }
+
+    async fn ask_for_partitions(
+        &self,
+        collection: &str,
+        effect: Effect,
+    ) -> Result<Arc<Partitions>, Fault> {
         let _turn = self.routes.turn().await;
         if let Some(known) = self.routes.known(collection) {
             return Ok(known);

@@ -150,7 +150,7 @@ impl Shared {
             if !attempts.is_in_doubt() && self.mend(&mut course, &fault)? {
                 continue;
             }
-            self.step(&mut course, &mut attempts, fault).await?;
+            Box::pin(self.step(&mut course, &mut attempts, fault)).await?;
         }
     }
 
@@ -188,7 +188,7 @@ impl Shared {
             }
             Transport::Unary => {
                 lane.set_in_flight(true);
-                unary(&link, operation, attempts).await
+                Box::pin(unary(&link, operation, attempts)).await
             }
         }
     }
