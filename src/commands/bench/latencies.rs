@@ -62,20 +62,6 @@ impl Latencies {
         }
     }
 
-    /// Adds the latencies of another measurement.
-    ///
-    /// # Errors
-    /// Exit 1 if they do not fit the histogram.
-    pub(super) fn add(&mut self, other: Self) -> Result {
-        self.histogram
-            .add(other.histogram)
-            .map_err(|error| Failure::of(ErrorCode::Internal, format!("add latencies: {error}")))?;
-        for Reverse(slow) in other.slowest {
-            self.keep(slow);
-        }
-        Ok(())
-    }
-
     /// Returns the number of operations.
     pub(super) fn count(&self) -> u64 {
         self.histogram.len()
@@ -100,17 +86,15 @@ mod tests {
 
     #[test]
     fn the_slowest_of_all_are_kept() {
-        let mut even = Latencies::new().unwrap();
-        let mut odd = Latencies::new().unwrap();
-        for number in 1..=300 {
-            let one = if number % 2 == 0 { &mut even } else { &mut odd };
-            one.record(Duration::from_micros(number));
+        let mut all = Latencies::new().unwrap();
+        // The even numbers first, so that slower and faster ones follow them.
+        for number in (2..=300).step_by(2).chain((1..300).step_by(2)) {
+            all.record(Duration::from_micros(number));
         }
-        even.add(odd).unwrap();
-        let slowest: Vec<_> = even.slowest().iter().map(|slow| slow.took.as_micros()).collect();
+        let slowest: Vec<_> = all.slowest().iter().map(|slow| slow.took.as_micros()).collect();
         assert_eq!(slowest, (201..=300).rev().collect::<Vec<_>>());
-        assert!(even.slowest().iter().all(|slow| slow.ended_ms > 1_600_000_000_000));
-        assert_eq!(even.count(), 300);
-        assert_eq!(even.percentile(50.0).as_micros(), 150);
+        assert!(all.slowest().iter().all(|slow| slow.ended_ms > 1_600_000_000_000));
+        assert_eq!(all.count(), 300);
+        assert_eq!(all.percentile(50.0).as_micros(), 150);
     }
 }

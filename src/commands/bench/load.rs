@@ -1,6 +1,10 @@
 //! Runs operations repeatedly, as fast as possible or at a fixed rate, and measures their latencies.
 
-use std::{cell::Cell, num::NonZeroU64, rc::Rc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    num::NonZeroU64,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use prkdb_documents::failure::{Failure, Result};
@@ -43,12 +47,6 @@ impl Seen {
     }
 }
 
-struct Counted {
-    latencies: Latencies,
-    errors: u64,
-    first_error: Option<Failure>,
-}
-
 /// Runs operations: `operation(n)` is the `n`-th one.
 ///
 /// # Errors
@@ -60,11 +58,13 @@ pub(super) async fn run(
     let started = Instant::now();
     let counts_from = started + plan.warmup;
     let ends = counts_from + plan.duration;
-    let next = Rc::new(Cell::new(0_u64));
+    let next = Cell::new(0_u64);
     // Number of started operations, without the warm-up.
-    let begun_count = Rc::new(Cell::new(0_u64));
+    let begun_count = Cell::new(0_u64);
+    let latencies = Latencies::new()?;
+    let seen =
+        RefCell::new(Seen { latencies, errors: 0, first_error: None, elapsed: Duration::ZERO });
     let client = || async {
-        let mut seen = Counted { latencies: Latencies::new()?, errors: 0, first_error: None };
         loop {
             let number = next.get();
             next.set(number + 1);
@@ -79,7 +79,7 @@ pub(super) async fn run(
                 None => begun >= ends,
             };
             if is_done {
-                return Ok(seen);
+                return;
             }
             let counts = begun >= counts_from;
             begun_count.set(begun_count.get() + u64::from(counts));
@@ -87,6 +87,7 @@ pub(super) async fn run(
             if !counts {
                 continue;
             }
+            let mut seen = seen.borrow_mut();
             match ended {
                 Ok(()) => seen.latencies.record(begun.elapsed()),
                 Err(failure) => {
@@ -96,17 +97,9 @@ pub(super) async fn run(
             }
         }
     };
-    let clients = (0..plan.clients).map(|_| client());
-    let all: Vec<Result<Counted>> = join_all(clients).await;
+    join_all((0..plan.clients).map(|_| client())).await;
     let elapsed = Instant::now().saturating_duration_since(counts_from);
-    let mut seen = Seen { latencies: Latencies::new()?, errors: 0, first_error: None, elapsed };
-    for one in all {
-        let one = one?;
-        seen.latencies.add(one.latencies)?;
-        seen.errors += one.errors;
-        seen.first_error = seen.first_error.or(one.first_error);
-    }
-    Ok(seen)
+    Ok(Seen { elapsed, ..seen.into_inner() })
 }
 
 /// Returns the planned start of an operation, relative to that of the measurement.
