@@ -356,7 +356,7 @@ pub(super) fn flush_all(
 
 fn write_and_sync(shared: &Shared, job: &FlushJob) -> io::Result<()> {
     let begun = shared.clock.monotonic();
-    job.write()?;
+    job.write_for_sync()?;
     let written = shared.clock.monotonic();
     job.sync()?;
     let synced = shared.clock.monotonic();

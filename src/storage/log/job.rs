@@ -4,8 +4,11 @@ use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Log, header::Lsn, segments::Segment};
+use super::{Log, header::Lsn, mmap, segments::Segment};
 use crate::StorageError;
+
+/// Size of the pieces in which a large group is handed to the disk.
+const PIECE_BYTES: u64 = 512 << 10;
 
 /// A group of entries to be written and synced by a driver.
 #[derive(Debug)]
@@ -26,8 +29,39 @@ impl FlushJob {
     /// # Errors
     /// Errors of the disk. Pass the error to [`Log::flushed`]; never run the job again.
     pub fn run(&self) -> io::Result<()> {
-        self.write()?;
+        self.write_for_sync()?;
         self.sync()
+    }
+
+    /// Writes a group that is synced next. The disk begins with each piece of a large one while the next is copied.
+    ///
+    /// # Errors
+    /// Errors of the disk. Pass the error to [`Log::flushed`]; never run the job again.
+    pub fn write_for_sync(&self) -> io::Result<()> {
+        if self.bytes <= PIECE_BYTES {
+            return self.write();
+        }
+        let file = &self.segment.file;
+        let (mut start, mut end, mut slices) = (self.position, self.position, Vec::new());
+        for mut part in self.parts.iter().map(Bytes::as_ref) {
+            // Pieces end at multiples of their size, so that no page is written to the disk twice.
+            while let Ok(room) = usize::try_from(PIECE_BYTES - end % PIECE_BYTES)
+                && let Some((last, rest)) = part.split_at_checked(room)
+            {
+                slices.push(io::IoSlice::new(last));
+                end += room as u64;
+                file.write_at(start, &slices)?;
+                if let Some(source) = file.map_source() {
+                    mmap::begin_writeback(source, start..end);
+                }
+                slices.clear();
+                (start, part) = (end, rest);
+            }
+            slices.push(io::IoSlice::new(part));
+            end += part.len() as u64;
+        }
+        assert_eq!(end, self.end, "the pieces are the whole group");
+        file.write_at(start, &slices)
     }
 
     /// Writes the group without a sync: it survives a crash of the process, but no power cut.
@@ -126,5 +160,42 @@ impl Log {
         }
         self.note_synced(job.last_lsn);
         Ok(self.synced_lsn)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::{Disk as _, RealDisk},
+        log::header::Seed,
+    };
+
+    #[test]
+    fn a_group_that_is_written_in_pieces_is_whole_wherever_its_parts_end() {
+        let piece = usize::try_from(PIECE_BYTES).unwrap();
+        let groups: [(usize, &[usize]); 4] = [
+            (0, &[piece, piece]),
+            (7, &[piece - 8, 1, 0, 1, 3 * piece + 5]),
+            (piece - 1, &[1, piece - 1, 2]),
+            (piece, &[piece + 1]),
+        ];
+        let dir = tempfile::tempdir().unwrap();
+        for (start, lengths) in groups {
+            let path = dir.path().join(start.to_string());
+            let file = RealDisk.create(&path).unwrap();
+            let mut pattern = (1..=251_u8).cycle();
+            let parts: Vec<Bytes> =
+                lengths.iter().map(|length| pattern.by_ref().take(*length).collect()).collect();
+            let whole = parts.concat();
+            let (position, bytes) = (start as u64, whole.len() as u64);
+            let segment = Arc::new(Segment::new(1, path.clone(), file, Seed::new(7, 1)));
+            let end = position + bytes;
+            FlushJob { segment, position, end, parts, bytes, entries: 1, last_lsn: 1 }
+                .run()
+                .unwrap();
+            let expected = [vec![0; start], whole].concat();
+            assert!(std::fs::read(path).unwrap() == expected, "{lengths:?} at {start}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Maps of segments: the only file with `unsafe`.
+//! The page cache of segments, mapped and written back: the only file with `unsafe`.
 //!
 //! Mapped files are read-only and in a directory whose lock we hold. Our writers never change a sealed segment, and its
 //! unused tail is trimmed after the mapped length. In the active segment only the written part is read, which is never
@@ -11,6 +11,8 @@
 use std::{
     fs::File,
     io,
+    ops::Range,
+    os::fd::AsRawFd as _,
     sync::{Arc, Once},
 };
 
@@ -39,6 +41,18 @@ pub(crate) fn map_sealed(file: &File, len: u64) -> io::Result<Bytes> {
     // raises SIGBUS, which the handler turns into an exit.
     let map: Mmap = unsafe { MmapOptions::new().len(len).map(file) }?;
     Ok(Bytes::from_owner(map))
+}
+
+/// Lets the disk begin to write a range of a file, and does not wait for it. This makes nothing durable.
+///
+/// The result is ignored: without a flag that waits, the call leaves an error of the disk for the next sync to report.
+pub(super) fn begin_writeback(file: &File, range: Range<u64>) {
+    let (Ok(from), Ok(len)) = (range.start.try_into(), (range.end - range.start).try_into()) else {
+        return;
+    };
+    // SAFETY: the call takes no pointer, and the descriptor stays open while the file is borrowed.
+    let _begun =
+        unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// A map of a segment that is still written to.
