@@ -136,7 +136,9 @@ class Events(threading.Thread):
     def feed(self, pipe):
         try:
             while True:
-                pipe.write(f"event {self.sent} {'x' * (self.sent % 700)}\n")
+                # A few are so large that their group is written in pieces.
+                length = 600_000 if self.sent % 5000 == 4999 else self.sent % 700
+                pipe.write(f"event {self.sent} {'x' * length}\n")
                 self.sent += 1
                 if self.sent % 50 == 0:
                     pipe.flush()
