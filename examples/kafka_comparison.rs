@@ -52,6 +52,6 @@ async fn measure(client: Client) -> anyhow::Result<()> {
     }
     report("produce one at a time, synced", singles, begun.elapsed());
 
-    println!("To measure Apache Kafka beside PrkDB, run benches/figures/compare.sh.");
+    println!("To measure Apache Kafka beside PrkDB, run benches/figures/compare.py.");
     Ok(())
 }

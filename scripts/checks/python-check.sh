@@ -5,8 +5,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 source scripts/checks/install.sh
 need python
-older='batches-check|cleaning-figures|cluster_figures|figures|power-cuts|prkdb_log|programs-check'
-older="$older|replace_check|startup-figures|stream-check|stream-figures"
+older='batches-check|cleaning-figures|power-cuts|prkdb_log|programs-check'
+older="$older|replace_check|startup-figures|stream-check"
 untyped='^tests/(http|kafka)/'
 files() { git ls-files --cached --others --exclude-standard '*.py' | grep -Ev "^(scripts/checks|benches/figures)/($older)\.py$"; }
 mapfile -t typed < <(files | grep -Ev "$untyped")

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The jars of an Apache Kafka broker, for `kafka.sh fetch`. Nothing is compiled here. -->
+<!-- The jars of an Apache Kafka broker, which compare.py fetches. Nothing is compiled here. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>local.baseline</groupId>

@@ -1,5 +1,5 @@
-// Command etcdload loads etcd through its official Go client, as `prkdb bench` loads PrkDB: each caller waits for an
-// answer before it sends the next request. It prints one line of NAME=VALUE.
+// Command etcd loads etcd through its official Go client, as `prkdb bench` loads PrkDB: each caller waits for an
+// answer before it sends the next request. It prints one line of JSON.
 package main
 
 import (
@@ -23,7 +23,7 @@ var (
 	conns     = flag.Int("conns", 8, "connections that the callers share")
 	clients   = flag.Int("clients", 64, "callers")
 	valSize   = flag.Int("valsize", 100, "bytes of a value")
-	keySpace  = flag.Int("keyspace", 100000, "number of keys, of 16 bytes each")
+	keySpace  = flag.Int("keyspace", 10000, "number of keys, of 16 bytes each")
 	duration  = flag.Duration("duration", 20*time.Second, "time that is measured")
 	warmup    = flag.Duration("warmup", time.Second, "time before the measurement")
 )
@@ -41,12 +41,8 @@ func dial() *clientv3.Client {
 
 func key(number int) string { return fmt.Sprintf("k%015d", number) }
 
-// fill writes every key, unless the last fill is still there, so that each get finds a value.
+// fill writes every key, so that each get finds a value.
 func fill(ctx context.Context, client *clientv3.Client, value string) {
-	marker := fmt.Sprintf("filled %d %d", *keySpace, *valSize)
-	if must(client.Get(ctx, marker)).Count > 0 {
-		return
-	}
 	for first := 0; first < *keySpace; first += 100 {
 		var puts []clientv3.Op
 		for number := first; number < min(first+100, *keySpace); number++ {
@@ -54,11 +50,10 @@ func fill(ctx context.Context, client *clientv3.Client, value string) {
 		}
 		must(client.Txn(ctx).Then(puts...).Commit())
 	}
-	must(client.Put(ctx, marker, ""))
 }
 
 // measure calls operation with random keys, and prints the rate and the latencies after the warm-up.
-func measure(name string, operation func(client *clientv3.Client, key string)) {
+func measure(operation func(client *clientv3.Client, key string)) {
 	pool := make([]*clientv3.Client, min(*conns, *clients))
 	for i := range pool {
 		pool[i] = dial()
@@ -83,14 +78,14 @@ func measure(name string, operation func(client *clientv3.Client, key string)) {
 		log.Fatal("no request was measured: give a longer -duration")
 	}
 	slices.Sort(all)
-	fmt.Printf("op=%s clients=%d ops_s=%.0f p50_us=%d p99_us=%d\n", name, *clients, float64(len(all))/duration.Seconds(),
-		all[len(all)/2].Microseconds(), all[len(all)*99/100].Microseconds())
+	fmt.Printf(`{"rate": %f, "p50_ms": %f, "p99_ms": %f}`+"\n", float64(len(all))/duration.Seconds(),
+		all[len(all)/2].Seconds()*1e3, all[len(all)*99/100].Seconds()*1e3)
 }
 
 func main() {
 	log.SetFlags(0)
 	if len(os.Args) < 2 {
-		log.Fatal("usage: etcdload put|get|wait [OPTION...]")
+		log.Fatal("usage: etcd put|get|wait [OPTION...]")
 	}
 	_ = flag.CommandLine.Parse(os.Args[2:])
 	random := make([]byte, *valSize)
@@ -98,10 +93,10 @@ func main() {
 	ctx, value := context.Background(), string(random)
 	switch os.Args[1] {
 	case "put":
-		measure("put", func(client *clientv3.Client, key string) { must(client.Put(ctx, key, value)) })
+		measure(func(client *clientv3.Client, key string) { must(client.Put(ctx, key, value)) })
 	case "get":
 		fill(ctx, dial(), value)
-		measure("get", func(client *clientv3.Client, key string) { must(client.Get(ctx, key)) })
+		measure(func(client *clientv3.Client, key string) { must(client.Get(ctx, key)) })
 	case "wait":
 		limited, cancel := context.WithTimeout(ctx, 2*time.Minute)
 		defer cancel()

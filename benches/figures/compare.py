@@ -1,0 +1,117 @@
+#!/usr/bin/env python3
+"""Measures PrkDB beside Apache Kafka, Valkey, etcd and the bare disk, on loopback.
+
+It fetches and builds what it needs. A run of all comparisons writes the tables and the chart of the README and of
+docs/benchmarks; any other run only prints. It needs a quiet machine, 8 GB of disk, a C compiler, Go, a JDK with
+Maven, and micromamba.
+
+Exit codes: 0 if all went well, 1 if something failed, 2 for wrong options, 130 if interrupted.
+"""
+
+import argparse
+import datetime
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from comparison import pages, programs, rounds
+from comparison.catalogue import COMPARISONS
+from comparison.loads import Setup
+from comparison.programs import PROJECT, Failure, say
+from comparison.results import Results
+
+SCALE_MIN, SCALE_MAX = 0.01, 1
+
+
+def arguments() -> argparse.Namespace:
+    """Reads and checks the command line."""
+    listed = "".join(f"\n  {name:15}{each.about}: {', '.join(each.sides)}" for name, each in COMPARISONS.items())
+    parser = argparse.ArgumentParser(
+        description=__doc__, epilog=f"comparisons, and their sides:{listed}", formatter_class=argparse.RawTextHelpFormatter
+    )
+    add = parser.add_argument
+    add("names", nargs="*", metavar="COMPARISON", help="comparisons to run [default: all]")
+    add("--binary", type=Path, metavar="FILE", help="build of PrkDB [default: build the profile dist]")
+    add("--other", type=Path, metavar="FILE", help="second build, never published; in a run of all, only for the main streams")
+    add("--rounds", type=int, default=3, metavar="N", help="number of rounds; delay and start have one [default: 3]")
+    add("--sides", type=lambda text: text.split(","), default=[], metavar="A,B", help="sides to run [default: all]")
+    add("--scale", type=float, default=1, metavar="X", help=f"factor for all times and sizes, from {SCALE_MIN} [default: 1]")
+    add("--dir", type=Path, default=PROJECT / "target/figures", help="folder on the disk to measure [default: target/figures]")
+    add("--results", type=Path, metavar="FILE", help="file for the raw results [default: DIR/TIME.json]")
+    add(
+        "--publish",
+        type=Path,
+        nargs="+",
+        metavar="FILE",
+        help="write the docs from saved results; a later file's comparisons win",
+    )
+    args = parser.parse_args()
+    if unknown := [name for name in args.names if name not in COMPARISONS]:
+        parser.error(f"there is no comparison {unknown[0]}: choose from {', '.join(COMPARISONS)}")
+    sides = dict.fromkeys(side for name in args.names or COMPARISONS for side in COMPARISONS[name].sides)
+    if unknown := [side for side in args.sides if side not in sides]:
+        parser.error(f"these comparisons have no side {unknown[0]}: choose from {', '.join(sides)}")
+    if args.rounds < 1 or not SCALE_MIN <= args.scale <= SCALE_MAX:
+        parser.error(f"--rounds must be at least 1, and --scale from {SCALE_MIN} to {SCALE_MAX}")
+    for binary in args.binary, args.other:
+        if binary and not binary.is_file():
+            parser.error(f"there is no file {binary}: name a build of prkdb")
+    return args
+
+
+def publish(files: list[Path]) -> None:
+    """Writes the docs from saved results."""
+    results, *later = map(Results.read, files)
+    for each in later:
+        results.update(each)
+    print(pages.report(results))
+    pages.publish(results, PROJECT)
+    say(f"wrote {', '.join([*pages.PAGES, pages.CHART_FILE, pages.RESULTS_FILE])}")
+
+
+def measure(args: argparse.Namespace) -> None:
+    """Runs comparisons, and publishes a run of all."""
+    programs.prepare()
+    setup = Setup((args.binary or programs.build_prkdb()).resolve(), args.scale)
+    file = args.results or args.dir / f"{datetime.datetime.now():%Y-%m-%d-%H%M%S}.json"
+    plan = rounds.Plan(args.names, args.sides, args.rounds, setup, args.other and args.other.resolve(), file)
+    args.dir.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=args.dir.resolve()) as folder:
+        # All servers keep their data there.
+        tempfile.tempdir = folder
+        results, began = rounds.new_results(setup, is_built=not args.binary), time.monotonic()
+        say(f"the raw results go to {file}")
+        failed = rounds.measure(plan, results)
+    say(f"== all: {time.monotonic() - began:.0f} s")
+    if args.names or args.sides or args.scale != 1 or failed:
+        print(pages.report(results))
+    else:
+        publish([file])
+    if failed:
+        raise Failure(f"{' '.join(failed)} failed, see above. Run them again; `--publish {file} NEW-FILE` joins both runs")
+
+
+def main() -> int:
+    """Returns the exit code."""
+    args = arguments()
+    for number in signal.SIGTERM, signal.SIGHUP:
+        # As after Ctrl-C, the servers are stopped and their data is removed.
+        signal.signal(number, signal.default_int_handler)
+    try:
+        if args.publish:
+            publish(args.publish)
+        else:
+            measure(args)
+    except (Failure, OSError, ValueError) as error:
+        say(f"compare.py: {error}")
+        return 1
+    except KeyboardInterrupt:
+        return 130
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,141 @@
+"""Which figures the docs show, and in which tables. `tables` explains how a cell is written."""
+
+from .chart import Bar, Panel
+from .tables import Table
+
+CLIENTS = [("put", "put, 1 client"), ("put-64", "put, 64 clients"), ("get", "get, 1 client"), ("get-64", "get, 64 clients")]
+MANY_CLIENTS = CLIENTS[1::2]
+KAFKA_HEADER = ["", "PrkDB", "Kafka, synced", "Kafka, not synced", "PrkDB / Kafka, synced"]
+KAFKA_SIDES = "prkdb kafka kafka-cache prkdb/kafka"
+
+
+def row(label: str, comparison: str, sides: str, figure: str) -> list[str]:
+    """Returns a row with one figure of several sides. The side `-` leaves its cell empty."""
+    return [label, *("" if side == "-" else f"{comparison} {side} {figure}" for side in sides.split())]
+
+
+def waiting(comparison: str, who: str) -> list[list[str]]:
+    """Returns the rows of producers that wait for each answer."""
+    return [
+        row(f"{who}, records/s", comparison, KAFKA_SIDES, "rate"),
+        row(f"{who}, p99, ms", comparison, KAFKA_SIDES, "p99_ms"),
+    ]
+
+
+def stream(comparison: str, sides: str) -> list[list[str]]:
+    """Returns the rows of a load that produces, and then consumes."""
+    return [
+        row("produce, MB/s", comparison, sides, "mb_s"),
+        row("produce, server CPU, s/GB", comparison, sides, "cpu_s_gb"),
+        row("consume, MB/s", comparison, sides, "read_mb_s"),
+        row("consume, server CPU, s/GB", comparison, sides, "read_cpu_s_gb"),
+    ]
+
+
+# The name of a table is that of its markers in the docs.
+TABLES = {
+    "headline": Table(
+        ["", "PrkDB", "Kafka", "Kafka, not synced", "Valkey", "etcd"],
+        [
+            row("own client: produce, MB/s", "produce", "prkdb - - - -", "mb_s"),
+            row("own client: consume, MB/s", "consume", "prkdb - - - -", "read_mb_s"),
+            row("Kafka clients: produce large batches, MB/s", "batches", "prkdb kafka kafka-cache - -", "mb_s"),
+            row("Kafka clients: 64 that wait for each answer, records/s", "waiting-64", "prkdb kafka kafka-cache - -", "rate"),
+            row("Kafka clients: small batches in 100 partitions, p99, ms", "partitions", "prkdb kafka kafka-cache - -", "p99_ms"),
+            row("64 clients, puts/s", "put-64", "prkdb - - valkey etcd", "rate"),
+            row("64 clients on three nodes, puts/s", "put-64", "three - - - etcd-three", "rate"),
+            row("one client, gets/s", "get", "prkdb - - valkey etcd", "rate"),
+        ],
+        has_ranges=False,
+    ),
+    "keys": Table(
+        ["operations/s", "PrkDB", "PrkDB, calls", "Valkey", "etcd", "PrkDB / Valkey"],
+        [row(label, name, "prkdb calls valkey etcd prkdb/valkey", "rate") for name, label in CLIENTS],
+    ),
+    "key-latencies": Table(
+        ["ms", "PrkDB", "PrkDB, calls", "Valkey", "etcd"],
+        [row(f"{label}, {p}", name, "prkdb calls valkey etcd", f"{p}_ms") for name, label in CLIENTS for p in ("p50", "p99")],
+    ),
+    "own-client": Table(
+        ["", "PrkDB", "loop", "loop with `O_DIRECT`", "PrkDB / loop"],
+        [
+            row("produce, MB/s", "produce", "prkdb - - -", "mb_s"),
+            row("produce, MB/s with the records' framing", "produce", "prkdb loop direct prkdb/loop", "disk_mb_s"),
+            row("produce, server CPU, s/GB", "produce", "prkdb loop direct prkdb/loop", "cpu_s_gb"),
+            row("consume, MB/s", "consume", "prkdb - - -", "read_mb_s"),
+            row("consume, server CPU, s/GB", "consume", "prkdb - - -", "read_cpu_s_gb"),
+        ],
+    ),
+    "delay": Table(
+        ["ms", "PrkDB, until consumed", "loop, until synced", "PrkDB / loop"],
+        [
+            row(label, "delay", "prkdb loop prkdb/loop", f"{p}_ms")
+            for label, p in (("p50",) * 2, ("p99",) * 2, ("longest", "max"))
+        ],
+    ),
+    "batches": Table(KAFKA_HEADER, stream("batches", KAFKA_SIDES)),
+    "partitions": Table(
+        KAFKA_HEADER,
+        [
+            row("rate reached, MB/s", "partitions", KAFKA_SIDES, "mb_s"),
+            row("due to consumed, p50, ms", "partitions", KAFKA_SIDES, "p50_ms"),
+            row("due to consumed, p99, ms", "partitions", KAFKA_SIDES, "p99_ms"),
+        ],
+    ),
+    "waiting": Table(KAFKA_HEADER, waiting("waiting", "1 producer") + waiting("waiting-64", "64 producers")),
+    "librdkafka": Table(
+        ["", "PrkDB", "Kafka, synced", "PrkDB / Kafka"],
+        [
+            *stream("librdkafka", "prkdb kafka prkdb/kafka"),
+            row("produce, client CPU, s/GB", "librdkafka", "prkdb kafka prkdb/kafka", "client_cpu_s_gb"),
+            row("consume, client CPU, s/GB", "librdkafka", "prkdb kafka prkdb/kafka", "read_client_cpu_s_gb"),
+        ],
+    ),
+    "transactions": Table(
+        ["", "PrkDB, librdkafka", "Kafka, librdkafka", "PrkDB / Kafka", "PrkDB, native"],
+        [
+            row(f"{who}, {what}", name, "prkdb kafka prkdb/kafka native", figure)
+            for name, who in (("commit", "1 client"), ("commit-8", "8 clients"))
+            for what, figure in (("transactions/s", "rate"), ("commit p50, ms", "p50_ms"))
+        ],
+    ),
+    "start": Table(
+        ["", "PrkDB", "Kafka"],
+        [row("ready after, s", "start", "prkdb kafka", "start_s"), row("memory, MiB", "start", "prkdb kafka", "memory_mib")],
+    ),
+    "cluster-keys": Table(
+        ["operations/s", "three nodes", "etcd, three members", "three nodes / etcd", "three nodes / one"],
+        [row(label, name, "three etcd-three three/etcd-three three/prkdb", "rate") for name, label in MANY_CLIENTS],
+    ),
+    "cluster-leaders": Table(
+        ["operations/s", "all lead", "all lead / one leads"],
+        [row(label, name, "leaders leaders/three", "rate") for name, label in MANY_CLIENTS],
+    ),
+    "cluster-produce": Table(
+        ["", "three nodes", "three nodes / one"],
+        [
+            row("produce, MB/s", "produce", "three three/prkdb", "mb_s"),
+            row("CPU of all nodes, s/GB", "produce", "three three/prkdb", "cpu_s_gb"),
+        ],
+    ),
+    "cluster-waiting": Table(KAFKA_HEADER, waiting("waiting-three", "64 producers")),
+}
+
+
+def kafka_bars(comparison: str, figure: str) -> list[Bar]:
+    """Returns the bars of PrkDB, and of Kafka with and without syncs."""
+    names = {"prkdb": "PrkDB", "kafka": "Kafka", "kafka-cache": "Kafka, not synced"}
+    return [Bar(name, f"{comparison} {side} {figure}") for side, name in names.items()]
+
+
+def key_bars(comparison: str) -> list[Bar]:
+    """Returns the bars of PrkDB, Valkey and etcd."""
+    return [Bar(name, f"{comparison} {name.lower()} rate") for name in ("PrkDB", "Valkey", "etcd")]
+
+
+CHART = [
+    Panel("Kafka clients, large batches: MB/s", kafka_bars("batches", "mb_s")),
+    Panel("64 Kafka clients that wait: records/s", kafka_bars("waiting-64", "rate")),
+    Panel("64 clients: puts/s", key_bars("put-64")),
+    Panel("One client: gets/s", key_bars("get")),
+]

@@ -1,0 +1,60 @@
+"""The raw results of a run, and their file."""
+
+import dataclasses
+import json
+from pathlib import Path
+from typing import Self
+
+# The figures of one load, by name.
+Figures = dict[str, float]
+# Ends the name of a side that ran with the second build of PrkDB.
+OTHER = " (other)"
+
+
+@dataclasses.dataclass
+class Results:
+    """What one run has measured, and on what."""
+
+    date: str
+    machine: str
+    # The source that was built, or the name of the binary that was given.
+    build: str
+    binary_sha256: str
+    versions: dict[str, str]
+    scale: float
+    # Comparison, then side, then the figures of each round; a round that failed has none.
+    comparisons: dict[str, dict[str, list[Figures]]] = dataclasses.field(default_factory=dict)
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """Reads a file. Raises ValueError if it has no results."""
+        try:
+            return cls(**json.loads(path.read_text()))
+        except (OSError, TypeError, ValueError) as error:
+            raise ValueError(f"cannot read results from {path}: {error}") from error
+
+    def write(self, path: Path) -> None:
+        """Replaces a file at once, so that an interrupted run leaves a whole one."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        new = path.with_name(f"{path.name}.new")
+        new.write_text(json.dumps(dataclasses.asdict(self), indent=1) + "\n")
+        new.replace(path)
+
+    def update(self, later: Self) -> None:
+        """Takes the comparisons of a later run in place of the same ones. Both must have measured the same thing."""
+        for name in "machine", "binary_sha256", "versions", "scale":
+            if getattr(self, name) != getattr(later, name):
+                raise ValueError(f"cannot join runs that differ in {name}: {getattr(self, name)}, and {getattr(later, name)}")
+        self.comparisons |= later.comparisons
+
+    def without_other(self) -> Self:
+        """Returns the results of the first build and of the peers."""
+        kept = {
+            name: {side: rounds for side, rounds in sides.items() if not side.endswith(OTHER)}
+            for name, sides in self.comparisons.items()
+        }
+        return dataclasses.replace(self, comparisons=kept)
+
+    def rounds(self, comparison: str, side: str, figure: str) -> list[float | None]:
+        """Returns one figure of each round."""
+        return [figures.get(figure) for figures in self.comparisons.get(comparison, {}).get(side, [])]
