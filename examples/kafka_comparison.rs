@@ -1,4 +1,4 @@
-//! The load of the comparison with Kafka, on a temporary node: one partition, records of 100 bytes, every batch synced.
+//! Produces and consumes on a temporary node: one partition, records of 100 bytes, every batch synced.
 //!
 //! `cargo run --release --example kafka_comparison [RECORDS]`
 

@@ -22,6 +22,7 @@ from comparison.catalogue import COMPARISONS
 from comparison.loads import Setup
 from comparison.programs import PROJECT, Failure, say
 from comparison.results import Results
+from comparison.tables import NOT_MEASURED
 
 SCALE_MIN, SCALE_MAX = 0.01, 1
 
@@ -70,6 +71,8 @@ def publish(files: list[Path]) -> None:
     print(pages.report(results))
     pages.publish(results, PROJECT)
     say(f"wrote {', '.join([*pages.PAGES, pages.CHART_FILE, pages.RESULTS_FILE])}")
+    if gaps := [name for name, text in pages.blocks(results).items() if NOT_MEASURED in text]:
+        say(f"warning: these tables have cells that say '{NOT_MEASURED}': {', '.join(gaps)}")
 
 
 def measure(args: argparse.Namespace) -> None:

@@ -17,7 +17,7 @@ class Results:
 
     date: str
     machine: str
-    # The source that was built, or the name of the binary that was given.
+    # The profile and the commit, as far as they are known.
     build: str
     binary_sha256: str
     versions: dict[str, str]

@@ -1,0 +1,120 @@
+"""Tests how compare.py turns results into the docs. They start no server."""
+
+import dataclasses
+import shutil
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+from xml.etree import ElementTree
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from comparison import chart, layout, pages, rounds, tables
+from comparison.catalogue import COMPARISONS, Comparison
+from comparison.loads import Setup
+from comparison.programs import PROJECT, Failure
+from comparison.results import OTHER, Figures, Results
+
+
+def results_of(sides: dict[str, list[float | None]]) -> Results:
+    """Returns a run of the comparison `get` with these rates. None is a round that failed."""
+    get = {side: [{} if rate is None else {"rate": rate} for rate in rates] for side, rates in sides.items()}
+    return Results("2026-01-02", "a machine", "a build", "abc", {"Valkey": "9.1.0"}, 1, {"get": get})
+
+
+class Cells(unittest.TestCase):
+    """The figures in tables and in the chart."""
+
+    def test_numbers_are_rounded(self) -> None:
+        """No number has an exponent, or a point at its end."""
+        shown = [tables.number(value) for value in (0, 0.0412, 0.996, 1.5, 99.96, 123.4, 31538, 1234567)]
+        self.assertEqual(shown, ["0", "0.041", "1.00", "1.50", "100", "123", "31,500", "1,230,000"])
+
+    def test_a_ratio_pairs_the_rounds(self) -> None:
+        """A round that failed on one side does not shift the later ones."""
+        results = results_of({"prkdb": [100, None, 900, 800], "valkey": [200, 50, 300, 100]})
+        table = tables.Table(["", "a", "b", "c", "d"], [layout.row("x", "get", "prkdb prkdb/valkey - etcd", "rate")])
+        row = tables.render(table, results).splitlines()[-1]
+        self.assertEqual(row, "| x | 800 (100-900) | 3.00 (0.50-8.00) | | not measured |")
+
+    def test_every_cell_names_sides_that_run(self) -> None:
+        """A misspelt name would be published as not measured."""
+        cells = [cell for table in layout.TABLES.values() for row in table.rows for cell in row[1:] if cell]
+        for cell in cells + [bar.cell for panel in layout.CHART for bar in panel.bars]:
+            comparison, sides, _ = cell.split()
+            self.assertLessEqual(set(sides.split("/")), set(COMPARISONS[comparison].sides), cell)
+        for name, table in layout.TABLES.items():
+            self.assertEqual({len(row) for row in table.rows}, {len(table.header)}, name)
+
+    def test_bars_are_as_long_as_their_medians(self) -> None:
+        """The scale begins at 0, and a title stays text."""
+        panel = chart.Panel("a < b", layout.key_bars("get"))
+        picture = ElementTree.fromstring(chart.render([panel], results_of({"prkdb": [1, 50, 60], "valkey": [100]})))
+        widths = [int(bar.attrib["width"]) for bar in picture.findall(".//{*}rect")]
+        self.assertEqual(widths, [chart.BAR_WIDTH // 2, chart.BAR_WIDTH, 0])
+        self.assertIn("a < b", picture.itertext())
+
+
+class Pages(unittest.TestCase):
+    """Publishing into a copy of the real pages."""
+
+    def setUp(self) -> None:
+        """Copies the pages."""
+        self.project = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for page in pages.PAGES:
+            (self.project / page).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(PROJECT / page, self.project / page)
+
+    def files(self) -> dict[Path, str]:
+        """Returns the text of every file."""
+        return {path: path.read_text() for path in self.project.rglob("*") if path.is_file()}
+
+    def test_only_the_tables_change(self) -> None:
+        """The second build is printed but not published, and the saved results give the same pages again."""
+        results, before = results_of({"prkdb": [12345], "prkdb" + OTHER: [7654321]}), self.files()
+        pages.publish(results, self.project)
+        after = self.files()
+        self.assertIn("| one client, gets/s | 12,300 |", after[self.project / "README.md"])
+        for path, text in before.items():
+            self.assertEqual(pages.MARKED.sub("", text), pages.MARKED.sub("", after[path]))
+        self.assertIn("7,650,000", pages.report(results))
+        self.assertNotRegex("".join(after.values()), "7,650,000|7654321")
+        pages.publish(Results.read(self.project / pages.RESULTS_FILE), self.project)
+        self.assertEqual(self.files(), after)
+
+    def test_a_refusal_changes_nothing(self) -> None:
+        """Shortened loads are refused, and so is a table whose end marker is lost."""
+        keys = self.project / "docs/benchmarks/keys.md"
+        keys.write_text(keys.read_text().replace("<!-- end -->", "", 1))
+        results, before = results_of({"prkdb": [1]}), self.files()
+        with self.assertRaisesRegex(ValueError, "--scale 0.1"):
+            pages.publish(dataclasses.replace(results, scale=0.1), self.project)
+        with self.assertRaisesRegex(ValueError, "check keys$"):
+            pages.publish(results, self.project)
+        self.assertEqual(self.files(), before)
+
+    def test_runs_of_different_binaries_are_not_joined(self) -> None:
+        """A later run of the same binary replaces its comparisons."""
+        results, later = results_of({"prkdb": [1]}), results_of({"prkdb": [2]})
+        with self.assertRaisesRegex(ValueError, "binary_sha256"):
+            results.update(dataclasses.replace(later, binary_sha256="def"))
+        results.update(later)
+        self.assertEqual(results.rounds("get", "prkdb", "rate"), [2])
+
+    def test_a_failed_load_loses_no_other(self) -> None:
+        """The sides alternate, and the file has every round that succeeded."""
+        order = []
+
+        def load(side: str) -> Figures:
+            order.append(side)
+            if len(order) == 1:
+                raise Failure("no answer")
+            return {"rate": len(order)}
+
+        comparison = Comparison("", {"a": lambda _: load("a"), "b": lambda _: load("b")})
+        plan = rounds.Plan([], [], 2, Setup(Path(), 1), None, self.project / "run.json")
+        with mock.patch.multiple(rounds, COMPARISONS={"get": comparison}, settle=mock.DEFAULT, say=mock.DEFAULT):
+            self.assertEqual(rounds.measure(plan, results_of({})), ["get"])
+        self.assertEqual(order, ["a", "b", "b", "a"])
+        self.assertEqual(Results.read(plan.file), results_of({"a": [None, 4], "b": [2, 3]}))
