@@ -8,7 +8,7 @@ from .results import Results
 from .tables import spread, values
 
 COLUMNS, PANEL_WIDTH, PANEL_HEIGHT = 2, 390, 112
-LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, ROW_HEIGHT = 122, 180, 16, 23
+LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, ROW_HEIGHT = 132, 176, 16, 23
 # A picture cannot know the colour of its page. These have a contrast of at least 4 on white and on near black.
 TEXT, OWN_BAR, PEER_BAR = "#757d87", "#2f7de1", "#757d87"
 

@@ -18,7 +18,7 @@ from .loads import Load, Setup
 from .programs import PROJECT, Failure, run, say
 from .results import OTHER, Figures, Results
 
-QUIET_SAMPLE_SECONDS, QUIET_SECONDS_MAX, QUIET_IDLE_SHARE = 0.1, 2, 0.8
+QUIET_SAMPLE_SECONDS, QUIET_SECONDS_MAX, QUIET_IDLE_SHARE = 0.1, 1, 0.8
 # lib.nodes reports a node's failure by SystemExit.
 FAILURES = (Exception, SystemExit)
 
@@ -101,9 +101,8 @@ def compare(name: str, plan: Plan, setup: Setup, results: Results) -> None:
             if plan.other and side in OWN_SIDES and (plan.names or (comparison.always_has_other and side == "prkdb")):
                 turns.append((side + OTHER, load, dataclasses.replace(setup, binary=plan.other)))
     if setup.brokers:
-        for side, load, _ in turns:
-            if side.startswith("kafka"):
-                attempt(f"{name}, warm-up, {side}", load, setup)
+        # The side without syncs runs no other code of the broker.
+        attempt(f"{name}, warm-up, kafka", comparison.sides["kafka"], setup)
     sides = results.comparisons[name] = {side: [] for side, _, _ in turns}
     for number in range(1 if comparison.has_one_round else plan.rounds):
         for side, load, own_setup in turns[:: (-1) ** number]:
