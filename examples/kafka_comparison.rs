@@ -1,4 +1,4 @@
-//! The load of the comparison with Kafka, on a temporary node: one partition, records of 100 bytes, every batch synced.
+//! Produces and consumes on a temporary node: one partition, records of 100 bytes, every batch synced.
 //!
 //! `cargo run --release --example kafka_comparison [RECORDS]`
 
@@ -52,6 +52,6 @@ async fn measure(client: Client) -> anyhow::Result<()> {
     }
     report("produce one at a time, synced", singles, begun.elapsed());
 
-    println!("To measure Apache Kafka beside PrkDB, run benches/figures/compare.sh.");
+    println!("To measure Apache Kafka beside PrkDB, run benches/figures/compare.py.");
     Ok(())
 }
