@@ -10,6 +10,7 @@ mod checkpoint_faults;
 mod checkpoints;
 mod cleaning;
 mod cleaning_beside;
+mod cutting;
 mod damage;
 mod decoder;
 mod faults;
