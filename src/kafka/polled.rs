@@ -166,18 +166,18 @@ pub(super) async fn heartbeat(
     let answered = async {
         let heartbeat = heartbeat_of(call, &request)?;
         let subscribed = |member: &Polled| subscribed(call, member);
-        let told =
+        let answer =
             Box::pin(polled::heartbeat(&call.context, &request.group_id, &heartbeat, &subscribed))
                 .await;
-        Ok((heartbeat.member, told.map_err(|refusal| error_of(call, refusal))?))
+        Ok((heartbeat.member, answer.map_err(|refusal| error_of(call, refusal))?))
     };
     let answered = answered.await;
     let response = ConsumerGroupHeartbeatResponse::default()
         .with_error_code(call.code(&answered))
         .with_error_message(message(&answered));
-    let Ok((member, told)) = answered else { return response };
+    let Ok((member, answer)) = answered else { return response };
     // Every answer has the assignment, so that a client also learns of a topic whose id has changed.
-    let topics = by_topic(call, &told.assigned).into_iter().map(|(route, partitions)| {
+    let topics = by_topic(call, &answer.assigned).into_iter().map(|(route, partitions)| {
         answered::TopicPartitions::default()
             .with_topic_id(call.topic_id(&route))
             .with_partitions(partitions)
@@ -185,9 +185,13 @@ pub(super) async fn heartbeat(
     let assignment = answered::Assignment::default().with_topic_partitions(topics.collect());
     response
         .with_member_id(Some(member.into()))
-        .with_member_epoch(told.epoch)
-        .with_heartbeat_interval_ms(if told.is_settled { INTERVAL_MS } else { MOVING_INTERVAL_MS })
-        .with_assignment((told.epoch > 0).then_some(assignment))
+        .with_member_epoch(answer.epoch)
+        .with_heartbeat_interval_ms(if answer.is_settled {
+            INTERVAL_MS
+        } else {
+            MOVING_INTERVAL_MS
+        })
+        .with_assignment((answer.epoch > 0).then_some(assignment))
 }
 
 /// Returns the state of a group; `None` unless it has members with this protocol.

@@ -122,7 +122,7 @@ pub struct Heartbeat {
 
 /// The answer to a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Told {
+pub struct HeartbeatAnswer {
     /// The member's epoch from now on.
     pub epoch: i32,
     /// The partitions that it is to read, in order.
@@ -141,7 +141,7 @@ pub async fn heartbeat(
     group: &str,
     heartbeat: &Heartbeat,
     subscribed: &(dyn Fn(&Polled) -> BTreeSet<u32> + Sync),
-) -> Result<Told, Refusal> {
+) -> Result<HeartbeatAnswer, Refusal> {
     let node = &context.node;
     admit_member(context, group).await?;
     require_kafka_level(node, "group.protocol=consumer").await?;

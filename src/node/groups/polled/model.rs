@@ -5,14 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use prkdb_testkit::Rng;
 
 use super::{
-    Heartbeat, JOINS, PAUSES, Polled, Told,
+    Heartbeat, HeartbeatAnswer, JOINS, PAUSES, Polled,
     step::{World, step},
 };
 use crate::groups::{CommitKey, Roster, classic::Refusal};
 
 const PARTITIONS: u32 = 5;
 
-fn send(roster: &mut Roster, heartbeat: &Heartbeat, now_ms: i64) -> Result<Told, Refusal> {
+fn send(
+    roster: &mut Roster,
+    heartbeat: &Heartbeat,
+    now_ms: i64,
+) -> Result<HeartbeatAnswer, Refusal> {
     let subscribed =
         |state: &Polled| state.topics.iter().map(|name| name.parse().unwrap()).collect();
     let partitions = |_: &Roster| BTreeMap::from([(1, PARTITIONS), (2, PARTITIONS)]);
@@ -50,8 +54,8 @@ impl Client {
         }
     }
 
-    fn hear(&mut self, told: Told) {
-        (self.epoch, self.told) = (told.epoch, told.assigned.into_iter().collect());
+    fn hear(&mut self, answer: HeartbeatAnswer) {
+        (self.epoch, self.told) = (answer.epoch, answer.assigned.into_iter().collect());
     }
 
     fn work(&mut self) {

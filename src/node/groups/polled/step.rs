@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Heartbeat, JOINS, PAUSES, Polled, Told, number};
+use super::{Heartbeat, HeartbeatAnswer, JOINS, PAUSES, Polled, number};
 use crate::groups::{
     CommitKey, Member, Roster,
     classic::{MEMBERS_MAX, Refusal},
@@ -31,7 +31,7 @@ pub(super) fn step(
     roster: &mut Roster,
     heartbeat: &Heartbeat,
     world: &World<'_>,
-) -> Result<Told, Refusal> {
+) -> Result<HeartbeatAnswer, Refusal> {
     let id = heartbeat.member.as_str();
     let mut state =
         if heartbeat.epoch == JOINS { join(roster, heartbeat)? } else { find(roster, heartbeat)? };
@@ -46,7 +46,11 @@ pub(super) fn step(
         } else {
             roster.leave(id);
         }
-        return Ok(Told { epoch: heartbeat.epoch, assigned: Vec::new(), is_settled: true });
+        return Ok(HeartbeatAnswer {
+            epoch: heartbeat.epoch,
+            assigned: Vec::new(),
+            is_settled: true,
+        });
     }
     // A member that has missed an answer gets it again. Its report is from before that answer.
     let is_current = heartbeat.epoch == JOINS || heartbeat.epoch == state.epoch;
@@ -78,7 +82,7 @@ pub(super) fn step(
     assert_eq!(assigned.len(), state.assigned.len(), "a member owns what it is told to read");
     let epoch = state.epoch;
     store(roster, id, state);
-    Ok(Told { epoch, assigned, is_settled })
+    Ok(HeartbeatAnswer { epoch, assigned, is_settled })
 }
 
 /// Frees the partitions that the member has stopped reading, and decides what it is told next. Returns whether no change

@@ -1,0 +1,99 @@
+//! A stored group, and the changes that can be made to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::groups::{
+    roster::Roster,
+    rows::{CommitKey, ResetRow},
+};
+
+/// A group as it was when it was read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    /// Version of its own row; `None`: the group does not exist.
+    pub version: Option<u64>,
+    /// Time of creation, in milliseconds since 1970.
+    pub created_ms: i64,
+    /// Number of offset resets so far.
+    pub(super) resets: u64,
+    /// Number of partitions that each collection had when the group began to read it, by collection id.
+    pub partitions_at_start: BTreeMap<u32, u32>,
+    /// Members and their partitions.
+    pub roster: Roster,
+    /// Committed offsets, as far as they were read.
+    pub commits: BTreeMap<CommitKey, Commit>,
+    /// Partitions with an offset in an open Kafka transaction, if all offsets were read.
+    pub pending: BTreeSet<CommitKey>,
+}
+
+/// The committed offset of a partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Commit {
+    /// The next offset to read.
+    pub offset: u64,
+    /// Time of the commit, in milliseconds since 1970.
+    pub committed_ms: i64,
+    /// Id of the member that committed, and the sequence number of the commit.
+    pub by: (String, u64),
+    /// The note that a Kafka client stored with it.
+    pub note: CommitNote,
+    /// Version of its row.
+    pub(super) version: u64,
+}
+
+/// A Kafka client's note on an offset.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CommitNote {
+    /// Any text.
+    pub metadata: String,
+    /// Leader epoch of the last record that it has read.
+    pub leader_epoch: Option<u32>,
+    /// The client has committed "the beginning", and expects that back in place of the offset.
+    pub is_earliest: bool,
+}
+
+/// Change of a committed offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The partition.
+    pub key: CommitKey,
+    /// The next offset to read; `None` removes the committed offset.
+    pub offset: Option<u64>,
+}
+
+/// Change of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Edit {
+    /// Committed offsets to change; the others stay.
+    pub commits: Vec<Change>,
+    /// Notes for some of these offsets.
+    pub notes: BTreeMap<CommitKey, CommitNote>,
+    /// Id of the member that commits, and the sequence number of the commit.
+    pub by: (String, u64),
+    /// Change of the group's own row.
+    pub row: RowEdit,
+    /// Entry for the history of resets.
+    pub reset: Option<ResetRow>,
+    /// Collections that the group reads as if for the first time from now on.
+    pub forgotten: BTreeSet<u32>,
+}
+
+impl Group {
+    /// Returns whether a partition was added after the group began to read the collection. The group reads such
+    /// partitions from their first record.
+    pub fn is_added(&self, key: CommitKey) -> bool {
+        self.partitions_at_start.get(&key.collection).is_some_and(|count| key.partition >= *count)
+    }
+}
+
+/// Change of a group's own row.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum RowEdit {
+    /// No change; the group is created if it does not exist.
+    #[default]
+    Keep,
+    /// New members, or new owners of partitions.
+    Roster(Roster),
+    /// Remove the group.
+    Remove,
+}

@@ -1,0 +1,136 @@
+//! Turns the change of a group into rows, and writes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prkdb_storage::kv::catalog::Catalog;
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::{Change, CommitNote, Edit, Group, RowEdit};
+use crate::{
+    Node,
+    groups::{
+        coordinator::collections_of,
+        roster::{Member, Roster},
+        rows::{self, COLLECTION, CommitKey, CommitRow, GroupRow, MemberRow, OwnerRow},
+    },
+    outcome::Failure,
+    rows::RowChanges,
+};
+
+/// Updates the number of partitions that each collection had when the group began to read it, after a change of
+/// members or partitions.
+fn partitions_at_start(
+    group: &Group,
+    forgotten: &BTreeSet<u32>,
+    roster: &Roster,
+    catalog: &Catalog,
+) -> BTreeMap<u32, u32> {
+    let is_there = |id: &u32| catalog.collections.get(id).is_none_or(|row| !row.is_dropped);
+    let known = group.partitions_at_start.iter().map(|(id, count)| (*id, *count));
+    let mut counts: BTreeMap<u32, u32> =
+        known.filter(|(id, _)| is_there(id) && !forgotten.contains(id)).collect();
+    for (id, now) in collections_of(catalog, roster) {
+        // Earlier versions did not store it: assume that the group began with the partitions that its members own.
+        let owned = group.roster.owners.keys().filter(|key| key.collection == id);
+        let owned = owned.map(|key| key.partition + 1).max();
+        counts.entry(id).or_insert_with(|| owned.unwrap_or(now));
+    }
+    counts
+}
+
+fn row_of((created_ms, resets): (i64, u64), roster: Roster) -> GroupRow {
+    let owner = |(key, member): (CommitKey, String)| OwnerRow {
+        collection: key.collection,
+        partition: key.partition,
+        member,
+    };
+    let member = |(id, member): (String, Member)| MemberRow {
+        id,
+        collections: member.collections.into_iter().collect(),
+        session_ms: u32::try_from(member.session.as_millis()).unwrap_or(u32::MAX),
+        instance: member.instance,
+        client: member.client,
+        polled: member.polled,
+    };
+    GroupRow {
+        created_ms,
+        resets,
+        partitions_at_start: BTreeMap::new(),
+        classic: roster.classic,
+        owners: roster.owners.into_iter().map(owner).collect(),
+        members: roster.members.into_iter().map(member).collect(),
+    }
+}
+
+/// Changes a group in one entry, which is applied as a whole or not at all. The group, and the committed offsets of
+/// `keys`, must not have changed since they were read. The collection must exist.
+///
+/// # Errors
+/// [`prkdb_types::ErrorCode::VersionMismatch`] if something has changed: then nothing is written.
+pub async fn write(
+    node: &Node,
+    name: &str,
+    rests_on: (&Group, &[CommitKey]),
+    edit: Edit,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    changes(node, name, rests_on, edit).write(node, COLLECTION, name, deadline).await
+}
+
+/// Returns the rows that [`write`] writes, with their conditions.
+pub(in crate::groups) fn changes(
+    node: &Node,
+    name: &str,
+    (group, keys): (&Group, &[CommitKey]),
+    edit: Edit,
+) -> RowChanges {
+    let timestamp_ms = node.clock().wall_ms();
+    let mut expected = vec![(rows::group_key(name), group.version)];
+    expected.extend(keys.iter().map(|key| {
+        (rows::commit_key(name, *key), group.commits.get(key).map(|commit| commit.version))
+    }));
+    let (member, sequence) = edit.by;
+    let commit = |key, offset| {
+        let CommitNote { metadata, leader_epoch, is_earliest } =
+            edit.notes.get(key).cloned().unwrap_or_default();
+        let (committed_ms, member) = (timestamp_ms, member.clone());
+        CommitRow { offset, committed_ms, member, sequence, metadata, leader_epoch, is_earliest }
+    };
+    let mut values: Vec<(Bytes, Option<Bytes>)> = edit
+        .commits
+        .iter()
+        .map(|Change { key, offset }| {
+            let row = offset.map(|offset| commit(key, offset).encode_to_vec().into());
+            (rows::commit_key(name, *key), row)
+        })
+        .collect();
+    let mut resets = group.resets;
+    if let Some(reset) = edit.reset {
+        values.push((rows::reset_key(name, resets), Some(reset.encode_to_vec().into())));
+        resets += 1;
+    }
+    let roster = match edit.row {
+        // Repeat the row unchanged: its version guards the commit.
+        RowEdit::Keep => {
+            let is_new =
+                group.version.is_none() || resets != group.resets || !edit.forgotten.is_empty();
+            is_new.then(|| group.roster.clone())
+        }
+        RowEdit::Roster(roster) => Some(roster),
+        RowEdit::Remove => {
+            values.push((rows::group_key(name), None));
+            values.extend(rows::reset_keys(name, resets).map(|key| (key, None)));
+            None
+        }
+    };
+    if let Some(roster) = roster {
+        let created_ms = group.version.map_or(timestamp_ms, |_| group.created_ms);
+        let catalog = node.catalog();
+        let partitions_at_start = partitions_at_start(group, &edit.forgotten, &roster, &catalog);
+        let row = GroupRow { partitions_at_start, ..row_of((created_ms, resets), roster) };
+        values.push((rows::group_key(name), Some(row.encode_to_vec().into())));
+    }
+    RowChanges { expected, values }
+}
