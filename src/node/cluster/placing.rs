@@ -112,7 +112,11 @@ impl<'a> Cluster<'a> {
         for (shard, placed) in &picture.shards {
             let founder = self.founder(placed);
             let row = layout.rows.entry(*shard).or_insert(Row { nodes: BTreeSet::new(), founder });
-            assert!(!row.nodes.is_empty() || founder.is_some(), "a new shard has a founder");
+            // Its nodes may have gone down since the picture was made.
+            if row.nodes.is_empty() && founder.is_none() {
+                let message = format!("no node of the new shard {shard} answers");
+                return Err(refused(message).with_hint("prkdb status"));
+            }
             row.nodes.clone_from(&placed.nodes);
         }
         let leaders = picture.shards.iter().map(|(shard, placed)| (*shard, placed.leader));

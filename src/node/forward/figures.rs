@@ -96,7 +96,11 @@ pub(crate) async fn ask(
     let mut client = of_peer(connect(node, holder)?);
     let reply =
         answer_by(Instant::now() + ANSWER_TIME_MAX, holder, client.figures(asks.clone())).await?;
-    assert_eq!(reply.items.len(), asks.items.len(), "a node answers each item");
+    if reply.items.len() != asks.items.len() {
+        let (id, got, wanted) = (holder.node_id, reply.items.len(), asks.items.len());
+        let message = format!("node {id} sent the figures of {got} partitions instead of {wanted}");
+        return Err(Failure::new(ErrorCode::Internal, message).with_hint("prkdb status"));
+    }
     let mut known = lock(&node.figures.partitions);
     for (asked, item) in asks.items.iter().zip(&reply.items) {
         let before = known.entry(asked.partition).or_default();
