@@ -61,6 +61,23 @@ async fn a_read_that_meets_damage_is_answered_by_another_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_meets_damage_at_the_leader_is_answered_although_no_other_node_is_ready_to_lead()
+ {
+    let mut cluster = three(&["--scrub-every", "0"]);
+    restart_from_checkpoints(&mut cluster);
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    // Drained nodes report that they are not ready, as nodes do that have just started.
+    for step in [1, 2] {
+        cluster.must(leader, &format!("drain {}", (leader + step) % 3 + 1));
+    }
+    // For its plan, the leader asks every node for a report.
+    cluster.must(leader, "rebalance --dry-run");
+    cluster.damage(leader, 1);
+    assert_eq!(cluster.must(leader, "get victim"), MARKER);
+    assert!(cluster.has_logged(leader, "a read found damage"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_catalogue_is_rebuilt_while_its_node_serves() {
     let cluster = three(&["--scrub-every", "100ms"]);
     let node = cluster.leader_among(&[0, 1, 2]).await;

@@ -47,7 +47,7 @@ pub(super) use layout_upkeep::keep_layout;
 pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
 pub(super) use repair::{Repair, keep_replicas_sound};
-pub(super) use reports::announce_leaderships;
+pub(super) use reports::announce_changes;
 
 use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
 use crate::Node;

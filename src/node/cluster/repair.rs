@@ -130,6 +130,8 @@ async fn step(
     };
     match (reply.state(), new) {
         (State::Unspecified, _) | (State::Done, None) => {}
+        // Every node keeps the metadata shard, whatever a peer says.
+        (State::Removed, _) if shard == 0 => {}
         (State::Removed, _) => moving::delete(node, shard).await?,
         (State::Blocked, _) => return blocked(reply.reason),
         (State::Refused, _) => {
@@ -290,12 +292,20 @@ impl Cluster<'_> {
         })
     }
 
-    /// Returns the refusal that makes a client repeat a read which has met damage, if another replica can answer it.
+    /// Returns the refusal that makes a client repeat a read which has met damage, unless no voter has a sound replica.
+    ///
+    /// A voter that is down or not ready counts too: it can come back, and what this node knows of it may be a second old.
     pub(crate) fn read_elsewhere(self, handle: &ShardHandle) -> Option<Failure> {
+        let is_sound = |node: u64| {
+            node != self.node.node_id() && self.fitness(node, handle.number) != Fitness::Damaged
+        };
         self.sound_leader(handle).or_else(|| {
-            let message =
-                format!("shard {} is damaged here, and is being handed over", handle.number);
-            self.fitter_voter(handle).map(|_| Failure::new(ErrorCode::NoLeader, message))
+            let message = format!(
+                "shard {} is damaged here, and no sound replica leads it yet",
+                handle.number
+            );
+            let has_sound = self.node.voters_of_shard(handle.number).into_iter().any(is_sound);
+            has_sound.then(|| Failure::new(ErrorCode::NoLeader, message).with_hint("prkdb status"))
         })
     }
 

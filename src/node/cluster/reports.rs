@@ -20,7 +20,7 @@ use crate::{
     shards::ShardHandle,
 };
 
-/// Interval of checks whether this node has news of a shard that it leads.
+/// Interval of checks whether this node has news for the others.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The last introduction of each other node, by node id.
@@ -65,17 +65,20 @@ pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64>
     replicas.iter().find(|replica| replica.shard == shard).map(|replica| replica.replica)
 }
 
-/// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have.
-pub(crate) async fn announce_leaderships(node: Arc<Node>, stop: CancellationToken) {
-    let mut announced = Vec::new();
+/// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have, and when one of
+/// its replicas is found damaged or is sound again.
+pub(crate) async fn announce_changes(node: Arc<Node>, stop: CancellationToken) {
+    let mut announced = (Vec::new(), Vec::new());
     // A node that does not answer must not delay the next announcement.
     let mut announcing = tokio::task::JoinSet::new();
     while stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
         let led =
             node.shards().local().filter(|it| it.is_leading() && node.shards().has_row(it.number));
         let led: Vec<(u32, u64)> = led.map(|handle| (handle.number, handle.term())).collect();
-        if led != announced {
-            announced = led;
+        let damaged = node.shards().local().filter(|handle| handle.group.is_damaged());
+        let now = (led, damaged.map(|handle| handle.number).collect::<Vec<u32>>());
+        if now != announced {
+            announced = now;
             let node = Arc::clone(&node);
             announcing.spawn(async move { node.cluster().refresh_reports().await });
         }

@@ -82,7 +82,7 @@ pub(crate) async fn start(
     let tasks = vec![
         tokio::spawn(cluster::keep_replicas_sound(Arc::clone(node), fatal.clone(), stop.clone())),
         tokio::spawn(cluster::keep_layout(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::announce_leaderships(Arc::clone(node), stop.clone())),
+        tokio::spawn(cluster::announce_changes(Arc::clone(node), stop.clone())),
         tokio::spawn(crate::groups::keep_remote_lags(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())),
