@@ -221,7 +221,7 @@ impl Scene {
             "kill" => cluster.kill(&[1]),
             "standby" => {
                 if cluster.data(1).exists() {
-                    cluster.kill(&[1]);
+                    cluster.kill_removed(1);
                     fs::remove_dir_all(cluster.data(1)).unwrap();
                 }
                 cluster.start_alone(1, &["--standby"]);

@@ -204,6 +204,12 @@ impl Cluster {
         }
     }
 
+    /// Kills a node that was taken out of the cluster, unless it has noticed that and ended.
+    pub(crate) fn kill_removed(&mut self, node: usize) {
+        let code = self.nodes.get_mut(node).unwrap().take().and_then(|mut process| process.kill());
+        assert!(matches!(code, None | Some(7)), "it ended by itself with {code:?}");
+    }
+
     /// Sends a signal to a node, such as `STOP`.
     pub(crate) fn signal(&self, node: usize, signal: &str) {
         self.nodes.get(node).unwrap().as_ref().unwrap().signal(signal);
