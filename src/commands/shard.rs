@@ -143,10 +143,8 @@ async fn move_replica(session: &mut Session, args: MoveArgs) -> Result {
     let is_changed = moved.map_err(|error| session::failure(&error))?;
     if let Some(limit) = wait {
         let missing = |list: &ListShardsReply| {
-            let nodes =
-                list.shards.iter().find(|it| it.shard == shard).map(voters).unwrap_or_default();
-            let has_moved = nodes.contains(&to) && (from == to || !nodes.contains(&from));
-            (!has_moved).then(|| format!("shard {shard} has not moved to node {to} yet"))
+            let is_done = list.shards.iter().any(|it| it.shard == shard && has_moved(it, from, to));
+            (!is_done).then(|| format!("shard {shard} has not moved to node {to} yet"))
         };
         await_shards(&client, limit, missing).await?;
     }
@@ -157,6 +155,13 @@ async fn move_replica(session: &mut Session, args: MoveArgs) -> Result {
     }
     let verb = if wait.is_some() { "has moved" } else { "moves" };
     session.output.confirmation(&format!("shard {shard} {verb} from node {from} to node {to}"))
+}
+
+/// Returns whether the leader of a shard has taken the last step of a move: the old replica loses its vote before it leaves.
+fn has_moved(shard: &ClusterShard, from: u64, to: u64) -> bool {
+    let mut old = shard.replicas.iter().filter(|replica| replica.node == from && from != to);
+    let stays = old.any(|replica| replica.is_voter || shard.state == "moving");
+    shard.leader != 0 && voters(shard).contains(&to) && !stays
 }
 
 /// Lists the shards until `missing` names nothing. Leaders may change meanwhile.
@@ -221,4 +226,22 @@ fn replica_row(replica: &ShardReplica) -> Vec<Cell> {
         replica.lag.map_or(Cell::Absent, Cell::Number),
         if replica.replica == 0 { Cell::Absent } else { Cell::Number(replica.replica) },
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_ends_when_the_old_replica_has_left() {
+        let moved = |leader, state: &str, replicas: &[(u64, bool)]| {
+            let replica = |&(node, is_voter)| ShardReplica { node, is_voter, ..Default::default() };
+            let (state, replicas) = (state.to_owned(), replicas.iter().map(replica).collect());
+            has_moved(&ClusterShard { leader, replicas, state, ..Default::default() }, 1, 2)
+        };
+        assert!(!moved(1, "moving", &[(1, true), (2, false)]));
+        assert!(!moved(2, "moving", &[(1, false), (2, true)]), "it has only lost its vote");
+        assert!(!moved(0, "under_replicated", &[(2, true)]), "without a leader, this is the plan");
+        assert!(moved(2, "ok", &[(2, true)]));
+    }
 }
