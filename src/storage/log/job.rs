@@ -37,6 +37,9 @@ impl FlushJob {
     ///
     /// # Errors
     /// Errors of the disk. Pass the error to [`Log::flushed`]; never run the job again.
+    ///
+    /// # Panics
+    /// If the parts of the group do not add up to its size, which is a defect.
     pub fn write_for_sync(&self) -> io::Result<()> {
         if self.bytes <= PIECE_BYTES {
             return self.write();
