@@ -25,6 +25,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// An operation without a deadline waits this long for a leader.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(30);
+/// A server that was not reached is asked again only if this time is left, or a quarter of the time limit.
+const TIME_LEFT_MIN: Duration = Duration::from_millis(250);
 
 /// How often a transaction that conflicts is run.
 const RUNS_MAX: u32 = 64;
@@ -289,14 +291,11 @@ impl Attempts {
         if is_away && self.is_patient() {
             tracing::debug!(operation = self.operation, reason = %last, "waits for a server");
             self.pause = self.pause.min(ELECTION_PAUSE_MAX);
+            self.not_reached = is_unreachable.then(|| Box::new(last));
             return match self.rest().await {
-                Ok(()) => {
-                    self.not_reached = is_unreachable.then(|| Box::new(last));
-                    Ok(Next::Again)
-                }
+                Ok(()) => Ok(Next::Again),
                 // "Unreachable" or "not ready" helps the caller more than "timed out".
-                Err(_) if is_unreachable => Err(last),
-                Err(expired) => Err(expired),
+                Err(expired) => Err(self.not_reached.take().map_or(expired, |error| *error)),
             };
         }
         if self.retries_left == 0 {
@@ -327,8 +326,11 @@ impl Attempts {
     async fn rest(&mut self) -> Result<(), ClientError> {
         let wake = Instant::now() + jittered(self.pause);
         self.pause = (self.pause * 2).min(PAUSE_MAX);
+        // An attempt that the deadline cuts short would lose the reason of the one before it.
+        let needed = TIME_LEFT_MIN.min(self.timeout / 4);
+        let end = if self.not_reached.is_some() { wake + needed } else { wake };
         match self.deadline {
-            Some(at) if at <= wake => {
+            Some(at) if at <= end => {
                 sleep_until(at).await;
                 Err(self.expired())
             }

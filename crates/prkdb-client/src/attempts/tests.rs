@@ -32,3 +32,13 @@ async fn a_deadline_while_connecting_again_keeps_the_reason() {
         assert_eq!(error.code().name(), code);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_attempt_begins_so_late_that_it_would_lose_the_reason() {
+    let began = Instant::now();
+    let mut attempts = Attempts::new("get", Effect::None, Some(began + Duration::from_secs(1)), 3);
+    sleep_until(began + Duration::from_millis(800)).await;
+    let refused = Attempt { address: "a:1".into(), reason: "refused".into() };
+    let error = attempts.next(Fault::Unreachable(vec![refused])).await.unwrap_err();
+    assert_eq!(error.code().name(), "unreachable");
+}
