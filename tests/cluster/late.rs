@@ -65,7 +65,7 @@ const ON_TWO_NODES: &[Row] = &[
     ("Members/PromoteMember", "member remove 2 --yes;@standby;@follow", "member promote 2", "member remove 2 --yes;@standby;@follow", MEMBERS),
     ("Members/RemoveMember", "", "member remove 2 --yes", "@standby;@follow", MEMBERS),
     ("Members/TransferLeader", "member promote 2", "leader transfer --to 2", "@first-leads", "shard list --columns shard,leader"),
-    ("Members/Rebalance", "", "rebalance", "@first-leads", "rebalance --dry-run"),
+    ("Members/Rebalance", "", "rebalance --wait", "@first-leads", "rebalance --dry-run"),
     ("Members/Drain", "", "@drain", "drain 1 --undo;@first-leads", "shard list --columns shard,leader"),
     ("Members/MoveShard", "rebalance --replicas 1 --wait;shard move 1 --from 2 --to 1 --wait", "shard move 1 --from 1 --to 2 --wait", "shard move 1 --from 2 --to 1 --wait", "shard describe 1 --columns node"),
 ];
