@@ -161,8 +161,9 @@ fn refuses_its_old_copy(cluster: &mut Cluster, leader: usize, is_leader_dead: bo
     if is_leader_dead {
         // The third node asks the leader every two seconds how far the others are.
         let told = || cluster.count_logged(3 - node - leader, "how far the replicas are");
+        // The next answer may have left the leader before the write.
         let before = told();
-        wait_until("the third node is told how far the others are", || told() > before);
+        wait_until("the third node is told how far the others are", || told() > before + 1);
         cluster.kill(&[leader]);
     }
     fs::remove_dir_all(cluster.data(node)).unwrap();
