@@ -49,10 +49,17 @@ pub fn private_ip() -> Ipv4Addr {
 }
 
 /// Returns addresses where nothing listens, on a [`private_ip`].
+///
+/// No two ports are 1000 apart: by default, a node serves HTTP at its port + 1000.
 pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     let ip = private_ip();
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind((ip, 0)).unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap()).collect()
+    loop {
+        let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind((ip, 0)).unwrap()).collect();
+        let free: Vec<SocketAddr> = listeners.iter().map(|it| it.local_addr().unwrap()).collect();
+        if free.iter().all(|one| free.iter().all(|it| it.port().abs_diff(one.port()) != 1000)) {
+            return free;
+        }
+    }
 }
 
 /// Sends a signal to a child process. The name is written as for `kill`: `TERM` or `-TERM`.
