@@ -49,6 +49,7 @@ async fn a_read_that_meets_damage_is_answered_by_another_replica() {
         if turn == 1 {
             // Consumers read at the leader.
             cluster.must(node, &format!("leader transfer --to {}", node + 1));
+            cluster.leader_among(&[node]).await;
         }
         cluster.damage(node, 1);
         assert!(cluster.must(node, read).contains(MARKER), "{read}");
