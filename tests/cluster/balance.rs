@@ -31,17 +31,30 @@ pub(crate) fn leaders(cluster: &Cluster, node: usize) -> Option<BTreeMap<u32, us
     listed.lines().map(row).collect::<Option<BTreeMap<_, _>>>().filter(|shards| !shards.is_empty())
 }
 
+/// Runs a command that the cluster refuses (7) while a node is silent for a second or two, until it is accepted. Any
+/// other failure fails the test. Returns its output.
+#[track_caller]
+fn once_accepted(cluster: &Cluster, node: usize, args: &[&str]) -> Vec<u8> {
+    let mut printed = Vec::new();
+    wait_until(&format!("{args:?} is not refused"), || {
+        let output = cluster.prkdb(node, args);
+        assert!(matches!(output.status.code(), Some(0 | 7)), "{args:?}: {output:?}");
+        printed = output.stdout;
+        output.status.success()
+    });
+    printed
+}
+
 /// Starts three nodes, of which each leads one of three data shards.
 pub(crate) fn spread() -> Cluster {
     let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
     cluster.start_again(&ALL);
-    let balanced = cluster.prkdb(1, &["rebalance", "--wait"]);
-    assert!(balanced.status.success(), "{balanced:?}");
+    once_accepted(&cluster, 1, &["rebalance", "--wait"]);
     let shards = leaders(&cluster, 2).unwrap();
     let data: std::collections::BTreeSet<usize> = (1..4).map(|shard| shards[&shard]).collect();
     assert_eq!(data.len(), 3, "{shards:?}");
-    let again = cluster.prkdb(0, &["rebalance", "--dry-run", "--no-headers"]);
-    assert_eq!(again.stdout, b"", "{again:?}");
+    let again = once_accepted(&cluster, 0, &["rebalance", "--dry-run", "--no-headers"]);
+    assert_eq!(String::from_utf8_lossy(&again), "");
     cluster
 }
 
@@ -114,8 +127,7 @@ async fn forwarded_writes_wait_for_an_election_and_rebalance_returns_the_shard()
         read.unwrap().unwrap();
 
         cluster.start_again(&[killed]);
-        let balanced = cluster.prkdb(witness, &["rebalance", "--wait", "2m"]);
-        assert!(balanced.status.success(), "{balanced:?}");
+        once_accepted(&cluster, witness, &["rebalance", "--wait", "2m"]);
         assert_eq!(leaders(&cluster, witness).unwrap(), before);
     }
 }
@@ -172,7 +184,7 @@ async fn members_change_where_every_node_leads() {
         let output = cluster.prkdb(1, args);
         assert!(output.status.success(), "{args:?}: {output:?}");
     };
-    done(&cluster, &["rebalance", "--wait"]);
+    once_accepted(&cluster, 1, &["rebalance", "--wait"]);
     cluster.start_alone(3, &["--join", &first]);
     done(&cluster, &["member", "remove", "4", "--yes"]);
     assert_eq!(cluster.ended(3), Some(7));
@@ -198,8 +210,7 @@ async fn an_old_copy_is_refused_by_whoever_leads_the_shard() {
         cluster.prkdb(metadata, &lags).stdout == b"0\n0\n0\n"
     };
     // An election appends an entry, which would make the copy old in the node's own shard too.
-    let drained = cluster.prkdb(metadata, &["drain", &(node + 1).to_string()]);
-    assert!(drained.status.success(), "{drained:?}");
+    once_accepted(&cluster, metadata, &["drain", &(node + 1).to_string()]);
     wait_until("every replica has every entry", || (0..4).all(|shard| has_no_lag(&cluster, shard)));
     let before = leaders(&cluster, metadata);
     cluster.kill(&[node]);
