@@ -169,7 +169,7 @@ fn a_dead_node_is_replaced_and_a_standby_has_every_shard() {
     // A new shard begins with one replica, which must not be the one that dies.
     cluster.await_placed(&[0, 1, 2, 3]);
     cluster.start_alone(4, &["--standby"]);
-    cluster.must(0, &format!("replication add {} --wait", cluster.addresses[4]));
+    cluster.insist(0, &format!("replication add {} --wait", cluster.addresses[4]));
     wait_until("the standby has both shards", || cluster.stored(4).len() == 2);
 
     let dead = *cluster.shards(4)[1].nodes.last().unwrap();
