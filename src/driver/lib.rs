@@ -25,6 +25,7 @@ mod room;
 mod sidecars;
 mod threads;
 mod waiters;
+mod writer;
 
 #[cfg(debug_assertions)]
 pub use self::inline::{Inline, NoReserve};

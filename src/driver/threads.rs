@@ -14,25 +14,20 @@ use std::{
     time::Duration,
 };
 
-use prkdb_storage::{
-    Shard, StorageError,
-    clock::Clock,
-    log::{FlushJob, header::Lsn},
-};
+use prkdb_storage::{Shard, StorageError, clock::Clock, log::header::Lsn};
 use tokio::sync::oneshot;
-use tracing::{debug, error, trace};
+use tracing::error;
 
 use super::{
     checkpoints::{self, Checkpointer},
     preparer,
     signal::{Signal, Wake, lock},
     waiters::{Waiters, WhenReached},
+    writer::GroupWriter,
 };
 
 /// A log that has nothing to write for this long gets a SYNC entry.
 const IDLE_BEFORE_SYNC: Duration = Duration::from_millis(100);
-/// A slower group is logged at debug level.
-const SLOW_GROUP: Duration = Duration::from_millis(10);
 /// The other threads are woken after this many bytes: no checkpoint is due after fewer.
 const WAKE_BYTES: u64 = 64 << 10;
 
@@ -90,6 +85,8 @@ pub(super) struct Shared {
     pub(super) observer: Arc<dyn Observer>,
     pub(super) reserve: Arc<dyn Reserve>,
     mode: FlushMode,
+    /// Only the flusher uses it.
+    writer: Mutex<GroupWriter>,
     pub(super) synced: Waiters,
     written: Waiters,
     pub(super) flush: Signal,
@@ -115,6 +112,7 @@ impl Shared {
         Self {
             number,
             mode,
+            writer: Mutex::new(GroupWriter::new(number, mode == FlushMode::Direct)),
             synced: Waiters::from(shard.synced_lsn()),
             written: Waiters::from(shard.synced_lsn()),
             shard,
@@ -147,6 +145,8 @@ impl Shared {
 pub enum FlushMode {
     /// Each at once.
     Synced,
+    /// Each at once, and large ones are written past the page cache.
+    Direct,
     /// After an interval, when the segment is full, and when the log is idle. Callers that need the
     /// sync wait until then.
     Written,
@@ -324,8 +324,8 @@ pub(super) fn flush_all(
         let started = shared.clock.monotonic();
         let (bytes, entries) = (job.bytes(), job.entries());
         let reached = match mode {
-            FlushMode::Synced => {
-                let result = write_and_sync(shared, &job);
+            FlushMode::Synced | FlushMode::Direct => {
+                let result = lock(&shared.writer).write_and_sync(&job, shared.clock.as_ref());
                 let synced = shared.shard.flushed(job, result);
                 synced.inspect(|lsn| shared.synced.reach(*lsn))
             }
@@ -352,23 +352,6 @@ pub(super) fn flush_all(
         shared.prepare.wake();
     }
     Ok(count)
-}
-
-fn write_and_sync(shared: &Shared, job: &FlushJob) -> io::Result<()> {
-    let begun = shared.clock.monotonic();
-    job.write_for_sync()?;
-    let written = shared.clock.monotonic();
-    job.sync()?;
-    let synced = shared.clock.monotonic();
-    let micros =
-        |from, to: Duration| u64::try_from(to.saturating_sub(from).as_micros()).unwrap_or(u64::MAX);
-    let (wrote_us, synced_us) = (micros(begun, written), micros(written, synced));
-    if synced.saturating_sub(begun) >= SLOW_GROUP {
-        debug!(shard = shared.number, bytes = job.bytes(), wrote_us, synced_us, "slow disk");
-    } else {
-        trace!(shard = shared.number, bytes = job.bytes(), wrote_us, synced_us, "synced");
-    }
-    Ok(())
 }
 
 /// Syncs the unsynced entries if the interval has passed.

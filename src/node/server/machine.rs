@@ -41,6 +41,7 @@ pub(super) fn check(config: &Config, clock: &dyn Clock) -> Result<(), NodeError>
         http = %config.http,
         data_dir = %config.data_dir.display(),
         segment_bytes = config.segment_bytes,
+        direct_writes = config.writes_directly,
         max_key = config.max_key,
         max_value = config.max_value,
         max_message = config.max_message,

@@ -99,7 +99,7 @@ impl Running {
             clock: Arc::clone(&node.clock),
             observer: Arc::clone(&observer),
             reserve: Arc::new(Ballast::new(directory, Arc::new(RealDisk))),
-            mode: FlushMode::Synced,
+            mode: if config.writes_directly { FlushMode::Direct } else { FlushMode::Synced },
         })
         .map_err(|source| NodeError::Io {
             action: "start threads of shard",

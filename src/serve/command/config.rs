@@ -56,6 +56,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.shards, args.shards);
     set(&mut config.partitions, args.partitions);
     set(&mut config.segment_bytes, args.segment_bytes);
+    config.writes_directly = args.direct_writes;
     set(&mut config.checkpoint_bytes, args.checkpoint_bytes);
     set(&mut config.catch_up_bytes, args.catch_up_bytes);
     set(&mut config.heartbeat, args.heartbeat);

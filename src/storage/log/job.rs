@@ -1,6 +1,6 @@
 //! Work that the writer of a log hands out.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, ops::Range, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
@@ -37,34 +37,37 @@ impl FlushJob {
     ///
     /// # Errors
     /// Errors of the disk. Pass the error to [`Log::flushed`]; never run the job again.
-    ///
-    /// # Panics
-    /// If the parts of the group do not add up to its size, which is a defect.
     pub fn write_for_sync(&self) -> io::Result<()> {
         if self.bytes <= PIECE_BYTES {
             return self.write();
         }
         let file = &self.segment.file;
-        let (mut start, mut end, mut slices) = (self.position, self.position, Vec::new());
-        for mut part in self.parts.iter().map(Bytes::as_ref) {
+        let mut start = self.position;
+        while start < self.end {
             // Pieces end at multiples of their size, so that no page is written to the disk twice.
-            while let Ok(room) = usize::try_from(PIECE_BYTES - end % PIECE_BYTES)
-                && let Some((last, rest)) = part.split_at_checked(room)
-            {
-                slices.push(io::IoSlice::new(last));
-                end += room as u64;
-                file.write_at(start, &slices)?;
-                if let Some(source) = file.map_source() {
-                    mmap::begin_writeback(source, start..end);
-                }
-                slices.clear();
-                (start, part) = (end, rest);
+            let end = (start + 1).next_multiple_of(PIECE_BYTES).min(self.end);
+            file.write_at(start, &self.slices(start..end))?;
+            if let Some(source) = file.map_source().filter(|_| end < self.end) {
+                mmap::begin_writeback(source, start..end);
             }
-            slices.push(io::IoSlice::new(part));
-            end += part.len() as u64;
+            start = end;
         }
-        assert_eq!(end, self.end, "the pieces are the whole group");
-        file.write_at(start, &slices)
+        Ok(())
+    }
+
+    /// Returns the bytes of the group that belong at these positions of its file.
+    pub(super) fn slices(&self, range: Range<u64>) -> Vec<io::IoSlice<'_>> {
+        let (mut start, mut slices) = (self.position, Vec::new());
+        for part in &self.parts {
+            let within = |at: u64| {
+                usize::try_from(at.saturating_sub(start)).unwrap_or(usize::MAX).min(part.len())
+            };
+            let slice = part.get(within(range.start)..within(range.end));
+            slices.extend(slice.filter(|slice| !slice.is_empty()).map(io::IoSlice::new));
+            start += part.len() as u64;
+        }
+        assert_eq!(start, self.end, "the parts are the whole group");
+        slices
     }
 
     /// Writes the group without a sync: it survives a crash of the process, but no power cut.

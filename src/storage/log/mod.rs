@@ -13,6 +13,7 @@
 mod batches;
 pub mod body;
 mod damage;
+mod direct;
 pub mod entry;
 mod faults;
 mod flush;
@@ -38,6 +39,7 @@ mod zeros;
 
 pub use damage::{DamageScan, Damaged, Lost};
 pub(super) use damage::{EndsWith, Pace, read_for_damage};
+pub use direct::{DirectWriter, Wrote};
 pub(super) use history::{Entries, HISTORY_FIRST, HistoryWriter, Home, is_history};
 pub use index::LogPosition;
 pub(super) use index::{Past, Stretch};

@@ -1,0 +1,63 @@
+//! Writes and syncs one group, and logs how that went.
+
+use std::{io, time::Duration};
+
+use prkdb_storage::{
+    clock::Clock,
+    log::{DirectWriter, FlushJob, Wrote},
+};
+use tracing::{debug, trace, warn};
+
+/// A slower group is logged at debug level.
+const SLOW_GROUP: Duration = Duration::from_millis(10);
+
+/// The writer of one shard's groups.
+#[derive(Debug)]
+pub(super) struct GroupWriter {
+    shard: u32,
+    direct: Option<DirectWriter>,
+    /// Whether the log of the process already says that direct writes are not possible.
+    has_warned: bool,
+}
+
+impl GroupWriter {
+    pub(super) fn new(shard: u32, is_direct: bool) -> Self {
+        Self { shard, direct: is_direct.then(DirectWriter::default), has_warned: false }
+    }
+
+    pub(super) fn write_and_sync(&mut self, job: &FlushJob, clock: &dyn Clock) -> io::Result<()> {
+        let begun = clock.monotonic();
+        let direct = self.write(job)?;
+        let written = clock.monotonic();
+        job.sync()?;
+        let synced = clock.monotonic();
+        let micros = |from, to: Duration| {
+            u64::try_from(to.saturating_sub(from).as_micros()).unwrap_or(u64::MAX)
+        };
+        let (wrote_us, synced_us) = (micros(begun, written), micros(written, synced));
+        let (shard, bytes) = (self.shard, job.bytes());
+        if synced.saturating_sub(begun) >= SLOW_GROUP {
+            debug!(shard, bytes, direct, wrote_us, synced_us, "slow disk");
+        } else {
+            trace!(shard, bytes, direct, wrote_us, synced_us, "synced");
+        }
+        Ok(())
+    }
+
+    /// Returns whether the group went past the page cache.
+    fn write(&mut self, job: &FlushJob) -> io::Result<bool> {
+        let Some(direct) = &mut self.direct else { return job.write_for_sync().map(|()| false) };
+        let wrote = direct.write(job)?;
+        if let Wrote::CachedInstead(reason) = &wrote
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            warn!(
+                shard = self.shard,
+                file = %job.path().display(),
+                %reason,
+                "cannot write directly, so the page cache is used: remove --direct-writes, or use ext4 or XFS"
+            );
+        }
+        Ok(matches!(wrote, Wrote::Directly))
+    }
+}
