@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Cuts the power under a node, on a real file system, again and again, and looks for what was acknowledged.
 
-usage: power-cuts.py PRKDB-BINARY [--cuts 30] [--seed N]
+usage: power-cuts.py PRKDB-BINARY [--cuts 30] [--seed N] [--direct-writes]
 
 Needs root: ext4 on a loop device is shut down by its own ioctl (EXT4_IOC_SHUTDOWN), which stops every write to the
 device at once, half of the times after its journal was flushed and half without. Then the node is killed, the file
@@ -11,6 +11,9 @@ compacted and one has a retention, so that rolling, checkpoints and cleanings ar
 
 Fails if an acknowledged value or event is not there, if an event stands twice or out of order, or if the node does
 not start. What was under way may be there or not; a value is the last one acknowledged or one sent after it.
+
+With --direct-writes the node has that option, and many events are large. Each cut waits until the node has logged a
+group that it wrote past the page cache.
 """
 
 import argparse
@@ -28,11 +31,13 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import TIME_LIMIT_SECONDS
 from lib.nodes import Node as BaseNode
 
 SHUTDOWN = 0x8004587D  # _IOR('X', 125, __u32)
 LOG_FLUSH, NO_LOG_FLUSH = 1, 2
 KEYS = 60
+DIRECT = '"direct":true'
 
 
 def say(text):
@@ -73,8 +78,23 @@ class Disk:
 
 
 class Node(BaseNode):
-    def __init__(self, binary, work):
-        super().__init__(binary, work, "--segment-bytes", "128KiB", "--checkpoint-bytes", "128KiB", name="disk/data", http="none")
+    def __init__(self, binary, work, is_direct):
+        options = ["--segment-bytes", "128KiB"]
+        if is_direct:
+            # A large group must fit behind others, to share its first block with them.
+            options = ["--segment-bytes", "2MiB", "--direct-writes", "--log-level", "info,prkdb_driver=trace"]
+        super().__init__(binary, work, *options, "--checkpoint-bytes", "128KiB", "--log-format", "json",
+                         name="disk/data", http="none")
+
+    def times_logged(self, words):
+        return self.log.read_text(errors="replace").count(words)
+
+    def wait_for_direct_write(self):
+        before, limit = self.times_logged(DIRECT), time.monotonic() + TIME_LIMIT_SECONDS
+        while self.times_logged(DIRECT) == before:
+            if time.monotonic() > limit:
+                fail("no group is written past the page cache")
+            time.sleep(0.02)
 
     def command(self, *words):
         return [self.binary, "--server", self.server, "--retries", "0", *words]
@@ -113,8 +133,9 @@ class Puts(threading.Thread):
 class Events(threading.Thread):
     """Appends numbered events as fast as they are acknowledged."""
 
-    def __init__(self, node, first):
+    def __init__(self, node, first, large_every):
         super().__init__()
+        self.large_every = large_every
         self.node, self.first, self.last_acked, self.sent = node, first, None, first
 
     def run(self):
@@ -136,8 +157,8 @@ class Events(threading.Thread):
     def feed(self, pipe):
         try:
             while True:
-                # A few are so large that their group is written in pieces.
-                length = 600_000 if self.sent % 5000 == 4999 else self.sent % 700
+                # A few are so large that their group is written in pieces, or directly.
+                length = 600_000 if (self.sent + 1) % self.large_every == 0 else self.sent % 700
                 pipe.write(f"event {self.sent} {'x' * length}\n")
                 self.sent += 1
                 if self.sent % 50 == 0:
@@ -185,10 +206,11 @@ def main():
     parser.add_argument("binary")
     parser.add_argument("--cuts", type=int, default=30)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--direct-writes", action="store_true")
     args = parser.parse_args()
     rng, binary = random.Random(args.seed), os.path.abspath(args.binary)
     with tempfile.TemporaryDirectory() as work:
-        disk, node = Disk(work), Node(binary, work)
+        disk, node = Disk(work), Node(binary, work, args.direct_writes)
         try:
             node.start().ready()
             node.must("collection", "create", "compacted", "--partitions", "1", "--cleanup", "compact")
@@ -198,10 +220,12 @@ def main():
                 writers = [Puts(node, number, {}) for number in range(2)]
                 for writer in writers:
                     writer.known = known
-                events = Events(node, there)
+                events = Events(node, there, 300 if args.direct_writes else 5000)
                 for thread in [*writers, events]:
                     thread.start()
-                time.sleep(rng.uniform(0.05, 2.4))
+                if args.direct_writes:
+                    node.wait_for_direct_write()
+                time.sleep(rng.uniform(0.05, 1.2 if args.direct_writes else 2.4))
                 disk.cut(rng.choice([LOG_FLUSH, NO_LOG_FLUSH]))
                 # What does not notice by itself is told by the end of the node.
                 time.sleep(rng.choice([0, 0.02, 0.2]))
@@ -217,7 +241,11 @@ def main():
             history = [name for name in os.listdir(f"{disk.at}/data/shard-0000000001") if name.endswith(".history")]
             say(f"{args.cuts} power cuts: {puts} puts and {there} events acknowledged and there, "
                 f"{unanswered} writes were under way; {len(history)} segments of history at the end")
-            if not history or puts == 0 or there == 0:
+            if args.direct_writes:
+                say(f"{node.times_logged(DIRECT)} groups were written directly, "
+                    f"{node.times_logged('cut a torn tail')} starts cut a torn tail")
+            # The run with direct writes is too short to be sure of a cleaning.
+            if not (history or args.direct_writes) or puts == 0 or there == 0:
                 fail("nothing was cleaned, put or produced: the cuts prove nothing")
         except BaseException:
             print(node.log_end(), file=sys.stderr)

@@ -43,10 +43,12 @@ pub(crate) struct Found {
     records: u64,
 }
 
-/// The value of a key, of 20 to 1,500 bytes.
+/// The value of a key, of 20 to 1,500 bytes; of 300 to 700 kB if the key begins with `large`.
 pub(crate) fn value_of(key: &[u8]) -> Bytes {
     let sum: usize = key.iter().map(|byte| usize::from(*byte)).sum();
-    key.iter().copied().cycle().take(20 + sum * 7 % 1480).collect()
+    let is_large = key.starts_with(b"large");
+    let len = if is_large { 300_000 + sum * 104_729 % 400_000 } else { 20 + sum * 7 % 1480 };
+    Bytes::from(key.repeat(len.div_ceil(key.len()))).slice(..len)
 }
 
 impl Ledger {

@@ -8,6 +8,7 @@
 
 mod away;
 mod clients;
+mod direct;
 mod files;
 mod groups;
 mod ledger;

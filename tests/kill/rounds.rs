@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::{
     clients::client,
+    direct,
     ledger::{Ledger, check_kept, find},
     server::Server,
     writers::Writers,
@@ -21,6 +22,19 @@ struct Met {
     unanswered: usize,
     /// Kills before the node was ready.
     start_up: usize,
+    /// Groups that were written past the page cache.
+    direct: usize,
+}
+
+/// Who writes.
+#[derive(Clone, Copy, PartialEq)]
+enum Load {
+    /// Writers of small batches and values.
+    Small,
+    /// The same, but they forget their producer: the planted defect.
+    Forgetful,
+    /// Writers of small batches and values, and one of large values.
+    Mixed,
 }
 
 /// What is done to a node between its death and its next life.
@@ -28,15 +42,18 @@ type Harm = fn(&Server, life: usize);
 
 /// Kills a node until `is_enough`, and judges it after each start. Returns what it met and held in the end.
 async fn rounds(
+    server: &mut Server,
     is_enough: impl Fn(&Met, &Ledger) -> bool,
-    forgetful: bool,
+    load: Load,
     harm: Harm,
 ) -> Result<(Met, Arc<Ledger>), String> {
     let mut rng = Rng::from_env();
-    let mut server = Server::start();
     let lines = server.log_lines();
     let ledger = Arc::new(Ledger::new());
-    let writers = Writers::start(&[server.address], &ledger, forgetful).await;
+    let writers = match load {
+        Load::Mixed => Writers::start_with(&[server.address], &ledger, false, true).await,
+        _ => Writers::start(&[server.address], &ledger, load == Load::Forgetful).await,
+    };
     let reader = client(server.address, Transport::Stream).await;
     let mut met = Met::default();
     while !is_enough(&met, &ledger) {
@@ -48,7 +65,8 @@ async fn rounds(
         server.kill();
         // What is answered from here on was on its way, and need not be known.
         let acked = ledger.acked();
-        harm(&server, met.kills);
+        met.direct = server.times_logged(direct::WRITTEN);
+        harm(server, met.kills);
         if met.kills % 3 == 2 {
             met.kills += 1;
             met.start_up += usize::from(server.kill_in_start_up(rng.below(lines)));
@@ -79,7 +97,8 @@ async fn kills_lose_nothing_and_repeat_nothing() {
             && met.start_up * 10 >= kills
             && ledger.repeats() > 0
     };
-    let (met, ledger) = rounds(is_enough, false, |_, _| {}).await.unwrap();
+    let (met, ledger) =
+        rounds(&mut Server::start(), is_enough, Load::Small, |_, _| {}).await.unwrap();
     let figures = format!(
         "{} kills, {} with unanswered writes, {} in start-up; {} records acknowledged and kept, {} \
          writes were applied and their answer lost\n",
@@ -93,9 +112,37 @@ async fn kills_lose_nothing_and_repeat_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kills_among_direct_writes_lose_nothing_and_repeat_nothing() {
+    let kills = env::var("PRKDB_KILLS").map_or(15, |number| number.parse().unwrap());
+    let mut server = Server::start_with_options(&[
+        "--direct-writes",
+        direct::LOG_GROUPS,
+        "--segment-bytes=4MiB",
+        "--checkpoint-bytes=64KiB",
+    ]);
+    let is_possible = direct::is_possible(&server);
+    let is_enough = |met: &Met, _: &Ledger| {
+        assert!(met.kills < kills * 20, "too few groups are written directly: {met:?}");
+        met.kills >= kills && (met.direct >= kills || !is_possible)
+    };
+    let (met, ledger) = rounds(&mut server, is_enough, Load::Mixed, |_, _| {}).await.unwrap();
+    assert_eq!(server.has_logged(direct::REFUSED), !is_possible);
+    let figures = format!(
+        "direct writes: {} kills, {} left a torn tail; {} groups written directly, {} records acknowledged and kept\n",
+        met.kills,
+        server.times_logged("cut a torn tail"),
+        met.direct,
+        ledger.acked().len(),
+    );
+    std::io::stdout().write_all(figures.as_bytes()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planted_writers_that_forget_their_producer_are_caught() {
     for _attempt in 0..40 {
-        match rounds(|met, _| met.kills >= 5, true, |_, _| {}).await {
+        match rounds(&mut Server::start(), |met, _| met.kills >= 5, Load::Forgetful, |_, _| {})
+            .await
+        {
             Ok(_) => {}
             Err(reason) => {
                 assert!(reason.starts_with("twice: "), "{reason}");
@@ -117,7 +164,8 @@ async fn planted_loss_of_a_whole_life_is_caught() {
             fs::rename(&kept, server.data()).unwrap();
         }
     };
-    let reason = rounds(|met, _| met.kills >= 6, false, harm).await.unwrap_err();
+    let reason =
+        rounds(&mut Server::start(), |met, _| met.kills >= 6, Load::Small, harm).await.unwrap_err();
     assert!(reason.starts_with("lost: "), "{reason}");
 }
 

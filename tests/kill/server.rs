@@ -11,6 +11,9 @@ use std::{
 use prkdb_testkit::{Process, print_log, private_ip};
 use tempfile::TempDir;
 
+/// Small sizes, so that kills come inside of checkpoints, and starts begin with one.
+const SMALL: &[&str] = &["--segment-bytes", "1MiB", "--checkpoint-bytes", "64KiB"];
+
 /// A node's directory and address, and its process while it runs.
 pub(crate) struct Server {
     home: TempDir,
@@ -21,6 +24,8 @@ pub(crate) struct Server {
     files: Option<u32>,
     /// How many data shards it begins with.
     shards: u32,
+    /// Further options of `serve`.
+    options: &'static [&'static str],
 }
 
 impl Server {
@@ -31,18 +36,23 @@ impl Server {
 
     /// Starts a node with so many data shards.
     pub(crate) fn start_with_shards(shards: u32) -> Self {
-        Self::start_as(None, shards)
+        Self::start_as(None, shards, SMALL)
     }
 
     /// Starts a node that may open so many files.
     pub(crate) fn start_with(files: Option<u32>) -> Self {
-        Self::start_as(files, 1)
+        Self::start_as(files, 1, SMALL)
     }
 
-    fn start_as(files: Option<u32>, shards: u32) -> Self {
+    /// Starts a node with these options in place of the small sizes.
+    pub(crate) fn start_with_options(options: &'static [&'static str]) -> Self {
+        Self::start_as(None, 1, options)
+    }
+
+    fn start_as(files: Option<u32>, shards: u32, options: &'static [&'static str]) -> Self {
         let home = tempfile::tempdir().unwrap();
         let address = SocketAddr::from((private_ip(), 0));
-        let mut server = Self { home, address, process: None, files, shards };
+        let mut server = Self { home, address, process: None, files, shards, options };
         server.start_again();
         server
     }
@@ -58,6 +68,11 @@ impl Server {
         self.files = files;
     }
 
+    /// Gives its next life other options.
+    pub(crate) fn set_options(&mut self, options: &'static [&'static str]) {
+        self.options = options;
+    }
+
     /// How many lines a start writes to its log before the node is ready, or a few more.
     pub(crate) fn log_lines(&self) -> usize {
         fs::read_to_string(self.log()).unwrap().lines().count()
@@ -66,6 +81,11 @@ impl Server {
     /// Returns whether the node has logged these words.
     pub(crate) fn has_logged(&self, words: &str) -> bool {
         fs::read_to_string(self.log()).unwrap().contains(words)
+    }
+
+    /// Returns how often the node has logged these words, in all its lives.
+    pub(crate) fn times_logged(&self, words: &str) -> usize {
+        fs::read_to_string(self.log()).unwrap().matches(words).count()
     }
 
     /// Kills the node and waits for its end.
@@ -113,9 +133,9 @@ impl Server {
             command.stdout(Stdio::piped()).stderr(log);
         }
         command
-            .args(["--http", "none", "--data-dir", "d", "--segment-bytes", "1MiB"])
-            // So that kills come inside of checkpoints, and starts begin with one.
-            .args(["--checkpoint-bytes", "64KiB", "--shards", &self.shards.to_string()])
+            .args(["--http", "none", "--data-dir", "d"])
+            .args(self.options)
+            .args(["--shards", &self.shards.to_string()])
             .args(["--log-format", "json", "--listen", &self.address.to_string()]);
         command
     }

@@ -44,6 +44,16 @@ impl Writers {
         ledger: &Arc<Ledger>,
         forgetful: bool,
     ) -> Self {
+        Self::start_with(servers, ledger, forgetful, false).await
+    }
+
+    /// As [`Self::start`]. With `has_large`, one more caller puts large values.
+    pub(crate) async fn start_with(
+        servers: &[SocketAddr],
+        ledger: &Arc<Ledger>,
+        forgetful: bool,
+        has_large: bool,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for number in 0..BATCH_WRITERS {
@@ -63,7 +73,8 @@ impl Writers {
             }
         }
         let one = client_of(servers, Transport::Stream, u32::MAX).await;
-        for caller in 0..CALLERS {
+        let small = (0..CALLERS).map(|number| format!("put-{number}"));
+        for caller in small.chain(has_large.then(|| "large".to_owned())) {
             tasks.spawn(put(caller, one.clone(), Arc::clone(ledger), Arc::clone(&stop)));
         }
         Self { tasks, stop }
@@ -77,12 +88,12 @@ impl Writers {
 }
 
 /// Puts single records through the lanes of a client.
-async fn put(caller: u32, client: Client, ledger: Arc<Ledger>, stop: Arc<AtomicBool>) {
+async fn put(caller: String, client: Client, ledger: Arc<Ledger>, stop: Arc<AtomicBool>) {
     for number in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        let key = Bytes::from(format!("put-{caller}-{number}"));
+        let key = Bytes::from(format!("{caller}-{number}"));
         ledger.sending(std::slice::from_ref(&key)).await;
         let written = client.put(Put::new(COLLECTION, key.clone(), value_of(&key))).await.unwrap();
         ledger.answered(&[key], &written);
