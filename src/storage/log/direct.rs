@@ -1,8 +1,9 @@
 //! Writing large groups past the page cache (`O_DIRECT`).
 //!
 //! Only the whole blocks of a group go directly. Its first and its last block are shared with other groups, and go
-//! through the page cache afterwards. So no byte is written twice, and no page is dirty during a direct write: the
-//! kernel can then drop the pages that a reader's read-ahead has filled with zeros.
+//! through the page cache. So the bytes of earlier groups stay untouched. Around a direct write, the kernel drops the
+//! cached pages of its range, which a reader's read-ahead may have filled with zeros. That needs pages that nobody
+//! changes meanwhile: a segment has one writer, and maps only read.
 
 use std::{
     fs::File,
@@ -11,7 +12,10 @@ use std::{
 };
 
 use memmap2::{Advice, MmapMut};
-use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
+use rustix::{
+    fs::{AtFlags, Mode, OFlags, StatxFlags},
+    io::Errno,
+};
 
 use super::{job::FlushJob, options::GROUP_BYTES_MAX, segments::Segment};
 
@@ -34,7 +38,7 @@ pub enum Wrote {
     Directly,
     /// Through the page cache, because it is small.
     Cached,
-    /// Through the page cache, because of this error. No direct write was begun.
+    /// Through the page cache, because of this error.
     CachedInstead(io::Error),
 }
 
@@ -53,6 +57,10 @@ impl DirectWriter {
             Err(reason) => return job.write_for_sync().map(|()| Wrote::CachedInstead(reason)),
         };
         let blocks = job.position.next_multiple_of(BLOCK_BYTES)..job.end - job.end % BLOCK_BYTES;
+        // A kill does not interrupt the long direct write. If that comes last, the group is then whole.
+        for edge in [job.position..blocks.start, blocks.end..job.end] {
+            job.segment.file.write_at(edge.start, &job.slices(edge))?;
+        }
         for start in (blocks.start..blocks.end).step_by(buffer.len()) {
             let end = blocks.end.min(start + buffer.len() as u64);
             let mut room = buffer.as_mut();
@@ -60,10 +68,14 @@ impl DirectWriter {
                 io::Write::write_all(&mut room, &slice)?;
             }
             let unused = room.len();
-            file.write_all_at(buffer.split_at(buffer.len() - unused).0, start)?;
-        }
-        for edge in [job.position..blocks.start, blocks.end..job.end] {
-            job.segment.file.write_at(edge.start, &job.slices(edge))?;
+            match file.write_all_at(buffer.split_at(buffer.len() - unused).0, start) {
+                // No failure of the disk: the kernel refuses an alignment that it did not report.
+                Err(reason) if Errno::from_io_error(&reason) == Some(Errno::INVAL) => {
+                    job.segment.file.write_at(start, &job.slices(start..blocks.end))?;
+                    return Ok(Wrote::CachedInstead(reason));
+                }
+                written => written?,
+            }
         }
         Ok(Wrote::Directly)
     }
