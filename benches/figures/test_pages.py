@@ -10,9 +10,9 @@ from unittest import mock
 from xml.etree import ElementTree
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from comparison import chart, layout, pages, rounds, tables
+from comparison import chart, layout, pages, rounds, servers, tables
 from comparison.catalogue import COMPARISONS, Comparison
-from comparison.loads import Setup
+from comparison.loads import Load, Setup
 from comparison.programs import PROJECT, Failure
 from comparison.results import OTHER, Figures, Results
 
@@ -54,6 +54,33 @@ class Cells(unittest.TestCase):
         widths = [int(bar.attrib["width"]) for bar in picture.findall(".//{*}rect")]
         self.assertEqual(widths, [chart.BAR_WIDTH // 2, chart.BAR_WIDTH, 0])
         self.assertIn("a < b", picture.itertext())
+
+
+class DirectWrites(unittest.TestCase):
+    """The sides whose nodes have `--direct-writes`."""
+
+    def test_only_these_sides_of_the_first_build_get_the_option(self) -> None:
+        """The second build may not know the option, and the README shows the defaults."""
+        started = []
+
+        def attempt(label: str, load: Load, setup: Setup) -> Figures:
+            side = label.split(", ")[-1]
+            if side.startswith(("prkdb", "three")):
+                with mock.patch.object(servers, "Cluster", side_effect=Failure) as cluster, self.assertRaises(Failure):
+                    load(setup)
+                binary, _, *options = cluster.call_args.args
+                started.append((side, binary.name, "--direct-writes" in options))
+            return {}
+
+        first, second = [("prkdb", "new", False), ("prkdb-direct", "new", True)], [("prkdb" + OTHER, "old", False)]
+        three = [("three", "new", False), ("three-direct", "new", True), ("three" + OTHER, "old", False)]
+        for name, more in ("produce", three), ("consume", []), ("batches", []):
+            started.clear()
+            plan = rounds.Plan([name], [], 1, Setup(Path("new"), 1), Path("old"), Path())
+            with mock.patch.multiple(rounds, attempt=attempt, say=mock.DEFAULT):
+                rounds.compare(name, plan, plan.setup, mock.MagicMock())
+            self.assertCountEqual(started, first + second + more, name)
+        self.assertNotIn("direct", f"{layout.TABLES['headline']} {layout.CHART}")
 
 
 class Pages(unittest.TestCase):

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from . import disk, loads
@@ -12,7 +12,7 @@ from .results import Figures
 STREAM_BYTES = 2 << 30
 # Each of three nodes stores them.
 CLUSTER_BYTES = 512 << 20
-# Sides that are PrkDB. `--other` runs each of them with a second build too.
+# Sides that are PrkDB with its defaults. `--other` repeats only these, since an older build may lack an option.
 OWN_SIDES = ["prkdb", "calls", "three", "leaders"]
 
 
@@ -28,6 +28,21 @@ class Comparison:
     has_one_round: bool = False
     # Even in a run of all comparisons, `--other` repeats the side `prkdb`.
     always_has_other: bool = False
+
+
+def direct_writes(load: Load) -> Load:
+    """Returns the same load on nodes that write large groups past the page cache."""
+    return lambda setup: load(replace(setup, serve_options=("--direct-writes",)))
+
+
+def also_direct(comparison: Comparison, *names: str) -> Comparison:
+    """Adds the side `NAME-direct` after each named side."""
+    sides = {}
+    for name, load in comparison.sides.items():
+        sides[name] = load
+        if name in names:
+            sides[f"{name}-direct"] = direct_writes(load)
+    return replace(comparison, sides=sides)
 
 
 def keys(about: str, operation: str, clients: int) -> Comparison:
@@ -85,29 +100,32 @@ def warm_up_jvm(brokers: int, setup: Setup) -> Figures:
     return loads.franz_go(16, JVM_WARMUP_SECONDS * brokers, WAITING, brokers, "kafka-cache", setup)
 
 
+PRODUCE = Comparison(
+    "PrkDB's own producer, on one node and on three",
+    {
+        "loop": partial(fast_loop, 0),
+        "direct": partial(fast_loop, os.O_DIRECT),
+        "prkdb": partial(loads.produce, STREAM_BYTES),
+        "three": partial(loads.produce, CLUSTER_BYTES, nodes=3),
+    },
+    always_has_other=True,
+)
+CONSUME = Comparison("PrkDB's own consumer", {"prkdb": partial(loads.consume, STREAM_BYTES)}, always_has_other=True)
+
 # Neighbours with the same number of brokers share them.
 COMPARISONS = {
     "put": keys("puts of one client", "put", 1),
     "get": keys("gets of one client", "get", 1),
     "put-64": keys("puts of 64 clients, on one node and on three", "put", 64),
     "get-64": keys("gets of 64 clients, on one node and on three", "get", 64),
-    "produce": Comparison(
-        "PrkDB's own producer, on one node and on three",
-        {
-            "loop": partial(fast_loop, 0),
-            "direct": partial(fast_loop, os.O_DIRECT),
-            "prkdb": partial(loads.produce, STREAM_BYTES),
-            "three": partial(loads.produce, CLUSTER_BYTES, nodes=3),
-        },
-        always_has_other=True,
-    ),
-    "consume": Comparison("PrkDB's own consumer", {"prkdb": partial(loads.consume, STREAM_BYTES)}, always_has_other=True),
+    "produce": also_direct(PRODUCE, "prkdb", "three"),
+    "consume": also_direct(CONSUME, "prkdb"),
     "delay": Comparison("from due to consumed at 125 MB/s", {"prkdb": loads.delay, "loop": paced_loop}, has_one_round=True),
     "start": Comparison("time to start, and idle memory", beside_kafka(loads.start), has_one_round=True),
     "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, 2, WAITING),
     "waiting": franz_go("one Kafka producer that waits for each answer", 1, 1.5, "-one-by-one -linger 0s"),
     "partitions": franz_go("10 MB/s into 100 partitions", 100, 2, "-size 1024 -producers 16 -rate 10000 -linger 1ms"),
-    "batches": franz_go("four Kafka producers with large batches", 16, 2.5, "-size 1024 -producers 4"),
+    "batches": also_direct(franz_go("four Kafka producers with large batches", 16, 2.5, "-size 1024 -producers 4"), "prkdb"),
     "librdkafka": Comparison("small records through librdkafka", beside_kafka(loads.librdkafka), brokers=1),
     "commit-8": commits("transactions of 8 clients", 8),
     "commit": commits("transactions of one client", 1),

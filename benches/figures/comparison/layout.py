@@ -7,6 +7,8 @@ CLIENTS = [("put", "put, 1 client"), ("put-64", "put, 64 clients"), ("get", "get
 MANY_CLIENTS = CLIENTS[1::2]
 KAFKA_HEADER = ["", "PrkDB", "Kafka, synced", "Kafka, not synced", "PrkDB / Kafka, synced"]
 KAFKA_SIDES = "prkdb kafka kafka-cache prkdb/kafka"
+LOOP_SIDES = "prkdb prkdb-direct loop direct prkdb/loop prkdb-direct/loop"
+THREE_SIDES = "three three-direct three/prkdb three-direct/prkdb-direct"
 
 
 def row(label: str, comparison: str, sides: str, figure: str) -> list[str]:
@@ -57,13 +59,13 @@ TABLES = {
         [row(f"{label}, {p}", name, "prkdb calls valkey etcd", f"{p}_ms") for name, label in CLIENTS for p in ("p50", "p99")],
     ),
     "own-client": Table(
-        ["", "PrkDB", "loop", "loop with `O_DIRECT`", "PrkDB / loop"],
+        ["", "PrkDB", "PrkDB, direct", "loop", "loop with `O_DIRECT`", "PrkDB / loop", "PrkDB, direct / loop"],
         [
-            row("produce, MB/s", "produce", "prkdb - - -", "mb_s"),
-            row("produce, MB/s with the records' framing", "produce", "prkdb loop direct prkdb/loop", "disk_mb_s"),
-            row("produce, server CPU, s/GB", "produce", "prkdb loop direct prkdb/loop", "cpu_s_gb"),
-            row("consume, MB/s", "consume", "prkdb - - -", "read_mb_s"),
-            row("consume, server CPU, s/GB", "consume", "prkdb - - -", "read_cpu_s_gb"),
+            row("produce, MB/s", "produce", "prkdb prkdb-direct - - - -", "mb_s"),
+            row("produce, MB/s with the records' framing", "produce", LOOP_SIDES, "disk_mb_s"),
+            row("produce, server CPU, s/GB", "produce", LOOP_SIDES, "cpu_s_gb"),
+            row("consume, MB/s", "consume", "prkdb prkdb-direct - - - -", "read_mb_s"),
+            row("consume, server CPU, s/GB", "consume", "prkdb prkdb-direct - - - -", "read_cpu_s_gb"),
         ],
     ),
     "delay": Table(
@@ -73,7 +75,10 @@ TABLES = {
             for label, p in (("p50",) * 2, ("p99",) * 2, ("longest", "max"))
         ],
     ),
-    "batches": Table(KAFKA_HEADER, stream("batches", KAFKA_SIDES)),
+    "batches": Table(
+        ["", "PrkDB", "PrkDB, direct", *KAFKA_HEADER[2:], "PrkDB, direct / Kafka, synced"],
+        stream("batches", "prkdb prkdb-direct kafka kafka-cache prkdb/kafka prkdb-direct/kafka"),
+    ),
     "partitions": Table(
         KAFKA_HEADER,
         [
@@ -112,10 +117,10 @@ TABLES = {
         [row(label, name, "leaders leaders/three", "rate") for name, label in MANY_CLIENTS],
     ),
     "cluster-produce": Table(
-        ["", "three nodes", "three nodes / one"],
+        ["", "three nodes", "three nodes, direct", "three nodes / one", "three nodes / one, both direct"],
         [
-            row("produce, MB/s", "produce", "three three/prkdb", "mb_s"),
-            row("CPU of all nodes, s/GB", "produce", "three three/prkdb", "cpu_s_gb"),
+            row("produce, MB/s", "produce", THREE_SIDES, "mb_s"),
+            row("CPU of all nodes, s/GB", "produce", THREE_SIDES, "cpu_s_gb"),
         ],
     ),
     "cluster-waiting": Table(KAFKA_HEADER, waiting("waiting-three", "64 producers")),

@@ -41,6 +41,12 @@ class Setup:
     scale: float
     # Brokers of Apache Kafka. They outlive a load, because their JVM compiles as it runs.
     brokers: Servers | None = None
+    # Further options of `prkdb serve`.
+    serve_options: tuple[str, ...] = ()
+
+    def prkdb(self, nodes: int = 1, shards: int = 1) -> contextlib.AbstractContextManager[tuple[Cluster, Servers]]:
+        """Runs new nodes of this build."""
+        return servers.prkdb(self.binary, nodes, shards, self.serve_options)
 
     def duration(self, seconds: float) -> str:
         """Returns a scaled time as an option's value."""
@@ -69,7 +75,7 @@ def bench(cluster: Cluster, line: str) -> Figures:
 def prkdb_keys(operation: str, clients: int, setup: Setup, nodes: int = 1, shards: int = 1, options: str = "") -> Figures:
     """Puts or gets single keys."""
     times = f"--duration {setup.duration(KEYS_SECONDS)} --warmup {setup.duration(WARMUP_SECONDS)}"
-    with servers.prkdb(setup.binary, nodes, shards) as (cluster, _):
+    with setup.prkdb(nodes, shards) as (cluster, _):
         return bench(cluster, f"{operation} --clients {clients} --keyspace {KEYS} --value-size {VALUE_BYTES} {times} {options}")
 
 
@@ -96,7 +102,7 @@ def etcd_keys(operation: str, clients: int, setup: Setup, members: int = 1) -> F
 def produce(size: int, setup: Setup, nodes: int = 1) -> Figures:
     """Produces with PrkDB's own client. `disk_mb_s` counts the records' framing too."""
     size = int(size * setup.scale)
-    with servers.prkdb(setup.binary, nodes) as (cluster, running):
+    with setup.prkdb(nodes) as (cluster, running):
         used = running.cpu_seconds()
         rate = bench(cluster, f"produce --bytes {size}")["mb_s"]
         used = running.cpu_seconds() - used
@@ -110,7 +116,7 @@ def consume(size: int, setup: Setup) -> Figures:
     `bench consume` produces first, so the processor time is that between two samples that were taken while it read.
     """
     size, samples = int(size * setup.scale), []
-    with ThreadPoolExecutor(1) as pool, servers.prkdb(setup.binary) as (cluster, running):
+    with ThreadPoolExecutor(1) as pool, setup.prkdb() as (cluster, running):
         measured = pool.submit(bench, cluster, f"consume --bytes {size}")
         while not measured.done():
             time.sleep(SAMPLE_SECONDS)
@@ -126,7 +132,7 @@ def consume(size: int, setup: Setup) -> Figures:
 def delay(setup: Setup) -> Figures:
     """Measures from when a batch is due until a consumer has it, while the node removes old segments."""
     line = f"consume --rate {DELAY_BATCHES_PER_SECOND * BATCH_RECORDS} --duration {setup.duration(DELAY_SECONDS)}"
-    with ThreadPoolExecutor(1) as pool, servers.prkdb(setup.binary) as (cluster, _):
+    with ThreadPoolExecutor(1) as pool, setup.prkdb() as (cluster, _):
         measured = pool.submit(bench, cluster, line)
         # The collection gets its retention during the warm-up.
         while not measured.done():
@@ -151,7 +157,7 @@ class Topic:
 def topic(setup: Setup, system: str, partitions: int, nodes: int = 1) -> Iterator[Topic]:
     """Creates a topic on `prkdb`, on `kafka`, or on Kafka without syncs: `kafka-cache`."""
     with contextlib.ExitStack() as stack:
-        running = stack.enter_context(servers.prkdb(setup.binary, nodes))[1] if system == "prkdb" else setup.brokers
+        running = stack.enter_context(setup.prkdb(nodes))[1] if system == "prkdb" else setup.brokers
         if running is None:
             raise Failure("Kafka does not run")
         name = uuid.uuid4().hex
@@ -186,7 +192,7 @@ def kafka_commits(clients: int, system: str, setup: Setup) -> Figures:
 
 def native_commits(clients: int, setup: Setup) -> Figures:
     """Runs PrkDB's own transactions, and checks that their records are in the log."""
-    with servers.prkdb(setup.binary) as (cluster, _):
+    with setup.prkdb() as (cluster, _):
         cluster.run("collection create events --partitions 2 --colocate")
         options = ["-collection", "events", "-clients", clients, "-duration", setup.duration(COMMIT_SECONDS)]
         figures = client("commit", "-server", cluster.addresses[0], *options)
@@ -199,7 +205,7 @@ def start(system: str, setup: Setup) -> Figures:
     """Measures the first start of one server, and its memory before any load."""
     with contextlib.ExitStack() as stack:
         if system == "prkdb":
-            _, running = stack.enter_context(servers.prkdb(setup.binary))
+            _, running = stack.enter_context(setup.prkdb())
         else:
             running = stack.enter_context(servers.kafka(1))
         time.sleep(setup.scale)

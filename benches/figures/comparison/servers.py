@@ -114,9 +114,9 @@ def kafka(count: int) -> Iterator[Servers]:
 
 
 @contextlib.contextmanager
-def prkdb(binary: Path, count: int = 1, shards: int = 1) -> Iterator[tuple[Cluster, Servers]]:
+def prkdb(binary: Path, count: int, shards: int, options: Sequence[str]) -> Iterator[tuple[Cluster, Servers]]:
     """Runs nodes of PrkDB. With several shards, each node leads its share. The servers have the addresses for Kafka clients."""
-    cluster, addresses = Cluster(binary, count, "--shards", str(shards)), free_addresses(count)
+    cluster, addresses = Cluster(binary, count, "--shards", str(shards), *options), free_addresses(count)
     for node, address in zip(cluster.nodes, addresses, strict=True):
         node.options += ["--kafka", address, "--kafka-advertise", address]
     began = time.monotonic()
