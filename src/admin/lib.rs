@@ -102,7 +102,8 @@ async fn catch_up_if_possible(node: &Node) -> bool {
 /// Largest number of partitions in one reply.
 const PARTITIONS_DESCRIBED_MAX: usize = 200_000;
 
-fn metadata(node: &Node, names: &[String]) -> Result<v1::MetadataReply, Failure> {
+fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Failure> {
+    let node = &context.node;
     let names: BTreeSet<&String> = names.iter().collect();
     let mut collections = Vec::new();
     let mut partitions = 0;
@@ -114,7 +115,7 @@ fn metadata(node: &Node, names: &[String]) -> Result<v1::MetadataReply, Failure>
                 format!("more than {PARTITIONS_DESCRIBED_MAX} partitions asked for at once");
             return Err(Failure::new(ErrorCode::MessageTooLarge, message));
         }
-        collections.push(describe::collection(node, &route.collection));
+        collections.push(describe::collection(context, &route.collection));
     }
     Ok(v1::MetadataReply {
         cluster_id: node.cluster_id().to_vec().into(),
@@ -151,7 +152,7 @@ impl Admin for AdminService {
                     context.node.catch_up_catalog().await?;
                 }
             }
-            observe(&context, |node| metadata(node, &names)).await
+            observe(&context, |_| metadata(&context, &names)).await
         };
         context.answer_read(Method::Metadata, read).await
     }

@@ -5,6 +5,7 @@ use prkdb_node::{
     forward,
     outcome::{Failure, Outcome},
     read::Position,
+    reshape::lineage,
     router::Route,
     security::Action,
     service::check_same,
@@ -35,10 +36,16 @@ pub(super) async fn serve(
         Some(number) => vec![route.place(number)?],
         None => route.collection.partitions.clone(),
     };
-    if let Some(place) =
-        places.iter().find(|place| route.collection.activity(place.number) != Activity::Idle)
-    {
-        let (number, name) = (place.number, &request.name);
+    // The records of a key may be in the relatives of its partition too.
+    let layout = &route.collection.layout;
+    let relatives = request
+        .partition
+        .into_iter()
+        .flat_map(|it| layout.ancestors(it).chain(layout.descendants(it)));
+    let is_busy = |number: &u32| route.collection.activity(*number) != Activity::Idle;
+    let busy = places.iter().map(|place| place.number).chain(relatives).find(is_busy);
+    if let Some(number) = busy {
+        let name = &request.name;
         let message = format!("partition {number} of collection '{name}' is being split or moved");
         return Err(Failure::new(ErrorCode::AlterRefused, message)
             .with_hint(format!("wait until its state is ok: prkdb collection describe {name}")));
@@ -67,6 +74,12 @@ pub(super) async fn serve(
                 return Err(Failure { outcome: Outcome::Unknown, message, ..failure });
             }
         }
+    }
+    if !is_forwarded {
+        let starts = partitions.iter().map(|cut| (cut.number, cut.log_start)).collect();
+        Box::pin(lineage::follow_truncation(&context.node, &route.collection, &starts, position))
+            .await
+            .map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
     }
     Ok(v1::TruncateCollectionReply { partitions })
 }

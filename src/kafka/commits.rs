@@ -219,7 +219,14 @@ async fn fetch_group(
         topics.entry(name).or_default().extend(indexes);
     }
     for (name, indexes) in topics {
-        let route = call.topic(Action::Observe, &name).await;
+        let (mut route, mut starts) = (call.topic(Action::Observe, &name).await, BTreeMap::new());
+        if let Ok(known) = &route {
+            match prkdb_node::groups::commits::starts_after_splits(call.node(), known, &group).await
+            {
+                Ok(found) => starts = found,
+                Err(failure) => route = Err(failure.into()),
+            }
+        }
         let code = match route.as_ref().map_err(|error| error.code(call.role)) {
             Ok(_) | Err(Code::UnknownTopicOrPartition) => response.error_code,
             Err(Code::TopicAuthorizationFailed) => call.code(&route),
@@ -240,7 +247,10 @@ async fn fetch_group(
                     .with_error_code(Code::UnstableOffsetCommit.code());
             }
             match key.and_then(|key| group.commits.get(&key)) {
-                None => answer.with_committed_offset(-1),
+                None => {
+                    let start = key.and_then(|key| starts.get(&key.partition));
+                    answer.with_committed_offset(start.map_or(-1, |start| start.cast_signed()))
+                }
                 Some(commit) => answer
                     .with_committed_offset(if commit.note.is_earliest {
                         EARLIEST

@@ -118,8 +118,9 @@ impl Route {
         self.properties.get(name).is_some_and(|own| own == value)
     }
 
-    /// Converts a partition's number in frames to its number in the collection.
+    /// Converts the number in frames of a partition, or of its annex, to its number in the collection.
     pub fn number_of(&self, partition: u32) -> u32 {
+        let partition = prkdb_storage::kv::lineage::owner_of(partition);
         let index = self.numbers.partition_point(|(in_frames, _)| *in_frames < partition);
         self.numbers.get(index).map_or(0, |(_, number)| *number)
     }

@@ -27,6 +27,7 @@ mod read;
 mod renewal;
 mod reshape;
 mod retention;
+mod split;
 mod stream;
 mod transactions;
 
@@ -47,8 +48,9 @@ pub use self::{
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot},
     read::{Found, Snapshot},
-    reshape::{Inheritance, Piece, PieceCursor},
+    reshape::{Piece, PieceCursor},
     retention::PastRetention,
+    split::Inheritance,
     stream::Fetched,
 };
 use super::{

@@ -133,6 +133,11 @@ impl Partitions {
         std::iter::successors(parent(partition), move |child| parent(*child))
     }
 
+    /// Returns the offset at which the child of a split began, if the server has said that.
+    pub(crate) fn first_offset(&self, partition: u32) -> Option<u64> {
+        Some(self.ranges.get(partition as usize)?.first_offset).filter(|offset| *offset > 0)
+    }
+
     /// Returns a key for a partition that no other partition ever has.
     pub(crate) fn key(&self, partition: u32) -> PartitionKey {
         PartitionKey { collection: self.collection.id, partition }

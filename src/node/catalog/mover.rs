@@ -48,8 +48,6 @@ enum Job {
 /// What a job remembers from one step to the next. It may be lost.
 #[derive(Debug, Default)]
 struct Progress {
-    /// Where a split continues in the parent.
-    offset: u64,
     /// The last failure, which is logged once.
     failure: Option<Failure>,
     drain: Drain,
@@ -111,7 +109,7 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
     let (Job::Split(id, _) | Job::Move(id, _) | Job::Leftovers(id)) = job;
     let Some(row) = stored(node, id) else { return (job, progress) };
     let result = match job {
-        Job::Split(_, child) => Box::pin(split(node, &row, child, &mut progress.offset)).await,
+        Job::Split(_, child) => Box::pin(split(node, &row, child)).await,
         Job::Move(_, number) => Box::pin(copy(node, &row, number, &mut progress.drain)).await,
         Job::Leftovers(_) => Box::pin(clear_leftovers(node, &row)).await,
     };
@@ -135,18 +133,14 @@ async fn write(turn: &Turn<'_>, row: &mut CollectionEntry) -> Result<(), Failure
     turn.write_row(row, None).await
 }
 
-async fn split(
-    node: &Node,
-    row: &CollectionEntry,
-    number: u32,
-    offset: &mut u64,
-) -> Result<(), Failure> {
+async fn split(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Failure> {
     let Some(child) = row.place(number) else { return Ok(()) };
+    if row.layout.annex(child).is_none() {
+        return add_annex(node, row.id, number).await;
+    }
     shards::update_one(node, row, child.shard).await?;
     let reply =
-        ask(node, (child.shard, child.partition), Step::Inherit(Inherit { offset: *offset }))
-            .await?;
-    *offset = reply.offset;
+        ask(node, (child.shard, child.partition), Step::Inherit(Inherit::default())).await?;
     if !reply.is_done {
         return Ok(());
     }
@@ -171,6 +165,17 @@ async fn split(
     shards::update_one(node, &row, child.shard).await
 }
 
+/// Continues a split that a node of level 2 has begun: the keys that it has not written again go into an annex.
+async fn add_annex(node: &Node, id: u32, number: u32) -> Result<(), Failure> {
+    let turn = Turn::take(node).await?;
+    let Some(mut row) = stored(node, id) else { return Ok(()) };
+    match row.layout.ranges.get_mut(number as usize) {
+        Some(range) if range.is_inheriting => range.has_annex = true,
+        _ => return Ok(()),
+    }
+    write(&turn, &mut row).await
+}
+
 /// Lets the target copy for a while. Returns the source's term once the copy is near its end, or with a sealed source,
 /// complete.
 async fn copy_some(
@@ -184,14 +189,22 @@ async fn copy_some(
         shards::update_one(node, row, target.shard)
     );
     at_source.and(at_target)?;
-    let copy = Copy {
-        source_shard: source.shard,
-        source_partition: source.partition,
-        version: row.version,
-        is_sealed,
-    };
-    let reply = ask(node, (target.shard, target.partition), Step::Copy(copy)).await?;
-    Ok(reply.is_done.then_some(reply.term))
+    // The annex comes first: the partition's own records replace its keys.
+    let (annexes, mut term) = (row.layout.annex(source).zip(row.layout.annex(target)), 0);
+    for (source, target) in annexes.into_iter().chain([(source, target)]) {
+        let copy = Copy {
+            source_shard: source.shard,
+            source_partition: source.partition,
+            version: row.version,
+            is_sealed,
+        };
+        let reply = ask(node, (target.shard, target.partition), Step::Copy(copy)).await?;
+        if !reply.is_done {
+            return Ok(None);
+        }
+        term = reply.term;
+    }
+    Ok(Some(term))
 }
 
 /// Logs that a move has reached a step.

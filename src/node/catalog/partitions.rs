@@ -21,6 +21,8 @@ use crate::{
 
 /// The level that adds ranges, splits and moves.
 pub(super) const LEVEL_OF_LAYOUTS: u32 = 2;
+/// The level that gives the child of a split an annex.
+pub(super) const LEVEL_OF_ANNEXES: u32 = 3;
 /// How long a stored split or move waits for its shards to learn of it. After that the mover tells them.
 const UPDATE_TIME_MAX: Duration = Duration::from_secs(2);
 

@@ -16,7 +16,10 @@ use prkdb_types::{
 };
 use tokio::{sync::MutexGuard, time::Instant};
 
-use super::{partitions::LEVEL_OF_LAYOUTS, shards};
+use super::{
+    partitions::{LEVEL_OF_ANNEXES, LEVEL_OF_LAYOUTS},
+    shards,
+};
 use crate::{
     Node,
     cluster::LEVEL_OF_PROPERTIES,
@@ -64,7 +67,9 @@ impl<'a> Turn<'a> {
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
     ) -> Result<(), Failure> {
-        if row.layout != Layout::default() {
+        if row.layout.ranges.iter().any(|range| range.has_annex) {
+            Box::pin(self.node.cluster().require_level(self, LEVEL_OF_ANNEXES, "a split")).await?;
+        } else if row.layout != Layout::default() {
             let what = "a range, or a partition that moves,";
             Box::pin(self.node.cluster().require_level(self, LEVEL_OF_LAYOUTS, what)).await?;
         }

@@ -21,7 +21,7 @@ use super::{
 use crate::{Node, NodeError, catalog::Turn, core::Phase, outcome::Failure, raft::Replica};
 
 /// The level of this release.
-pub(super) const LEVEL: u32 = 2;
+pub(super) const LEVEL: u32 = 3;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.

@@ -29,7 +29,16 @@ impl Cluster<'_> {
             term: handle.current_term(),
             committed: handle.shard.committed().map_or(0, |id| id.index),
             applied: handle.shard.revision(),
-            partitions: u32::try_from(handle.shard.catalog().partitions.len()).unwrap_or(u32::MAX),
+            partitions: u32::try_from(
+                handle
+                    .shard
+                    .catalog()
+                    .partitions
+                    .keys()
+                    .filter(|number| !prkdb_storage::kv::lineage::is_annex(**number))
+                    .count(),
+            )
+            .unwrap_or(u32::MAX),
             log_bytes: handle.shard.stats().log_bytes,
             replicas: replicas.collect(),
             state: String::new(),

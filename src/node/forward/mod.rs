@@ -55,7 +55,7 @@ fn is_of_transport(status: &Status) -> bool {
 }
 
 /// Returns the failure that another node has answered with, or that of a lost connection.
-fn failure_of(node_id: u64, status: &Status) -> Failure {
+pub(crate) fn failure_of(node_id: u64, status: &Status) -> Failure {
     from_status(status).unwrap_or_else(|| lost(node_id, status.message()))
 }
 

@@ -125,6 +125,37 @@ async fn read_stable(context: &Context, name: &str, collection: u32) -> Result<G
     Ok(group)
 }
 
+/// Returns where a group begins in the children of splits that it has not read yet: at their first offsets, as if it
+/// had committed those. It so gets every record that follows its commit in the parent, whatever its settings say.
+///
+/// # Errors
+/// [`ErrorCode::NoLeader`].
+pub async fn starts_after_splits(
+    node: &Node,
+    route: &Route,
+    group: &Group,
+) -> Result<BTreeMap<u32, u64>, Failure> {
+    let (row, mut starts) = (&route.collection, BTreeMap::new());
+    let key = |partition| CommitKey { collection: row.id, partition };
+    let is_committed = |number| group.commits.contains_key(&key(number));
+    for (number, range) in (0..).zip(&row.layout.ranges) {
+        if is_committed(number)
+            || !group.is_added(key(number))
+            || !row.layout.ancestors(number).any(is_committed)
+        {
+            continue;
+        }
+        let mut first = range.first_offset;
+        if range.is_inheriting {
+            let found =
+                Box::pin(resolve_all(node, &[(route.place(number)?, Position::Earliest)])).await?;
+            first = found.first().map_or(first, |found| found.offset);
+        }
+        starts.insert(number, first);
+    }
+    Ok(starts)
+}
+
 /// Returns a group's committed offsets in a collection.
 ///
 /// # Errors

@@ -1,6 +1,6 @@
-//! Removes partitions that have moved away, and the copies of cancelled moves.
+//! Removes partitions that have moved away, the copies of cancelled moves, and what splits leave behind.
 //!
-//! Their keys share an index with those of other partitions. They leave it in small steps, so that no write waits long.
+//! The keys of such a partition share an index with those of other partitions. They leave it in small steps, so that no write waits long.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::next_check;
-use crate::{core::Node, outcome::Failure, shards::ShardHandle};
+use crate::{core::Node, outcome::Failure, reshape::lineage, shards::ShardHandle};
 
 /// Interval of checks for such partitions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,6 +32,23 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
         }
     };
     stop.run_until_cancelled(removing).await;
+}
+
+/// Removes what the children of splits in a shard and their ancestors no longer need, until `stop`.
+pub(super) async fn tend_splits(
+    node: Arc<Node>,
+    handle: Arc<ShardHandle>,
+    stop: CancellationToken,
+) {
+    let mut leading = handle.leading();
+    let tending = async {
+        while next_check(&mut leading, 2 * CHECK_INTERVAL).await {
+            if let Err(failure) = Box::pin(lineage::tend(&node, &handle)).await {
+                debug!(shard = handle.number, %failure, "cannot remove old records of a split; will retry");
+            }
+        }
+    };
+    stop.run_until_cancelled(tending).await;
 }
 
 async fn remove(node: &Node, handle: &ShardHandle, place: (u32, u32)) -> Result<(), Failure> {

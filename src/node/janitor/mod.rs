@@ -68,5 +68,11 @@ pub(super) fn start(
     let expiry = expiry::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     let retention = retention::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     let leftovers = leftovers::run(Arc::clone(node), Arc::clone(handle), stop.clone());
-    vec![tokio::spawn(expiry), tokio::spawn(retention), tokio::spawn(leftovers)]
+    let splits = leftovers::tend_splits(Arc::clone(node), Arc::clone(handle), stop.clone());
+    vec![
+        tokio::spawn(expiry),
+        tokio::spawn(retention),
+        tokio::spawn(leftovers),
+        tokio::spawn(splits),
+    ]
 }

@@ -329,7 +329,10 @@ pub(super) fn no_leader() -> Failure {
 fn goes_on_when_full(write: &Submission) -> bool {
     match &write.request {
         WriteRequest::Reshape(step) => {
-            matches!(**step, Reshape::Host { .. } | Reshape::Forget { .. })
+            matches!(
+                **step,
+                Reshape::Host { .. } | Reshape::Forget { .. } | Reshape::Lineage { .. }
+            )
         }
         WriteRequest::Transaction(transaction) => {
             transaction.attached.as_ref().is_some_and(|attached| attached.frees_space)

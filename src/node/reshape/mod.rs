@@ -1,10 +1,12 @@
 //! The work of a shard's leader in splits and moves, and what keeps readers and writers right meanwhile.
 //!
 //! - `steps`: the steps that the leader of the catalogue asks for. Each can be repeated, also by another leader.
+//! - `lineage`: what retention, truncation and compaction mean for the parent and the child of a split.
 //! - `pace`: the limit on the bytes that a node receives for moves.
 //!
 //! Does not know which step comes next: `catalog/mover.rs` decides that.
 
+pub mod lineage;
 mod pace;
 mod steps;
 

@@ -10,18 +10,19 @@ use prkdb_proto::v1::{
 use prkdb_storage::{
     Piece, PieceCursor, Shard, StorageError,
     disk::{Disk as _, RealDisk},
-    kv::{layout::SPLIT_KEY_BYTES_MAX, role::Phase},
+    kv::{layout::SPLIT_KEY_BYTES_MAX, lineage::annex_of, role::Phase},
 };
 use prkdb_types::ErrorCode;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
+use super::lineage;
 use crate::{Node, forward, outcome::Failure, shards::ShardHandle};
 
 /// A step ends with the first piece after this time, so that it notices a change of its plan.
 const STEP_TIME: Duration = Duration::from_secs(1);
 /// How long the write of one piece may take.
-const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
+pub(super) const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The bytes of one piece. Other writes wait behind it.
 const PIECE_BYTES: u32 = 1 << 20;
 /// Free space that a move must leave on the disk of its target's leader.
@@ -53,7 +54,15 @@ pub(crate) async fn answer(node: &Node, place: Place, step: Step) -> Reply {
             measure(&handle.shard, place)
         }
         Step::Room(size) => check_room(node, &handle, size),
-        Step::Inherit(step) => inherit(node, &handle.shard, place, step.offset).await,
+        Step::Inherit(_) => inherit(node, &handle.shard, place).await,
+        Step::Withdraw(encoded) => {
+            lineage::withdraw_here(node, place, encoded).await.map(|()| ReshapeReply::default())
+        }
+        Step::TrimInherited(before) => {
+            handle.read_barrier().await?;
+            Box::pin(lineage::trim_annex(node, &handle, place.1, before)).await?;
+            Ok(ReshapeReply::default())
+        }
         Step::Copy(step) => Box::pin(copy(node, &handle.shard, place, step)).await,
         Step::Read(step) => read(node, place, step),
     }
@@ -74,8 +83,12 @@ fn measure(shard: &Shard, place: Place) -> Reply {
     let partition = place.1;
     let own = shard.partition_state(partition).ok_or_else(|| not_ready(place))?;
     let (catalog, all) = (shard.catalog(), shard.stats());
+    let inherited = shard.partition_state(annex_of(partition)).map_or(0, |annex| annex.size_bytes);
     // The size of a compacted partition counts records that cleaning has removed.
-    let mut size = PartitionSize { disk_bytes: own.size_bytes.min(all.log_bytes), index_bytes: 0 };
+    let mut size = PartitionSize {
+        disk_bytes: (own.size_bytes + inherited).min(all.log_bytes),
+        index_bytes: 0,
+    };
     let mut middle_key = Bytes::new();
     if let Some(snapshot) = shard.scan(own.collection) {
         let role = catalog.role(partition).cloned().unwrap_or_default();
@@ -133,19 +146,18 @@ fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
     Ok(ReshapeReply::default())
 }
 
-async fn inherit(node: &Node, shard: &Shard, place: Place, mut offset: u64) -> Reply {
+async fn inherit(node: &Node, shard: &Shard, place: Place) -> Reply {
     let until = Instant::now() + STEP_TIME;
     loop {
-        let next = shard.inheritance(place.1, offset, PIECE_BYTES as usize / 2);
+        let next = shard.inheritance(place.1, PIECE_BYTES as usize / 2);
         let next = next.map_err(unreadable(node))?.ok_or_else(|| not_ready(place))?;
-        match next.write {
-            Some(write) => {
-                node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
-            }
-            None => tokio::task::yield_now().await,
+        let (offset, is_done) = (next.next_offset, next.next_offset == next.end);
+        if let Some(write) = next.write {
+            node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
+        } else if !is_done {
+            let message = "the partition that is being split has an open Kafka transaction";
+            return Err(Failure::new(ErrorCode::Deadline, message));
         }
-        let is_done = next.next_offset >= next.end;
-        offset = next.next_offset.min(next.end);
         if is_done || Instant::now() >= until {
             return Ok(ReshapeReply { offset, is_done, ..ReshapeReply::default() });
         }

@@ -26,6 +26,7 @@ use reads::{Read, Reads};
 use super::{
     convert::{ReplyShape, Routed, write_reply},
     kv::{self, Replies, stopping},
+    split_repeats::Change,
     status::{to_detail, to_status},
 };
 use crate::context::{Context, check_deadline, deadline_after};
@@ -152,10 +153,10 @@ impl Reader {
         let timeout = (timeout > 0).then(|| Duration::from_millis(timeout));
         let deadline = deadline_after(timeout);
         let context = &self.context;
-        let routed = match change {
-            Change::Put(put) => kv::route_put(context, put).await,
-            Change::Delete(delete) => kv::route_delete(context, &delete).await,
-        };
+        if let Some(answer) = change.earlier_answer(context).await.transpose() {
+            return responder.send(answer.map(exchange_reply::Result::Write));
+        }
+        let routed = kv::route(context, change).await;
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
             let held = context.hold(size)?;
@@ -185,12 +186,6 @@ impl Reader {
             Err(failure) => responder.send(Err(failure)),
         }
     }
-}
-
-/// A request that changes a key.
-enum Change {
-    Put(v1::PutRequest),
-    Delete(v1::DeleteRequest),
 }
 
 fn method_of(operation: Option<&exchange_request::Operation>) -> Method {

@@ -17,6 +17,7 @@ use super::{
     exchange, expire, gathered,
     produce::{self, BatchCall},
     scan,
+    split_repeats::Change,
 };
 use crate::{
     context::{Admission, Context},
@@ -103,11 +104,11 @@ pub(super) async fn submit(
 }
 
 /// As [`submit`], a put or a delete.
-async fn write(
-    context: &Context,
-    held: HeldBytes,
-    routed: Routed,
-) -> Result<v1::WriteReply, Failure> {
+pub(super) async fn write(context: &Context, change: Change) -> Result<v1::WriteReply, Failure> {
+    let bytes = change.bytes();
+    let routed = route(context, change).await?;
+    context.check_deadline()?;
+    let held = context.hold(bytes)?;
     let Routed { route, shard: to, number, request, wants_previous, may_arrive_again } = routed;
     let shard = Arc::clone(&context.node.shard(to)?.shard);
     let write = Write { shard: to, request, routes: vec![route], term: None, may_arrive_again };
@@ -236,19 +237,23 @@ pub(super) async fn gather(
     Box::pin(gathered::keys::get(context, &*keyed(route)?, request)).await.map(Some)
 }
 
-/// Returns the routed write of a put.
-pub(super) async fn route_put(context: &Context, put: v1::PutRequest) -> Result<Routed, Failure> {
-    let route = context.known_route(Action::Write, &put.collection).await?;
-    convert::put(&context.node, route, put)
+/// Returns the routed write of a put or a delete.
+pub(super) async fn route(context: &Context, change: Change) -> Result<Routed, Failure> {
+    let (Change::Put(v1::PutRequest { collection, .. })
+    | Change::Delete(v1::DeleteRequest { collection, .. })) = &change;
+    let route = context.known_route(Action::Write, collection).await?;
+    match change {
+        Change::Put(put) => convert::put(&context.node, route, put),
+        Change::Delete(delete) => convert::delete(&context.node, route, &delete),
+    }
 }
 
-/// Returns the routed write of a delete.
-pub(super) async fn route_delete(
-    context: &Context,
-    delete: &v1::DeleteRequest,
-) -> Result<Routed, Failure> {
-    let route = context.known_route(Action::Write, &delete.collection).await?;
-    convert::delete(&context.node, route, delete)
+/// As [`write`], unless an attempt before a split was applied.
+async fn write_once(context: &Context, change: Change) -> Result<v1::WriteReply, Failure> {
+    match change.earlier_answer(context).await? {
+        Some(reply) => Ok(reply),
+        None => write(context, change).await,
+    }
 }
 
 #[tonic::async_trait]
@@ -265,14 +270,7 @@ impl Kv for KvService {
             return keys::write(&context, &leader, request, async |mut kv, put| kv.put(put).await)
                 .await;
         }
-        let put = async {
-            let put = request.into_inner();
-            let bytes = put.encoded_len();
-            let routed = route_put(&context, put).await?;
-            context.check_deadline()?;
-            let held = context.hold(bytes)?;
-            write(&context, held, routed).await
-        };
+        let put = write_once(&context, Change::Put(request.into_inner()));
         context.answer(Method::Put, put).await
     }
 
@@ -312,14 +310,7 @@ impl Kv for KvService {
             return keys::write(&context, &leader, request, async |mut kv, it| kv.delete(it).await)
                 .await;
         }
-        let delete = async {
-            let delete = request.into_inner();
-            let bytes = delete.encoded_len();
-            let routed = route_delete(&context, &delete).await?;
-            context.check_deadline()?;
-            let held = context.hold(bytes)?;
-            write(&context, held, routed).await
-        };
+        let delete = write_once(&context, Change::Delete(request.into_inner()));
         context.answer(Method::Delete, delete).await
     }
 

@@ -13,6 +13,7 @@ mod paced;
 mod peer;
 pub(crate) mod produce;
 mod scan;
+mod split_repeats;
 mod status;
 mod stream;
 mod txn;

@@ -39,9 +39,7 @@ impl Unchanged {
         source: &Source,
         token: &Token,
     ) -> Option<(Vec<u8>, Leaf, &mut ValueReader)> {
-        let is_changed = |(_, leaf): &(_, Leaf)| {
-            leaf.version >= token.offset(source.route.number_of(leaf.partition))
-        };
+        let is_changed = |(_, leaf): &(_, Leaf)| source.is_after(leaf, token);
         let heads = self.0.iter_mut().enumerate().filter_map(|(index, (keys, _))| {
             while keys.next_if(is_changed).is_some() {}
             Some((&keys.peek()?.0, index))

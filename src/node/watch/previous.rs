@@ -53,10 +53,9 @@ impl Previous {
             batch: BTreeMap::new(),
         };
         while let Some((key, leaf, _)) = unchanged.next_key(source, token) {
-            previous.remember(
-                key.into(),
-                Some((source.route.number_of(leaf.partition), leaf.version)),
-            )?;
+            let origin = Some(source.origin(&leaf)).filter(|origin| source.watches(*origin));
+            let number = origin.unwrap_or_else(|| source.route.number_of(leaf.partition));
+            previous.remember(key.into(), Some((number, leaf.version)))?;
         }
         Ok(previous)
     }
@@ -73,7 +72,9 @@ impl Previous {
         let own = owner(&event.key);
         let Some(searched) = self.searched.get_mut(own as usize) else { return Ok(true) };
         let (number, to) = *searched;
-        let mut from = to.saturating_sub(SEARCH_OFFSETS).max(source.bounds(number)?.log_start);
+        let annex = source.annex_bounds(number).filter(|annex| to <= annex.high_watermark);
+        let log_start = annex.map_or_else(|| source.bounds(number), Ok)?.log_start;
+        let mut from = to.saturating_sub(SEARCH_OFFSETS).max(log_start);
         if from >= to {
             let is_whole = to == source.first_offset(number)?;
             let parent = route.collection.layout.ancestors(number).next().filter(|_| is_whole);
@@ -93,7 +94,9 @@ impl Previous {
                     ));
                 }
             })?;
-            (from, gap_end) = (read.next_offset, read.gap_end.unwrap_or(gap_end));
+            // An annex has only the last record of each key before the split, so its gaps hide no later one.
+            let gap = read.gap_end.filter(|_| annex.is_none());
+            (from, gap_end) = (read.next_offset, gap.unwrap_or(gap_end));
         }
         if gap_end > 0 {
             // A record before a gap may have been replaced by one that compaction removed.

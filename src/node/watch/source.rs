@@ -8,7 +8,12 @@ use std::{
 use bytes::Bytes;
 use prkdb_storage::{
     Bounds, Shard, TOMBSTONE_GRACE_MS,
-    kv::{compaction, state::is_indexed},
+    kv::{
+        compaction,
+        lineage::{annex_of, is_annex},
+        state::is_indexed,
+        tree::Leaf,
+    },
 };
 use prkdb_types::{
     BatchError, DecompressLimit, ErrorCode, RecordView, batch::Batches, headers::Operation,
@@ -28,6 +33,8 @@ pub(super) struct Source {
     pub(super) shards: BTreeMap<u32, Arc<ShardHandle>>,
     /// Set if all other partitions count as empty.
     pub(super) only: Option<BTreeSet<u32>>,
+    /// The token that the watch continues, with the offsets of all partitions.
+    start: Option<Token>,
     metadata: Arc<ShardHandle>,
 }
 
@@ -51,11 +58,37 @@ impl Source {
             route.shards().into_iter().filter(|number| shard.is_none_or(|it| it == *number));
         let shards = shards.map(handle).collect::<Result<_, Failure>>()?;
         let only = shard.map(|shard| part_of(&route, shard, start));
-        Ok(Self { route, shards, only, metadata: node.shard(0)? })
+        Ok(Self { route, shards, only, start: start.cloned(), metadata: node.shard(0)? })
     }
 
     pub(super) fn watches(&self, number: u32) -> bool {
         self.only.as_ref().is_none_or(|only| only.contains(&number))
+    }
+
+    /// Returns the partition in which readers find the latest record of a key: for an inherited key, an ancestor.
+    pub(super) fn origin(&self, leaf: &Leaf) -> u32 {
+        let own = self.route.number_of(leaf.partition);
+        let layout = &self.route.collection.layout;
+        is_annex(leaf.partition).then(|| layout.origin(own, leaf.version)).flatten().unwrap_or(own)
+    }
+
+    /// Returns whether the latest record of a key comes after a token.
+    pub(super) fn is_after(&self, leaf: &Leaf, token: &Token) -> bool {
+        let origin = self.origin(leaf);
+        if self.watches(origin) || !is_annex(leaf.partition) {
+            return leaf.version >= token.offset(origin);
+        }
+        self.start.as_ref().is_some_and(|start| leaf.version >= start.offset(origin))
+    }
+
+    /// Returns the offsets of a child's annex, which [`Self::read`] reads too; `None` if it has none, or if the watch
+    /// can read the originals.
+    pub(super) fn annex_bounds(&self, number: u32) -> Option<Bounds> {
+        let layout = &self.route.collection.layout;
+        let is_needed =
+            layout.range(number)?.has_annex && !layout.ancestors(number).all(|it| self.watches(it));
+        let (shard, partition) = self.place(number).ok().filter(|_| is_needed)?;
+        Some(shard.stream_bounds(annex_of(partition)))
     }
 
     /// Fails if the collection has got more partitions, or one may be moving. The client then opens the watch again with its token.
@@ -157,7 +190,10 @@ impl Source {
         bytes_max: usize,
         mut visit: impl FnMut(&[u8], &RecordView<'_>),
     ) -> Result<Read, Failure> {
-        let (shard, partition) = self.place(number)?;
+        let (shard, mut partition) = self.place(number)?;
+        if self.annex_bounds(number).is_some_and(|annex| from < annex.high_watermark) {
+            partition = annex_of(partition);
+        }
         let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
             let next = shard.offset_behind(partition, from);
             scrub::unreadable((self.name(), number, from), next, &error)

@@ -5,7 +5,7 @@
 
 mod saved;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use prkdb_types::{
     Cleanup, CollectionName, CollectionSettings, KeyIndex, ShardCommand,
@@ -19,6 +19,7 @@ use prost::Message as _;
 
 use super::{
     layout::{Extension, Layout},
+    lineage::{Lineage, is_annex},
     paged::PagedMap,
     role::{Phase, Role},
 };
@@ -66,6 +67,16 @@ impl CollectionEntry {
     pub fn partition_command(&self, place: &PartitionPlace) -> ShardCommand {
         let change = if self.is_dropped {
             ShardChange::PartitionDrop(PartitionDrop { partition: place.partition })
+        } else if is_annex(place.partition) {
+            // A copy is garbage once its key has changed, and is trimmed with its original.
+            ShardChange::PartitionPut(PartitionPut {
+                partition: place.partition,
+                collection: self.id,
+                number: place.number,
+                key_index: true,
+                compact: true,
+                ..PartitionPut::default()
+            })
         } else {
             ShardChange::PartitionPut(PartitionPut {
                 partition: place.partition,
@@ -117,6 +128,8 @@ pub struct Catalog {
     pub properties: PagedMap<u32, BTreeMap<String, String>>,
     /// The roles of the hosted partitions that have one.
     roles: PagedMap<u32, Role>,
+    /// The state of hosted parents and children of splits.
+    lineages: PagedMap<u32, Arc<Lineage>>,
     by_name: PagedMap<String, u32>,
     versions: PagedMap<Subject, u64>,
     /// The highest partition number in the rows of `collections`; [`CONTROL_PARTITION`] if there is none.
@@ -176,6 +189,29 @@ impl Catalog {
         self.roles.get(&partition)
     }
 
+    /// Returns the state of a hosted partition as a parent and as a child.
+    pub fn lineage(&self, partition: u32) -> Option<&Arc<Lineage>> {
+        self.lineages.get(&partition)
+    }
+
+    /// Applies a change of that state.
+    pub(crate) fn change_lineage(&mut self, partition: u32, change: Lineage) {
+        let mut lineage = self.lineages.remove(&partition).unwrap_or_default();
+        Lineage::merge(&mut lineage, change);
+        self.lineages.insert(partition, lineage);
+    }
+
+    /// Returns [`Role::is_split`] of a hosted partition.
+    pub(crate) fn is_split(&self, partition: u32) -> bool {
+        self.role(partition).is_some_and(|role| role.is_split)
+    }
+
+    /// Returns the hosted annexes.
+    pub fn annexes(&self) -> impl Iterator<Item = &PartitionPut> {
+        let numbers = self.partitions.keys().rev().take_while(|number| is_annex(**number));
+        numbers.filter_map(|number| self.partitions.get(number))
+    }
+
     /// Returns what may be done with a hosted partition.
     pub fn phase(&self, partition: u32) -> Phase {
         self.role(partition).map_or(Phase::Serving, Role::phase)
@@ -204,6 +240,7 @@ impl Catalog {
     pub(crate) fn remove_partition(&mut self, partition: u32) {
         self.partitions.remove(&partition);
         self.roles.remove(&partition);
+        self.lineages.remove(&partition);
     }
 
     /// Applies a preferred leader.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::catalog::Catalog;
+use super::{catalog::Catalog, lineage::is_annex};
 
 /// The property that keeps records for so many milliseconds before they are compacted.
 pub const LAG_MS: &str = "min.compaction.lag.ms";
@@ -62,7 +62,7 @@ pub(crate) fn marked_partitions(
     tombstone_retention_ms: u64,
 ) -> Option<BTreeMap<u32, Rules>> {
     let (mut marked, none) = (BTreeMap::new(), Properties::new());
-    for put in own.partitions.values().filter(|put| put.compact) {
+    for put in own.partitions.values().filter(|put| put.compact && !is_annex(put.partition)) {
         let mut properties = &none;
         if let Some(metadata) = metadata {
             let row = metadata.collections.get(&put.collection)?;
@@ -75,7 +75,11 @@ pub(crate) fn marked_partitions(
             }
             properties = metadata.properties.get(&put.collection).unwrap_or(&none);
         }
-        if !put.key_index || has_client_partitioner(properties) || has_own_times(properties) {
+        if !put.key_index
+            || has_client_partitioner(properties)
+            || has_own_times(properties)
+            || own.is_split(put.partition)
+        {
             let rules = Rules {
                 lag_ms: milliseconds(properties, LAG_MS).unwrap_or(0),
                 tombstone_retention_ms: milliseconds(properties, TOMBSTONE_RETENTION_MS)

@@ -11,6 +11,7 @@ use prost::Message;
 
 use super::{
     catalog::CollectionEntry,
+    lineage::{Lineage, annex_of, is_annex, owner_of},
     role::{Given, Phase, Role},
 };
 
@@ -63,6 +64,9 @@ pub struct Range {
     /// When the split began, in milliseconds since 1970.
     #[prost(int64, tag = "6")]
     pub split_ms: i64,
+    /// Whether it has an [annex](super::lineage), which needs level 3. Without one, its inherited keys are ordinary records.
+    #[prost(bool, tag = "7")]
+    pub has_annex: bool,
 }
 
 /// The move of a partition.
@@ -106,6 +110,9 @@ pub(super) struct Extension {
     /// In a checkpoint, a role stands alone, with its partition.
     #[prost(uint32, optional, tag = "15")]
     pub(super) role_of: Option<u32>,
+    /// Only in a checkpoint, beside a role. It needs level 3.
+    #[prost(message, optional, tag = "16")]
+    pub(super) lineage: Option<Lineage>,
 }
 
 impl Extension {
@@ -144,13 +151,55 @@ impl Layout {
         std::iter::successors(parent(number), move |child| parent(*child))
     }
 
+    /// Returns the partitions that descend from a partition, parents first.
+    pub fn descendants(&self, number: u32) -> impl Iterator<Item = u32> {
+        let all = (0..).zip(&self.ranges).map(|(other, _)| other);
+        all.filter(move |other| self.ancestors(*other).any(|ancestor| ancestor == number))
+    }
+
+    /// Returns the offset at which a partition began; 0 while it is inheriting.
+    pub fn first_offset(&self, number: u32) -> u64 {
+        self.range(number).map_or(0, |range| range.first_offset)
+    }
+
+    /// Returns the ancestor that has the original of a copy in a child's annex.
+    pub fn origin(&self, child: u32, offset: u64) -> Option<u32> {
+        self.ancestors(child).find(|ancestor| self.first_offset(*ancestor) <= offset)
+    }
+
+    /// Returns the offset before which the originals of a child's inherited keys are trimmed.
+    pub fn trimmed_before(&self, child: u32, log_start: impl Fn(u32) -> u64) -> u64 {
+        let children = std::iter::once(child).chain(self.ancestors(child));
+        let trimmed = children.zip(self.ancestors(child)).filter_map(|(child, parent)| {
+            let start = log_start(parent);
+            (start > self.first_offset(parent)).then(|| start.min(self.first_offset(child)))
+        });
+        trimmed.max().unwrap_or_default()
+    }
+
+    /// Returns the first key that a partition had when it began, and the first one after them.
+    pub fn first_keys(&self, number: u32) -> Option<(Bytes, Bytes)> {
+        let family = self.descendants(number).chain([number]).filter_map(|it| self.range(it));
+        let highest = family.max_by_key(|range| &range.from)?;
+        Some((self.range(number)?.from.clone(), highest.to.clone()))
+    }
+
+    /// Returns the place of a partition's annex, if it has one.
+    pub fn annex(&self, place: PartitionPlace) -> Option<PartitionPlace> {
+        let annex = PartitionPlace { partition: annex_of(place.partition), ..place };
+        self.range(place.number)?.has_annex.then_some(annex)
+    }
+
     fn children(&self, number: u32) -> impl Iterator<Item = &Range> {
         self.ranges.iter().filter(move |range| range.parent == Some(number))
     }
 
     fn given_by(&self, number: u32) -> Option<Given> {
         // Each later child begins at a lower key, and at a higher offset.
-        let last = self.children(number).filter(|child| !child.is_inheriting).last()?;
+        let last = self
+            .children(number)
+            .filter(|child| !child.is_inheriting && !child.has_annex)
+            .last()?;
         Some(Given { from: last.from.clone(), before: last.first_offset, split_ms: last.split_ms })
     }
 }
@@ -200,9 +249,11 @@ impl CollectionEntry {
     }
 
     /// Returns every place whose shard must learn of this row: leftovers first, then partitions, then targets of moves.
+    /// An annex follows its partition.
     pub fn all_places(&self) -> impl Iterator<Item = PartitionPlace> {
         let targets = self.layout.moves.keys().filter_map(|number| self.target(*number));
-        self.layout.leftovers.iter().chain(&self.partitions).copied().chain(targets)
+        let places = self.layout.leftovers.iter().chain(&self.partitions).copied().chain(targets);
+        places.flat_map(|place| std::iter::once(place).chain(self.layout.annex(place)))
     }
 
     /// Returns the shards of [`Self::all_places`].
@@ -224,6 +275,10 @@ impl CollectionEntry {
     }
 
     fn role(&self, place: PartitionPlace) -> Role {
+        if is_annex(place.partition) {
+            let owner = self.role(PartitionPlace { partition: owner_of(place.partition), ..place });
+            return Role { phase: owner.phase, is_split: true, ..Role::default() };
+        }
         let (layout, number) = (&self.layout, place.number);
         let phase = match layout.moves.get(&number) {
             _ if layout.leftovers.contains(&place) => Phase::Gone,
@@ -232,10 +287,15 @@ impl CollectionEntry {
             _ if self.activity(number) == Activity::Idle => Phase::Serving,
             _ => Phase::Held,
         };
-        let Range { from, to, parent, is_inheriting, .. } =
+        let Range { from, to, parent, is_inheriting, first_offset, has_annex, .. } =
             layout.range(number).cloned().unwrap_or_default();
         let parent = parent.filter(|_| is_inheriting).and_then(|parent| self.place(parent));
+        let splits = layout.children(number).filter(|child| child.has_annex);
+        let last_split = splits.map(|child| child.first_offset).max();
         Role {
+            is_split: has_annex || last_split.is_some(),
+            first_offset: if has_annex { first_offset } else { 0 },
+            last_split: last_split.unwrap_or_default(),
             phase: phase.into(),
             from,
             to,
@@ -261,6 +321,7 @@ impl CollectionEntry {
             is_inheriting: true,
             first_offset: 0,
             split_ms: now_ms,
+            has_annex: true,
         };
         self.layout.ranges.push(child);
         let number = self.settings.partitions;

@@ -5,6 +5,7 @@ pub mod catalog;
 pub mod compaction;
 pub mod due;
 pub mod layout;
+pub mod lineage;
 pub mod note;
 pub mod paged;
 pub mod range;

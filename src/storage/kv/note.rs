@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prkdb_types::{Batch, BatchError, DecompressLimit, ProducerStamp};
 use prost::Message;
 
-use super::{state::DECOMPRESSED_BYTES_MAX, tree::NEVER};
+use super::{lineage::Lineage, state::DECOMPRESSED_BYTES_MAX, tree::NEVER};
 use crate::log::entry::{Frame, NOTE_EPOCH};
 
 /// What a note says about its partition. Field numbers are format.
@@ -28,6 +28,9 @@ pub(crate) struct Note {
     /// Keys that the index forgets, if they are the partition's.
     #[prost(message, optional, tag = "5")]
     pub(crate) forgets: Option<KeySpan>,
+    /// A change of the partition's state as a parent or a child. It needs level 3.
+    #[prost(message, optional, tag = "6")]
+    pub(crate) lineage: Option<Lineage>,
 }
 
 /// The records that the key index takes from some frames, and when they expire. It ignores all others.

@@ -46,12 +46,21 @@ pub struct Role {
     /// Added to the shard's term, it gives the leader epoch that Kafka clients see.
     #[prost(uint32, tag = "5")]
     pub epoch_base: u32,
-    /// The keys that other partitions have inherited from it.
+    /// The keys that children without an annex have inherited from it.
     #[prost(message, optional, tag = "6")]
     pub given: Option<Given>,
+    /// Whether it has an [annex](super::lineage), or one of its children has.
+    #[prost(bool, tag = "7")]
+    pub is_split: bool,
+    /// The offset at which its own records begin, if it is a child that has inherited all its keys.
+    #[prost(uint64, tag = "8")]
+    pub first_offset: u64,
+    /// Its records of the keys that its children have are before this offset, once the splits have ended.
+    #[prost(uint64, tag = "9")]
+    pub last_split: u64,
 }
 
-/// Keys that a partition has given to others by splits that have ended.
+/// Keys that a partition has given to others by splits of level 2, which wrote each key into the child again.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Given {
     /// The first of the keys.

@@ -17,7 +17,7 @@ use prkdb_types::{
 use super::engine::{COLLECTION, Engine};
 use crate::{
     bug::{Bug, plant},
-    kv::{catalog::CollectionEntry, layout::Layout, tree::NEVER},
+    kv::{catalog::CollectionEntry, layout::Layout, lineage::is_annex, tree::NEVER},
     sequencer::{Answer, Condition, Verdict, WriteRequest},
 };
 
@@ -50,6 +50,7 @@ struct Counts {
     repeats: usize,
     outside: usize,
     power_cuts: usize,
+    settled: usize,
 }
 
 struct World {
@@ -58,8 +59,6 @@ struct World {
     row: CollectionEntry,
     next_partition: u32,
     next_producer: i64,
-    /// Where each child continues in its parent.
-    cursors: BTreeMap<u32, u64>,
     staged: Vec<Staged>,
     applied: Vec<Staged>,
     keys: BTreeMap<Bytes, Written>,
@@ -89,7 +88,6 @@ impl World {
             row,
             next_partition: 2,
             next_producer: 1,
-            cursors: BTreeMap::new(),
             staged: Vec::new(),
             applied: Vec::new(),
             keys: BTreeMap::new(),
@@ -238,7 +236,6 @@ impl World {
             match self.draw(40) {
                 0 if has_faults => {
                     self.counts.power_cuts += 1;
-                    self.cursors.clear();
                     engine = engine.crash();
                 }
                 1..=3 => {
@@ -267,7 +264,8 @@ impl World {
             let serving = self.shards.iter().flat_map(|engine| {
                 let catalog = engine.shard.catalog();
                 let takes = |partition: &u32| {
-                    catalog.serves(*partition)
+                    !is_annex(*partition)
+                        && catalog.serves(*partition)
                         && catalog.role(*partition).is_none_or(|role| role.contains(&key))
                 };
                 vec![&engine.shard; catalog.partitions.keys().copied().filter(takes).count()]
@@ -292,13 +290,7 @@ impl World {
             );
             let Some((found, wanted)) = found.zip(wanted) else { continue };
             assert_eq!(found.expires_ms, wanted.expires_ms, "the expiry of {key:?}");
-            let is_inherited =
-                shard.catalog().partitions.get(&found.partition).unwrap().number != wanted.number;
-            assert_eq!(
-                found.version.cmp(&wanted.offset),
-                is_inherited.cmp(&false),
-                "the version of {key:?}"
-            );
+            assert_eq!(found.version, wanted.offset, "the version of {key:?}");
         }
         unserved
     }
@@ -323,6 +315,13 @@ impl World {
                 }
             }
         }
+        let written = self.applied.iter().flat_map(|write| &write.records);
+        let written: std::collections::BTreeSet<_> =
+            written.map(|it| (it.number, it.offset)).collect();
+        assert!(
+            all.iter().all(|(at, (_, value))| value.is_none() || written.contains(at)),
+            "a copy is read"
+        );
         replayed.retain(|_, value| value.is_some());
         let lasting = self.keys.values().filter(|it| it.value.is_some() && it.expires_ms == NEVER);
         assert_eq!(replayed, lasting.map(|it| (it.key.clone(), it.value.clone())).collect());
@@ -357,13 +356,17 @@ fn run(seed: u64) -> Counts {
     for _ in 0..ROUNDS {
         for _ in 0..=world.draw(8) {
             let shard = world.pick(3);
-            match world.draw(24) {
+            match world.draw(25) {
                 0..=8 => world.write(),
                 9 => world.repeat(),
                 10 => drop(world.sweep(shard)),
                 11 => world.begin_something(),
                 12..=15 => world.tell(shard),
                 16 | 17 => world.forget(shard),
+                18 => {
+                    let at = world.pick(world.row.partitions.len());
+                    world.settle(world.row.partitions[at]);
+                }
                 _ => world.take_step(),
             }
         }
@@ -392,15 +395,16 @@ fn run(seed: u64) -> Counts {
 #[test]
 fn splits_and_moves_change_nothing_that_was_written() {
     let seeds = std::env::var("PRKDB_RESHAPE_SEEDS").map_or(40, |count| count.parse().unwrap());
-    let mut sums = [0; 6];
+    let mut sums = [0; 7];
     for seed in 0..seeds {
         let it = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}"));
-        let counts = [it.splits, it.moves, it.cancelled, it.repeats, it.outside, it.power_cuts];
+        let counts =
+            [it.splits, it.moves, it.cancelled, it.repeats, it.outside, it.power_cuts, it.settled];
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     assert!(
         sums.iter().all(|sum| *sum > 20),
-        "splits, moves, cancelled, repeats, outside, power cuts: {sums:?}"
+        "splits, moves, cancelled, repeats, outside, power cuts, settled: {sums:?}"
     );
 }
 

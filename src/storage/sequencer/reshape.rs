@@ -5,24 +5,17 @@
 
 use bytes::Bytes;
 use prkdb_types::{
-    Batch, BatchBuilder, BatchError, Compression, DecompressLimit, ErrorCode, ProducerStamp,
-    ShardCommand,
-    command::ShardChange,
-    headers::{self, Operation},
+    Batch, BatchError, DecompressLimit, ErrorCode, ShardCommand, command::ShardChange,
 };
 
-use super::{
-    Answer, Sequencer, Target, Transaction, Verdict,
-    overlay::{KeyUnderWay, Version},
-    refused,
-};
+use super::{Sequencer, Transaction, Verdict, refused};
 use crate::{
     kv::{
         layout::role_in,
+        lineage::{Lineage, is_annex, owner_of},
         note::{KeySpan, Listing, Note},
         role::{Phase, Role},
         state::{DECOMPRESSED_BYTES_MAX, State},
-        tree::{Leaf, NEVER},
     },
     log::entry::{FRAME_HEADER_BYTES, Frame},
 };
@@ -39,14 +32,14 @@ pub enum Reshape {
         /// In order, applied as one.
         records: Vec<Bytes>,
     },
-    /// Writes keys into the child of a split, unless they have changed.
-    Inherit {
-        /// The child.
+    /// Changes the state of a partition as a parent or a child.
+    Lineage {
+        /// The partition.
         partition: u32,
-        /// Records of the parent.
-        records: Vec<Inherited>,
+        /// The change.
+        change: Lineage,
     },
-    /// Appends a piece of a partition's source to its arriving copy.
+    /// Appends a piece of a partition's source to its arriving copy, or a piece of a parent to the annex of its child.
     Copy {
         /// The copy.
         partition: u32,
@@ -60,16 +53,6 @@ pub enum Reshape {
         /// The keys.
         keys: KeySpan,
     },
-}
-
-/// The latest record of a key, in the parent of its partition.
-#[derive(Clone, Debug)]
-pub struct Inherited {
-    pub(crate) key: Bytes,
-    pub(crate) version: u64,
-    pub(crate) value: Bytes,
-    pub(crate) timestamp_ms: i64,
-    pub(crate) headers: Vec<(String, Option<Bytes>)>,
 }
 
 /// A piece of a partition whose batches are verified.
@@ -139,8 +122,13 @@ impl Sequencer {
     ) -> Result<Verdict, Verdict> {
         match step {
             Reshape::Host { records } => self.decide_host(state, records),
-            Reshape::Inherit { partition, records } => {
-                self.decide_inherit(state, *partition, records)
+            Reshape::Lineage { partition, change } => {
+                // A move copies only what its source shows, and that must not change under it.
+                check_trim(state, *partition)?;
+                let mut frames = self.frames_in(state, *partition, Phase::Serving)?;
+                frames.note(&Note { lineage: Some(change.clone()), ..Note::default() }, 0)?;
+                self.check_step_room(frames.bytes())?;
+                Ok(self.place_frames(frames))
             }
             Reshape::Copy { partition, piece } => self.decide_copy(state, *partition, piece),
             Reshape::Forget { partition, keys } => {
@@ -197,72 +185,22 @@ impl Sequencer {
         Ok(verdict)
     }
 
-    fn decide_inherit(
-        &mut self,
-        state: &State,
-        partition: u32,
-        records: &[Inherited],
-    ) -> Result<Verdict, Verdict> {
-        let mut frames = self.frames_in(state, partition, Phase::Held)?;
-        let role = state.catalog().role(partition).ok_or_else(|| outdated(partition))?;
-        let collection = state.partition(partition).map_or(0, |stats| stats.collection);
-        let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
-        let (mut listed, mut written, mut passed_over) = (Vec::new(), Vec::new(), None);
-        for record in records {
-            let is_latest =
-                |leaf: &Leaf| (Some(leaf.partition), leaf.version) == (role.parent, record.version);
-            let Some(leaf) = state.leaf(collection, &record.key).filter(is_latest) else {
-                continue;
-            };
-            assert!(role.contains(&record.key), "a child inherits only the keys of its range");
-            match self.overlay.writes_key(partition, collection, &record.key) {
-                KeyUnderWay::No => {}
-                KeyUnderWay::Yes(entry) => {
-                    passed_over = passed_over.max(Some(entry));
-                    continue;
-                }
-                KeyUnderWay::Maybe(entry) => return Err(Verdict::WaitFor(entry)),
-            }
-            let offset = frames.next_offset + u64::from(builder.count());
-            let is_live = !leaf.is_expired(self.now_ms);
-            record.push_to(&mut builder, is_live, self.now_ms).map_err(invalid)?;
-            listed.push((offset, leaf.expires_ms));
-            let version = Version { offset, expires: leaf.expires_ms != NEVER };
-            written.push((record.key.clone(), is_live.then_some(version)));
-        }
-        if written.is_empty() {
-            return Err(Verdict::Answered {
-                rests_on: passed_over,
-                answer: Answer::Absent { partition },
-            });
-        }
-        let target = Target { partition, base_offset: frames.next_offset };
-        let listing = Listing::new(&listed, target.base_offset + u64::from(builder.count()));
-        frames.note(&Note { listing: Some(listing), ..Note::default() }, 0)?;
-        let batch = builder.finish().map_err(invalid)?;
-        self.check_step_room(frames.bytes() + (FRAME_HEADER_BYTES + batch.len()) as u64)?;
-        self.place_frames(frames);
-        let header = batch.header();
-        let verdict = self.place(state, &target, batch, &header);
-        for (key, version) in written {
-            self.overlay.write_key(self.gathering, collection, key, version);
-        }
-        Ok(verdict)
-    }
-
     fn decide_copy(
         &mut self,
         state: &State,
         partition: u32,
         piece: &Copied,
     ) -> Result<Verdict, Verdict> {
-        let mut frames = self.frames_in(state, partition, Phase::Arriving)?;
+        let owner = state.catalog().role(owner_of(partition));
+        let inherits = is_annex(partition) && owner.is_some_and(|role| role.parent.is_some());
+        let phase = if inherits { Phase::Held } else { Phase::Arriving };
+        let mut frames = self.frames_in(state, partition, phase)?;
         if frames.next_offset != piece.from {
             return Err(outdated(partition));
         }
         let is_keyed =
             state.partition(partition).is_some_and(|stats| state.has_index(stats.collection));
-        if is_keyed && state.index_bytes() > self.limits.index_bytes_max {
+        if is_keyed && !inherits && state.index_bytes() > self.limits.index_bytes_max {
             return Err(self.index_memory(state));
         }
         frames.note(&Note { listing: Some(piece.listing.clone()), ..Note::default() }, 0)?;
@@ -306,24 +244,6 @@ impl Sequencer {
         self.overlay.place(sequence, frames.partition, frames.next_offset, 0);
         self.frames.extend(frames.all);
         Verdict::Accepted { sequence, frame, base_offset }
-    }
-}
-
-impl Inherited {
-    /// Adds the record as it is, or the tombstone of a key that has expired.
-    fn push_to(
-        &self,
-        builder: &mut BatchBuilder,
-        is_live: bool,
-        now_ms: i64,
-    ) -> Result<(), BatchError> {
-        if !is_live {
-            let why = [(headers::OPERATION, Operation::Expired.name().as_bytes())];
-            return builder.push(now_ms, Some(&self.key), None, &why);
-        }
-        let headers: Vec<(&str, Option<&[u8]>)> =
-            self.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())).collect();
-        builder.push_with(self.timestamp_ms, Some(&self.key), Some(&self.value), &headers)
     }
 }
 

@@ -9,7 +9,7 @@ use prkdb_types::{
 use super::{Answer, Sequencer, Verdict, overlay::KeyUnderWay, refused};
 use crate::{
     bug::bug,
-    kv::{state::State, tree::Leaf},
+    kv::{lineage::owner_of, state::State, tree::Leaf},
 };
 
 impl Sequencer {
@@ -22,7 +22,8 @@ impl Sequencer {
         keys: &[(Bytes, u64)],
         reason: Operation,
     ) -> Result<Verdict, Verdict> {
-        let target = self.target(state, partition)?;
+        // The tombstone of a key in an annex belongs to the child.
+        let target = self.target(state, owner_of(partition))?;
         if reason == Operation::Trimmed {
             super::check_trim(state, partition)?;
         }
@@ -42,7 +43,7 @@ impl Sequencer {
             {
                 continue;
             }
-            let under_way = match self.overlay.writes_key(partition, collection, key) {
+            let under_way = match self.overlay.writes_key(target.partition, collection, key) {
                 _ if bug!(SweptUnseen) => KeyUnderWay::No,
                 // If the key were skipped, a trim could remove its record and leave it in the index.
                 KeyUnderWay::Maybe(entry) if bug!(SweepPassesOver) => KeyUnderWay::Yes(entry),

@@ -1,32 +1,27 @@
-//! Reads what a split or a move copies, and finds the keys that a partition leaves behind.
+//! Reads what a move copies, and finds the keys that a partition leaves behind.
 //!
-//! Both walk the partition's log, and ask the key index which records are the latest of their keys. Only the index
+//! A move walks the partition's log, and asks the key index which records are the latest of their keys. Only the index
 //! knows when a key expires: the default time to live may have changed since the record was appended.
 
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_types::{
-    Batch, BatchError, DecompressLimit, RecordView,
-    batch::{Batches, Retained},
-    limits::MAX_KEYED_BATCH_RECORDS,
-};
+use prkdb_types::{Batch, BatchError, DecompressLimit, RecordView, batch::Batches};
 use prost::Message;
 
 use super::Shard;
 use crate::{
     StorageError,
     kv::{
-        compaction::{LAG_MS, milliseconds},
         note::{KeySpan, Listing, Note},
-        role::{Given, Phase, Role},
-        state::{DECOMPRESSED_BYTES_MAX, is_indexed},
+        role::{Phase, Role},
+        state::DECOMPRESSED_BYTES_MAX,
         tree::{Leaf, NEVER, Root},
     },
-    sequencer::{Copied, Inherited, Reshape, WriteRequest},
+    sequencer::{Copied, Reshape, WriteRequest},
 };
 
-const LIMIT: DecompressLimit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
+pub(super) const LIMIT: DecompressLimit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
 
 /// How far a copy is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,30 +51,22 @@ pub struct Piece {
     pub next_producer: Option<i64>,
 }
 
-/// The next step of a child that inherits keys.
-#[derive(Debug)]
-pub struct Inheritance {
-    /// The write, unless this part of the parent has none of the child's keys.
-    pub write: Option<WriteRequest>,
-    /// Where to continue in the parent, after the write.
-    pub next_offset: u64,
-    /// The parent's end at the split: the child has all keys when the offset reaches it.
-    pub end: u64,
-}
-
-fn unreadable(partition: u32, offset: u64) -> impl Fn(BatchError) -> StorageError + Copy {
+pub(super) fn unreadable(
+    partition: u32,
+    offset: u64,
+) -> impl Fn(BatchError) -> StorageError + Copy {
     move |error| StorageError::Discontinuous {
         index: offset,
         reason: format!("partition {partition}: {error}"),
     }
 }
 
-fn verified(parts: Vec<Bytes>) -> impl Iterator<Item = Result<Batch, BatchError>> {
+pub(super) fn verified(parts: Vec<Bytes>) -> impl Iterator<Item = Result<Batch, BatchError>> {
     Batches::new(parts).map(|batch| batch.and_then(|batch| batch.verify_crc().map(|()| batch)))
 }
 
 /// Returns the leaf of a record that is the latest of its key.
-fn latest(keys: &Root, partition: u32, record: &RecordView<'_>) -> Option<Leaf> {
+pub(super) fn latest(keys: &Root, partition: u32, record: &RecordView<'_>) -> Option<Leaf> {
     keys.get(record.key?)
         .filter(|leaf| (leaf.partition, leaf.version) == (partition, record.offset))
 }
@@ -173,69 +160,6 @@ impl Shard {
         Ok(Some(piece))
     }
 
-    /// Reads about `bytes_max` bytes of a child's parent, from an offset on. Returns `None` unless the child is
-    /// inheriting.
-    ///
-    /// # Errors
-    /// As [`Shard::piece`].
-    pub fn inheritance(
-        &self,
-        child: u32,
-        from: u64,
-        bytes_max: usize,
-    ) -> Result<Option<Inheritance>, StorageError> {
-        let catalog = self.catalog();
-        let Some((role, parent)) = catalog.role(child).and_then(|role| Some((role, role.parent?)))
-        else {
-            return Ok(None);
-        };
-        let (Some(stats), Some(log_start)) = (self.partition_state(child), self.log_start(parent))
-        else {
-            return Ok(None);
-        };
-        let (from, end) = (from.max(log_start), stats.log_start);
-        let fetched = self.fetch(parent, from, bytes_max)?;
-        let Some(keys) = self.state().root(stats.collection) else { return Ok(None) };
-        let (mut records, mut bytes, mut next_offset) = (Vec::new(), 0, fetched.next_offset);
-        let unreadable = unreadable(parent, from);
-        'piece: for batch in verified(fetched.parts) {
-            for record in &batch.and_then(|batch| batch.records(LIMIT)).map_err(unreadable)? {
-                let record = record.map_err(unreadable)?;
-                let Some((key, value)) = record.key.zip(record.value) else { continue };
-                if !is_indexed(key)
-                    || !role.contains(key)
-                    || latest(&keys, parent, &record).is_none()
-                {
-                    continue;
-                }
-                if bytes >= bytes_max || records.len() == MAX_KEYED_BATCH_RECORDS as usize {
-                    next_offset = record.offset;
-                    break 'piece;
-                }
-                let own = |(name, value): (&str, Option<&[u8]>)| {
-                    (name.to_owned(), value.map(Bytes::copy_from_slice))
-                };
-                let headers: Vec<_> = record.headers().map(own).collect();
-                let header_bytes = headers
-                    .iter()
-                    .map(|(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len));
-                bytes += key.len() + value.len() + header_bytes.sum::<usize>();
-                let (key, value) =
-                    (Bytes::copy_from_slice(key), record.value_bytes().unwrap_or_default());
-                records.push(Inherited {
-                    key,
-                    version: record.offset,
-                    value,
-                    timestamp_ms: record.timestamp_ms,
-                    headers,
-                });
-            }
-        }
-        let step = (!records.is_empty()).then_some(Reshape::Inherit { partition: child, records });
-        let write = step.map(|step| WriteRequest::Reshape(Arc::new(step)));
-        Ok(Some(Inheritance { write, next_offset, end }))
-    }
-
     /// Returns the write that removes a partition that is gone from the next `keys_max` keys of its index, and the last
     /// of these keys. Without one, the write removes the partition.
     pub fn forgetting(
@@ -256,46 +180,5 @@ impl Shard {
         });
         let keys = KeySpan { after, last: last.clone() };
         (WriteRequest::Reshape(Arc::new(Reshape::Forget { partition, keys })), last)
-    }
-
-    /// Returns the keys whose values are garbage in a compacted partition, because its children have newer records.
-    pub(super) fn given_away(&self, partition: u32) -> Option<Given> {
-        let catalog = self.catalog.load();
-        let given = catalog.role(partition)?.given.as_ref()?;
-        let put = catalog.partitions.get(&partition).filter(|put| put.compact)?;
-        let lag_ms =
-            self.metadata.load().as_ref().and_then(|metadata| {
-                milliseconds(metadata.properties.get(&put.collection)?, LAG_MS)
-            });
-        let is_old = lag_ms.is_none_or(|lag_ms| {
-            given.split_ms.saturating_add_unsigned(lag_ms) <= self.log_time_ms()
-        });
-        is_old.then(|| given.clone())
-    }
-
-    /// Removes the values of [`Shard::given_away`] from fetched batches. Cleaning may never reach them, and a reader
-    /// would take them for current once the child has lost the tombstones of their keys.
-    pub(super) fn without_given(
-        &self,
-        partition: u32,
-        from: u64,
-        parts: Vec<Bytes>,
-    ) -> Result<Vec<Bytes>, StorageError> {
-        let Some(given) = self.given_away(partition).filter(|given| from < given.before) else {
-            return Ok(parts);
-        };
-        let keeps = |_, record: &RecordView<'_>| {
-            record.value.is_none() || record.key.is_none_or(|key| *key < *given.from)
-        };
-        let kept = |batch: Result<Batch, BatchError>| {
-            let batch = batch?;
-            Ok(match batch.retain(LIMIT, keeps)? {
-                Retained::All => Some(batch.to_bytes()),
-                Retained::Some(rest) => Some(rest.to_bytes()),
-                Retained::None => None,
-            })
-        };
-        let kept = verified(parts).map(kept).filter_map(Result::transpose);
-        kept.collect::<Result<_, _>>().map_err(unreadable(partition, from))
     }
 }

@@ -148,7 +148,7 @@ impl Shard {
             announce(&segment, &ahead.frames);
         }
         let parts = self.read_frames(&segment, &frames.frames)?;
-        let parts = self.without_given(partition, from, parts)?;
+        let parts = self.without_withdrawn(partition, from, parts)?;
         let bytes = parts.iter().map(Bytes::len).sum();
         Ok(Fetched { parts, bytes, next_offset, bounds, aborted })
     }

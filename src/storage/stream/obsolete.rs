@@ -58,6 +58,10 @@ pub(super) struct Marking {
     waiting: Option<Waiting>,
     /// The end and the `tombstones_before` of a pass that did not pay off, or failed.
     skipped: Option<(u64, u64)>,
+    /// Tombstones from this offset on may delete values that the parent of a split still shows.
+    settled_to: u64,
+    /// The fingerprint of the records that it has withdrawn as a parent, and whether a pass has still to mark them.
+    withdrawn: (u64, bool),
 }
 
 /// Tombstones whose values are removed, and whose retention runs.
@@ -100,6 +104,8 @@ impl Marking {
             tombstones_before: 0,
             waiting: None,
             skipped: None,
+            settled_to: u64::MAX,
+            withdrawn: (0, false),
         }
     }
 
@@ -110,7 +116,7 @@ impl Marking {
             let Some(first) = self.first_tombstone else { return };
             let values = self.obsolete.values().filter_map(|obsolete| obsolete.first_value);
             let values = values.filter(|_| !bug!(TombstoneBeforeValue));
-            let before = values.fold(self.marked_to, u64::min);
+            let before = values.fold(self.marked_to.min(self.settled_to), u64::min);
             if before > first.max(self.tombstones_before) {
                 self.waiting = Some(Waiting { before, since_ms: now_ms, has_started: false });
             }
@@ -138,6 +144,15 @@ impl StreamIndex {
             if let Some(partition) = self.partitions.get_mut(&number) {
                 partition.marking = marked.get(&number).copied().map(Marking::new);
             }
+        }
+    }
+
+    /// Passes on the state of a marked partition as the child and the parent of splits.
+    pub(crate) fn follow_lineage(&mut self, partition: u32, settled_to: u64, withdrawn: u64) {
+        let Some(marking) = self.marking(partition) else { return };
+        marking.settled_to = settled_to;
+        if marking.withdrawn.0 != withdrawn {
+            (marking.withdrawn, marking.skipped) = ((withdrawn, true), None);
         }
     }
 
@@ -195,7 +210,11 @@ impl StreamIndex {
         let marking = self.marking(number)?;
         // Stays so if the pass fails.
         marking.skipped = Some((end, tombstones_before));
-        if !is_dirty && first_tombstone.is_none_or(|first| first >= tombstones_before) {
+        let has_withdrawn = std::mem::take(&mut marking.withdrawn.1);
+        if !is_dirty
+            && !has_withdrawn
+            && first_tombstone.is_none_or(|first| first >= tombstones_before)
+        {
             return None;
         }
         marking.due_to = end;

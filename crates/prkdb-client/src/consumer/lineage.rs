@@ -9,11 +9,24 @@ use std::{
 use prkdb_proto::v1::list_offsets_request::Item;
 use prkdb_types::ErrorCode;
 
-use super::{Consumer, StartAt, cursors::Cursors, group::Work};
+use super::{
+    Consumer, StartAt,
+    cursors::{Cursor, Cursors},
+    group::Work,
+};
 use crate::{client::Client, error::ClientError};
 
-/// For each partition that waits, the offsets that its ancestors must reach first.
-type Holds = BTreeMap<u32, Vec<(u32, u64)>>;
+/// What a partition waits for.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Hold {
+    /// Each ancestor, with the offset that it must reach first.
+    pub(super) ancestors: Vec<(u32, u64)>,
+    /// The offset at which the partition began, if it is known.
+    pub(super) first_offset: Option<u64>,
+}
+
+/// The partitions that wait.
+pub(super) type Holds = BTreeMap<u32, Hold>;
 
 /// The partitions of a range collection that are not read yet.
 pub(super) struct Lineage {
@@ -31,7 +44,7 @@ impl std::fmt::Debug for Lineage {
 }
 
 /// Asks where the ancestors of some partitions were split.
-async fn holds(
+pub(super) async fn holds(
     client: &Client,
     collection: &str,
     children: Vec<u32>,
@@ -61,12 +74,28 @@ async fn holds(
     let bounds: BTreeMap<u32, (u64, u64)> =
         found.iter().map(|it| (it.partition, (it.log_start, it.log_end))).collect();
     // A child begins at the split, or later after a trim. Its parent ends there or later.
-    let hold =
-        |child: u32, parent: u32| Some((parent, bounds.get(&child)?.0.min(bounds.get(&parent)?.1)));
+    let at_least =
+        |child: u32, parent: u32| Some(bounds.get(&child)?.0.min(bounds.get(&parent)?.1));
+    let split = |(child, parent): (u32, u32)| {
+        Some((parent, partitions.first_offset(child).or_else(|| at_least(child, parent))?))
+    };
     let of_child = |child: u32| {
-        (child, partitions.ancestors(child).filter_map(|parent| hold(child, parent)).collect())
+        let children = std::iter::once(child).chain(partitions.ancestors(child));
+        let ancestors = children.zip(partitions.ancestors(child)).filter_map(split).collect();
+        (child, Hold { ancestors, first_offset: partitions.first_offset(child) })
     };
     Ok(children.into_iter().map(of_child).collect())
+}
+
+/// Lets the children that are read from their beginning start at exactly that offset. A trim while they wait is then
+/// reported: it may remove the tombstones of values that were read from the parent.
+fn pin_starts(holds: &Holds, cursors: &mut Cursors) {
+    for (partition, hold) in holds {
+        let next = cursors.get(*partition).map(Cursor::next);
+        if let Some(first) = hold.first_offset.filter(|first| next <= Some(*first)) {
+            cursors.advance(*partition, first);
+        }
+    }
 }
 
 impl Lineage {
@@ -74,12 +103,13 @@ impl Lineage {
     pub(super) async fn of(
         client: &Client,
         collection: &str,
-        cursors: &Cursors,
+        cursors: &mut Cursors,
     ) -> Result<Option<Self>, ClientError> {
         if !client.partitions(collection).await?.has_ranges() {
             return Ok(None);
         }
         let holds = holds(client, collection, cursors.numbers().collect()).await?;
+        pin_starts(&holds, cursors);
         Ok(Some(Self { client: client.with_own_timeouts(), holds, added: None, asking: None }))
     }
 
@@ -89,7 +119,7 @@ impl Lineage {
             cursors.is_live(*parent)
                 && cursors.get(*parent).is_some_and(|cursor| cursor.next() < *split)
         };
-        let free = self.holds.extract_if(.., |_, parents| !parents.iter().any(is_unread));
+        let free = self.holds.extract_if(.., |_, hold| !hold.ancestors.iter().any(is_unread));
         free.map(|(partition, _)| partition).collect()
     }
 }
@@ -106,9 +136,19 @@ impl Consumer {
             let asking = lineage.asking.get_or_insert_with(|| {
                 Box::pin(async move { holds(&client, &collection, added.collect()).await })
             });
-            let found = ready!(asking.as_mut().poll(context));
+            let Poll::Ready(found) = asking.as_mut().poll(context) else {
+                // Streams that are being opened may hold a lock of the client that the lookup needs.
+                if let Err(error) = ready!(self.feeds.poll_open(context, &mut self.cursors)) {
+                    lineage.asking = None;
+                    self.take_refusal(error)?;
+                    context.waker().wake_by_ref();
+                }
+                return Poll::Pending;
+            };
             lineage.asking = None;
-            lineage.holds.extend(found?);
+            let found = found?;
+            pin_starts(&found, &mut self.cursors);
+            lineage.holds.extend(found);
             lineage.added = None;
         }
         for partition in lineage.release(&self.cursors) {

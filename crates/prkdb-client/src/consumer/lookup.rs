@@ -8,7 +8,11 @@ use std::{
 use prkdb_proto::v1::{self, list_offsets_request};
 use prkdb_types::ErrorCode;
 
-use super::{CollectionPartition, StartAt, progress::Commits};
+use super::{
+    CollectionPartition, StartAt,
+    lineage::{Holds, holds},
+    progress::Commits,
+};
 use crate::{
     client::Client,
     error::{ClientError, Refusal},
@@ -35,10 +39,12 @@ pub(super) struct Found {
     pub(super) offsets: Vec<(u32, u64)>,
     /// Number of offsets that were skipped because their records were removed.
     pub(super) skipped: u64,
+    /// The splits that the group has still to pass before it reads these partitions.
+    pub(super) holds: Holds,
 }
 
 /// Returns whether a partition was added after the group began to read the collection.
-fn is_added(known: &v1::FetchOffsetsReply, partition: u32) -> bool {
+pub(super) fn is_added(known: &v1::FetchOffsetsReply, partition: u32) -> bool {
     (1..=partition).contains(&known.partitions_at_start)
 }
 
@@ -74,11 +80,24 @@ impl Asker {
             .filter(|commit| partitions.contains(&commit.partition))
             .map(|commit| (commit.partition, commit.offset))
             .collect();
+        let mut holds = if self.client.partitions(&collection).await?.has_ranges() {
+            Box::pin(holds(&self.client, &collection, partitions.iter().copied().collect())).await?
+        } else {
+            Holds::new()
+        };
+        for hold in holds.values_mut() {
+            hold.ancestors.retain(|(ancestor, split)| {
+                !known.offsets.iter().any(|it| it.partition == *ancestor && it.offset >= *split)
+            });
+        }
         let ask = |partition: &u32| {
             let place = match committed.get(partition) {
                 Some(offset) => StartAt::Offset(*offset),
                 // All its records were appended after the group began to read.
-                None if is_added(&known, *partition) => StartAt::Earliest,
+                None if is_added(&known, *partition) => {
+                    let first = holds.get(partition).and_then(|hold| hold.first_offset);
+                    first.map_or(StartAt::Earliest, StartAt::Offset)
+                }
                 None => from,
             };
             let position = Some(place.position());
@@ -101,7 +120,7 @@ impl Asker {
         if !new.is_empty() {
             self.commit_in(&collection, known.collection_id, &new).await?;
         }
-        Ok(Found { collection, collection_id: known.collection_id, offsets, skipped })
+        Ok(Found { collection, collection_id: known.collection_id, offsets, skipped, holds })
     }
 
     /// Refuses an offset that does not exist, instead of skipping records.

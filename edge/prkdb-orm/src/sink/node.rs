@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, error::Error};
 
-use prkdb_client::{Client, ConsumedRecord, Consumer, ConsumerOptions, StartAt};
+use prkdb_client::{Client, ConsumedRecord, Consumer, ConsumerOptions, StartAt, wire::{self, list_offsets_request::Item}};
 use prkdb_types::{ErrorCode, adapter::BoxFuture};
 use serde::{Deserialize, Serialize};
 
@@ -100,7 +100,12 @@ impl Follower for Node {
         Box::pin(async {
             for route in &mut self.routes {
                 let state = self.client.describe_collection(&route.collection).await?;
-                let ends = (0..).zip(state.partitions.iter().map(|partition| partition.log_end));
+                // The ends of a description may be old. Children come first: the end of a parent is then past its split.
+                let position = Some(wire::Position { place: Some(wire::position::Place::Latest(true)) });
+                let places = state.partitions.iter().rev().filter_map(|it| it.place.as_ref());
+                let items = places.map(|place| Item { partition: place.number, position });
+                let found = self.client.list_offsets(&route.collection, items.collect()).await?;
+                let ends = found.iter().map(|item| (item.partition, item.log_end));
                 let collection_id = state.collection.map_or(0, |collection| collection.id);
                 route.goal =
                     Offsets { collection_id, next: ends.filter(|(_, end)| *end > 0).collect() };

@@ -13,7 +13,8 @@ impl Catalog {
         to.put_number((records + self.roles.len()) as u64);
         for (partition, role) in self.roles.entries() {
             let (role, role_of) = (Some(role.clone()), Some(*partition));
-            to.put_bytes(&Extension { layout: None, role, role_of }.encode_to_vec());
+            let lineage = self.lineage(*partition).map(|lineage| lineage.as_ref().clone());
+            to.put_bytes(&Extension { layout: None, role, role_of, lineage }.encode_to_vec());
         }
         for entry in self.collections.values() {
             to.put_bytes(&entry.record());
@@ -61,10 +62,13 @@ impl Catalog {
                 catalog.set_properties(properties);
                 continue;
             }
-            if let Ok(Extension { role: Some(role), role_of: Some(partition), .. }) =
+            if let Ok(Extension { role: Some(role), role_of: Some(partition), lineage, .. }) =
                 Extension::decode(record)
             {
                 catalog.roles.insert(partition, role);
+                if let Some(lineage) = lineage {
+                    catalog.change_lineage(partition, lineage);
+                }
                 continue;
             }
             catalog.apply_record(record).map_err(|_| Malformed)?;

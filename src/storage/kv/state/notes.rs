@@ -8,6 +8,7 @@ use super::{AppliedFrame, State};
 use crate::{
     checkpoint::codec::Take,
     kv::{
+        lineage::owner_of,
         note::{KeySpan, Note},
         role::Phase,
     },
@@ -48,6 +49,10 @@ impl State {
             .adopt(partition, Take(&note.windows), self.log_time_ms)
             .map_err(|_| unreadable())?;
         self.trim(Trim { partition, log_start: note.log_start, bytes: 0 });
+        if let Some(change) = note.lineage {
+            self.catalog.change_lineage(partition, change);
+            self.catalog_is_changed = true;
+        }
         if let Some(keys) = note.forgets {
             if self.catalog.phase(partition) != Phase::Gone {
                 return Err(format!(
@@ -103,10 +108,11 @@ impl State {
         }
     }
 
-    /// Returns whether the tombstone of a key can be appended to the partition of its latest record.
+    /// Returns whether the tombstone of a key can be appended to the partition of its latest record, or to the child
+    /// whose annex has that record.
     pub(crate) fn is_at_home(&self, partition: u32, key: &[u8]) -> bool {
         self.catalog
-            .role(partition)
+            .role(owner_of(partition))
             .is_none_or(|role| role.phase().is_served() && role.contains(key))
     }
 }

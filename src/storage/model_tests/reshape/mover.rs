@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prkdb_types::command::PartitionPlace;
+use prkdb_types::{Cleanup, command::PartitionPlace};
 use prost::Message as _;
 
 use super::{COLLECTION, KEYS, World, key};
 use crate::{
     Piece, PieceCursor,
-    kv::{layout::Activity, role::Phase},
+    kv::{layout::Activity, lineage::Lineage, role::Phase},
     sequencer::{Answer, Reshape, Verdict, WriteRequest},
 };
 
@@ -119,9 +119,8 @@ impl World {
     }
 
     fn inherit(&mut self, child: PartitionPlace) {
-        let (shard, from) =
-            (child.shard as usize, self.cursors.get(&child.number).copied().unwrap_or_default());
-        let Some(next) = self.shards[shard].shard.inheritance(child.partition, from, 1500).unwrap()
+        let shard = child.shard as usize;
+        let Some(next) = self.shards[shard].shard.inheritance(child.partition, 1500).unwrap()
         else {
             return;
         };
@@ -130,7 +129,6 @@ impl World {
         if !self.is_applied(shard, next.write) {
             return;
         }
-        self.cursors.insert(child.number, next.next_offset);
         if next.next_offset >= next.end {
             self.row.end_split(child.number, next.end);
             self.row.version += 1;
@@ -143,31 +141,59 @@ impl World {
         if !self.has_row(target) || self.gone(shard).is_some() {
             return;
         }
-        let mut producer = Some(0);
-        while let Some(first) = producer {
-            let offset =
-                self.shards[shard].shard.partition_state(target.partition).unwrap().next_offset;
-            let (from, cursor) = (
-                &self.shards[source.shard as usize].shard,
-                PieceCursor { offset, producer: first },
-            );
-            let Some(piece) = from.piece(source.partition, self.row.version, cursor, 2000).unwrap()
-            else {
-                return;
-            };
-            let piece = Piece::decode(piece.encode_to_vec().as_slice()).unwrap();
-            if !self.is_applied(shard, piece.write(target.partition, offset).unwrap()) {
+        let annexes = self.row.layout.annex(source).zip(self.row.layout.annex(target));
+        let is_sealed = self.row.layout.moves[&number].is_sealed;
+        let is_done = |piece: Piece| if is_sealed { piece.is_last() } else { piece.is_at_end() };
+        for (source, target) in annexes.into_iter().chain([(source, target)]) {
+            if !self.copy_piece(source, target).is_some_and(is_done) {
                 return;
             }
-            if piece.is_last() {
-                self.row.commit_move(number, 1);
-                self.row.version += 1;
-                self.counts.moves += 1;
-            } else if piece.is_at_end() && !self.row.layout.moves[&number].is_sealed {
-                self.row.set_sealed(number, true);
-                self.row.version += 1;
-            }
-            producer = piece.next_producer;
         }
+        if is_sealed {
+            self.row.commit_move(number, 1);
+            self.counts.moves += 1;
+        } else {
+            self.row.set_sealed(number, true);
+        }
+        self.row.version += 1;
+    }
+
+    fn copy_piece(&mut self, source: PartitionPlace, target: PartitionPlace) -> Option<Piece> {
+        let (shard, mut producer) = (target.shard as usize, 0);
+        loop {
+            let offset = self.shards[shard].shard.partition_state(target.partition)?.next_offset;
+            let (from, cursor) =
+                (&self.shards[source.shard as usize].shard, PieceCursor { offset, producer });
+            let piece = from.piece(source.partition, self.row.version, cursor, 2000).unwrap()?;
+            let piece = Piece::decode(piece.encode_to_vec().as_slice()).unwrap();
+            self.is_applied(shard, piece.write(target.partition, offset).unwrap()).then_some(())?;
+            let Some(next) = piece.next_producer else { return Some(piece) };
+            producer = next;
+        }
+    }
+
+    /// Lets the ancestors of a compacted child withdraw what it has replaced.
+    pub(super) fn settle(&mut self, child: PartitionPlace) {
+        let shard = &self.shards[child.shard as usize].shard;
+        let is_needed = self.row.settings.cleanup == Cleanup::Compact
+            && shard.settled(child.partition).is_some();
+        let Some((withdrawals, settled)) =
+            shard.settlement(child.partition, 3, 0).filter(|_| is_needed)
+        else {
+            return;
+        };
+        let mut changes =
+            vec![(child, Lineage { withdrawals: Vec::new(), settled: Some(settled) })];
+        let withdrawn = Lineage { withdrawals, settled: None };
+        let ancestors = self.row.layout.ancestors(child.number);
+        changes
+            .extend(ancestors.map(|number| (self.row.place(number).unwrap(), withdrawn.clone())));
+        for (PartitionPlace { partition, shard, .. }, change) in changes.into_iter().rev() {
+            let write = WriteRequest::Reshape(Arc::new(Reshape::Lineage { partition, change }));
+            if !self.is_applied(shard as usize, Some(write)) {
+                return;
+            }
+        }
+        self.counts.settled += 1;
     }
 }

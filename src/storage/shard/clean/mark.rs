@@ -110,6 +110,9 @@ impl Shard {
         };
         let Some(began) = installs() else { return marked };
         for partition in self.follow_rules().unwrap_or_default().into_keys() {
+            let settled_to = self.settled(partition).map_or(u64::MAX, |settled| settled.before);
+            let withdrawn = self.catalog().lineage(partition).map_or(0, |it| it.fingerprint());
+            self.stream().follow_lineage(partition, settled_to, withdrawn);
             let Some(pass) = self.stream().next_pass(partition, self.log_time_ms()) else {
                 continue;
             };
@@ -147,18 +150,21 @@ impl Shard {
             !is_full
         })?;
         let mut found = Findings { marked_to, ..Findings::default() };
-        let given = self.given_away(partition);
+        let withdrawn = self.withdrawn(partition);
+        // A child settles only the keys that it still has: for those of its own children, its ancestors may show values.
+        let range = self.settled(partition).and(self.catalog().role(partition).cloned());
         self.for_each_record(partition, (pass.log_start, marked_to), pace, |segment, record| {
             // A record without a key is an event, and stays.
             let (Some(key), offset) = (record.key, record.offset) else { return true };
             let is_tombstone = record.value.is_none();
-            if (is_tombstone && offset < pass.tombstones_before)
+            let can_age = is_tombstone && range.as_ref().is_none_or(|range| range.contains(key));
+            if (can_age && offset < pass.tombstones_before)
                 || last.replaces(key, offset)
-                || given.as_ref().is_some_and(|given| !is_tombstone && *key >= *given.from)
+                || withdrawn.as_ref().is_some_and(|withdrawn| withdrawn.contains(record))
                 || pass.known.get(&segment).is_some_and(|known| known.contains(offset))
             {
                 found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);
-            } else if is_tombstone {
+            } else if can_age {
                 found.first_tombstone.get_or_insert(offset);
             }
             true

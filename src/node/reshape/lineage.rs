@@ -1,0 +1,192 @@
+//! Keeps a child and its ancestors in agreement while either loses records, by the rules of
+//! [`prkdb_storage::kv::lineage`]. The leader of the child's shard does this work. Every step can be repeated.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use prkdb_proto::v1::reshape_request::Step;
+use prkdb_storage::{
+    TOMBSTONE_GRACE_MS,
+    kv::{
+        catalog::CollectionEntry,
+        compaction::{LAG_MS, TOMBSTONE_RETENTION_MS, milliseconds},
+        lineage::{Lineage, Withdrawal, annex_of, owner_of},
+        role::Phase,
+    },
+    sequencer::{Reshape, WriteRequest},
+};
+use prkdb_types::{Cleanup, ErrorCode, command::PartitionPlace};
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::{ask, not_served, steps::WRITE_TIME_MAX};
+use crate::{Node, forward::figures, outcome::Failure, read::Position, shards::ShardHandle, trim};
+
+/// The unchanged keys in one withdrawal. Their offsets fit into the smallest message.
+const KEYS_AT_ONCE: usize = 50_000;
+
+/// Follows the trims of the ancestors of a shard's children, and settles the compacted children that are due.
+/// Returns the last failure, after it has tried all.
+pub(crate) async fn tend(node: &Node, handle: &ShardHandle) -> Result<(), Failure> {
+    let (hosted, catalog) = (handle.shard.catalog(), node.catalog());
+    let mut children = BTreeMap::<u32, Vec<PartitionPlace>>::new();
+    for annex in hosted.annexes().filter(|annex| hosted.phase(annex.partition) == Phase::Serving) {
+        let (partition, shard) = (owner_of(annex.partition), handle.number);
+        if handle.shard.settled(partition).is_some() {
+            let place = PartitionPlace { partition, number: annex.number, shard };
+            children.entry(annex.collection).or_default().push(place);
+        }
+    }
+    let mut result = Ok(());
+    for (id, children) in children {
+        let Some(row) = catalog.collections.get(&id).filter(|row| !row.is_dropped) else {
+            continue;
+        };
+        // A log start only rises, so an old figure trims too little, and never too much.
+        result = figures::refresh(node, &[row]).await.and(result);
+        let log_start = |number| row.place(number).map_or(0, |it| figures::of(node, it).log_start);
+        for child in children.into_iter().filter(|it| row.place(it.number) == Some(*it)) {
+            let before = row.layout.trimmed_before(child.number, log_start);
+            result = trim_annex(node, handle, child.partition, before).await.and(result);
+            result = settle(node, handle, row, child).await.and(result);
+        }
+    }
+    result
+}
+
+/// Deletes the inherited keys that a truncation of some partitions has removed, so that they are gone when it returns.
+/// With an offset, these partitions also lose their own inherited keys of lower versions.
+///
+/// # Errors
+/// The errors of the writes; some may be done then.
+pub async fn follow_truncation(
+    node: &Node,
+    row: &CollectionEntry,
+    truncated: &BTreeMap<u32, u64>,
+    position: Position,
+) -> Result<(), Failure> {
+    let log_start = |number| truncated.get(&number).copied().unwrap_or_default();
+    for child in row.partitions.iter().filter(|place| row.layout.annex(**place).is_some()) {
+        let before = match position {
+            Position::Offset(offset) if truncated.contains_key(&child.number) => offset,
+            _ => row.layout.trimmed_before(child.number, log_start),
+        };
+        if before > 0 {
+            ask(node, (child.shard, child.partition), Step::TrimInherited(before)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Prepares a trim. A child's own records are younger than all that it has inherited, so that goes first: the keys,
+/// and the records in its ancestors, which would outlive their tombstones.
+pub(crate) async fn before_trim(
+    node: &Node,
+    handle: &ShardHandle,
+    partition: u32,
+) -> Result<(), Failure> {
+    let put = handle.shard.catalog().partitions.get(&partition).copied();
+    let Some(put) = put.filter(|_| handle.shard.settled(partition).is_some()) else {
+        return Ok(());
+    };
+    let place = PartitionPlace { partition, number: put.number, shard: handle.number };
+    let catalog = node.catalog();
+    let is_idle = handle.shard.catalog().phase(partition) == Phase::Serving;
+    let row = catalog.collections.get(&put.collection).filter(|_| is_idle);
+    let known = row.and_then(|row| Some((row, row.layout.first_keys(put.number)?)));
+    let (row, (from, to)) = known.ok_or_else(|| not_served(place))?;
+    Box::pin(trim_annex(node, handle, partition, u64::MAX)).await?;
+    Box::pin(withdraw(node, row, put.number, &Withdrawal::of_all(from, to))).await
+}
+
+/// Deletes the inherited keys of a child whose versions are before an offset.
+pub(super) async fn trim_annex(
+    node: &Node,
+    handle: &ShardHandle,
+    child: u32,
+    before: u64,
+) -> Result<(), Failure> {
+    let annex = annex_of(child);
+    match (handle.shard.partition_state(annex), handle.shard.trim_point(annex, before)) {
+        (Some(stats), Some(point)) => {
+            trim(node, handle, (annex, stats.collection), (Some(stats.log_start), point)).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Lets the ancestors of a compacted child withdraw the values that it has replaced, once in each retention of
+/// tombstones. The child keeps its tombstones until then.
+async fn settle(
+    node: &Node,
+    handle: &ShardHandle,
+    row: &CollectionEntry,
+    child: PartitionPlace,
+) -> Result<(), Failure> {
+    let range = row.layout.range(child.number).filter(|_| row.settings.cleanup == Cleanup::Compact);
+    let (Some(range), Some(last)) = (range, handle.shard.settled(child.partition)) else {
+        return Ok(());
+    };
+    let (catalog, now_ms) = (node.catalog(), handle.log_time.now().ms);
+    let time = |name| milliseconds(catalog.properties.get(&row.id)?, name);
+    let interval_ms = time(TOMBSTONE_RETENTION_MS).unwrap_or(TOMBSTONE_GRACE_MS);
+    let old_ms = range.split_ms.saturating_add_unsigned(time(LAG_MS).unwrap_or_default());
+    let is_due = last.at_ms.max(old_ms).saturating_add_unsigned(interval_ms) <= now_ms;
+    if !is_due || handle.shard.log_end(child.partition) <= last.before.max(range.first_offset) {
+        return Ok(());
+    }
+    let shard = Arc::clone(&handle.shard);
+    let walk = move || shard.settlement(child.partition, KEYS_AT_ONCE, now_ms);
+    let Ok(Some((withdrawals, settled))) = tokio::task::spawn_blocking(walk).await else {
+        return Ok(());
+    };
+    if last.before == 0 || settled.unchanged != last.unchanged {
+        for withdrawal in &withdrawals {
+            withdraw(node, row, child.number, withdrawal).await?;
+        }
+    }
+    let change = Lineage { withdrawals: Vec::new(), settled: Some(settled) };
+    write(node, (child.shard, child.partition), change).await
+}
+
+/// The oldest ancestor comes first: a younger one may have the tombstones of its values.
+async fn withdraw(
+    node: &Node,
+    row: &CollectionEntry,
+    child: u32,
+    withdrawal: &Withdrawal,
+) -> Result<(), Failure> {
+    let ancestors: Vec<_> = row.layout.ancestors(child).filter_map(|it| row.place(it)).collect();
+    let encoded = Bytes::from(withdrawal.encode_to_vec());
+    for PartitionPlace { shard, partition, .. } in ancestors.into_iter().rev() {
+        let (place, encoded) = ((shard, partition), encoded.clone());
+        match node.leader_elsewhere(shard) {
+            Some(leader) => {
+                crate::forward::catalog::reshape(node, &leader, place, Step::Withdraw(encoded))
+                    .await?;
+            }
+            None => withdraw_here(node, place, encoded).await?,
+        }
+    }
+    Ok(())
+}
+
+/// Stores a withdrawal in a shard that this node leads.
+pub(super) async fn withdraw_here(
+    node: &Node,
+    place: (u32, u32),
+    encoded: Bytes,
+) -> Result<(), Failure> {
+    let withdrawal = Withdrawal::decode(encoded)
+        .map_err(|error| Failure::new(ErrorCode::Internal, format!("a withdrawal: {error}")))?;
+    write(node, place, Lineage { withdrawals: vec![withdrawal], settled: None }).await
+}
+
+async fn write(
+    node: &Node,
+    (shard, partition): (u32, u32),
+    change: Lineage,
+) -> Result<(), Failure> {
+    let request = WriteRequest::Reshape(Arc::new(Reshape::Lineage { partition, change }));
+    node.write(shard, request, Some(Instant::now() + WRITE_TIME_MAX)).await.map(drop)
+}
