@@ -1,10 +1,11 @@
 //! Backups: a snapshot of every shard, sent as files. Those of shards on other nodes are passed through.
 
+mod capture;
+
 use std::{collections::VecDeque, sync::Arc};
 
-use futures_util::{StreamExt as _, future::try_join_all, stream};
+use futures_util::{StreamExt as _, stream};
 use prkdb_node::{
-    Leader,
     context::Context,
     forward::parts::{PartReplies, failure_in},
     outcome::Failure,
@@ -16,7 +17,8 @@ use prkdb_types::ErrorCode;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{VERSION, snapshots};
+use self::capture::Files;
+use super::VERSION;
 
 /// Bytes of a file in one message.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -44,49 +46,33 @@ impl Backup {
     /// Errors of the disk; a shard has no leader.
     pub(super) async fn begin(
         context: &Context,
-        is_stale: bool,
+        request: v1::BackupRequest,
         stop: CancellationToken,
     ) -> Result<Self, Failure> {
-        let (node, is_led) = (&context.node, !is_stale && context.part.is_none());
+        let (node, is_led) = (&context.node, !request.is_stale && context.part.is_none());
         let pause = if is_led { prkdb_node::transactions::pause(node).await.ok() } else { None };
-        let _catalog_lock = node.catalog_lock().lock().await;
+        // Two nodes may ask each other for parts, so a part must not wait for the lock.
+        let is_whole = context.part.is_none();
+        let _catalog_lock = if is_whole { Some(node.catalog_lock().lock().await) } else { None };
         if is_led {
             // The catalogue of another shard may change meanwhile.
             node.check_leads(0).map_err(|failure| {
-                failure.with_hint("--consistency stale backs up what the node itself has")
+                failure.with_hint("--consistency stale backs up what the remaining nodes have")
             })?;
         }
-        let (mut here, mut elsewhere) = (Vec::new(), Vec::new());
-        for shard in context
-            .part
-            .map_or_else(|| node.shards().numbers(), |it| it.shard..it.shard.saturating_add(1))
-        {
-            match node.holder_elsewhere(shard)?.filter(|_| context.part.is_none()) {
-                Some(holder) => elsewhere.push((holder, shard)),
-                None => here.push(node.shard(shard)?),
+        let (mut shards, mut held) = (Vec::new(), Vec::new());
+        let (mut parts, mut remote) = (VecDeque::new(), VecDeque::new());
+        for (about, files) in capture::all(context, request).await? {
+            match files {
+                Files::Here(ShardCopy { version, parts: files }) => {
+                    held.push(version);
+                    parts.extend(files.into_iter().map(|part| (about.shard, part)));
+                }
+                Files::Remote(replies) => remote.push_back(replies),
+                Files::Lost => {}
             }
+            shards.push(about);
         }
-        // Other nodes may lead other shards: their acknowledged writes belong in the backup.
-        for handle in here.iter().filter(|_| !is_stale) {
-            handle.read_barrier().await?;
-        }
-        let begun =
-            elsewhere.iter().map(|(holder, shard)| begin_at(context, (holder, *shard), is_stale));
-        let (begun, taken) = tokio::try_join!(try_join_all(begun), snapshots::take(here))?;
-        let (mut shards, remote): (Vec<_>, VecDeque<_>) = begun.into_iter().unzip();
-        let (mut held, mut parts) = (Vec::new(), VecDeque::new());
-        for (shard, copy) in taken {
-            let ShardCopy { version, parts: files } = copy;
-            shards.push(v1::backup_reply::Shard {
-                shard,
-                term: version.applied.term,
-                index: version.applied.index,
-                bytes: version.bytes,
-            });
-            held.push(version);
-            parts.extend(files.into_iter().map(|part| (shard, part)));
-        }
-        shards.sort_by_key(|shard| shard.shard);
         match pause {
             Some(pause) => pause.end().await?,
             None if !is_led => {}
@@ -177,22 +163,6 @@ impl Backup {
                 }
             }
         }
-    }
-}
-
-/// Lets another node take a checkpoint of a shard; returns what it has taken, and its files.
-async fn begin_at(
-    context: &Context,
-    (holder, shard): (&Leader, u32),
-    is_stale: bool,
-) -> Result<(v1::backup_reply::Shard, PartReplies<v1::BackupReply>), Failure> {
-    let mut replies = context.backup_at((holder, shard), v1::BackupRequest { is_stale }).await?;
-    match next_message(&mut replies).await? {
-        Message::Begin(begin) if begin.cluster_id == context.node.cluster_id().as_slice() => {
-            let taken = begin.shards.into_iter().find(|taken| taken.shard == shard);
-            Ok((taken.ok_or_else(cut_short)?, replies))
-        }
-        _ => Err(cut_short()),
     }
 }
 

@@ -239,14 +239,14 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let context = self.admission.of(&request);
         let opened = async {
-            let is_stale = request.into_inner().is_stale;
-            if is_stale && context.node.shards().is_open() {
+            let request = request.into_inner();
+            if request.is_stale && context.node.shards().is_open() {
                 // A node that starts without a majority never serves, and may be the last one.
                 context.permits(Action::BackUp, Resource::Cluster)?;
             } else {
                 context.authorise(Action::BackUp, Resource::Cluster)?;
             }
-            let backup = Box::pin(Backup::begin(&context, is_stale, self.stop.clone())).await?;
+            let backup = Box::pin(Backup::begin(&context, request, self.stop.clone())).await?;
             let replies: Self::BackupStream = Box::pin(backup.replies());
             Ok(context.while_allowed(replies, |context| {
                 context.permits(Action::BackUp, Resource::Cluster)

@@ -1,34 +1,21 @@
 //! Snapshots: the files of each shard, as of the entry of its last checkpoint.
 
-use std::sync::Arc;
-
 use prkdb_node::{Node, outcome::Failure, shards::ShardHandle};
 use prkdb_proto::{membership::Members, v1};
 use prkdb_storage::{ShardCopy, SnapshotVersion};
 use prkdb_types::ErrorCode;
 use sha2::{Digest as _, Sha256};
 
-/// Takes a checkpoint of each of these shards and returns them as files.
-///
-/// The caller holds the catalogue's lock: otherwise a shard could lack a partition that the catalogue of another one has.
-/// Writes continue.
+/// Takes a checkpoint of a shard and returns it as files. Writes continue.
 ///
 /// # Errors
 /// Errors of the disk.
-pub(super) async fn take(shards: Vec<Arc<ShardHandle>>) -> Result<Vec<(u32, ShardCopy)>, Failure> {
-    for handle in &shards {
-        handle.checkpoint().await?;
-    }
-    let mut taken = Vec::with_capacity(shards.len());
-    for handle in shards {
-        let copy = handle.shard.copy().map_err(|error| Failure::from(&error))?;
-        let copy = copy.ok_or_else(|| {
-            let message = format!("shard {} has no checkpoint", handle.number);
-            Failure::new(ErrorCode::Internal, message)
-        })?;
-        taken.push((handle.number, copy));
-    }
-    Ok(taken)
+pub(super) async fn take(handle: &ShardHandle) -> Result<ShardCopy, Failure> {
+    handle.checkpoint().await?;
+    let copy = handle.shard.copy().map_err(|error| Failure::from(&error))?;
+    copy.ok_or_else(|| {
+        Failure::new(ErrorCode::Internal, format!("shard {} has no checkpoint", handle.number))
+    })
 }
 
 /// Takes a snapshot of every shard of this node.
@@ -45,11 +32,13 @@ pub(super) async fn create(
         return Err(Failure::new(ErrorCode::NodeNotFound, message)
             .with_hint("prkdb status shows the nodes and their addresses"));
     }
+    // Otherwise a shard could lack a partition that the catalogue has.
     let _catalog_lock = node.catalog_lock().lock().await;
-    let taken = take(node.shards().local().collect()).await?;
-    let snapshots: Result<_, Failure> =
-        taken.iter().map(|(shard, copy)| message(*shard, &copy.version, 0)).collect();
-    Ok(v1::CreateSnapshotReply { node_id, snapshots: snapshots? })
+    let mut snapshots = Vec::new();
+    for handle in node.shards().local().collect::<Vec<_>>() {
+        snapshots.push(message(handle.number, &take(&handle).await?.version, 0)?);
+    }
+    Ok(v1::CreateSnapshotReply { node_id, snapshots })
 }
 
 /// Returns the snapshots that the node has.

@@ -73,13 +73,15 @@ pub struct Asked {
     pub id: u64,
     pub address: String,
     pub answer: Result<wire::StatusReply, Failure>,
+    /// A node of another cluster answers at its address.
+    is_foreign: bool,
     /// When its certificates expire, by name.
     pub certificates: BTreeMap<String, i64>,
 }
 
 impl Asked {
     pub fn new(id: u64, address: String, answer: Result<wire::StatusReply, Failure>) -> Self {
-        Self { id, address, answer, certificates: BTreeMap::new() }
+        Self { id, address, answer, is_foreign: false, certificates: BTreeMap::new() }
     }
 
     /// Asks for the certificates, too. A node of an earlier release does not know that call.
@@ -87,6 +89,11 @@ impl Asked {
         self.certificates.extend(client.who_am_i().await.unwrap_or_default().certificates);
         self
     }
+}
+
+/// A node without a data directory has no cluster yet.
+fn has_cluster(reply: &wire::StatusReply) -> bool {
+    reply.cluster_id.iter().any(|byte| *byte != 0)
 }
 
 /// Asks all nodes that the first one named, at the same time.
@@ -97,7 +104,16 @@ pub async fn ask_others(
 ) -> Vec<Asked> {
     let own = first.node.clone().unwrap_or_default();
     let others = first.nodes.clone().into_iter().filter(|node| node.id != own.id);
+    let is_foreign = |reply: &wire::StatusReply| {
+        has_cluster(reply) && has_cluster(&first) && reply.cluster_id != first.cluster_id
+    };
     let asking = others.map(async |node| match ask(options, &node.address).await {
+        Ok((_, reply)) if is_foreign(&reply) => {
+            let message =
+                format!("it belongs to another cluster, {}", hex::encode(&reply.cluster_id));
+            let failure = Failure::of(prkdb_client::ErrorCode::IdentityMismatch, message);
+            Asked { is_foreign: true, ..Asked::new(node.id, node.address, Err(failure)) }
+        }
         Ok((client, reply)) => {
             Asked::new(node.id, node.address, Ok(reply)).with_certificates(&client).await
         }
@@ -165,8 +181,8 @@ pub fn row(node: &Asked, reasons: &[wire::Reason]) -> Vec<Cell> {
 
 /// Returns id, number of shards and version of the cluster, from the first node that answered.
 pub fn cluster(asked: &[Asked]) -> (String, u64, String) {
-    let reply =
-        asked.iter().find_map(|node| node.answer.as_ref().ok()).cloned().unwrap_or_default();
+    let replies = asked.iter().filter_map(|node| node.answer.as_ref().ok());
+    let reply = replies.min_by_key(|reply| !has_cluster(reply)).cloned().unwrap_or_default();
     let node = reply.node.unwrap_or_default();
     (hex::encode(&reply.cluster_id), u64::from(reply.shards.max(node.shards)), node.version)
 }

@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use prkdb_storage::kv::catalog::Catalog;
+use prkdb_storage::kv::catalog::{Catalog, SHARD_LAYOUT};
 use prkdb_types::command::CollectionProperties;
 use serde::{Deserialize, Serialize};
 
-/// The layout is a property of a collection id that is never assigned.
-const OWNER: u32 = u32::MAX;
-const PROPERTY: &str = "layout";
+const OWNER: u32 = SHARD_LAYOUT.0;
+const PROPERTY: &str = SHARD_LAYOUT.1;
 
 /// The stored placement of the data shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

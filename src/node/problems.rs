@@ -43,6 +43,7 @@ pub const PROBLEMS: &[Problem] = &[
     critical("no_quorum", "Writes need a majority: start the nodes that are down."),
     critical("leaderless_shard", "Wait for the election. If it lasts, read the logs of the nodes."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
+    critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
     Problem {
         code: "disk_full",

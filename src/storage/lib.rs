@@ -25,7 +25,7 @@ mod values;
 mod model_tests;
 
 pub use checkpoint::{
-    CheckpointDone, CheckpointFinished, CheckpointJob, CheckpointResult, SnapshotFile,
+    CheckpointDone, CheckpointFinished, CheckpointJob, CheckpointResult, CopyScan, SnapshotFile,
     SnapshotReport, SnapshotVersion, inspect_snapshot,
 };
 pub use error::StorageError;

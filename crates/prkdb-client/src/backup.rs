@@ -28,13 +28,13 @@ impl BackupStream {
     pub(crate) async fn open(
         shared: &Shared,
         mut attempts: Attempts,
-        is_stale: bool,
+        request: v1::BackupRequest,
     ) -> Result<Self, ClientError> {
         let mut address = String::new();
         loop {
             let attempt = async {
                 let link = shared.pool.apart(&address).await?;
-                let opened = link.admin().backup(v1::BackupRequest { is_stale }).await;
+                let opened = link.admin().backup(request).await;
                 let replies = opened.map_err(|status| link.fault(status))?.into_inner();
                 Ok(Self { replies, address: link.address().to_owned(), is_over: false })
             };

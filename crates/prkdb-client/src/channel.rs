@@ -1,39 +1,88 @@
-//! The transport of a connection: encrypted if there are credentials, which every call then carries.
+//! The transport of a connection: encrypted if there are credentials, which every call then carries. Every call
+//! also names the cluster of the client, because the transport connects again by itself, to whatever has the address then.
 
 use std::{
     error::Error,
-    task::{Context, Poll},
+    pin::Pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
 };
 
 use hyper_util::rt::TokioIo;
+use prkdb_proto::CLUSTER_HEADER;
 use prkdb_tls::ConnectError;
 use prkdb_types::ErrorCode;
 use tonic::{
     body::Body,
     codegen::{
         Service,
-        http::{Request, header::AUTHORIZATION},
+        http::{HeaderValue, Request, header::AUTHORIZATION},
     },
     transport,
 };
 
 use crate::{
     address::Endpoint,
+    attempts::Fault,
     credentials::Credentials,
     error::{Attempt, ClientError},
 };
 
-/// A connection that adds the token to each call.
+/// The cluster that has answered a client first. The client uses no other one.
+pub(crate) type OwnCluster = Arc<OnceLock<HeaderValue>>;
+
+/// Whether the server of one connection belongs to the client's cluster.
+#[derive(Debug)]
+pub(crate) struct Belonging {
+    own: OwnCluster,
+    is_foreign: AtomicBool,
+}
+
+impl Belonging {
+    /// Notes the cluster that the server has named.
+    pub(crate) fn note(&self, cluster: &HeaderValue) {
+        if self.own.get_or_init(|| cluster.clone()) != cluster {
+            self.is_foreign.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.is_foreign.load(Ordering::Relaxed)
+    }
+}
+
+/// The answer to a call, whose cluster is noted.
+#[derive(Debug)]
+pub(crate) struct Answer(transport::channel::ResponseFuture, Arc<Belonging>);
+
+impl Future for Answer {
+    type Output = <transport::channel::ResponseFuture as Future>::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.0).poll(context))?;
+        if let Some(cluster) = answer.headers().get(CLUSTER_HEADER) {
+            self.1.note(cluster);
+        }
+        Poll::Ready(Ok(answer))
+    }
+}
+
+/// A connection that adds the token and the cluster to each call.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     inner: transport::Channel,
     credentials: Option<Credentials>,
+    pub(crate) belonging: Arc<Belonging>,
 }
 
 impl Channel {
     pub(crate) async fn open(
         settings: &transport::Endpoint,
         endpoint: &Endpoint,
+        cluster: &OwnCluster,
     ) -> Result<Self, NotOpened> {
         let credentials =
             endpoint.credentials().map(|it| it.replaced().unwrap_or_else(|| it.clone()));
@@ -49,7 +98,12 @@ impl Channel {
                 settings.connect_with_connector(connect).await
             }
         };
-        Ok(Self { inner: inner.map_err(|error| NotOpened::of(endpoint, &error))?, credentials })
+        let belonging = Arc::new(Belonging { own: Arc::clone(cluster), is_foreign: false.into() });
+        Ok(Self {
+            inner: inner.map_err(|error| NotOpened::of(endpoint, &error))?,
+            credentials,
+            belonging,
+        })
     }
 
     /// Returns whether the file of its credentials has other ones by now.
@@ -61,7 +115,7 @@ impl Channel {
 impl Service<Request<Body>> for Channel {
     type Response = <transport::Channel as Service<Request<Body>>>::Response;
     type Error = transport::Error;
-    type Future = transport::channel::ResponseFuture;
+    type Future = Answer;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.inner.poll_ready(cx)
@@ -72,7 +126,10 @@ impl Service<Request<Body>> for Channel {
         {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
-        self.inner.call(request)
+        if let Some(cluster) = self.belonging.own.get() {
+            request.headers_mut().insert(CLUSTER_HEADER, cluster.clone());
+        }
+        Answer(self.inner.call(request), Arc::clone(&self.belonging))
     }
 }
 
@@ -82,6 +139,8 @@ pub(crate) struct NotOpened {
     pub(crate) attempt: Attempt,
     /// Set if the server and the credentials do not fit together: a retry cannot help.
     pub(crate) mismatch: Option<ClientError>,
+    /// The server belongs to another cluster than the client.
+    pub(crate) is_foreign: bool,
     /// The failure came before the end of the TLS handshake.
     is_early: bool,
 }
@@ -91,8 +150,28 @@ impl NotOpened {
         Self {
             attempt: Attempt { address: endpoint.to_string(), reason },
             mismatch: None,
+            is_foreign: false,
             is_early: false,
         }
+    }
+
+    pub(crate) fn foreign(endpoint: &Endpoint) -> Self {
+        Self { is_foreign: true, ..Self::new(endpoint, "it belongs to another cluster".to_owned()) }
+    }
+
+    /// Returns the fault of an operation that has no other server to try.
+    pub(crate) fn into_fault(self) -> Fault {
+        if !self.is_foreign {
+            return Fault::Unreachable(vec![self.attempt]);
+        }
+        let detail = prkdb_proto::v1::ErrorDetail {
+            code: ErrorCode::IdentityMismatch.name().to_owned(),
+            message: format!("another cluster answers at {} than the one that this client has used", self.attempt.address),
+            hint: "a restored backup and an empty data directory are other clusters: start again to use that one".to_owned(),
+            outcome: prkdb_proto::v1::Outcome::NotApplied.into(),
+            ..Default::default()
+        };
+        Fault::Refused(Box::new(crate::detail::refusal(detail, None)))
     }
 
     /// Takes the reason from the innermost cause, which has the message of the system.
@@ -116,6 +195,18 @@ impl NotOpened {
         let message = format!("{endpoint} {reason}");
         let mismatch = Some(ClientError::Request { code: ErrorCode::Unauthenticated, message });
         Self { mismatch, ..Self::new(endpoint, reason) }
+    }
+}
+
+impl Fault {
+    /// Gives the refusal of another cluster the code with which a reader learns that its position is void.
+    pub(crate) fn in_another_cluster(mut self, code: ErrorCode) -> Self {
+        if let Self::Refused(refusal) = &mut self
+            && refusal.code == ErrorCode::IdentityMismatch
+        {
+            refusal.code = code;
+        }
+        self
     }
 }
 

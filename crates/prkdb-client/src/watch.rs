@@ -263,7 +263,7 @@ async fn open(client: Client, request: WatchRequest, mut fault: Option<Fault>) -
         }
         match attempts.within(true, attempt(&client, &request)).await {
             Ok(opened) => return Ok(opened),
-            Err(again) => fault = Some(again),
+            Err(again) => fault = Some(again.in_another_cluster(ErrorCode::TokenTooOld)),
         }
     }
 }

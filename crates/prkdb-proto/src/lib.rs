@@ -53,6 +53,16 @@ pub const FOR_WRITE_HEADER: &str = "prkdb-for-write";
 /// attempt that arrives after a later one.
 pub const ATTEMPT_HEADER: &str = "prkdb-attempt";
 
+/// Metadata with the id of a cluster, as 32 hexadecimal digits. A node names its cluster in each answer, and refuses a
+/// call that names another one with `identity_mismatch`. A call without it is served by any cluster.
+pub const CLUSTER_HEADER: &str = "prkdb-cluster";
+
+/// Returns the value of [`CLUSTER_HEADER`]; `None` for the id of a node that has no cluster yet.
+pub fn cluster_header(id: &[u8]) -> Option<tonic::codegen::http::HeaderValue> {
+    let id = u128::from_be_bytes(id.try_into().ok()?);
+    format!("{id:032x}").try_into().ok().filter(|_| id != 0)
+}
+
 /// The `google.rpc.Status` that carries an [`v1::ErrorDetail`] in `grpc-status-details-bin`.
 ///
 /// Source: google/rpc/status.proto of the public googleapis definitions.

@@ -66,16 +66,20 @@ async fn who_am_i(session: &mut Session) -> Result<wire::WhoAmIReply> {
     Ok(session.client().await?.who_am_i().await.map_err(|error| session::failure(&error))?)
 }
 
-fn init(session: &mut Session, file: &Path, renew: bool) -> Result {
+/// Writes a new cluster key, or the successor of the one in the file.
+pub(crate) fn write_key(file: &Path, renew: bool) -> Result {
     let previous = renew.then(|| files::read_key(file)).transpose()?;
     let key = ClusterKey::generate(previous.as_ref(), SystemClock.now_ms())
         .map_err(|why| Failure::of(ErrorCode::Internal, format!("make a key: {why}")))?;
+    if renew { files::replace(file, key.expose()) } else { files::create(file, key.expose()) }
+}
+
+fn init(session: &mut Session, file: &Path, renew: bool) -> Result {
+    write_key(file, renew)?;
     let shown = file.display().to_string();
     let done = if renew {
-        files::replace(file, key.expose())?;
         format!("renewed {shown}: copy it to each node, and reload them")
     } else {
-        files::create(file, key.expose())?;
         format!("wrote {shown}: keep it secret, it gives full access to the cluster")
     };
     let mut document = Object::document("prkdb.auth-init/1");

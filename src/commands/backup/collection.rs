@@ -43,7 +43,7 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
         .tempdir()
         .map_err(|error| Failure::io("create a temporary directory", &error))?;
     restored(session, args, &dir.path().join("data")).await?;
-    let node = Node::start(dir.path())?;
+    let node = Node::start_for_backup(dir.path())?;
     let backup = node.connect(session).await?;
     let partitions = match backup.partitions(name).await {
         Ok(partitions) => partitions,
@@ -69,7 +69,11 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
             || (ranges.is_none() && settings.key_index() == latest::KeyIndex::On));
     let request = latest::CreateCollectionRequest {
         name: target.to_owned(),
-        settings: Some(settings),
+        // The copy is encoded anew, and may be larger: the limit follows when it is complete.
+        settings: Some(latest::CollectionSettings {
+            retention_bytes: if settings.retention_bytes > 0 { u64::MAX >> 1 } else { 0 },
+            ..settings
+        }),
         compaction,
         ranges,
         movable,
@@ -79,9 +83,33 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
     let records = Box::pin(copy((&backup, name), (&unlimited, target))).await.map_err(|error| {
         failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
     })?;
+    if settings.retention_bytes > 0 {
+        let limit = settings.retention_bytes;
+        limit_size(session, (&cluster.with_deadline(session.deadline()), target), limit).await.map_err(|error| {
+            failed(error).hint(format!("the copy is complete, and lacks its limit: prkdb collection alter {target} --retention {limit}B"))
+        })?;
+    }
     let mut document = Object::document("prkdb.backup-restore-collection/1");
     document.add("collection", target).add("records", records);
     session.output.done(&document, &format!("restored collection {target}, {records} records"))
+}
+
+/// Gives the copy its retention by size, or as much more as it needs to stay whole.
+async fn limit_size(
+    session: &Session,
+    (cluster, target): Place<'_>,
+    limit: u64,
+) -> std::result::Result<(), ClientError> {
+    let partitions = cluster.describe_collection(target).await?.partitions;
+    let needed = partitions.iter().map(|partition| partition.size_bytes).fold(limit, u64::max);
+    if needed > limit {
+        session.stderr.warning(&format!(
+            "the retention of {target} is {needed} bytes, and not {limit} as in the backup: a partition of the copy is that large"
+        ));
+    }
+    let changes =
+        prkdb_types::CollectionChanges { retention_bytes: Some(needed), ..Default::default() };
+    cluster.alter_collection(target, changes).await.map(drop)
 }
 
 /// Fills a new collection; returns the number of records.
@@ -98,8 +126,16 @@ async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, Client
     let bounds = backup.list_offsets(name, Vec::new()).await?;
     let until = bounds.iter().map(|bound| (bound.partition, bound.log_end)).collect();
     let options = ConsumerOptions { until, ..ConsumerOptions::default() };
+    let first = Consumer::open(backup, name, options.clone()).await?.next_batch().await?;
+    let codec = first.and_then(|first| first.batch.header().compression().ok());
+    let compression = codec.unwrap_or(prkdb_types::Compression::None);
     let mut consumer = Consumer::open(backup, name, options).await?;
-    let producer = Producer::open(cluster, target, ProducerOptions::default()).await?;
+    let producer = Producer::open(
+        cluster,
+        target,
+        ProducerOptions { compression, ..ProducerOptions::default() },
+    )
+    .await?;
     while let Some(record) = consumer.next().await.transpose()? {
         let headers: Vec<_> =
             record.headers().map(|(name, value)| (name, value.unwrap_or_default())).collect();

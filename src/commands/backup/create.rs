@@ -8,6 +8,7 @@ use std::{
 
 use prkdb_client::{
     Client,
+    latest::wire::BackupRequest,
     wire::backup_reply::{Begin, Message},
 };
 
@@ -39,7 +40,7 @@ pub(super) enum Compress {
 pub(super) enum Freshness {
     /// Every write that was acknowledged before the backup.
     Linearizable,
-    /// The writes that the connected node has, even if no other node answers.
+    /// The writes that the nodes which still answer have, even without a leader.
     Stale,
 }
 
@@ -84,6 +85,8 @@ pub(super) struct Written {
     bytes: u64,
     /// Damaged places.
     damaged: Vec<String>,
+    /// Shards that are missing, or do not fit the catalogue.
+    missing: Vec<String>,
 }
 
 pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
@@ -119,13 +122,24 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
     let temporary =
         tempfile::Builder::new().prefix(".prkdb-backup-").tempfile_in(dir).map_err(failed)?;
     let (written, size) = fill(&client, (temporary.as_file(), path), args).await?;
-    temporary.persist_noclobber(path).map_err(|error| match error.error.kind() {
+    name(temporary, path).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => taken(),
-        _ => failed(error.error),
+        _ => failed(error),
     })?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
     conclude(session, &client, &written, args).await;
     report(session, path, &written, size, started)
+}
+
+/// Gives a finished file its name, unless another file has that.
+pub(super) fn name(file: tempfile::NamedTempFile, path: &Path) -> io::Result<()> {
+    // A mounted bucket stores a file when it is closed.
+    let Err(refused) = file.into_temp_path().persist_noclobber(path) else { return Ok(()) };
+    if path.symlink_metadata().is_ok() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    // Such file systems can neither link nor rename on a condition.
+    Ok(refused.path.persist(path)?)
 }
 
 /// Refuses a place inside the directory of a node.
@@ -171,9 +185,10 @@ pub(super) async fn conclude(
     if args.consistency == Freshness::Stale {
         let node = written.begin.node_id;
         session.stderr.warning(&format!(
-            "the backup has what node {node} has: acknowledged writes that had not reached it are missing"
+            "the backup has what node {node} and the nodes that it reaches have: acknowledged writes that had not reached them are missing"
         ));
     }
+    written.missing.iter().for_each(|missing| session.stderr.warning(missing));
     for place in &written.damaged {
         session.stderr.warning(&format!("damaged on the node, and missing in the backup: {place}"));
     }
@@ -201,10 +216,9 @@ async fn receive_into<W: Write>(
     let skips_damaged = args.skip_damaged;
     let failed = |error: io::Error| Failure::io("write the backup", &error);
     let odd = || Failure::of(ErrorCode::Internal, "the node sent an invalid backup");
-    let opened = match args.consistency {
-        Freshness::Linearizable => client.backup().await,
-        Freshness::Stale => client.backup_stale().await,
-    };
+    let is_stale = args.consistency == Freshness::Stale;
+    let opened =
+        client.latest().backup(BackupRequest { is_stale, skips_lost_shards: is_stale }).await;
     let mut stream = opened.map_err(|error| session::failure(&error))?;
     let mut out = Some(out);
     let mut writer: Option<(Writer<W>, Begin)> = None;
@@ -232,12 +246,14 @@ async fn receive_into<W: Write>(
         }
     }
     let (writer, begin) = writer.ok_or_else(odd)?;
-    let damaged = records.finish();
+    let contents = records.finish();
+    let missing = [contents.gaps(&about(&begin)), contents.contradictions()].concat();
+    let damaged = contents.damaged;
     if let Some(place) = damaged.first().filter(|_| !skips_damaged) {
         return Err(refused(place).into());
     }
     let (out, files, bytes) = writer.finish().map_err(failed)?;
-    Ok((out, Written { begin, files, bytes, damaged }))
+    Ok((out, Written { begin, files, bytes, damaged, missing }))
 }
 
 fn refused(place: &str) -> Failure {
@@ -267,7 +283,7 @@ fn report(
     size: u64,
     started: Instant,
 ) -> Result {
-    let shards = written.begin.shards.len();
+    let shards = written.begin.shards.iter().filter(|shard| shard.bytes > 0).count();
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.backup-create/1");
         document
@@ -278,6 +294,7 @@ fn report(
             .add("bytes", written.bytes)
             .add("file_bytes", size)
             .add("damaged", written.damaged.clone())
+            .add("missing", written.missing.clone())
             .add("elapsed_ms", u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
         return session.output.document(&document);
     }

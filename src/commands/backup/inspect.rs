@@ -96,7 +96,8 @@ pub(super) fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
     session.output.refuse_special_formats()?;
     let mut records = Records::default();
     let Archive { sums, about } = checked(&args.file, &mut records)?;
-    let damaged = records.finish();
+    let contents = records.finish();
+    let (damaged, gaps) = (&contents.damaged, contents.gaps(&about));
     if let Some(first) = damaged.first() {
         damaged
             .iter()
@@ -108,6 +109,12 @@ pub(super) fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
             .hint("it can be restored; reading these records is refused then")
             .into());
     }
+    let contradictions = contents.contradictions();
+    if !contradictions.is_empty() {
+        let failure = failure(&args.file, Fault::Damaged(contradictions.join("; ")));
+        return Err(failure.hint("back up again while all remaining nodes run; restore --collection copies the other collections").into());
+    }
+    gaps.iter().for_each(|gap| session.stderr.warning(gap));
     let bytes = sums.iter().map(|sum| sum.bytes).sum();
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.backup-verify/1");
@@ -115,7 +122,8 @@ pub(super) fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
             .add("file", args.file.display().to_string())
             .add("cluster_id", about.cluster_id)
             .add("files", u64::try_from(sums.len()).unwrap_or(u64::MAX))
-            .add("bytes", bytes);
+            .add("bytes", bytes)
+            .add("missing", gaps);
         return session.output.document(&document);
     }
     let (files, size) = (sums.len(), readable_size(bytes));

@@ -4,6 +4,7 @@ mod archive;
 #[cfg(test)]
 mod archive_tests;
 mod collection;
+mod contents;
 mod create;
 #[doc(hidden)]
 pub mod fuzz;

@@ -1,46 +1,52 @@
-//! Checks the records in a backup while its files are read or written.
+//! Checks the content of a backup while its files are read or written.
 
-use prkdb_storage::log::DamageScan;
+use prkdb_storage::CopyScan;
 
-/// Checks the logs among the files of a backup.
+use super::contents::Contents;
+
+/// Checks the shards of a backup, one after the other.
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    /// The current log and its name.
-    open: Option<(String, DamageScan)>,
-    damaged: Vec<String>,
+    open: Option<(u32, CopyScan)>,
+    found: Contents,
 }
 
 impl Records {
     /// Begins the next file of a shard.
     pub(super) fn file(&mut self, shard: u32, name: &str) {
-        self.end_file();
-        let scan = DamageScan::of_file(name);
-        self.open = scan.map(|scan| (format!("shard-{shard:010}/{name}"), scan));
+        if self.open.as_ref().is_some_and(|(open, _)| *open != shard) {
+            self.end_shard();
+        }
+        self.open.get_or_insert_with(|| (shard, CopyScan::default())).1.file(name);
     }
 
     /// Checks the next bytes of the current file.
     pub(super) fn data(&mut self, bytes: &[u8]) {
-        if let Some((name, scan)) = &mut self.open {
-            scan.push(bytes);
-            self.damaged.extend(scan.take().iter().map(|place| format!("{name}: {place}")));
+        if let Some((shard, scan)) = &mut self.open {
+            scan.data(bytes);
+            self.found.damaged.extend(damaged(*shard, scan));
         }
     }
 
     /// Returns the first damaged place that was found so far.
     pub(super) fn first_damaged(&self) -> Option<&str> {
-        self.damaged.first().map(String::as_str)
+        self.found.damaged.first().map(String::as_str)
     }
 
-    /// Returns every damaged place.
-    pub(super) fn finish(mut self) -> Vec<String> {
-        self.end_file();
-        self.damaged
+    /// Returns all that was found.
+    pub(super) fn finish(mut self) -> Contents {
+        self.end_shard();
+        self.found
     }
 
-    fn end_file(&mut self) {
-        if let Some((name, scan)) = self.open.take() {
-            let (_, damaged) = scan.finish();
-            self.damaged.extend(damaged.iter().map(|place| format!("{name}: {place}")));
+    fn end_shard(&mut self) {
+        if let Some((shard, mut scan)) = self.open.take() {
+            self.found.catalogs.insert(shard, scan.finish());
+            self.found.damaged.extend(damaged(shard, &mut scan));
         }
     }
+}
+
+fn damaged(shard: u32, scan: &mut CopyScan) -> impl Iterator<Item = String> {
+    scan.take_damaged().into_iter().map(move |place| format!("shard-{shard:010}/{place}"))
 }

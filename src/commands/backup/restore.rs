@@ -18,6 +18,7 @@ use std::{
 use super::{
     archive::{self, Archive, Fault},
     collection,
+    contents::Contents,
     inspect::{checked_in, failure, open},
     records::Records,
 };
@@ -29,7 +30,7 @@ use crate::support::{
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_storage as storage;
 use prkdb_storage::{
-    clock::{OsRng, SystemClock},
+    clock::{Clock as _, OsRng, SystemClock},
     dir::{ClusterId, DataDir, IDENTITY, Kind, LOCK, Wanted},
     disk::{Disk as _, RealDisk},
 };
@@ -106,14 +107,43 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     if let Some(name) = &args.collection {
         return collection::restore(session, args, name).await;
     }
-    let (archive, new) =
+    let (archive, contents, new) =
         restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
     session.stderr.notice(
         "users, roles, passwords and tokens are those of the backup's time: what was revoked since is valid again. \
          If the cluster has users, check them with: prkdb user list; prkdb token list",
     );
+    announce(session, &archive, &contents);
     report(session, args, &archive, new, bytes)
+}
+
+/// Says what the restored node will remove by itself, and how the cluster gets its shape back.
+fn announce(session: &Session, archive: &Archive, contents: &Contents) {
+    let age_s = SystemClock::default()
+        .wall_ms()
+        .saturating_sub(archive.about.created_ms)
+        .max(0)
+        .cast_unsigned()
+        / 1000;
+    let age = humantime::format_duration(std::time::Duration::from_secs(age_s));
+    let keep = "To keep them, start the node with: prkdb serve --pause-retention";
+    match contents.ageing() {
+        Some(names) => session.stderr.warning(&format!(
+            "the backup is {age} old. At its start the node removes values whose time to live is over, and the records \
+             that are too old by then for {names}. {keep}"
+        )),
+        None => session.stderr.notice(&format!(
+            "the backup is {age} old. At its start the node removes values whose time to live is over. {keep}"
+        )),
+    }
+    if let Some(replicas) = contents.replicas() {
+        session.stderr.notice(&format!(
+            "each shard had {replicas} replicas, and this node has all shards. To spread them again, start {} more nodes \
+             with --join, run: prkdb rebalance --replicas {replicas} --wait; then join the others, and run: prkdb rebalance --wait",
+            replicas.saturating_sub(1)
+        ));
+    }
 }
 
 /// Creates a data directory from a backup, after checking the whole backup.
@@ -121,12 +151,12 @@ pub(super) async fn restored(
     session: &Session,
     args: &RestoreArgs,
     dir: &Path,
-) -> Result<(Archive, Option<ClusterId>)> {
+) -> Result<(Archive, Contents, Option<ClusterId>)> {
     let guard = Guard::default();
     let (arguments, is_stopped) = (args.clone(), Arc::clone(&guard.0));
     let dir = dir.to_path_buf();
-    let work = tokio::task::spawn_blocking(
-        move || -> Result<(Archive, Vec<String>, Option<ClusterId>)> {
+    let work =
+        tokio::task::spawn_blocking(move || -> Result<(Archive, Contents, Option<ClusterId>)> {
             let dir = &dir;
             refuse_used(dir)?;
             let file = open_seekable(&arguments.file, dir, &is_stopped)?;
@@ -142,14 +172,16 @@ pub(super) async fn restored(
                 Some(restore((&arguments, &file), dir, old, &is_stopped)?)
             };
             Ok((archive, records.finish(), new))
-        },
-    );
+        });
     let internal = |error| Failure::of(ErrorCode::Internal, format!("backup restore: {error}"));
-    let (archive, damaged, new) = work.await.map_err(internal)??;
-    for place in &damaged {
+    let (archive, contents, new) = work.await.map_err(internal)??;
+    for missing in [contents.gaps(&archive.about), contents.contradictions()].concat() {
+        session.stderr.warning(&missing);
+    }
+    for place in &contents.damaged {
         session.stderr.warning(&format!("damaged in the backup, and refused to readers: {place}"));
     }
-    Ok((archive, new))
+    Ok((archive, contents, new))
 }
 
 /// Returns the directory itself if it exists, and else the one in which it will be created.
@@ -307,7 +339,12 @@ fn extract(
     if let Some(failure) = unwritten {
         return Err(failure.into());
     }
-    read.map_err(|fault| failure(file, fault))?;
+    let archive = read.map_err(|fault| failure(file, fault))?;
+    // The node begins a missing shard empty.
+    for lost in archive.about.shards.iter().filter(|it| !shards.contains(&it.shard)) {
+        let folder = place.join(format!("shard-{:010}", lost.shard));
+        RealDisk.create_dir(&folder).map_err(|error| failed("create", &folder, &error))?;
+    }
     if let Some(error) = wrong {
         return Err(Failure::of(error.code(), format!("backup {}: {error}", file.display())).into());
     }

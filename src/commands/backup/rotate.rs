@@ -56,7 +56,7 @@ pub(super) async fn run(session: &mut Session, args: &RotateArgs) -> Result {
 
     let (prefix, name) = names(&written.begin);
     let path = dir.join(&name);
-    temporary.persist_noclobber(&path).map_err(|error| failed(error.error))?;
+    create::name(temporary, &path).map_err(failed)?;
     locked.sync_all().map_err(failed)?;
     create::conclude(session, &client, &written, &options).await;
 
@@ -102,7 +102,11 @@ async fn verify(path: PathBuf) -> Result {
     let check = move || {
         let mut records = Records::default();
         inspect::checked_in(&path, inspect::open(&path)?, &mut records)?;
-        let Some(place) = records.finish().into_iter().next() else { return Ok(()) };
+        let contents = records.finish();
+        let Some(place) = contents.contradictions().into_iter().chain(contents.damaged).next()
+        else {
+            return Ok(());
+        };
         Err(Failure::of(ErrorCode::Corrupt, format!("the new backup is damaged: {place}")).into())
     };
     let checked = tokio::task::spawn_blocking(check).await;

@@ -1,17 +1,21 @@
 //! A node that a command runs as its own child process.
 
 use std::{
+    ffi::OsStr,
     fs::File,
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
-use prkdb_client::{Client, ClientOptions, Endpoint};
+use prkdb_client::{Client, ClientOptions, Credentials, Endpoint};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 
-use crate::support::session::{self, Session};
+use crate::{
+    access::{auth, credentials::Source},
+    support::session::{self, Session},
+};
 
 /// A node in a child process. Dropping it kills the node, unless `is_kept` is set.
 pub(crate) struct Node {
@@ -21,6 +25,7 @@ pub(crate) struct Node {
     pub(crate) address: String,
     /// Leave the node running when this is dropped.
     pub(crate) is_kept: bool,
+    credentials: Option<Credentials>,
 }
 
 impl Node {
@@ -29,6 +34,23 @@ impl Node {
     /// # Errors
     /// The errors of starting a process; the last line of the log if the node does not become ready.
     pub(crate) fn start(dir: &Path) -> Result<Self> {
+        Self::start_with(dir, &[])
+    }
+
+    /// Starts a node that keeps a backup as it is, and that only this process can call.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub(crate) fn start_for_backup(dir: &Path) -> Result<Self> {
+        let key = dir.join("cluster.key");
+        auth::write_key(&key, false)?;
+        let options = ["--pause-retention", "--private", "--cluster-key"].map(OsStr::new);
+        let mut node = Self::start_with(dir, &[&options[..], &[key.as_os_str()]].concat())?;
+        node.credentials = Source::ClusterKey(key).read()?;
+        Ok(node)
+    }
+
+    fn start_with(dir: &Path, options: &[&OsStr]) -> Result<Self> {
         let failed = |error: std::io::Error| Failure::io("start the node", &error);
         let log: PathBuf = dir.join("node.log");
         let log_file = File::options().create(true).append(true).open(&log).map_err(failed)?;
@@ -43,6 +65,7 @@ impl Node {
         let mut child = command
             .args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir"])
             .arg(dir.join("data"))
+            .args(options)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log_file)
@@ -53,7 +76,12 @@ impl Node {
             BufReader::new(stdout).read_line(&mut line).map_err(failed)?;
         }
         let address = line.split_whitespace().find_map(|word| word.strip_prefix("grpc="));
-        let node = Self { child, address: address.unwrap_or_default().to_owned(), is_kept: false };
+        let node = Self {
+            child,
+            address: address.unwrap_or_default().to_owned(),
+            is_kept: false,
+            credentials: None,
+        };
         if node.address.is_empty() {
             let said = std::fs::read_to_string(&log).unwrap_or_default();
             let last = said.lines().last().unwrap_or("it said nothing").to_owned();
@@ -73,7 +101,10 @@ impl Node {
     pub(crate) async fn connect(&self, session: &Session) -> Result<Client> {
         let failed = |error| session::failure(&error);
         let server = Endpoint::parse(&self.address).map_err(failed)?;
-        let options = ClientOptions { servers: vec![server], ..session.options.clone() };
+        let mut options = ClientOptions { servers: vec![server], ..session.options.clone() };
+        if let Some(credentials) = &self.credentials {
+            options = options.with_credentials(credentials.clone());
+        }
         Ok(Client::connect(options).await.map_err(failed)?)
     }
 

@@ -18,6 +18,14 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
     for node in asked {
         let found = match &node.answer {
             Ok(reply) => reply.reasons.clone(),
+            Err(failure) if node.is_foreign => vec![wire::Reason {
+                severity: wire::Severity::Critical.into(),
+                code: "another_cluster".to_owned(),
+                node: Some(node.id),
+                message: format!("the node at {} is not node {}: {}", node.address, node.id, failure.message()),
+                hint: "stop it before clients write there; then start it with an empty directory and --join".to_owned(),
+                ..Default::default()
+            }],
             Err(failure) => vec![wire::Reason {
                 severity: wire::Severity::Degraded.into(),
                 code: "node_down".to_owned(),

@@ -70,6 +70,7 @@ pub(crate) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
         silent_since = searches.into_iter().flatten().collect();
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
+            () = node.cluster().call_absent() => {}
             () = stop.cancelled() => return,
         }
     }

@@ -1,7 +1,7 @@
 //! The first start of a cluster: nodes meet before any of them has a directory.
 //!
-//! The node with the smallest id creates the cluster, once every peer has answered that it has none. The others wait
-//! for it and take its cluster's id. If a peer already belongs to a cluster, the node joins that one.
+//! The node with the smallest id creates the cluster, once every peer has answered that it has none, unless a member
+//! of some cluster [calls](super::callers). The others wait for it and take its cluster's id. If a peer already belongs to a cluster, the node joins that one.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -108,24 +108,25 @@ pub(super) async fn ask_peers_for_time(node: &Node) {
 /// Cancel safety: nothing is lost; the others continue waiting.
 pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
     let config = node.config();
+    node.cluster().note_empty();
     if let Some(address) = &config.join {
         return find_cluster(node, address, node.node_id()).await;
     }
     if config.is_standby {
         return wait_for_adoption(node).await;
     }
-    if config.peers.is_empty() {
-        if node.identity().is_some_and(|identity| identity.joins) {
-            let reason =
-                "the data directory is that of a node which has not joined its cluster yet";
-            let hint = "--join HOST:PORT, of a running node".to_owned();
-            return Err(refuse(ErrorCode::IdentityMismatch, reason.to_owned(), hint));
-        }
-        return Ok(Role::Begin);
+    if config.peers.is_empty() && node.identity().is_some_and(|identity| identity.joins) {
+        let reason = "the data directory is that of a node which has not joined its cluster yet";
+        let hint = "--join HOST:PORT, of a running node".to_owned();
+        return Err(refuse(ErrorCode::IdentityMismatch, reason.to_owned(), hint));
     }
     loop {
         let peers = ask_all(node).await;
         match decide(&Own::of(node), &peers)? {
+            Decision::Go(Role::Begin) => match node.cluster().obstacle_to_beginning().await {
+                Some(reason) => node.waits(reason),
+                None => return Ok(Role::Begin),
+            },
             Decision::Go(role) => {
                 refuse_twin(node, peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()))
                     .await?;
@@ -137,13 +138,19 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
     }
 }
 
-/// Refuses peers that answer now and belong to another cluster, or have an unexpected identity.
+/// Refuses peers that answer now and belong to another cluster, or know this node with another directory.
 ///
 /// # Errors
 /// [`NodeError::Cluster`].
 pub(crate) async fn check_peers(node: &Node) -> Result<(), NodeError> {
     loop {
-        let (own, peers) = (Own::of(node), ask_all(node).await);
+        let (own, mut peers) = (Own::of(node), ask_all(node).await);
+        // Addresses change hands. Another node at a peer's address means only that the peer is not there.
+        peers.retain(|(id, _, reply)| {
+            reply
+                .as_ref()
+                .is_ok_and(|reply| reply.from.as_ref().is_some_and(|peer| peer.node_id == *id))
+        });
         for (id, address, reply) in &peers {
             let Ok(reply) = reply else { continue };
             check(&own, *id, address, reply)?;
@@ -329,6 +336,14 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
             }
             None => Decision::Wait(format!("node {} is starting", member.node_id)),
         });
+    }
+    let may_have_data = |peer: &&&v1::Introduction| {
+        peer.is_opening || (!peer.cluster_id.is_empty() && peer.cluster_id != own.said.cluster_id)
+    };
+    if let Some(v1::Introduction { node_id, address, .. }) = said.iter().find(may_have_data) {
+        return Ok(Decision::Wait(format!(
+            "waiting for node {node_id} ({address}) to open its data directory; a new cluster needs empty ones"
+        )));
     }
     let missing: Vec<String> = peers
         .iter()

@@ -57,6 +57,7 @@ impl Cluster<'_> {
             disk_free_bytes,
             disk_total_bytes,
             is_placed: self.node.shards().is_placed(),
+            is_opening: self.is_opening(),
             led: self.led_shards(),
         }
     }

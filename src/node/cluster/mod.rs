@@ -18,6 +18,7 @@ mod arranging;
 mod balance;
 mod bootstrap;
 mod brokers;
+mod callers;
 mod changes;
 mod ends;
 mod intake;
@@ -34,6 +35,7 @@ mod repair;
 mod replacing;
 mod reports;
 mod shard_list;
+mod survey;
 
 pub(super) use addresses::keep_addresses;
 pub(super) use admission::VOTERS_MAX;
@@ -48,6 +50,7 @@ pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
 pub(super) use repair::{Repair, keep_replicas_sound};
 pub(super) use reports::announce_changes;
+pub use survey::{Best, Survey};
 
 use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
 use crate::Node;
@@ -59,6 +62,7 @@ pub(crate) struct ClusterState {
     adoption: Adoption,
     member_changes: tokio::sync::Mutex<()>,
     brokers: Brokers,
+    callers: callers::Callers,
     levels: Levels,
     links: links::Links,
     reports: reports::Reports,
@@ -74,6 +78,7 @@ pub struct Cluster<'a> {
     /// Held while an operator changes the membership.
     member_changes: &'a tokio::sync::Mutex<()>,
     brokers: &'a Brokers,
+    callers: &'a callers::Callers,
     levels: &'a Levels,
     links: &'a links::Links,
     reports: &'a reports::Reports,
@@ -82,14 +87,24 @@ pub struct Cluster<'a> {
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self { candidates, adoption, member_changes, brokers, levels, links, reports, repairs } =
-            self;
+        let Self {
+            candidates,
+            adoption,
+            member_changes,
+            brokers,
+            callers,
+            levels,
+            links,
+            reports,
+            repairs,
+        } = self;
         Cluster {
             node,
             candidates,
             adoption,
             member_changes,
             brokers,
+            callers,
             levels,
             links,
             reports,

@@ -91,13 +91,18 @@ impl Cluster<'_> {
     pub(super) fn own_reports(self) -> Vec<v1::ReplicaReport> {
         let shards = self.node.shards();
         let replicas = shards.numbers().flat_map(|number| shards.both(number));
-        let reports = replicas.map(|handle| v1::ReplicaReport {
-            shard: handle.number,
-            replica: handle.group.replica(),
-            is_damaged: handle.group.is_damaged(),
-            is_filling: self.repairs.is_filling(&handle)
-                && self.repairs.of(handle.number).is_some(),
-        });
+        let reports =
+            replicas.map(|handle| (handle.shard.log_state().last, handle)).map(|(last, handle)| {
+                v1::ReplicaReport {
+                    last_term: last.map_or(0, |last| last.term),
+                    last_index: last.map_or(0, |last| last.index),
+                    shard: handle.number,
+                    replica: handle.group.replica(),
+                    is_damaged: handle.group.is_damaged(),
+                    is_filling: self.repairs.is_filling(&handle)
+                        && self.repairs.of(handle.number).is_some(),
+                }
+            });
         reports.collect()
     }
 
@@ -132,6 +137,16 @@ impl Cluster<'_> {
             }),
         )
         .await;
+    }
+
+    /// Returns the nodes that have introduced themselves, members by this node's log or not.
+    pub(super) fn reporting_nodes(self) -> Vec<Member> {
+        let member = |peer: &Arc<v1::Introduction>| Member {
+            address: peer.address.clone(),
+            node_id: peer.node_id,
+            is_standby: false,
+        };
+        lock(&self.reports.0).values().map(member).collect()
     }
 
     /// Returns what a node has last said about itself.
@@ -169,7 +184,7 @@ impl Cluster<'_> {
         up.filter_map(|node| reports.get(node)).find_map(|peer| self.holder(peer, shard))
     }
 
-    fn holder(self, peer: &v1::Introduction, shard: u32) -> Option<Leader> {
+    pub(super) fn holder(self, peer: &v1::Introduction, shard: u32) -> Option<Leader> {
         let member =
             Member { address: peer.address.clone(), node_id: peer.node_id, is_standby: false };
         Some(Leader {
@@ -251,6 +266,7 @@ mod tests {
             replica: 9,
             is_damaged,
             is_filling,
+            ..Default::default()
         };
         let fitness = |replicas: &[v1::ReplicaReport], is_ready| {
             [0, 1].map(|shard| Report { replicas: replicas.to_vec(), is_ready }.fitness(shard))

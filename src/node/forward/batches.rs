@@ -110,8 +110,9 @@ impl Stream {
         let _queued = requests.try_send(first);
         let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let answered = Arc::clone(&waiting);
+        let queue =
+            super::in_cluster(node.cluster_id(), tonic::Request::new(ReceiverStream::new(queue)));
         let replies = AbortOnDropHandle::new(tokio::spawn(async move {
-            let queue = ReceiverStream::new(queue);
             let opened = match call {
                 BatchCall::BatchPut => client.batch_put(queue).await,
                 BatchCall::Produce => client.produce(queue).await,

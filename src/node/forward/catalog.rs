@@ -51,7 +51,12 @@ pub(crate) async fn definition(
     request: v1::DefineRequest,
 ) -> Result<(), Failure> {
     let mut client = of_peer(connect(node, leader)?);
-    let reply = answer(leader, DEFINITION_TIME_MAX, client.define(request)).await?;
+    let reply = answer(
+        leader,
+        DEFINITION_TIME_MAX,
+        client.define(super::in_cluster(node.cluster_id(), Request::new(request))),
+    )
+    .await?;
     match reply.code.as_str() {
         "" => Ok(()),
         code => Err(Failure::new(
@@ -69,7 +74,8 @@ pub(crate) async fn repeat(
 ) -> Result<(), Failure> {
     let mut client = of_peer(connect(node, leader)?);
     let noted = async {
-        match client.note_repeat(request).await {
+        match client.note_repeat(super::in_cluster(node.cluster_id(), Request::new(request))).await
+        {
             Err(status) if status.code() == Code::Unimplemented => {
                 Ok(Response::new(v1::NoteRepeatReply {}))
             }

@@ -25,6 +25,14 @@ fn mark<T>(mut request: Request<T>) -> Request<T> {
     request
 }
 
+/// Names the cluster of a call: another cluster may have taken the address of the node that is called.
+pub(crate) fn in_cluster<T>(cluster_id: [u8; 16], mut request: Request<T>) -> Request<T> {
+    if let Some(id) = prkdb_proto::cluster_header(&cluster_id) {
+        request.metadata_mut().as_mut().insert(prkdb_proto::CLUSTER_HEADER, id);
+    }
+    request
+}
+
 /// Returns whether another node has forwarded a call.
 pub fn is_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED)

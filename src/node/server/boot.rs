@@ -46,6 +46,13 @@ pub(crate) async fn start(
     let data_shards = opened.chunk_by(|one, next| one.dir.shard() == next.dir.shard()).count() - 1;
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
     let is_alone = is_alone(node, metadata)? && node.config().peers.is_empty();
+    if node.config().pauses_retention && !is_alone {
+        return Err(NodeError::Cluster {
+            code: prkdb_types::ErrorCode::InvalidArgument,
+            reason: "--pause-retention is for a single node that has data".to_owned(),
+            hint: "in a cluster, raise the retention with: prkdb collection alter".to_owned(),
+        });
+    }
     if let Some(offset_ms) = directory.clock_offset_ms(&RealDisk) {
         // Reports of other nodes take precedence.
         let _known = node.clock_ahead_ms.set(offset_ms);

@@ -1,4 +1,4 @@
-//! Middleware for all services: connection limits, credentials, memory for answers, and the form of errors.
+//! Middleware for all services: connection limits, credentials, the cluster of a call, memory for answers, and the form of errors.
 //!
 //! An answer counts against a memory limit until it has been sent. A client that asks and does not read would otherwise
 //! fill the memory of the node. The transport's own errors, for bytes that are no message, get the detail that all
@@ -12,6 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
+use prkdb_proto::{CLUSTER_HEADER, cluster_header};
 use prkdb_types::ErrorCode;
 use tonic::{
     Code, Status,
@@ -24,12 +25,15 @@ use crate::{
     Node,
     limits::{Connection as Admitted, HeldBytes, names},
     outcome::{Failure, Outcome},
-    security::{Action, Credential, Origin, Policy as _, Resource, Users},
+    security::{Action, Credential, Origin, Policy as _, Principal, Resource, Users},
     service::{AnswerBytes, Identified, to_status},
 };
 
 /// A large answer is handed over in pieces of this size, each when the client has taken the one before.
 const PIECE_BYTES: usize = 256 << 10;
+
+/// The paths of health checks begin with this.
+const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// Puts the gate before the services.
 #[derive(Clone, Debug)]
@@ -72,13 +76,26 @@ where
         let mut services = std::mem::replace(&mut self.inner, spare);
         let (mut head, body) = request.into_parts();
         Box::pin(async move {
-            match let_in(&node, &mut head).await {
-                Ok(connection) => {
-                    let answer = services.call(http::Request::from_parts(head, body)).await?;
-                    Ok(let_out(&node, Some(&connection), answer))
+            let connection = match let_in(&node, &mut head).await {
+                Ok(connection) => connection,
+                Err(failure) => return Ok(to_status(&failure).into_http()),
+            };
+            // A health check needs no credentials, and so learns nothing about the cluster.
+            let own =
+                cluster_header(&node.cluster_id()).filter(|_| !head.uri.path().starts_with(HEALTH));
+            let mut answer = match own.as_ref().zip(head.headers.get(CLUSTER_HEADER)) {
+                Some((own, named)) if !own.as_bytes().eq_ignore_ascii_case(named.as_bytes()) => {
+                    to_status(&other_cluster(&node)).into_http()
                 }
-                Err(failure) => Ok(to_status(&failure).into_http()),
+                _ => {
+                    let answer = services.call(http::Request::from_parts(head, body)).await?;
+                    let_out(&node, Some(&connection), answer)
+                }
+            };
+            if let Some(own) = own {
+                answer.headers_mut().insert(CLUSTER_HEADER, own);
             }
+            Ok(answer)
         })
     }
 }
@@ -91,7 +108,7 @@ async fn let_in(node: &Node, head: &mut http::request::Parts) -> Result<Admitted
         .ok_or_else(|| no_place(node))?;
     head.extensions.insert(connection.clone());
     let path = head.uri.path();
-    if path.starts_with("/grpc.health.v1.Health/") {
+    if path.starts_with(HEALTH) {
         return Ok(connection);
     }
     let call = path.strip_prefix("/prkdb.v1.").unwrap_or(path);
@@ -105,6 +122,12 @@ async fn let_in(node: &Node, head: &mut http::request::Parts) -> Result<Admitted
         }
         _ => failure,
     })?;
+    if node.config().is_private && !matches!(caller.principal, Principal::KeyHolder) {
+        return Err(Failure::new(
+            ErrorCode::Unauthenticated,
+            "only its cluster key opens this node",
+        ));
+    }
     let security = node.security();
     if is_for_nodes {
         // Checked here as well, because nodes may send larger messages, and have connection slots of their own.
@@ -116,6 +139,15 @@ async fn let_in(node: &Node, head: &mut http::request::Parts) -> Result<Admitted
         head.extensions.insert(Identified { caller, call: call.to_owned() });
     }
     Ok(connection)
+}
+
+fn other_cluster(node: &Node) -> Failure {
+    let message = format!(
+        "{} belongs to another cluster than the one that the call names",
+        node.advertised()
+    );
+    Failure::new(ErrorCode::IdentityMismatch, message)
+        .with_hint("prkdb status shows the cluster of a node")
 }
 
 /// The error for a connection beyond the limit.

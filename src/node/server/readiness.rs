@@ -90,11 +90,12 @@ fn missing(node: &Node) -> Option<String> {
     unhosted.map(|row| format!("waiting for the partitions of collection '{}'", row.name.as_str()))
 }
 
-/// Returns whether a shard hosts a partition that the catalogue assigns to it.
+/// Returns whether a shard hosts a partition that the catalogue assigns to it. One that has left does not come back,
+/// so the node does not wait for it: the catalogue of a backup may be older than its shards.
 fn hosts(node: &Node, place: &PartitionPlace) -> bool {
     if node.shards().has_row(place.shard) {
         return true;
     }
     let hosted = node.shard(place.shard).map(|handle| handle.shard.catalog());
-    hosted.is_ok_and(|hosted| hosted.partitions.contains_key(&place.partition))
+    hosted.is_ok_and(|hosted| hosted.has_hosted(place.partition))
 }

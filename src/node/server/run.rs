@@ -231,9 +231,17 @@ pub(crate) async fn boot(
         cluster::check_peers(node).await?;
     }
     let (opened, begins) = open::open_replicas(node, &directory, role).await?;
+    let membership = opened.first().and_then(|metadata| metadata.log.shard.applied().1);
+    let is_restored = membership
+        .is_some_and(|(_, bytes)| prkdb_proto::membership::is_of_other(&bytes, node.cluster_id()));
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
     tokio::spawn(catalog::keep(Arc::clone(node)));
     readiness::serves(node).await;
+    if is_restored
+        && let Err(failure) = Box::pin(crate::groups::restored::lower_offsets(node)).await
+    {
+        warn!(%failure, "cannot compare the committed offsets with the restored partitions: see prkdb consumer lag");
+    }
     Ok(booted)
 }
 

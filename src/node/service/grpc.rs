@@ -87,7 +87,7 @@ impl Context {
     /// Marks a request that this node passes to another one, which then checks the rights of the same caller.
     pub(crate) fn forwarded<T>(&self, mut request: Request<T>) -> Request<T> {
         request.metadata_mut().as_mut().insert("authorization", self.caller().forwarded());
-        request
+        crate::forward::in_cluster(self.node.cluster_id(), request)
     }
 
     /// Runs a call to its end and counts it.

@@ -106,6 +106,7 @@ impl Peer for PeerService {
         let node = &self.admission.node;
         if let Some(peer) = request.into_inner().from {
             node.connections().announce(peer.node_id, &peer.address);
+            node.cluster().note_caller(&peer);
             // Of a process that is no member, for example a second one with a member's id, nothing is kept.
             if peer.replica != 0 && peer.cluster_id == node.cluster_id().as_slice() {
                 node.cluster().note_report(&peer);

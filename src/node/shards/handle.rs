@@ -84,6 +84,11 @@ impl ShardHandle {
         }
     }
 
+    /// Returns whether damage was found in this replica.
+    pub fn is_damaged(&self) -> bool {
+        self.group.is_damaged()
+    }
+
     /// Refuses a reader that would wait here in vain: the shard has stopped, or has had no leader for a while. The
     /// reader's client then tries another node.
     pub(crate) fn check_running(&self) -> Result<(), Failure> {

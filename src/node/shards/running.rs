@@ -108,6 +108,10 @@ impl Running {
         })?;
         let clock = Arc::clone(&node.clock);
         let log_time = match (node.clock_ahead_ms(), shard.log_time_ms()) {
+            (_, last_ms @ 1..) if config.pauses_retention => SharedLogTime::new(
+                Arc::new(prkdb_storage::clock::ManualClock::new(last_ms)),
+                Some(0),
+            ),
             (None, last_ms @ 1..) if !is_alone => SharedLogTime::going_on(clock, last_ms),
             (ahead_ms, _) => SharedLogTime::new(clock, ahead_ms),
         };

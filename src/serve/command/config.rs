@@ -70,6 +70,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.rack, args.rack.clone());
     set(&mut config.replace_after, args.replace_after);
     (config.repairs, config.trusts_log) = (!args.no_repair, args.trust_log);
+    (config.pauses_retention, config.is_private) = (args.pause_retention, args.private);
     config.partitioner = match args.partitioner {
         Some(PartitionerArg::Kafka) => Partitioner::Kafka,
         Some(PartitionerArg::Ring) => Partitioner::Ring,

@@ -232,3 +232,56 @@ impl Reader {
         Ok(())
     }
 }
+
+/// Checks the sections of a checkpoint whose bytes the caller passes in.
+#[derive(Debug)]
+pub(super) struct Scan {
+    seed: Seed,
+    /// Input that is not checked yet; `None` after damage.
+    rest: Option<bytes::BytesMut>,
+    /// The number of the next section; `None` before the header.
+    number: Option<u32>,
+    state: Option<bytes::BytesMut>,
+    has_ended: bool,
+}
+
+impl Scan {
+    pub(super) fn new(log_id: u64, at: LogId) -> Self {
+        let (seed, rest) = (Seed::new(log_id, at.index), Some(bytes::BytesMut::new()));
+        Self { seed, rest, number: None, state: None, has_ended: false }
+    }
+
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        let Some(mut rest) = self.rest.take() else { return };
+        rest.extend_from_slice(bytes);
+        let word = |bytes: &[u8], at| u32::from_le_bytes(array_at(bytes, at));
+        if self.number.is_none() && rest.len() >= HEADER_BYTES {
+            let header: [u8; HEADER_BYTES] = array_at(&rest.split_to(HEADER_BYTES), 0);
+            if self.seed.checksum(&[&header[..36]]) != word(&header, 36) {
+                return;
+            }
+            self.number = Some(0);
+        }
+        while let (Some(number), Some(&head)) = (self.number, rest.first_chunk::<SECTION_BYTES>())
+            && rest.len() - SECTION_BYTES >= word(&head, 4) as usize
+        {
+            let content =
+                rest.split_to(SECTION_BYTES + word(&head, 4) as usize).split_off(SECTION_BYTES);
+            if word(&head, 8) != number
+                || self.seed.checksum(&[&head[..12], &content]) != word(&head, 12)
+            {
+                return;
+            }
+            (self.number, self.has_ended) = (Some(number + 1), head[0] == Kind::End.byte());
+            if head[0] == Kind::State.byte() {
+                self.state = Some(content);
+            }
+        }
+        self.rest = Some(rest);
+    }
+
+    /// Returns the section of the state, if the whole checkpoint is sound.
+    pub(super) fn finish(self) -> Option<bytes::BytesMut> {
+        self.state.filter(|_| self.has_ended && self.rest.is_some_and(|rest| rest.is_empty()))
+    }
+}

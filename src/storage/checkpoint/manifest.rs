@@ -39,7 +39,7 @@ const MAGIC: [u8; 4] = *b"PrkM";
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 16;
 /// The largest manifest: more than the names of all possible segments need.
-const BYTES_MAX: u64 = 64 << 20;
+pub(super) const BYTES_MAX: u64 = 64 << 20;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -284,7 +284,7 @@ pub(super) fn read_any(disk: &dyn Disk, path: &Path) -> Result<Found, StorageErr
 }
 
 /// Reads the bytes of a manifest.
-fn parse(path: &Path, bytes: &[u8]) -> Result<Found, StorageError> {
+pub(super) fn parse(path: &Path, bytes: &[u8]) -> Result<Found, StorageError> {
     let Some(content) = content(bytes) else { return Ok(Found::Damaged) };
     let format = bytes.get(4).copied().unwrap_or_default();
     if format != FORMAT {

@@ -14,6 +14,7 @@
 //! - `keys`: a key index as sections.
 //! - `manifest`: the current files, and where reading begins.
 //! - `job`: writes both. `load`: reads them. `version`: which snapshot a manifest is.
+//! - `scan`: checks the files of a copy while they pass by.
 //! - `renumber`: gives the segments of another log numbers of this one.
 
 pub(crate) mod codec;
@@ -23,6 +24,7 @@ mod keys;
 mod load;
 mod manifest;
 mod renumber;
+mod scan;
 mod version;
 
 pub(crate) use job::{Capture, checkpoint_room, write_checkpoint};
@@ -30,4 +32,5 @@ pub use job::{CheckpointDone, CheckpointJob, CheckpointResult, Finished as Check
 pub(crate) use load::{Loaded, Opened, find, load_copy, refuse_history};
 pub(crate) use manifest::{MANIFEST, Manifest, adopt, checkpoint_name, commit, current, stage};
 pub(crate) use renumber::Renumber;
+pub use scan::CopyScan;
 pub use version::{SnapshotFile, SnapshotReport, SnapshotVersion, inspect_snapshot};

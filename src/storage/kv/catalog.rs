@@ -26,6 +26,8 @@ use super::{
 
 /// The partition of every shard that holds its metadata records.
 pub const CONTROL_PARTITION: u32 = 0;
+/// The property that says which nodes have each shard, with its collection id, which is never assigned.
+pub const SHARD_LAYOUT: (u32, &str) = (u32::MAX, "layout");
 
 /// A row of the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,8 @@ use std::{fmt, ops::ControlFlow};
 use bytes::{Buf as _, BytesMut};
 
 use super::{
-    body::{DamagedFrame, damaged_frames},
+    body::{Check, DamagedFrame, damaged_frames, decode_body},
+    entry::{Frame, Item, Payload},
     header::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, Lsn, Seed},
     segment::{SEGMENT_HEADER_BYTES, SegmentHeader, parse_any_file_name},
     segments::Segment,
@@ -93,6 +94,8 @@ pub struct DamageScan {
     has_lost: bool,
     found: Vec<Damaged>,
     entries: u64,
+    /// If present, the index and the metadata frames of each entry after an index.
+    pub(crate) metadata: Option<(u64, Vec<(u64, Vec<Frame>)>)>,
 }
 
 impl DamageScan {
@@ -110,6 +113,7 @@ impl DamageScan {
             has_lost: false,
             found: Vec::new(),
             entries: 0,
+            metadata: None,
         }
     }
 
@@ -209,6 +213,18 @@ impl DamageScan {
             }
             Err(_) if header.kind.is_control() => self.note(start, Lost::Bytes(total)),
             Err(_) => self.note(start, Lost::Entry { index: header.index }),
+        }
+        if let Some((_, kept)) = self.metadata.as_mut().filter(|(after, _)| header.index > *after)
+            && let Ok(Item::Entry(entry)) = decode_body(header, &bytes, &self.seed, Check::Body)
+        {
+            let frames = match &entry.payload {
+                Payload::Normal(write) if !entry.is_void => write.frames.as_slice(),
+                _ => &[],
+            };
+            let metadata = frames
+                .iter()
+                .filter(|frame| frame.partition == crate::kv::catalog::CONTROL_PARTITION);
+            kept.push((header.index, metadata.cloned().collect()));
         }
         (self.prev_crc, self.lsn) = (Some(crc), header.lsn);
         self.entries += 1;

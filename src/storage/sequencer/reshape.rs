@@ -159,11 +159,19 @@ impl Sequencer {
             };
             let role = role_in(record);
             changes_roles |= role.is_some() || state.catalog().role(partition).is_some();
-            let is_new = |role: &Role| role.phase() == Phase::Held && !state.has_hosted(partition);
-            if let Some(parent) = role.filter(is_new).and_then(|role| role.parent) {
-                let log_start = self.overlay.next_offset(state, parent).unwrap_or_default();
+            let is_new = |role: &Role| role.phase().is_served() && !state.has_hosted(partition);
+            // A backup may lack the shard of a partition. That one begins empty, with the offsets of its splits.
+            let offsets = role.filter(is_new).and_then(|role| match role.parent {
+                Some(parent) => {
+                    let end = self.overlay.next_offset(state, parent).unwrap_or_default();
+                    Some((end, end))
+                }
+                None => Some((role.first_offset, role.first_offset.max(role.last_split)))
+                    .filter(|(_, end)| *end > 0),
+            });
+            if let Some((log_start, end)) = offsets {
                 let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
-                frames.skip_to(log_start)?;
+                frames.skip_to(end)?;
                 frames.note(&Note { log_start, ..Note::default() }, 0)?;
                 children.push(frames);
             }

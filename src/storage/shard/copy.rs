@@ -50,6 +50,19 @@ enum Source {
 }
 
 impl CopyPart {
+    fn of_file(
+        name: String,
+        len: u64,
+        path: PathBuf,
+        file: Arc<dyn DiskFile>,
+    ) -> Result<Self, StorageError> {
+        let source = match shortened_page(file.as_ref(), &path, len)? {
+            Some(page) => Source::Shortened(file, page),
+            None => Source::File(file),
+        };
+        Ok(Self { name, len, path, source })
+    }
+
     /// Returns the file, and its name for messages; `None` for the manifest.
     pub(super) fn file(&self) -> Option<(Arc<dyn DiskFile>, &Path)> {
         match &self.source {
@@ -154,6 +167,33 @@ impl Shard {
         Ok(copy)
     }
 
+    /// Adds the entries after its checkpoint to a copy, committed or not. Without a leader, a replica cannot know which
+    /// of them were acknowledged.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`]; [`StorageError::Snapshot`] if the log has lost the last segment of the copy meanwhile.
+    pub fn add_tail(&self, copy: &mut ShardCopy) -> Result<(), StorageError> {
+        let segments = self.segments.written();
+        let last = copy.parts.pop();
+        let at = last.and_then(|last| segments.iter().position(|(it, _)| it.path == last.path));
+        let at = at.ok_or_else(|| StorageError::Snapshot {
+            index: copy.version.applied.index,
+            reason: "the log has been cleaned or replaced meanwhile".to_owned(),
+        })?;
+        for (segment, len) in
+            segments.into_iter().skip(at).filter(|(_, len)| *len >= SEGMENT_HEADER_BYTES as u64)
+        {
+            let name = segment.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            copy.parts.push(CopyPart::of_file(
+                name,
+                len,
+                segment.path.clone(),
+                Arc::clone(&segment.file),
+            )?);
+        }
+        Ok(())
+    }
+
     /// Returns a segment's file, which is open: a log has many, and a process may open only a limited number.
     fn opened(&self, name: &str, path: &Path) -> Option<Arc<dyn DiskFile>> {
         let (_, number) = segment::parse_any_file_name(name)?;
@@ -228,11 +268,7 @@ fn copy_of(
                 .open(&path, Access::Read)
                 .map_err(StorageError::io("open for a copy", &path))?,
         };
-        let source = match shortened_page(file.as_ref(), &path, len)? {
-            Some(page) => Source::Shortened(file, page),
-            None => Source::File(file),
-        };
-        Ok::<_, StorageError>(CopyPart { name, len, path, source })
+        CopyPart::of_file(name, len, path, file)
     };
     let version = manifest.version(disk, dir, manifest_bytes)?;
     let mut parts = vec![CopyPart {

@@ -42,6 +42,15 @@ fn check_compaction(
 }
 
 impl Latest<'_> {
+    /// As [`Client::backup`], with every option.
+    pub async fn backup(
+        self,
+        request: wire::BackupRequest,
+    ) -> Result<crate::BackupStream, ClientError> {
+        crate::BackupStream::open(self.0.shared(), self.0.attempts("backup", Effect::None), request)
+            .await
+    }
+
     /// As [`Client::remove_member`].
     pub async fn remove_member(
         self,

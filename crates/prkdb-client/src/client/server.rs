@@ -75,7 +75,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn backup(&self) -> Result<BackupStream, ClientError> {
         let attempts = self.attempts("backup", Effect::None);
-        BackupStream::open(&self.shared, attempts, false).await
+        BackupStream::open(&self.shared, attempts, prkdb_proto::v1::BackupRequest::default()).await
     }
 
     /// As [`Client::backup`], with the data of the node that is asked, for a cluster without a majority. Writes that
@@ -85,7 +85,12 @@ impl Client {
     /// As there.
     pub async fn backup_stale(&self) -> Result<BackupStream, ClientError> {
         let attempts = self.attempts("backup", Effect::None);
-        BackupStream::open(&self.shared, attempts, true).await
+        BackupStream::open(
+            &self.shared,
+            attempts,
+            prkdb_proto::v1::BackupRequest { is_stale: true, skips_lost_shards: false },
+        )
+        .await
     }
 
     /// Returns whether a service accepts requests; an empty name means the whole server.

@@ -113,3 +113,13 @@ fn a_node_whose_directory_is_gone_is_rebuilt_if_both_sides_repair() {
     let refusing = Own { repairs: false, ..unrepaired(node(3, None), 0) };
     assert_eq!(decide(&refusing, &peers).unwrap_err().exit_code(), 7);
 }
+
+#[test]
+fn no_cluster_begins_beside_a_peer_that_may_have_data() {
+    let opening = v1::Introduction { is_opening: true, ..node(2, None) };
+    let restored = v1::Introduction { replica: 0, ..node(2, Some(7)) };
+    for peer in [opening, restored] {
+        let waits = role(1, &[met(2, Some(peer)), met(3, Some(node(3, None)))]).unwrap_err();
+        assert!(waits.contains("to open its data directory"), "{waits}");
+    }
+}

@@ -1,0 +1,118 @@
+//! Chooses the replica from which each shard of a backup comes, and the order in which they are captured.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use prkdb_node::{
+    Best, Leader, Node, Survey, context::Context, forward::parts::PartReplies, groups,
+    outcome::Failure,
+};
+use prkdb_proto::v1::{
+    self,
+    backup_reply::{Message, Shard},
+};
+use prkdb_storage::ShardCopy;
+use prkdb_types::ErrorCode;
+use tokio::time::timeout;
+
+use super::{cut_short, next_message};
+use crate::snapshots;
+
+/// How long a stale backup waits for a replica to catch up with its leader, before it looks for the newest one.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The files of a shard.
+pub(super) enum Files {
+    Here(ShardCopy),
+    Remote(PartReplies<v1::BackupReply>),
+    Lost,
+}
+
+/// Captures the shards that the caller asks for. The caller has the catalogue's lock.
+///
+/// The offsets of groups come first, so that the data is never older than they are. The catalogue comes last: the lock
+/// of a node that does not lead keeps nothing from changing, and a restored node can follow only a newer catalogue.
+pub(super) async fn all(
+    context: &Context,
+    request: v1::BackupRequest,
+) -> Result<Vec<(Shard, Files)>, Failure> {
+    let node = &context.node;
+    if let Some(part) = context.part {
+        return Ok(vec![here(node, part.shard, request.is_stale).await?]);
+    }
+    let is_unsure = request.is_stale || node.shards().local().any(|handle| handle.is_damaged());
+    let survey = if is_unsure { Some(node.cluster().survey().await) } else { None };
+    let count = survey.as_ref().map_or(node.shards().numbers().end, Survey::shards);
+    let of_groups = node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default();
+    let (first, others) = (1..count).partition(|shard| of_groups.contains(shard));
+    let mut captured = Vec::new();
+    for shards in [first, others, vec![0]] {
+        let each = shards.into_iter().map(|shard| one(context, survey.as_ref(), shard, request));
+        captured.extend(try_join_all(each).await?);
+    }
+    captured.sort_by_key(|(about, _)| about.shard);
+    Ok(captured)
+}
+
+async fn one(
+    context: &Context,
+    survey: Option<&Survey<'_>>,
+    shard: u32,
+    request: v1::BackupRequest,
+) -> Result<(Shard, Files), Failure> {
+    let node = &context.node;
+    let sound = node.shards().get(shard).filter(|handle| !handle.is_damaged());
+    let best = match (survey, sound) {
+        (None, _) => node.holder_elsewhere(shard)?.map_or(Best::Here, Best::At),
+        (Some(_), Some(_)) if !request.is_stale => Best::Here,
+        (Some(survey), None) if !request.is_stale => survey.soundest(shard),
+        (Some(survey), None) => survey.newest(shard),
+        (Some(survey), Some(handle)) => {
+            match timeout(CATCH_UP_TIME_MAX, handle.read_barrier()).await {
+                Ok(Ok(_)) => Best::Here,
+                _ => survey.newest(shard),
+            }
+        }
+    };
+    match best {
+        Best::Here => here(node, shard, request.is_stale).await,
+        Best::At(holder) => remote(context, (&holder, shard), request).await,
+        Best::Lost if request.is_stale && request.skips_lost_shards && shard != 0 => {
+            Ok((Shard { shard, ..Shard::default() }, Files::Lost))
+        }
+        Best::Lost => {
+            let message = format!("no node that answers has shard {shard}");
+            Err(Failure::new(ErrorCode::NoLeader, message)
+                .with_hint("ask a node that has data: prkdb status lists them"))
+        }
+    }
+}
+
+async fn here(node: &Node, shard: u32, is_stale: bool) -> Result<(Shard, Files), Failure> {
+    let handle = node.shard(shard)?;
+    if !is_stale {
+        // Another node may lead the shard: its acknowledged writes belong in the backup.
+        handle.read_barrier().await?;
+    }
+    let mut copy = snapshots::take(&handle).await?;
+    if is_stale {
+        handle.shard.add_tail(&mut copy).map_err(|error| Failure::from(&error))?;
+    }
+    let (applied, bytes) = (copy.version.applied, copy.parts.iter().map(|part| part.len).sum());
+    Ok((Shard { shard, term: applied.term, index: applied.index, bytes }, Files::Here(copy)))
+}
+
+async fn remote(
+    context: &Context,
+    (holder, shard): (&Leader, u32),
+    request: v1::BackupRequest,
+) -> Result<(Shard, Files), Failure> {
+    let mut replies = context.backup_at((holder, shard), request).await?;
+    match next_message(&mut replies).await? {
+        Message::Begin(begin) if begin.cluster_id == context.node.cluster_id().as_slice() => {
+            let taken = begin.shards.into_iter().find(|taken| taken.shard == shard);
+            Ok((taken.ok_or_else(cut_short)?, Files::Remote(replies)))
+        }
+        _ => Err(cut_short()),
+    }
+}

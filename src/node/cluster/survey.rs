@@ -1,0 +1,85 @@
+//! Finds the best replica of each shard among the nodes that answer. It needs no leader.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use prkdb_proto::v1;
+
+use super::Cluster;
+use crate::Leader;
+
+/// The level from which a node reports the last entry of each replica.
+const LEVEL_OF_LOG_ENDS: u32 = 3;
+
+/// What this node and the others that answer have just said about their replicas.
+#[derive(Debug)]
+pub struct Survey<'a> {
+    cluster: Cluster<'a>,
+    /// This node is the last one.
+    nodes: Vec<v1::Introduction>,
+}
+
+/// Where the best replica of a shard is.
+#[derive(Debug)]
+pub enum Best {
+    /// On this node.
+    Here,
+    /// On another node.
+    At(Leader),
+    /// No node that answers has one.
+    Lost,
+}
+
+impl<'a> Cluster<'a> {
+    /// Asks all nodes for their replicas.
+    pub async fn survey(self) -> Survey<'a> {
+        let node = self.node;
+        let members = node.shards().get(0).map(|metadata| metadata.replicas()).unwrap_or_default();
+        let members =
+            members.into_iter().map(|replica| replica.member).chain(self.reporting_nodes());
+        let others = members.filter(|member| ![0, node.node_id()].contains(&member.node_id));
+        let addresses: BTreeMap<_, _> =
+            others.map(|it| (it.node_id, node.connections().address(&it))).collect();
+        let asked = addresses.iter().map(async |(id, address)| {
+            let from = self.introduce(address).await.ok()?.from?;
+            (from.node_id == *id && *from.cluster_id == node.cluster_id()).then_some(from)
+        });
+        let nodes =
+            join_all(asked).await.into_iter().flatten().chain([self.introduction()]).collect();
+        Survey { cluster: self, nodes }
+    }
+}
+
+impl Survey<'_> {
+    /// Returns the number of shards, with shard 0.
+    pub fn shards(&self) -> u32 {
+        let reported = self.nodes.iter().map(|node| node.data_shards + 1);
+        reported.fold(self.cluster.node.shards().numbers().end, u32::max)
+    }
+
+    /// Returns the replica with the newest log, which has every acknowledged write that any of them has. Of equal ones
+    /// it is a sound one.
+    pub fn newest(&self, shard: u32) -> Best {
+        self.best_by(shard, |it| (it.last_term, it.last_index, !it.is_damaged))
+    }
+
+    /// Returns the newest of the sound replicas, if there is one.
+    pub fn soundest(&self, shard: u32) -> Best {
+        self.best_by(shard, |it| (!it.is_damaged, it.last_term, it.last_index))
+    }
+
+    fn best_by<R: Ord>(&self, shard: u32, rank: impl Fn(&v1::ReplicaReport) -> R) -> Best {
+        let replicas = self.nodes.iter().filter_map(|node| {
+            let serving = node.replicas.iter().find(|replica| replica.shard == shard)?;
+            let is_empty = node.level >= LEVEL_OF_LOG_ENDS && serving.last_index == 0;
+            (!serving.is_filling && !is_empty).then(|| (node, rank(serving)))
+        });
+        // Of equal ones, the last is taken.
+        match replicas.max_by(|one, other| one.1.cmp(&other.1)) {
+            Some((node, _)) if node.node_id == self.cluster.node.node_id() => Best::Here,
+            best => best
+                .and_then(|(node, _)| self.cluster.holder(node, shard))
+                .map_or(Best::Lost, Best::At),
+        }
+    }
+}
