@@ -10,7 +10,7 @@ use super::users;
 #[derive(Clone, Debug)]
 pub(super) struct AccessService(pub(super) Admission);
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Access for AccessService {
     async fn who_am_i(
         &self,

@@ -59,7 +59,7 @@ fn note_member(context: &Context, node: u64, is_dry_run: bool) {
     context.changes(format_args!("node {node}{}", if is_dry_run { " (dry run)" } else { "" }));
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Members for MembersService {
     async fn list_members(
         &self,

@@ -18,7 +18,6 @@ mod collections;
 #[cfg(test)]
 mod denied_tests;
 mod describe;
-pub mod fuzz;
 mod replication;
 mod services;
 mod settings;
@@ -126,7 +125,7 @@ fn metadata(node: &Node, names: &[String]) -> Result<v1::MetadataReply, Failure>
     })
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Admin for AdminService {
     async fn metadata(
         &self,

@@ -30,7 +30,7 @@ impl GroupsService {
     }
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Groups for GroupsService {
     async fn list_groups(
         &self,

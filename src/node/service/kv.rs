@@ -251,7 +251,7 @@ pub(super) async fn route_delete(
     convert::delete(&context.node, route, delete)
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Kv for KvService {
     async fn put(
         &self,

@@ -90,7 +90,7 @@ fn stopped(error: String) -> Status {
     Status::unavailable(error)
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Peer for PeerService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::AppendReply, Status>> + Send>>;
     type BatchPutStream = Replies<v1::ProduceReply>;

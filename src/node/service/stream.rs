@@ -338,7 +338,7 @@ impl Fetch {
     }
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Stream for StreamService {
     type ProduceStream = Replies<v1::ProduceReply>;
 

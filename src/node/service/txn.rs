@@ -276,7 +276,7 @@ fn page(
     Ok(v1::ScanTxnReply { rows, more: more.is_some() })
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Txn for TxnService {
     async fn begin(
         &self,

@@ -37,7 +37,7 @@ impl WatchService {
     }
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Watch for WatchService {
     type WatchStream = Replies<v1::WatchReply>;
 

@@ -31,6 +31,7 @@ mod decompress;
 
 mod answers;
 mod kafka;
+mod served;
 mod services;
 
 mod archive;

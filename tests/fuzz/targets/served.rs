@@ -1,4 +1,4 @@
-//! Entry points for fuzzing: every method of the services.
+//! Calls any method of the services of a node without a port.
 //!
 //! A method gets the bytes after the HTTP/2 headers, as from the transport, so it runs the same
 //! code as for a client.
@@ -7,7 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
-use prkdb_node::{
+use prkdb::admin::{AdminService, CollectionsService};
+use prkdb::node::{
     Config, NodeError,
     context::Admission,
     security::AllowAll,
@@ -24,14 +25,12 @@ use tonic::{
     codegen::{Service as _, http},
 };
 
-use crate::{AdminService, CollectionsService};
-
 /// More of an answer is not read.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// A service whose methods are called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Called {
+pub(super) enum Called {
     /// `Kv`.
     Kv,
     /// `Stream`.
@@ -48,7 +47,7 @@ pub enum Called {
 
 /// A node without a port, so that no other calls interfere.
 #[derive(Debug)]
-pub struct Served {
+pub(super) struct Served {
     running: Running,
     stop: CancellationToken,
 }
@@ -57,8 +56,8 @@ impl Served {
     /// Starts a node in a directory.
     ///
     /// # Errors
-    /// The errors of [`prkdb_node::run`].
-    pub fn start(config: Config) -> Result<Self, NodeError> {
+    /// The errors of [`prkdb::node::run`].
+    pub(super) fn start(config: Config) -> Result<Self, NodeError> {
         Ok(Self { running: Running::boot(config)?, stop: CancellationToken::new() })
     }
 
@@ -68,7 +67,7 @@ impl Served {
     ///
     /// # Errors
     /// The error that ended the node.
-    pub fn call(
+    pub(super) fn call(
         &self,
         called: Called,
         method: &str,
@@ -140,7 +139,7 @@ impl Served {
     }
 
     /// Returns how many partitions were ever assigned.
-    pub fn partitions(&self) -> u32 {
+    pub(super) fn partitions(&self) -> u32 {
         self.running.node.catalog().next_partition()
     }
 }
