@@ -18,7 +18,6 @@ mod collections;
 #[cfg(test)]
 mod denied_tests;
 mod describe;
-pub mod fuzz;
 mod replication;
 mod services;
 mod settings;
@@ -127,7 +126,7 @@ fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Fa
     })
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Admin for AdminService {
     async fn metadata(
         &self,

@@ -256,7 +256,7 @@ async fn write_once(context: &Context, change: Change) -> Result<v1::WriteReply,
     }
 }
 
-#[tonic::async_trait]
+#[prkdb_macros::service]
 impl Kv for KvService {
     async fn put(
         &self,
