@@ -61,6 +61,8 @@ kept=$(find backups -type f | wc -l)
 content > expected
 
 guide 'rclone copy'
+# An older backup of the cluster from before a restore, whose id sorts last.
+touch vault/prkdb/prkdb-ffffffff-20200101T000000.000Z.backup
 guide 'backup restore'
 original=$PRKDB_SERVER
 start restored
@@ -75,3 +77,7 @@ guide 'backup restore'
 start restored
 content | cmp - expected || fail "the backup that went through a pipe has other content"
 echo "a backup went to rclone through a pipe, and came back equal"
+
+# Like a mounted bucket, this file system can neither link nor rename on a condition.
+PRKDB_SERVER=$original strace -f -o /dev/null -e trace=renameat2,linkat -e inject=renameat2:error=EINVAL:when=1 \
+  -e inject=linkat:error=EOPNOTSUPP prkdb --timeout 60s backup rotate bucket || fail "a backup needs hard links"

@@ -36,7 +36,7 @@ need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*'; }
 
 need_root() { debian e2fsprogs util-linux mount strace; }
 
-need_backups() { debian rclone; }
+need_backups() { debian rclone strace; }
 
 need_resume() { debian zstd; }
 

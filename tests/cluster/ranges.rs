@@ -12,14 +12,14 @@ use tokio_stream::StreamExt as _;
 use crate::{clients::client_of, nodes::Cluster};
 
 /// One node with two data shards.
-fn node(options: &[&'static str]) -> Cluster {
+pub(crate) fn node(options: &[&'static str]) -> Cluster {
     let mut cluster =
         Cluster::new(1).with(&["--segment-bytes", "1MiB", "--shards", "2"]).with(options);
     cluster.start_again(&[0]);
     cluster
 }
 
-async fn client(cluster: &Cluster) -> Client {
+pub(crate) async fn client(cluster: &Cluster) -> Client {
     client_of(&cluster.addresses, Transport::default(), 3).await
 }
 
@@ -35,23 +35,9 @@ fn lines(numbers: std::ops::Range<usize>, padding: usize) -> String {
     numbers.map(line).collect::<Vec<_>>().concat()
 }
 
-/// The values of each key, in the order in which `consume` prints them, and without a split's copies.
+/// The values of each key, in the order in which `consume` prints them.
 fn history(cluster: &Cluster, collection: &str) -> BTreeMap<String, Vec<u64>> {
-    let mut history = BTreeMap::<String, Vec<(u64, u64)>>::new();
-    for line in cluster.must(0, &format!("consume {collection} --exit-at-end -o ndjson")).lines() {
-        let row: serde_json::Value = serde_json::from_str(line).unwrap();
-        let text = |name| row.get(name).unwrap().as_str().unwrap();
-        let (value, partition) =
-            (text("value").parse().unwrap(), row.get("partition").unwrap().as_u64().unwrap());
-        let known = history.entry(text("key").to_owned()).or_default();
-        if known.last().is_none_or(|last| last.0 != value || last.1 == partition) {
-            known.push((value, partition));
-        }
-    }
-    history
-        .into_iter()
-        .map(|(key, known)| (key, known.into_iter().map(|it| it.0).collect()))
-        .collect()
+    history_of(&cluster.must(0, &format!("consume {collection} --exit-at-end -f %k,%v\\n")))
 }
 
 fn history_of(lines: &str) -> BTreeMap<String, Vec<u64>> {
@@ -100,7 +86,7 @@ async fn a_producer_and_a_consumer_follow_splits_and_keep_the_order_of_each_key(
         let record =
             within_limit("the consumer has a record", consumer.next()).await.unwrap().unwrap();
         let value: u64 = str::from_utf8(&record.value.unwrap()).unwrap().parse().unwrap();
-        assert!(places.remove(&(record.partition, record.offset)).is_none_or(|sent| sent == value));
+        assert_eq!(places.remove(&(record.partition, record.offset)), Some(value));
         assert!(last.insert(record.key, value) <= Some(value));
     }
 }
@@ -125,12 +111,12 @@ async fn single_writes_transactions_and_a_watch_follow_a_split() {
     let watch = writer.watch(Watch::new("users", "x").after(token).prev_value()).await.unwrap();
     let events = within_limit(
         "the watch has the changes",
-        watch.take(3).map(Result::unwrap).collect::<Vec<_>>(),
+        watch.take(2).map(Result::unwrap).collect::<Vec<_>>(),
     )
     .await;
     let changes: Vec<_> =
         events.iter().map(|it| (&it.value[..], it.prev_value.as_deref().unwrap())).collect();
-    assert_eq!(changes, [(&b"1"[..], &b"1"[..]), (b"2", b"1"), (b"", b"2")]);
+    assert_eq!(changes, [(&b"2"[..], &b"1"[..]), (b"", b"2")]);
     let scanned = cluster.must(0, "scan -c users --from n -o ndjson");
     assert_eq!(scanned.lines().count(), 1, "{scanned}");
 }

@@ -42,6 +42,30 @@ impl Cluster {
         text(&output)
     }
 
+    /// Runs a line that must end with an exit code; returns its standard error.
+    #[track_caller]
+    pub(crate) fn says(&self, node: usize, code: i32, line: &str) -> String {
+        let output = self.line(node, line).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    }
+
+    /// Puts lines of `KEY,VALUE` into a collection, whose name options may follow.
+    #[track_caller]
+    pub(crate) fn put_all(&self, node: usize, collection: &str, lines: &str) {
+        fs::write(self.home().join("lines"), lines).unwrap();
+        self.must(node, &format!("batch-put lines --format delimited -c {collection}"));
+    }
+
+    /// Returns the keys of a collection as `KEY,VALUE`, with spaces between.
+    #[track_caller]
+    pub(crate) fn keys(&self, node: usize, collection: &str) -> String {
+        self.must(node, &format!("scan -c {collection} -o csv --columns key,value --no-headers"))
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
     /// Appends lines to a collection.
     #[track_caller]
     pub(crate) fn append(&self, node: usize, collection: &str, lines: &str) {

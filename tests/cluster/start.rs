@@ -71,7 +71,9 @@ async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     let (code, said) = refused(&cluster, 2, &format!("1={one}"));
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("this node was given a list of nodes 1, 3, node 1"), "{said}");
-    let (code, said) = refused(&cluster, 2, &format!("1={two},2={one}"));
+    // Only a node without data can take this for a mistake: members may exchange their addresses.
+    let empty = Cluster::new(3);
+    let (code, said) = refused(&empty, 2, &format!("1={two},2={one}"));
     assert_eq!(code, Some(7), "{said}");
     assert!(
         said.contains(&format!("--peers says that node 1 is at {two}: there is node 2")),

@@ -48,7 +48,7 @@ impl Contents {
     ) -> Option<String> {
         let all =
             self.collections().flat_map(|row| row.partitions.iter().map(move |place| (row, place)));
-        let is_meant = |(row, place): &(_, &PartitionPlace)| {
+        let is_meant = |(row, place): &(&CollectionEntry, &PartitionPlace)| {
             place.shard == shard && is_meant(row, place.partition)
         };
         listed(all.filter(is_meant).map(|(row, place)| format!("{}:{}", row.name, place.number)))
@@ -116,5 +116,24 @@ impl Contents {
         let (owner, name) = prkdb_storage::kv::catalog::SHARD_LAYOUT;
         let layout = self.catalog(0)?.properties.get(&owner)?.get(name)?;
         serde_json::from_str::<serde_json::Value>(layout).ok()?.get("replicas")?.as_u64()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_types::command::PartitionPut;
+
+    use super::*;
+
+    #[test]
+    fn a_shard_with_a_partition_that_the_catalogue_lacks_contradicts_it() {
+        let mut newer = Catalog::default();
+        newer.partitions.insert(5, PartitionPut { partition: 5, ..PartitionPut::default() });
+        let catalogs =
+            [(0, Some(Catalog::default())), (1, Some(Catalog::default())), (2, Some(newer))].into();
+        assert_eq!(
+            Contents { catalogs, ..Contents::default() }.contradictions(),
+            ["shard 2 is newer than the catalogue: it has partitions that the catalogue lacks"]
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, BufWriter, IsTerminal as _, Write},
+    io::{self, BufWriter, IsTerminal as _, Seek as _, Write},
     path::{Path, PathBuf},
 };
 
@@ -12,7 +12,7 @@ use prkdb_client::{
     wire::backup_reply::{Begin, Message},
 };
 
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
@@ -25,6 +25,9 @@ use crate::support::{
     output::{Object, readable_size},
     session::{self, Session},
 };
+
+/// How often a backup starts over after it has met damage.
+const RESTARTS_MAX: u32 = 3;
 
 /// Compression of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -155,11 +158,25 @@ pub(super) fn check_directory(dir: &Path) -> Result {
 /// Writes a backup to a new file, and syncs it. Also returns the size of the file.
 pub(super) async fn fill(
     client: &Client,
-    (file, shown): (&File, &Path),
+    (mut file, shown): (&File, &Path),
     args: &CreateArgs,
 ) -> Result<(Written, u64)> {
     let failed = |error: io::Error| Failure::io(format_args!("write {}", shown.display()), &error);
-    let (mut out, written) = receive(client, BufWriter::with_capacity(1 << 20, file), args).await?;
+    let (mut last, mut attempts_left) = (None, RESTARTS_MAX);
+    let (mut out, written) = loop {
+        match receive(client, BufWriter::with_capacity(1 << 20, file), args).await {
+            // The node knows the damage now, and takes that shard from a sound replica if there is one.
+            Err(Stop::Failed(failure))
+                if failure.code() == ErrorCode::Corrupt.name()
+                    && last != Some(failure.message())
+                    && attempts_left > 0 =>
+            {
+                (last, attempts_left) = (Some(failure.message()), attempts_left - 1);
+                file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
+            }
+            received => break received?,
+        }
+    };
     out.flush().and_then(|()| file.sync_all()).map_err(failed)?;
     Ok((written, file.metadata().map_err(failed)?.len()))
 }

@@ -123,16 +123,21 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
     loop {
         let peers = ask_all(node).await;
         match decide(&Own::of(node), &peers)? {
-            Decision::Go(Role::Begin) => match node.cluster().obstacle_to_beginning().await {
-                Some(reason) => node.waits(reason),
-                None => return Ok(Role::Begin),
-            },
+            Decision::Go(Role::Begin) => {
+                node.cluster().listen_for_members().await;
+                let Some(reason) = node.cluster().expected_by_member() else {
+                    return Ok(Role::Begin);
+                };
+                node.waits(reason);
+            }
             Decision::Go(role) => {
                 refuse_twin(node, peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()))
                     .await?;
                 return Ok(role);
             }
-            Decision::Wait(reason) => node.waits(reason),
+            Decision::Wait(reason) => {
+                node.waits(node.cluster().expected_by_member().unwrap_or(reason))
+            }
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -48,12 +48,16 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns why the node must not begin a cluster now, after it has listened for members.
-    pub(super) async fn obstacle_to_beginning(self) -> Option<String> {
+    /// Waits until members that expect this node have had the time to call it.
+    pub(super) async fn listen_for_members(self) {
         // No cluster knows a port that the system has just chosen.
         if self.node.config().listen.port() != 0 {
             sleep_until(self.note_empty() + LISTEN_TIME).await;
         }
+    }
+
+    /// Returns why the node must not begin a cluster, if a member calls it.
+    pub(super) fn expected_by_member(self) -> Option<String> {
         let last = lock(&self.callers.last).clone();
         let (id, address, _) = last.filter(|(.., at)| at.elapsed() < SILENCE_TIME)?;
         Some(format!(

@@ -180,10 +180,10 @@ pub fn bounds(node: &Node, place: PartitionPlace) -> Result<Bounds, Failure> {
 
 /// Waits until the figures of a collection include every acknowledged write, in the shards that have a leader. It uses
 /// at most half of the time up to a deadline, so that older figures can still be shown.
-pub async fn catch_up(node: &Node, row: &CollectionEntry, deadline: tokio::time::Instant) {
+pub async fn catch_up(node: &Node, row: &CollectionEntry, deadline: Instant) {
     let led = row.partitions.iter().filter(|place| node.leader_of_shard(place.shard).is_some());
     let asked: Vec<_> = led.map(|place| (*place, Position::Latest)).collect();
-    let time_max = deadline.saturating_duration_since(tokio::time::Instant::now()) / 2;
+    let time_max = deadline.saturating_duration_since(Instant::now()) / 2;
     let _or_older = tokio::time::timeout(time_max, Box::pin(resolve_all(node, &asked))).await;
 }
 

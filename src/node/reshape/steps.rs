@@ -155,8 +155,7 @@ async fn inherit(node: &Node, shard: &Shard, place: Place) -> Reply {
         if let Some(write) = next.write {
             node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
         } else if !is_done {
-            let message = "the partition that is being split has an open Kafka transaction";
-            return Err(Failure::new(ErrorCode::Deadline, message));
+            return Err(not_ready(place));
         }
         if is_done || Instant::now() >= until {
             return Ok(ReshapeReply { offset, is_done, ..ReshapeReply::default() });

@@ -23,7 +23,7 @@ use crate::{
 /// The next step of a child that inherits keys.
 #[derive(Debug)]
 pub struct Inheritance {
-    /// The write; `None` if the annex is complete, or waits for an open transaction in the parent.
+    /// The write; `None` if the annex is complete.
     pub write: Option<WriteRequest>,
     /// The end of the annex, after the write.
     pub next_offset: u64,
@@ -122,7 +122,7 @@ impl Shard {
     }
 
     /// Returns the withdrawals of the originals that a child has replaced, each for up to `keys_max` unchanged keys,
-    /// and what holds once all ancestors have them. Returns `None` during a split, a move or a transaction.
+    /// and what holds once all ancestors have them. Returns `None` during a split or a move.
     pub fn settlement(
         &self,
         child: u32,
@@ -134,7 +134,7 @@ impl Shard {
             let stats = state.partition(child)?;
             (state.catalog().role(child)?.clone(), state.root(stats.collection)?, stats.next_offset)
         };
-        if role.phase() != Phase::Serving || self.stream_bounds(child).high_watermark < child_end {
+        if role.phase() != Phase::Serving {
             return None;
         }
         let to = if role.to.is_empty() { Bound::Unbounded } else { Bound::Excluded(&*role.to) };

@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// Stops a node as an operator does, so that its log says that everything is synced.
-    pub(super) fn stop(&mut self, node: usize) {
+    pub(crate) fn stop(&mut self, node: usize) {
         self.signal(node, "TERM");
         assert_eq!(self.ended(node), Some(0));
     }
@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     /// Overwrites a text in a node's log with `bytes`.
-    pub(super) fn overwrite(&self, node: usize, shard: u32, words: &str, bytes: &[u8]) {
+    pub(crate) fn overwrite(&self, node: usize, shard: u32, words: &str, bytes: &[u8]) {
         let files =
             self.replica_dirs(node, shard).into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
         let mut logs = files
@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(super) fn await_status(&self, node: usize, words: &str) {
+    pub(crate) fn await_status(&self, node: usize, words: &str) {
         wait_until(&format!("the status has '{words}'"), || self.status(node).contains(words));
     }
 

@@ -36,7 +36,7 @@ pub(super) fn send<R: Request>(socket: &mut TcpStream, version: i16, request: &R
     socket.write_all(&[&u32::try_from(bytes.len()).unwrap().to_be_bytes(), &*bytes].concat()).ok()
 }
 
-pub(super) fn exchange<R: Request>(
+pub(crate) fn exchange<R: Request>(
     socket: &mut TcpStream,
     version: i16,
     request: &R,

@@ -2,7 +2,7 @@
 //!
 //! More kills and backups: `PRKDB_KILLS=40 cargo test --workspace --test cluster -- transactions:: --nocapture`.
 
-mod client;
+pub(crate) mod client;
 
 use std::{
     collections::BTreeMap,

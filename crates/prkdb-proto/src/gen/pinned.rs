@@ -1450,6 +1450,15 @@ pub struct Collection {
     pub partitions: ::prost::alloc::vec::Vec<crate::v1::PartitionPlace>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionRange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub to: ::prost::bytes::Bytes,
+    #[prost(uint32, optional, tag = "3")]
+    pub parent: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionState {
     #[prost(message, optional, tag = "1")]
     pub place: ::core::option::Option<crate::v1::PartitionPlace>,
@@ -5716,6 +5725,17 @@ pub struct Introduction {
     #[prost(bool, tag = "10")]
     pub awaits_adoption: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaReport {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    #[prost(bool, tag = "3")]
+    pub is_damaged: bool,
+    #[prost(bool, tag = "4")]
+    pub is_filling: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceRequest {
     #[prost(message, optional, tag = "1")]
@@ -5829,6 +5849,60 @@ pub mod replace_reply {
                 _ => None,
             }
         }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReshapeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub to: ::core::option::Option<crate::v1::ReplicaAddress>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(oneof = "reshape_request::Step", tags = "3, 4, 5, 6, 7")]
+    pub step: ::core::option::Option<reshape_request::Step>,
+}
+/// Nested message and enum types in `ReshapeRequest`.
+pub mod reshape_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Measure {}
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Inherit {
+        #[prost(uint64, tag = "1")]
+        pub offset: u64,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Copy {
+        #[prost(uint32, tag = "1")]
+        pub source_shard: u32,
+        #[prost(uint32, tag = "2")]
+        pub source_partition: u32,
+        #[prost(uint64, tag = "3")]
+        pub version: u64,
+        #[prost(bool, tag = "4")]
+        pub is_sealed: bool,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Read {
+        #[prost(uint64, tag = "1")]
+        pub version: u64,
+        #[prost(uint64, tag = "2")]
+        pub offset: u64,
+        #[prost(int64, tag = "3")]
+        pub producer: i64,
+        #[prost(uint32, tag = "4")]
+        pub max_bytes: u32,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "3")]
+        Measure(Measure),
+        #[prost(message, tag = "4")]
+        Room(crate::v1::PartitionSize),
+        #[prost(message, tag = "5")]
+        Inherit(Inherit),
+        #[prost(message, tag = "6")]
+        Copy(Copy),
+        #[prost(message, tag = "7")]
+        Read(Read),
     }
 }
 /// Generated client implementations.

@@ -6,7 +6,7 @@ use prkdb_types::{
     command::{BeginTransaction, EndTransaction, TransactionRecord},
 };
 
-use super::{DECOMPRESSED_BYTES_MAX, Effects, Index, Lifetime, State, index::Mode};
+use super::{DECOMPRESSED_BYTES_MAX, Effects, Index, Lifetime, State};
 use crate::{
     bug::bug,
     checkpoint::{
@@ -157,7 +157,7 @@ impl State {
             self.changed_indexes.push(put.collection);
         }
         let (before, is_compacted) =
-            (index.bytes(), Mode::of(&self.catalog, &self.marked, partition) == Mode::Compacts);
+            (index.bytes(), put.compact && !self.marked.contains(&partition));
         change(index, is_compacted.then_some(&mut self.effects));
         self.index_bytes = self.index_bytes + index.bytes() - before;
         self.hold_replaced(partition, put.collection);
