@@ -131,10 +131,15 @@ impl Engine {
 
     /// Writes and waits; returns whether anything was appended.
     pub(super) fn write(&self, request: WriteRequest) -> Result<bool, DbError> {
+        self.begin_write(request).wait()
+    }
+
+    /// As [`Engine::write`], without waiting for the answer.
+    pub(super) fn begin_write(&self, request: WriteRequest) -> Reply<bool> {
         let (replier, reply) = Reply::waiting();
         let answer = |done: Done| done.frame.is_some();
         self.submit(request, Box::new(move |done| replier.answer(done.map(answer))));
-        reply.wait()
+        reply
     }
 
     /// Writes. Never waits for the disk.

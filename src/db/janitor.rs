@@ -14,13 +14,8 @@ use std::{
 use prkdb_types::headers::Operation;
 use tracing::debug;
 
-use super::{
-    DbError,
-    clock::ClockOffset,
-    engine::Engine,
-    trim::{BYTES_AT_ONCE, KEYS_AT_ONCE, trim},
-};
-use crate::storage::sequencer::{LogClock, WriteRequest};
+use super::{DbError, clock::ClockOffset, engine::Engine, trim::trim};
+use crate::storage::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, sequencer::LogClock};
 
 /// Interval of checks for due work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,21 +62,18 @@ pub(super) fn sweep_at_opening(engine: &Engine) -> Result<(), DbError> {
     sweep_some(engine, now_ms).map(drop)
 }
 
-/// Appends a batch of tombstones for expired keys. Returns whether there may be more of them.
+/// Appends the tombstones of the keys that expired first. Returns whether there may be more of them.
 fn sweep_some(engine: &Engine, now_ms: i64) -> Result<bool, DbError> {
     let shard = &engine.shard;
     if shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
         return Ok(false);
     }
-    let Some(expired) = shard.expired(now_ms, KEYS_AT_ONCE, BYTES_AT_ONCE) else {
-        return Ok(false);
-    };
-    let (partition, collection, keys) = (expired.partition, expired.collection, expired.keys);
-    let count = keys.len();
-    let reason = Operation::Expired;
-    let done = engine.write(WriteRequest::Sweep { partition, collection, keys, reason })?;
-    debug!(count, "keys expired");
-    Ok(done)
+    let expired = shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX);
+    debug!(count = expired.iter().map(|it| it.keys.len()).sum::<usize>(), "keys expired");
+    // All are submitted before the first is awaited, so that they share a sync.
+    let replies: Vec<_> =
+        expired.into_iter().map(|it| engine.begin_write(it.sweep(Operation::Expired))).collect();
+    replies.into_iter().try_fold(false, |any, reply| Ok(reply.wait()? || any))
 }
 
 struct Work {

@@ -17,10 +17,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 const CHANGE_MS: u64 = 500;
 
 impl Node {
-    /// Returns this node's estimate of the logs' time; the clock's time before it has logs.
+    /// Returns the logs' time; the clock's time while this node does not know it.
     pub(super) fn log_wall_ms(&self) -> i64 {
-        let offset_ms = self.shards().get(0).map_or(0, |handle| handle.log_time.clock_offset_ms());
-        self.clock().wall_ms().saturating_sub(offset_ms)
+        let offset_ms = self.shards().get(0).and_then(|handle| handle.log_time.clock_offset_ms());
+        self.clock().wall_ms().saturating_sub(offset_ms.unwrap_or(0))
     }
 
     /// Returns whether the logs' time can jump to the clock: this node alone keeps them, and
@@ -44,7 +44,7 @@ pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: Cancell
             () = stop.cancelled() => return,
         }
         let Some(metadata) = node.shards().get(0) else { continue };
-        let mut offset_ms = metadata.log_time.clock_offset_ms();
+        let Some(mut offset_ms) = metadata.log_time.clock_offset_ms() else { continue };
         if offset_ms >= CHANGE_MS.cast_signed() && node.can_set_log_time() {
             node.shards().local().for_each(|handle| handle.log_time.set_to_clock());
             info!(offset_ms, "the clock was set forward, and the time of the logs with it");

@@ -1,7 +1,10 @@
 //! The time of a shard's log, which every replica keeps: a new leader continues from it, regardless of its own clock.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,6 +18,8 @@ use prkdb_storage::{
 pub(super) struct SharedLogTime {
     clock: Arc<dyn Clock>,
     log: Arc<Mutex<LogClock>>,
+    /// The time continues from the last entry, and lacks the time for which the node was down.
+    is_guess: Arc<AtomicBool>,
 }
 
 impl SharedLogTime {
@@ -25,7 +30,7 @@ impl SharedLogTime {
         if let Some(ahead_ms) = ahead_ms {
             log.observe(clock.wall_ms().saturating_sub(ahead_ms), clock.monotonic());
         }
-        Self { clock, log: Arc::new(Mutex::new(log)) }
+        Self { clock, log: Arc::new(Mutex::new(log)), is_guess: Arc::default() }
     }
 
     /// Continues the time of a replicated log from its last entry, while no peer has reported its
@@ -33,12 +38,13 @@ impl SharedLogTime {
     pub(super) fn going_on(clock: Arc<dyn Clock>, last_ms: i64) -> Self {
         let mut log = LogClock::default();
         log.observe(last_ms, clock.monotonic());
-        Self { clock, log: Arc::new(Mutex::new(log)) }
+        Self { clock, log: Arc::new(Mutex::new(log)), is_guess: Arc::new(true.into()) }
     }
 
     /// Sets how far the local clock is ahead of the other nodes.
     pub(super) fn set_clock_ahead(&self, ahead_ms: i64) {
         self.observe(self.clock.wall_ms().saturating_sub(ahead_ms));
+        self.is_guess.store(false, Ordering::Release);
     }
 
     fn log(&self) -> MutexGuard<'_, LogClock> {
@@ -52,9 +58,10 @@ impl SharedLogTime {
         self.log().now(wall_ms, monotonic)
     }
 
-    /// Returns how far the machine's clock is ahead of the log's time; negative if it is behind.
-    pub(super) fn clock_offset_ms(&self) -> i64 {
-        self.now().clock_offset_ms
+    /// Returns how far the machine's clock is ahead of the log's time; negative if it is behind. Returns `None` while the
+    /// log's time is a guess: an outage would pass for a clock that was set.
+    pub(super) fn clock_offset_ms(&self) -> Option<i64> {
+        (!self.is_guess.load(Ordering::Acquire)).then(|| self.now().clock_offset_ms)
     }
 
     /// Lets the log's time jump to the machine's clock.
@@ -94,7 +101,9 @@ mod tests {
         let clock = Arc::new(ManualClock::new(10 * DAY_MS));
         let time = SharedLogTime::going_on(clock, 9 * DAY_MS);
         assert_eq!(time.now().ms, 9 * DAY_MS);
+        assert_eq!(time.clock_offset_ms(), None, "a guess is neither saved nor told to peers");
         time.set_clock_ahead(DAY_MS / 2);
+        assert_eq!(time.clock_offset_ms(), Some(DAY_MS / 2));
         assert_eq!(time.now().ms, 9 * DAY_MS + DAY_MS / 2);
     }
 

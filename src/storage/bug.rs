@@ -47,6 +47,10 @@ pub enum Bug {
     SweptPending,
     /// Expiry skips the keys of a partition that has a pending batch.
     SweepPassesOver,
+    /// The tombstones that the node writes count towards a retention by size.
+    OwnTombstonesCounted,
+    /// Records get no append time until a 64th of their partition's age has passed since the last one.
+    OldPartitionUnmarked,
     /// Cleaning removes only trimmed records.
     CleanKeepsReplaced,
     /// Cleaning removes recent tombstones.

@@ -36,8 +36,8 @@ pub use kv::{
 pub use shard::{
     CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetched, Found, Inheritance,
     Install, Installed, JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention,
-    Piece, PieceCursor, PreparedSnapshot, Shard, ShardCopy, ShardOptions, ShardStats, Snapshot,
-    TOMBSTONE_GRACE_MS, adopt,
+    Piece, PieceCursor, PreparedSnapshot, SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, Shard, ShardCopy,
+    ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint, TrimmedKeys, adopt,
 };
-pub use stream::{Bounds, SidecarDone, SidecarJob, TrimPoint};
+pub use stream::{Bounds, SidecarDone, SidecarJob};
 pub use values::ValueReader;

@@ -4,6 +4,7 @@ mod compaction;
 mod engine;
 mod held;
 mod reshape;
+mod retention;
 mod transactions;
 mod trims;
 mod ttl;
@@ -131,7 +132,7 @@ fn run(mut engine: Engine, steps: Vec<Step>) -> usize {
             Step::Wait(ms) => engine.now_ms += i64::from(ms),
             Step::Sweep(keys_max) => {
                 engine.commit();
-                let due = engine.shard.expired(engine.now_ms, keys_max, 1000);
+                let due = engine.shard.expired(engine.now_ms, keys_max, 1000).pop();
                 let Some(Expired { collection, partition, keys }) = due else { continue };
                 assert!(keys.len() <= keys_max);
                 let request = WriteRequest::Sweep {

@@ -7,7 +7,7 @@
 //! - `apply`: the log becomes state.
 //! - `stream`: the batches of a partition from an offset on.
 //! - `checkpoint`: when one is due, and the state that a shard is opened with.
-//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention.
+//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention, `trimmed_keys` their keys.
 //! - `jobs`: the log's calls.
 //! - `copy`: the files of the last checkpoint, for a backup. `install`: installs those of another replica.
 //! - `damage`: reads the whole log to find damage.
@@ -29,6 +29,7 @@ mod reshape;
 mod retention;
 mod stream;
 mod transactions;
+mod trimmed_keys;
 
 use std::{
     path::Path,
@@ -48,8 +49,9 @@ pub use self::{
     install::{Install, Installed, PreparedSnapshot},
     read::{Found, Snapshot},
     reshape::{Inheritance, Piece, PieceCursor},
-    retention::PastRetention,
+    retention::{PastRetention, TrimPoint},
     stream::Fetched,
+    trimmed_keys::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, TrimmedKeys},
 };
 use super::{
     StorageError,

@@ -53,7 +53,6 @@ async fn records_beyond_a_retention_go_and_their_keys_with_them() {
     rig.collections().alter(alter(Some(8000))).await.unwrap();
     rig.kv().put(put_in("c", "key-100", "v")).await.unwrap();
     wait_until_async("the beginning goes", async || starts(&rig, "c").await[0] > 10).await;
-    // More goes for the tombstones of the keys that went.
     let is_all = async || {
         let start = starts(&rig, "c").await[0];
         keys(&rig, "c").await == 101_u64.saturating_sub(start)

@@ -6,19 +6,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use prkdb_storage::sequencer::WriteRequest;
+use futures_util::{StreamExt as _, stream};
+use prkdb_storage::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, kv::state::Expired};
 use prkdb_types::headers::Operation;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::{BYTES_AT_ONCE, KEYS_AT_ONCE};
 use crate::{core::Node, outcome::WrittenKind, shards::ShardHandle};
 
 /// Interval of checks for expired keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two batches, so that other writes proceed: at most 50,000 keys a second.
+/// Pause between two steps, so that other writes proceed: at most 50,000 keys a second.
 const PAUSE: Duration = Duration::from_millis(20);
+/// Partitions whose tombstones wait in the queue of the shard together, and so share a sync.
+const PARTITIONS_AT_ONCE: usize = 500;
 /// The longest wait for a batch.
 const WRITE_LIMIT: Duration = Duration::from_secs(10);
 
@@ -47,22 +49,23 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
     }
 }
 
-/// Appends one batch of tombstones. Returns whether there may be more.
+/// Appends the tombstones of the keys that expired first. Returns whether there may be more.
 async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
     let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
     if handle.shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
         return false;
     }
-    let Some(expired) = handle.shard.expired(now_ms, KEYS_AT_ONCE, BYTES_AT_ONCE) else {
-        return false;
-    };
+    stream::iter(handle.shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX))
+        .map(|expired| append(node, handle, expired))
+        .buffer_unordered(PARTITIONS_AT_ONCE)
+        .fold(false, |any, is_appended| std::future::ready(any || is_appended))
+        .await
+}
+
+/// Appends the tombstones of one partition. Returns whether there were any.
+async fn append(node: &Node, handle: &ShardHandle, expired: Expired) -> bool {
     let count = expired.keys.len();
-    let request = WriteRequest::Sweep {
-        partition: expired.partition,
-        collection: expired.collection,
-        keys: expired.keys,
-        reason: Operation::Expired,
-    };
+    let request = expired.sweep(Operation::Expired);
     let deadline = Some(Instant::now() + WRITE_LIMIT);
     match node.write(handle.number, request, deadline).await {
         Ok(written) => {

@@ -21,10 +21,6 @@ use super::{core::Node, raft::Group, shards::ShardHandle};
 
 pub use retention::trim;
 
-/// Keys, and bytes of keys, that get their tombstones in one batch.
-const KEYS_AT_ONCE: usize = 1000;
-const BYTES_AT_ONCE: usize = 256 << 10;
-
 /// The purge mark of a log that Raft orders.
 #[derive(Debug)]
 pub(super) struct ThroughRaft {

@@ -5,12 +5,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use prkdb_storage::{TrimPoint, sequencer::WriteRequest};
-use prkdb_types::headers::Operation;
+use futures_util::{StreamExt as _, stream};
+use prkdb_storage::{PastRetention, TrimPoint, sequencer::WriteRequest};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::{BYTES_AT_ONCE, KEYS_AT_ONCE, next_check};
+use super::next_check;
 use crate::{
     core::Node,
     outcome::{Failure, Outcome, WrittenKind},
@@ -19,8 +19,8 @@ use crate::{
 
 /// Interval of checks for partitions beyond their retention.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of keys that one step examines.
-const EXAMINED_AT_ONCE: usize = 20_000;
+/// Partitions that are trimmed together, so that their writes share a sync.
+const PARTITIONS_AT_ONCE: usize = 32;
 
 /// Trims a shard until `stop`.
 pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
@@ -32,16 +32,19 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
         }
         // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
         let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
-        for past_retention in handle.shard.past_retention(now_ms) {
-            let partition = (past_retention.partition, past_retention.collection);
-            let trimmed = tokio::select! {
-                () = stop.cancelled() => return,
-                trimmed = trim(&node, &handle, partition, (past_retention.begun, past_retention.point)) => trimmed,
-            };
-            if let Err(failure) = trimmed {
-                debug!(shard = handle.number, partition = past_retention.partition, %failure, "cannot trim a partition; will retry");
-            }
+        let trims = stream::iter(handle.shard.past_retention(now_ms))
+            .for_each_concurrent(PARTITIONS_AT_ONCE, |past| retain(&node, &handle, past));
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = trims => {}
         }
+    }
+}
+
+async fn retain(node: &Node, handle: &ShardHandle, past: PastRetention) {
+    let PastRetention { partition, collection, begun, point } = past;
+    if let Err(failure) = trim(node, handle, (partition, collection), (begun, point)).await {
+        debug!(shard = handle.number, partition, %failure, "cannot trim a partition; will retry");
     }
 }
 
@@ -58,9 +61,14 @@ pub async fn trim(
     (begun, point): (Option<u64>, TrimPoint),
 ) -> Result<(), Failure> {
     let mut has_written = false;
-    let place = (partition, collection);
     let written = async {
-        sweep_before(node, handle, place, point.log_start, &mut has_written).await?;
+        for step in handle.shard.trimmed_keys((partition, collection), point) {
+            if let Some(sweep) = step {
+                let written = node.write(handle.number, sweep, None).await?;
+                has_written |= written.kind == WrittenKind::Appended;
+            }
+            tokio::task::yield_now().await;
+        }
         let Some(point) = handle.shard.still_to_trim(partition, begun, point) else {
             return Ok(None);
         };
@@ -77,29 +85,4 @@ pub async fn trim(
     let (log_start, revision) = (point.log_start, written.map(|written| written.revision));
     debug!(shard = handle.number, partition, log_start, revision, "trimmed");
     Ok(())
-}
-
-async fn sweep_before(
-    node: &Node,
-    handle: &ShardHandle,
-    place: (u32, u32),
-    log_start: u64,
-    has_written: &mut bool,
-) -> Result<(), Failure> {
-    let (partition, collection) = place;
-    let mut after: Option<Vec<u8>> = None;
-    loop {
-        let at_once = (EXAMINED_AT_ONCE, KEYS_AT_ONCE, BYTES_AT_ONCE);
-        let (found, last) = handle.shard.keys_before(place, log_start, after.as_deref(), at_once);
-        if !found.keys.is_empty() {
-            let (keys, reason) = (found.keys, Operation::Trimmed);
-            let request = WriteRequest::Sweep { partition, collection, keys, reason };
-            let written = node.write(handle.number, request, None).await?;
-            *has_written |= written.kind == WrittenKind::Appended;
-        }
-        let Some(last) = last else { return Ok(()) };
-        after = Some(last);
-        // Others get their turn.
-        tokio::task::yield_now().await;
-    }
 }

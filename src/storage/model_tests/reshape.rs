@@ -226,7 +226,9 @@ impl World {
 
     fn sweep(&mut self, shard: usize) -> bool {
         let engine = &mut self.shards[shard];
-        let Some(expired) = engine.shard.expired(engine.now_ms, 8, 1000) else { return false };
+        let Some(expired) = engine.shard.expired(engine.now_ms, 8, 1000).pop() else {
+            return false;
+        };
         let (partition, keys, reason) = (expired.partition, expired.keys, Operation::Expired);
         engine.decide(&WriteRequest::Sweep { partition, collection: COLLECTION, keys, reason });
         true

@@ -246,9 +246,13 @@ impl World {
         self.engine.commit();
         let (place, to) = (PARTITIONS[2], self.rng.below(self.log[&3].len() + 1) as u64);
         let Some(point) = self.engine.shard.trim_point(3, to) else { return };
-        let (before, _) =
-            self.engine.shard.keys_before(place, point.log_start, None, (1000, 1000, 1 << 20));
-        if before.keys.into_iter().all(|key| self.sweep(place, key, Operation::Trimmed)) {
+        let sweeps = self.engine.shard.trimmed_keys(place, point).flatten();
+        let keys = sweeps.flat_map(|sweep| match sweep {
+            WriteRequest::Sweep { keys, .. } => keys,
+            other => panic!("{other:?}"),
+        });
+        let keys: Vec<_> = keys.collect();
+        if keys.into_iter().all(|key| self.sweep(place, key, Operation::Trimmed)) {
             self.engine.accept(&WriteRequest::trim(3, point, 0));
         }
     }

@@ -137,7 +137,7 @@ fn a_value_put_twice_at_once_expires_once() {
     let snapshot = engine.shard.scan(COLLECTION).unwrap();
     let live: Vec<_> = snapshot.range(Bound::Unbounded, Bound::Unbounded).map(|it| it.0).collect();
     assert_eq!(live, [b"b"]);
-    assert_eq!(engine.shard.expired(engine.now_ms, 10, 1000).unwrap().keys.len(), 1);
+    assert_eq!(engine.shard.expired(engine.now_ms, 10, 1000)[0].keys.len(), 1);
 }
 
 #[test]

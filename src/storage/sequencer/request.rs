@@ -11,7 +11,7 @@ use prkdb_types::{
 };
 
 use super::{PendingBatch, Reshape, transaction::Transaction};
-use crate::stream::TrimPoint;
+use crate::TrimPoint;
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

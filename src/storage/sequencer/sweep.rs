@@ -6,11 +6,22 @@ use prkdb_types::{
     headers::{self, Operation},
 };
 
-use super::{Answer, Sequencer, Verdict, overlay::KeyUnderWay, refused};
+use super::{Answer, Sequencer, Verdict, WriteRequest, overlay::KeyUnderWay, refused};
 use crate::{
     bug::bug,
-    kv::{state::State, tree::Leaf},
+    kv::{
+        state::{Expired, State},
+        tree::Leaf,
+    },
 };
+
+impl Expired {
+    /// Returns the write that appends the tombstones of these keys.
+    pub fn sweep(self, reason: Operation) -> WriteRequest {
+        let Self { collection, partition, keys } = self;
+        WriteRequest::Sweep { partition, collection, keys, reason }
+    }
+}
 
 impl Sequencer {
     /// Appends tombstones for those of the keys that still have the version they were found with, and are

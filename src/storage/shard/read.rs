@@ -72,11 +72,6 @@ impl Snapshot {
     pub fn values(&self) -> ValueReader {
         ValueReader::new(&self.segments)
     }
-
-    /// Returns the keys from a bound on, those that are expired too.
-    pub(super) fn every(&self, from: Bound<&[u8]>) -> KeyRange {
-        KeyRange::every(self.root.range(from, Bound::Unbounded))
-    }
 }
 
 /// The keys of some collections as they are now, for a few reads.
@@ -184,7 +179,7 @@ impl Shard {
     }
 
     /// As [`State::expired`].
-    pub fn expired(&self, time_ms: i64, keys_max: usize, bytes_max: usize) -> Option<Expired> {
+    pub fn expired(&self, time_ms: i64, keys_max: usize, bytes_max: usize) -> Vec<Expired> {
         self.state().expired(time_ms, keys_max, bytes_max)
     }
 

@@ -2,14 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
-    index::StreamIndex,
-    marks::{Marks, TrimPoint},
-    sidecar::SegmentTracks,
-    track::Track,
-    usage::Usage,
-};
-use crate::kv::state::{Effects, PartitionStats};
+use super::{index::StreamIndex, marks::Marks, sidecar::SegmentTracks, track::Track, usage::Usage};
+use crate::kv::state::{Effects, RetentionSet};
 
 /// The result of cleaning neighbouring segments.
 #[derive(Debug)]
@@ -25,15 +19,7 @@ pub(crate) struct Replacement {
 
 impl StreamIndex {
     /// Applies the effects of writes on earlier records.
-    pub(crate) fn take_effects(
-        &mut self,
-        effects: Effects,
-        log_time_ms: i64,
-        stats: impl Fn(u32) -> Option<PartitionStats>,
-    ) {
-        for (partition, is_marked) in effects.marked {
-            self.mark(partition, is_marked, log_time_ms, stats(partition).unwrap_or_default());
-        }
+    pub(crate) fn take_effects(&mut self, effects: Effects) {
         for (segment, records) in effects.replaced {
             // A replaced segment has no usage: the cleaning has counted its records.
             if let Some(usage) = self.usage.get_mut(&segment.into()) {
@@ -65,18 +51,17 @@ impl StreamIndex {
         }
     }
 
-    /// Starts or stops recording the append times of a partition.
-    fn mark(&mut self, number: u32, is_marked: bool, log_time_ms: i64, stats: PartitionStats) {
-        let partition = self.partitions.entry(number).or_default();
-        if !is_marked {
-            partition.marks = None;
-        } else if partition.marks.is_none() {
-            let mut marks = Marks::default();
-            if stats.next_offset > stats.log_start {
+    /// Starts or stops recording the append times of partitions, as the entry that was appended last says.
+    pub(crate) fn follow_retentions(&mut self, changes: Vec<RetentionSet>) {
+        for RetentionSet { partition, has_retention, time_ms } in changes {
+            let partition = self.partitions.entry(partition).or_default();
+            if !has_retention {
+                partition.marks = None;
+            } else if partition.marks.is_none() {
                 // Existing records were appended no later than now.
-                marks.push(log_time_ms, stats.log_start, stats.size_bytes);
+                let marks = partition.marks.insert(Marks::default());
+                marks.push(time_ms, partition.bounds.high_watermark);
             }
-            partition.marks = Some(marks);
         }
     }
 
@@ -113,14 +98,15 @@ impl StreamIndex {
         }
     }
 
-    /// Returns where a partition could be cut; see [`Marks::past_retention`].
-    pub(crate) fn past_retention(
-        &self,
-        partition: u32,
-        cutoff_ms: Option<i64>,
-        bytes_max: Option<u64>,
-    ) -> Option<TrimPoint> {
-        self.partitions.get(&partition)?.marks.as_ref()?.past_retention(cutoff_ms, bytes_max)
+    /// Returns an offset before which all records of a partition were appended before a time. The newest batch is never
+    /// before that offset.
+    pub(crate) fn appended_before(&self, number: u32, time_ms: i64) -> Option<u64> {
+        let partition = self.partitions.get(&number)?;
+        let offset = partition.marks.as_ref()?.appended_before(time_ms)?;
+        let newest = self.view(partition.segments.last()?.0, number, |track| {
+            track.starting_at(track.summary.next_offset.saturating_sub(1)).next()
+        })??;
+        Some(offset.min(newest.base_offset))
     }
 
     /// Returns whether offsets of a partition may be missing from `offset` on, and up to where.
@@ -192,7 +178,7 @@ mod tests {
         index.expect(number, usage);
         let replaced = BTreeMap::from([(1 << 31, 3), (7, 1)]);
         let effects = Effects { replaced, ..Effects::default() };
-        index.take_effects(effects, 0, |_| None);
+        index.take_effects(effects);
         let usage = Usage { superseded: 2, ..usage };
         let number = Some(number);
         index.replace(Replacement { run: vec![1], number, tracks: BTreeMap::new(), usage });

@@ -15,6 +15,7 @@ use super::{
     obsolete::Marking,
     rate::Rate,
     sidecar::{SegmentTracks, SidecarDone, SidecarJob},
+    sizes::{Measured, counts_towards_size},
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
 };
@@ -71,8 +72,10 @@ pub(super) struct Partition {
     pub(super) marks: Option<Marks>,
     /// Its obsolete records, if a pass marks them.
     pub(super) marking: Option<Marking>,
-    /// Its bytes in the finished segments that were measured.
-    pub(super) sizes: BTreeMap<u64, u64>,
+    /// Its bytes in the segments that were measured.
+    pub(super) sizes: BTreeMap<u64, Measured>,
+    /// A bound of the bytes that count towards its retention, once they were measured.
+    pub(super) counted_at_most: Option<u64>,
     /// How many records are appended at present.
     pub(super) rate: Rate,
 }
@@ -152,7 +155,10 @@ impl StreamIndex {
             }
             partition.bounds.high_watermark = frame.base_offset + u64::from(frame.record_count);
             if let Some(marks) = &mut partition.marks {
-                marks.push(write.append_time_ms, frame.base_offset, frame.batch.len() as u64);
+                marks.push(write.append_time_ms, partition.bounds.high_watermark);
+            }
+            if let Some(bytes) = &mut partition.counted_at_most {
+                *bytes += frame.batch.len() as u64;
             }
         }
     }
@@ -173,6 +179,7 @@ impl StreamIndex {
                 position: place.position + position,
                 // An entry is far below 4 GiB.
                 bytes: u32::try_from(frame.batch.len()).unwrap_or(u32::MAX),
+                is_counted: counts_towards_size(&frame.batch),
             };
             tracks.entry(frame.partition).or_default().push(&found, frame.batch.max_timestamp());
         }

@@ -1,23 +1,28 @@
-//! Coarse append times of a partition, from which retention finds where to cut.
+//! Coarse append times of a partition, from which a retention by age finds where to cut.
 //!
-//! A mark says that everything before its offset was appended at its time or earlier, and how many bytes that was.
-//! There are at most 128; beyond that, every second one is dropped.
+//! A mark says that everything before its offset was appended at its time or earlier. Each batch gets one, and marks are
+//! merged as they age: a record's mark is later than its append by at most a 64th of the mark's age. That precision holds
+//! for any retention, also for one that is shortened later.
 
 use std::collections::VecDeque;
 
-use crate::checkpoint::codec::{Malformed, Put as _, Take};
+use crate::{
+    bug::bug,
+    checkpoint::codec::{Malformed, Put as _, Take},
+};
 
-/// Maximum number of marks of a partition.
-const MARKS_MAX: u8 = 128;
+/// A mark may cover this part of its age.
+const PARTS_OF_AGE: i64 = 64;
+/// Any mark may cover this time: retention is not checked more often.
+const SPAN_MIN_MS: i64 = 500;
+/// Marks are merged each time that this many were added.
+const MERGE_EVERY: u8 = 64;
 
-/// The marks of one partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The marks of one partition, by rising time and offset.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Marks {
     marks: VecDeque<Mark>,
-    /// Bytes of everything that was appended since the marks began.
-    bytes: u64,
-    /// The least time between two marks.
-    step_ms: i64,
+    added: u8,
 }
 
 /// Everything before `offset` was appended at `time_ms` or earlier.
@@ -25,90 +30,51 @@ pub(super) struct Marks {
 struct Mark {
     time_ms: i64,
     offset: u64,
-    /// Bytes before it.
-    bytes: u64,
-}
-
-impl Mark {
-    /// Estimates the mark at an offset between this mark and the next, as if their records had one size.
-    fn at_offset(self, next: Self, offset: u64) -> Self {
-        let share = u128::from(next.bytes.saturating_sub(self.bytes))
-            * u128::from(offset.saturating_sub(self.offset));
-        let bytes = share / u128::from(next.offset.saturating_sub(self.offset).max(1));
-        Self {
-            offset,
-            bytes: u64::try_from(bytes).map_or(next.bytes, |it| self.bytes + it),
-            ..self
-        }
-    }
-
-    /// Estimates the first mark between this one and the next that has at least `bytes` before it.
-    fn at_bytes(self, next: Self, bytes: u64) -> Self {
-        let share = u128::from(next.offset.saturating_sub(self.offset))
-            * u128::from(bytes.saturating_sub(self.bytes));
-        let records = share.div_ceil(u128::from(next.bytes.saturating_sub(self.bytes).max(1)));
-        self.at_offset(next, u64::try_from(records).map_or(next.offset, |it| self.offset + it))
-    }
-}
-
-/// Where to cut a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TrimPoint {
-    /// The first offset that stays.
-    pub log_start: u64,
-    /// The estimated bytes that are removed.
-    pub bytes: u64,
 }
 
 impl Marks {
-    /// Notes a batch that was appended.
-    pub(super) fn push(&mut self, append_time_ms: i64, base_offset: u64, bytes: u64) {
-        let is_due = self.marks.back().is_none_or(|last| {
-            append_time_ms.saturating_sub(last.time_ms) >= self.step_ms && last.offset < base_offset
-        });
-        if is_due {
-            let mark = Mark { time_ms: append_time_ms, offset: base_offset, bytes: self.bytes };
-            self.marks.push_back(mark);
+    /// Notes that the partition ended at `offset` at a time.
+    pub(super) fn push(&mut self, time_ms: i64, offset: u64) {
+        if bug!(OldPartitionUnmarked) && self.is_within_a_part_of_its_age(time_ms) {
+            return;
         }
-        if self.marks.len() > usize::from(MARKS_MAX) {
-            let mut keeps = false;
-            self.marks.retain(|_| {
-                keeps = !keeps;
-                keeps
-            });
-            // Give future marks the same distance as the remaining ones.
-            let first_ms = self.marks.front().map_or(append_time_ms, |first| first.time_ms);
-            let apart_ms = append_time_ms.saturating_sub(first_ms) / i64::from(MARKS_MAX / 2);
-            self.step_ms = self.step_ms.max(apart_ms).max(1);
+        let before = self.marks.len();
+        while self.marks.back().is_some_and(|last| last.time_ms >= time_ms) {
+            self.marks.pop_back();
         }
-        self.bytes += bytes;
+        self.marks.push_back(Mark { time_ms, offset });
+        self.added += u8::from(self.marks.len() > before);
+        if self.added == MERGE_EVERY {
+            self.added = 0;
+            self.merge(time_ms);
+        }
     }
 
-    /// Returns where to cut so that nothing is left that was appended before `cutoff_ms`, according to the marks, nor
-    /// more than `bytes_max`; `None` if there is nothing to cut.
-    pub(super) fn past_retention(
-        &self,
-        cutoff_ms: Option<i64>,
-        bytes_max: Option<u64>,
-    ) -> Option<TrimPoint> {
-        let first = self.marks.front()?;
-        let by_time = cutoff_ms.and_then(|cutoff_ms| {
-            self.marks.iter().take_while(|mark| mark.time_ms < cutoff_ms).last().copied()
-        });
-        let by_bytes = bytes_max.and_then(|bytes_max| {
-            let is_over = |mark: &&Mark| self.bytes.saturating_sub(mark.bytes) > bytes_max;
-            let over = self.marks.iter().take_while(is_over).count();
-            let last_over = *self.marks.get(over.checked_sub(1)?)?;
-            // The newest batch stays, whatever its size.
-            let Some(within) = self.marks.get(over) else { return Some(last_over) };
-            // Most of a partition can lie between two marks, so only the excess is cut.
-            Some(last_over.at_bytes(*within, self.bytes - bytes_max))
-        });
-        let mark = [by_time, by_bytes].into_iter().flatten().max_by_key(|mark| mark.offset)?;
-        (mark.offset > first.offset).then(|| TrimPoint {
-            log_start: mark.offset,
-            bytes: mark.bytes.saturating_sub(first.bytes),
+    fn is_within_a_part_of_its_age(&self, time_ms: i64) -> bool {
+        self.marks.front().zip(self.marks.back()).is_some_and(|(first, last)| {
+            time_ms - last.time_ms < (time_ms - first.time_ms) / PARTS_OF_AGE
         })
+    }
+
+    /// Drops each mark whose neighbours are close enough for their age.
+    fn merge(&mut self, now_ms: i64) {
+        let mut kept: Vec<Mark> = Vec::with_capacity(self.marks.len() + usize::from(MERGE_EVERY));
+        for &next in &self.marks {
+            let span_ms = (now_ms.saturating_sub(next.time_ms) / PARTS_OF_AGE).max(SPAN_MIN_MS);
+            match kept.as_mut_slice() {
+                [.., before, last] if next.time_ms.saturating_sub(before.time_ms) <= span_ms => {
+                    *last = next;
+                }
+                _ => kept.push(next),
+            }
+        }
+        self.marks = kept.into();
+    }
+
+    /// Returns an offset before which everything was appended before a time.
+    pub(super) fn appended_before(&self, time_ms: i64) -> Option<u64> {
+        let older = self.marks.partition_point(|mark| mark.time_ms < time_ms);
+        self.marks.get(older.checked_sub(1)?).map(|mark| mark.offset)
     }
 
     /// Records that a partition begins at `log_start`.
@@ -116,32 +82,36 @@ impl Marks {
         while self.marks.get(1).is_some_and(|next| next.offset <= log_start) {
             self.marks.pop_front();
         }
-        if let Some(next) = self.marks.get(1).copied()
-            && let Some(first) = self.marks.front_mut().filter(|first| first.offset < log_start)
-        {
-            *first = first.at_offset(next, log_start);
-        }
     }
 
+    /// The zeros are counts of bytes and a distance of marks, which only earlier releases use.
     pub(super) fn save(&self, to: &mut Vec<u8>) {
-        to.put_number(self.bytes);
-        to.put_signed(self.step_ms);
+        to.put_number(0);
+        to.put_signed(0);
         to.put_number(self.marks.len() as u64);
         for mark in &self.marks {
             to.put_signed(mark.time_ms);
             to.put_number(mark.offset);
-            to.put_number(mark.bytes);
+            to.put_number(0);
         }
     }
 
-    pub(super) fn load(from: &mut Take<'_>) -> Result<Self, Malformed> {
-        let mut marks = Self { bytes: from.number()?, step_ms: from.signed()?, ..Self::default() };
+    /// Reads the marks of a partition that ends at `end`.
+    pub(super) fn load(from: &mut Take<'_>, end: u64) -> Result<Self, Malformed> {
+        let (_bytes, distance_ms) = (from.number()?, from.signed()?);
+        let mut marks = VecDeque::new();
         for _ in 0..from.count()? {
-            let mark =
-                Mark { time_ms: from.signed()?, offset: from.number()?, bytes: from.number()? };
-            marks.marks.push_back(mark);
+            marks.push_back(Mark { time_ms: from.signed()?, offset: from.number()? });
+            let _bytes = from.number()?;
         }
-        Ok(marks)
+        // Earlier releases made no mark for the records that followed the last one within the distance.
+        if let Some(last) = marks.back().filter(|last| last.offset < end)
+            && !bug!(OldPartitionUnmarked)
+        {
+            let time_ms = last.time_ms.saturating_add(distance_ms);
+            marks.push_back(Mark { time_ms, offset: end });
+        }
+        Ok(Self { marks, added: 0 })
     }
 }
 
@@ -149,64 +119,41 @@ impl Marks {
 mod tests {
     use super::*;
 
-    fn filled(batches: u64) -> Marks {
+    const DAY_MS: i64 = 86_400_000;
+
+    #[test]
+    fn every_age_is_known_within_a_64th_however_old_the_partition_is() {
+        // A year of records, each a thousandth of its age after the one before.
+        let ages = std::iter::successors(Some(365 * DAY_MS), |age| Some(age - age / 1000 - 1));
+        let times: Vec<i64> = ages.take_while(|age| *age >= 0).map(|age| -age).collect();
         let mut marks = Marks::default();
-        for batch in 0..batches {
-            marks.push(i64::try_from(batch).unwrap() * 10, batch * 5, 100);
+        for (end, time_ms) in (1..).zip(&times) {
+            marks.push(*time_ms, end);
         }
-        marks
-    }
-
-    #[test]
-    fn what_is_cut_was_appended_before_and_nothing_later() {
-        for batches in [1, 2, 100, 1000, 5000] {
-            let marks = filled(batches);
-            assert!(marks.marks.len() <= usize::from(MARKS_MAX));
-            for cutoff in (0..batches * 10).step_by(77) {
-                let cutoff_ms = i64::try_from(cutoff).unwrap();
-                let Some(point) = marks.past_retention(Some(cutoff_ms), None) else { continue };
-                // Batch n is at offset 5 n and time 10 n.
-                assert!(point.log_start / 5 * 10 <= cutoff, "{point:?} at {cutoff}");
-                assert_eq!(point.bytes, point.log_start / 5 * 100);
-                assert!(cutoff - point.log_start / 5 * 10 <= batches / 4 + 20, "{point:?}");
-            }
+        assert!(marks.marks.len() < 1500, "{} marks", marks.marks.len());
+        for retention_ms in [2000, 60_000, 3_600_000, DAY_MS, 90 * DAY_MS] {
+            let start = usize::try_from(marks.appended_before(-retention_ms).unwrap()).unwrap();
+            assert!(-times[start - 1] > retention_ms, "a younger record is cut");
+            let late_ms = -times[start] - retention_ms;
+            assert!(late_ms <= (retention_ms / 64).max(SPAN_MIN_MS), "{late_ms} ms late");
         }
+        assert_eq!(marks.appended_before(1), Some(times.len() as u64), "without further writes");
     }
 
     #[test]
-    fn what_is_left_has_at_most_the_bytes_allowed() {
-        let marks = filled(1000);
-        let point = marks.past_retention(None, Some(20_000)).unwrap();
-        let left = 100_000 - point.bytes;
-        assert!(left <= 20_000 && left > 18_000, "{point:?}");
-        assert_eq!(marks.past_retention(None, Some(100_000)), None);
-        assert_eq!(filled(1).past_retention(None, Some(0)), None, "the newest stays");
-        assert_eq!(marks.past_retention(None, None), None);
-    }
-
-    #[test]
-    fn only_the_excess_goes_of_many_records_between_two_marks() {
-        let mut marks = Marks::default();
-        marks.push(0, 0, 100_000);
-        for later in 0..50 {
-            marks.push(10, 1000 + later, 100);
-            let point = marks.past_retention(None, Some(100_050)).unwrap();
-            assert_eq!(point, TrimPoint { log_start: later + 1, bytes: 100 });
-            marks.trimmed(point.log_start);
-            assert_eq!(marks.past_retention(None, Some(100_050)), None);
-        }
-    }
-
-    #[test]
-    fn what_was_cut_is_not_cut_again() {
-        let mut marks = filled(100);
-        let point = marks.past_retention(Some(500), None).unwrap();
-        marks.trimmed(point.log_start);
-        assert_eq!(marks.past_retention(Some(500), None), None);
-        let next = marks.past_retention(Some(600), None).unwrap();
-        assert_eq!(next.bytes, (next.log_start - point.log_start) / 5 * 100);
+    fn records_after_the_last_mark_of_an_earlier_release_have_an_age() {
         let mut saved = Vec::new();
+        saved.put_number(9000);
+        saved.put_signed(50);
+        saved.put_number(1);
+        saved.put_signed(1000);
+        saved.put_number(7);
+        saved.put_number(700);
+        let marks = Marks::load(&mut Take(&saved), 90).unwrap();
+        let cuts = [1000, 1050, 1051].map(|time_ms| marks.appended_before(time_ms));
+        assert_eq!(cuts, [None, Some(7), Some(90)]);
+        saved.clear();
         marks.save(&mut saved);
-        assert_eq!(Marks::load(&mut Take(&saved)), Ok(marks));
+        assert_eq!(Marks::load(&mut Take(&saved), 90).unwrap().marks, marks.marks);
     }
 }

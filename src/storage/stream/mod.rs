@@ -9,7 +9,7 @@
 //! - `sidecar`: the file.
 //! - `index`: all segments of a shard, and which of them a partition is in.
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
-//! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition after compaction.
+//! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition, for compaction and retention.
 //! - `rate`: how many records a partition gets in a second.
 //! - `clean`: updates all of these after a cleaning.
 //!
@@ -29,7 +29,6 @@ mod usage;
 pub(super) use clean::Replacement;
 pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
-pub use marks::TrimPoint;
 pub(super) use obsolete::{BySegment, Findings, Pass};
 pub use sidecar::{SidecarDone, SidecarJob};
 pub(super) use track::{FrameRef, Track};

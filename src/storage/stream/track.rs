@@ -12,7 +12,8 @@
 //! | 16 | 4 | where in the segment the batch before it ends |
 //! | 20 | 4 | where in the steps the run begins |
 //!
-//! All numbers are little-endian.
+//! All numbers are little-endian. The last number of a frame that does not count towards a retention by size ends with a
+//! needless zero byte. Earlier releases read that as the same number.
 
 mod saved;
 
@@ -34,9 +35,16 @@ pub(crate) struct FrameRef {
     pub(crate) position: u32,
     /// Its size.
     pub(crate) bytes: u32,
+    /// Whether it counts towards a retention by size.
+    pub(crate) is_counted: bool,
 }
 
 impl FrameRef {
+    /// Returns how many bytes it has for a retention by size.
+    pub(super) fn counted_bytes(&self) -> u32 {
+        if self.is_counted { self.bytes } else { 0 }
+    }
+
     /// Returns the offset after its last record.
     pub(crate) fn next_offset(&self) -> u64 {
         self.base_offset + u64::from(self.offset_count)
@@ -97,6 +105,14 @@ impl Track {
         put_number(&mut self.steps, frame.position.saturating_sub(self.end));
         put_number(&mut self.steps, frame.bytes);
         put_number(&mut self.steps, frame.offset_count);
+        // A number has at most five bytes.
+        if !frame.is_counted
+            && frame.offset_count < 1 << 28
+            && let Some(last) = self.steps.last_mut()
+        {
+            *last |= 0x80;
+            self.steps.push(0);
+        }
         self.run += 1;
         self.end = frame.position.saturating_add(frame.bytes);
         if is_first {
@@ -230,7 +246,9 @@ impl Iterator for Frames<'_> {
         let offset_count = take_number(&mut rest)?;
         self.at += before - rest.len();
         let position = self.end.checked_add(gap)?;
-        let frame = FrameRef { base_offset: self.offset, offset_count, position, bytes };
+        let is_counted = self.view.steps.get(self.at - 1) != Some(&0);
+        let frame =
+            FrameRef { base_offset: self.offset, offset_count, position, bytes, is_counted };
         self.end = position.checked_add(bytes)?;
         self.offset = self.offset.checked_add(offset_count.into())?;
         Some(frame)
@@ -274,7 +292,13 @@ mod tests {
             let build = |(gap, bytes, offset_count, hole, time)| {
                 offset += if hole == 0 { 5 } else { 0 };
                 let position = end + gap;
-                let frame = FrameRef { base_offset: offset, offset_count, position, bytes };
+                let frame = FrameRef {
+                    base_offset: offset,
+                    offset_count,
+                    position,
+                    bytes,
+                    is_counted: hole % 3 > 0,
+                };
                 end = position + bytes;
                 offset = frame.next_offset();
                 (frame, time)
@@ -321,7 +345,13 @@ mod tests {
 
     #[test]
     fn what_is_no_track_ends_early() {
-        let frame = FrameRef { base_offset: 3, offset_count: 2, position: 4096, bytes: 80 };
+        let frame = FrameRef {
+            base_offset: 3,
+            offset_count: 2,
+            position: 4096,
+            bytes: 80,
+            is_counted: true,
+        };
         let mut track = Track::default();
         track.push(&frame, 9);
         let view = track.view();
@@ -336,7 +366,13 @@ mod tests {
 
     #[test]
     fn a_saved_track_that_counts_wrong_is_refused() {
-        let frame = FrameRef { base_offset: 3, offset_count: 2, position: 4096, bytes: 80 };
+        let frame = FrameRef {
+            base_offset: 3,
+            offset_count: 2,
+            position: 4096,
+            bytes: 80,
+            is_counted: true,
+        };
         let mut track = Track::default();
         track.push(&frame, 9);
         let loaded = |track: &Track| {

@@ -5,7 +5,7 @@ use prkdb_types::{
     command::{AnsweredWrite, CollectionProperties, PreferredLeader, Trim},
 };
 
-use super::{DECOMPRESSED_BYTES_MAX, PartitionStats, State, index::Index};
+use super::{DECOMPRESSED_BYTES_MAX, PartitionStats, RetentionSet, State, index::Index};
 use crate::{
     kv::{
         catalog::Hosting,
@@ -57,8 +57,11 @@ impl State {
                     let collection = put.collection;
                     let empty = PartitionStats { collection, ..PartitionStats::default() };
                     self.partitions.entry(put.partition).or_insert(empty);
-                    let is_marked = put.retention_ms > 0 || put.retention_bytes > 0;
-                    self.effects.marked.push((put.partition, is_marked));
+                    self.retentions.push(RetentionSet {
+                        partition: put.partition,
+                        has_retention: put.retention_ms > 0 || put.retention_bytes > 0,
+                        time_ms: self.log_time_ms,
+                    });
                     if put.key_index && !self.indexes.contains_key(&collection) {
                         self.add_index(collection, Index::default());
                     }

@@ -9,8 +9,6 @@ pub struct Effects {
     pub removed: Vec<u32>,
     /// Trimmed partitions, with their new log start.
     pub trimmed: Vec<(u32, u64)>,
-    /// Partitions that were added or altered, and whether they have a retention.
-    pub marked: Vec<(u32, bool)>,
     /// Partitions that are compacted from now on.
     pub compacted: Vec<u32>,
     /// By segment, the number of records in compacted partitions that a later record of their key has replaced.
@@ -28,4 +26,13 @@ impl Effects {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+}
+
+/// A partition was added or altered. The records of the very next entry need their append times, so this cannot wait
+/// for the [`Effects`] of a group of entries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RetentionSet {
+    pub(crate) partition: u32,
+    pub(crate) has_retention: bool,
+    pub(crate) time_ms: i64,
 }

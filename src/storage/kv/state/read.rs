@@ -89,42 +89,33 @@ impl State {
         self.indexes.values().filter_map(|index| index.due.next_ms()).min()
     }
 
-    /// Returns the earliest expired keys of one partition, with their versions.
-    pub fn expired(&self, time_ms: i64, keys_max: usize, bytes_max: usize) -> Option<Expired> {
-        let due = self.indexes.iter().filter_map(|(id, index)| Some((index.due.next_ms()?, *id)));
-        let mut due: Vec<(i64, u32)> = due.filter(|(next_ms, _)| *next_ms <= time_ms).collect();
-        due.sort_unstable();
-        // The keys of one collection may all have to wait for the end of a split or a move.
-        due.into_iter().find_map(|(_, id)| self.expired_in(id, time_ms, keys_max, bytes_max))
-    }
-
-    fn expired_in(
-        &self,
-        collection: u32,
-        time_ms: i64,
-        keys_max: usize,
-        bytes_max: usize,
-    ) -> Option<Expired> {
-        let index = self.indexes.get(&collection)?;
-        let mut expired = index.due.expired(time_ms);
-        let mut found: Option<Expired> = None;
-        let mut bytes = 0;
-        // Keys of other partitions are skipped: a later call returns them.
-        for key in expired.by_ref().take(4 * keys_max) {
-            let leaf = index.tree.get(key).filter(|leaf| self.is_at_home(leaf.partition, key));
-            let Some(leaf) = leaf.filter(|_| !index.pending.has(key)) else { continue };
-            let partition = leaf.partition;
-            let found = found.get_or_insert(Expired { collection, partition, keys: Vec::new() });
-            if found.partition != leaf.partition {
-                continue;
-            }
+    /// Returns the earliest expired keys with their versions, by partition. The limits hold for all of them together.
+    pub fn expired(&self, time_ms: i64, keys_max: usize, bytes_max: usize) -> Vec<Expired> {
+        let due = self.indexes.iter().filter_map(|(id, it)| Some((it.due.next_ms()?, *id, it)));
+        let mut due: Vec<_> = due.filter(|(next_ms, ..)| *next_ms <= time_ms).collect();
+        due.sort_unstable_by_key(|(next_ms, collection, _)| (*next_ms, *collection));
+        let ready = due.into_iter().flat_map(|(_, collection, index)| {
+            // The keys of one collection may all have to wait for the end of a split, a move or a transaction.
+            index.due.expired(time_ms).take(4 * keys_max).filter_map(move |key| {
+                let leaf = index.tree.get(key)?;
+                let is_ready = self.is_at_home(leaf.partition, key) && !index.pending.has(key);
+                is_ready.then_some((collection, key, leaf))
+            })
+        });
+        let (mut found, mut bytes) = (BTreeMap::new(), 0);
+        for (collection, key, Leaf { partition, version, .. }) in ready.take(keys_max) {
             bytes += key.len();
-            if found.keys.len() == keys_max || (bytes > bytes_max && !found.keys.is_empty()) {
+            if bytes > bytes_max && !found.is_empty() {
                 break;
             }
-            found.keys.push((Bytes::copy_from_slice(key), leaf.version));
+            let none = Expired { collection, partition, keys: Vec::new() };
+            found
+                .entry(partition)
+                .or_insert(none)
+                .keys
+                .push((Bytes::copy_from_slice(key), version));
         }
-        found
+        found.into_values().collect()
     }
 
     /// Returns the keys of a collection that expire after a time and up to another.

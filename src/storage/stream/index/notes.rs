@@ -12,7 +12,9 @@ impl Partition {
             return;
         }
         let marks = Note::of(frame).map(|note| note.marks).filter(|marks| !marks.is_empty());
-        if let Some(marks) = marks.and_then(|marks| Marks::load(&mut Take(&marks)).ok()) {
+        if let Some(marks) =
+            marks.and_then(|marks| Marks::load(&mut Take(&marks), frame.base_offset).ok())
+        {
             self.marks = Some(marks);
         }
     }

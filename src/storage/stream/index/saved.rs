@@ -80,7 +80,11 @@ impl StreamIndex {
                 segments.push((from.number()?, from.number()?));
             }
             let cleaned_end = from.number()?;
-            let marks = if from.flag()? { Some(Marks::load(&mut from)?) } else { None };
+            let marks = if from.flag()? {
+                Some(Marks::load(&mut from, bounds.high_watermark)?)
+            } else {
+                None
+            };
             let partition =
                 Partition { bounds, segments, cleaned_end, marks, ..Partition::default() };
             index.partitions.insert(number, partition);

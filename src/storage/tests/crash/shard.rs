@@ -366,7 +366,7 @@ impl Load {
         self.take();
         let now_ms = self.now_ms();
         let keys_max = usize::try_from(1 + self.below(3)).unwrap();
-        let Some(expired) = self.shard.expired(now_ms, keys_max, 1000) else { return };
+        let Some(expired) = self.shard.expired(now_ms, keys_max, 1000).pop() else { return };
         let (partition, collection) = (expired.partition, expired.collection);
         let request = WriteRequest::Sweep {
             partition,
