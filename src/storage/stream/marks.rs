@@ -130,7 +130,8 @@ mod tests {
         for (end, time_ms) in (1..).zip(&times) {
             marks.push(*time_ms, end);
         }
-        assert!(marks.marks.len() < 1500, "{} marks", marks.marks.len());
+        // Two marks for each 64th of an age, from half a minute to a year.
+        assert!(marks.marks.len() < 2000, "{} marks", marks.marks.len());
         for retention_ms in [2000, 60_000, 3_600_000, DAY_MS, 90 * DAY_MS] {
             let start = usize::try_from(marks.appended_before(-retention_ms).unwrap()).unwrap();
             assert!(-times[start - 1] > retention_ms, "a younger record is cut");
