@@ -7,7 +7,7 @@
 //! - `apply`: the log becomes state.
 //! - `stream`: the batches of a partition from an offset on.
 //! - `checkpoint`: when one is due, and the state that a shard is opened with.
-//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention.
+//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention, `trimmed_keys` their keys.
 //! - `jobs`: the log's calls.
 //! - `copy`: the files of the last checkpoint, for a backup. `install`: installs those of another replica.
 //! - `damage`: reads the whole log to find damage.
@@ -30,6 +30,7 @@ mod retention;
 mod split;
 mod stream;
 mod transactions;
+mod trimmed_keys;
 
 use std::{
     path::Path,
@@ -49,9 +50,10 @@ pub use self::{
     install::{Install, Installed, PreparedSnapshot},
     read::{Found, Snapshot},
     reshape::{Piece, PieceCursor},
-    retention::PastRetention,
+    retention::{PastRetention, TrimPoint},
     split::Inheritance,
     stream::Fetched,
+    trimmed_keys::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, TrimmedKeys},
 };
 use super::{
     StorageError,

@@ -20,7 +20,10 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{ask, not_served, steps::WRITE_TIME_MAX};
-use crate::{Node, forward::figures, outcome::Failure, read::Position, shards::ShardHandle, trim};
+use crate::{
+    Node, forward::figures, janitor::trim_records, outcome::Failure, read::Position,
+    shards::ShardHandle,
+};
 
 /// The unchanged keys in one withdrawal. Their offsets fit into the smallest message.
 const KEYS_AT_ONCE: usize = 50_000;
@@ -109,7 +112,8 @@ pub(super) async fn trim_annex(
     let annex = annex_of(child);
     match (handle.shard.partition_state(annex), handle.shard.trim_point(annex, before)) {
         (Some(stats), Some(point)) => {
-            trim(node, handle, (annex, stats.collection), (Some(stats.log_start), point)).await
+            trim_records(node, handle, (annex, stats.collection), (Some(stats.log_start), point))
+                .await
         }
         _ => Ok(()),
     }
