@@ -35,6 +35,10 @@ const KEY: &str = "2013|1|1|UA|1545|EWR|515";
 /// Number of single puts that are measured.
 const PUTS: u32 = 200;
 
+/// An unoptimised build loads only January, and shows no rates: they would mislead.
+const IS_OPTIMISED: bool = !cfg!(debug_assertions);
+const PERIOD: &str = if IS_OPTIMISED { "2013" } else { "January 2013" };
+
 /// Arguments of `demo`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -71,7 +75,7 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     step(session, &format!("scan --count -c {COLLECTION}: {before} keys"))?;
     report.add("keys", before);
     events::produce(session, &client, &mut report).await?;
-    events::consume_from_june(session, &client, &mut report).await?;
+    events::consume_from_date(session, &client, &mut report).await?;
 
     node.kill()?;
     let begun = Instant::now();
@@ -79,15 +83,19 @@ async fn tour(session: &mut Session, args: &Args) -> Result {
     let recovery = begun.elapsed();
     let client = node.connect(session).await?;
     let after = count(&client).await?;
-    step(
-        session,
-        &format!("kill -9, and started again: ready after {}, {after} keys", shown(recovery)),
-    )?;
+    step(session, &format!("kill -9, and started again: ready{}, {after} keys", within(recovery)))?;
     report.add("recovery_ms", milliseconds(recovery)).add("keys_after", after);
     events::consume_all(session, &client, &mut report).await?;
     if before != after {
         let message = format!("{before} keys before the kill, {after} after it");
         return Err(Failure::of(ErrorCode::Internal, message).into());
+    }
+    report.add("optimised", IS_OPTIMISED);
+    if !IS_OPTIMISED {
+        step(
+            session,
+            "this build is not optimised; for the whole year, with rates: cargo run --release -- demo",
+        )?;
     }
     if args.keep {
         node.is_kept = true;
@@ -136,10 +144,10 @@ async fn load(session: &mut Session, client: &Client, report: &mut Object) -> Re
     step(
         session,
         &format!(
-            "batch-put of all flights from New York City in 2013: {} records, {} in {}: {rate} records/s, each on the disk before its answer (sync)",
+            "batch-put of all flights from New York City in {PERIOD}: {} records, {}{}, each on the disk before its answer (sync)",
             tally.written,
             readable_size(tally.bytes),
-            shown(taken)
+            speed(taken, rate)
         ),
     )?;
     report
@@ -153,7 +161,17 @@ async fn load(session: &mut Session, client: &Client, report: &mut Object) -> Re
 
 /// Returns the flights as CSV.
 fn flights() -> Result<Vec<u8>> {
-    zstd::decode_all(FLIGHTS).map_err(|error| Failure::io("unpack the flights", &error).into())
+    let all =
+        zstd::decode_all(FLIGHTS).map_err(|error| Failure::io("unpack the flights", &error))?;
+    if IS_OPTIMISED {
+        return Ok(all);
+    }
+    let is_wanted = |row: &&[u8]| row.starts_with(b"year,") || row.starts_with(b"2013,1,");
+    Ok(all
+        .split_inclusive(|byte| *byte == b'\n')
+        .take_while(is_wanted)
+        .collect::<Vec<_>>()
+        .concat())
 }
 
 async fn single(session: &mut Session, client: &Client, report: &mut Object) -> Result {
@@ -167,11 +185,15 @@ async fn single(session: &mut Session, client: &Client, report: &mut Object) -> 
         client.put(put).await.map_err(|error| session::failure(&error))?;
     }
     let taken = begun.elapsed() / PUTS;
+    let each = if IS_OPTIMISED {
+        format!("{} µs each", taken.as_micros())
+    } else {
+        format!("{PUTS} puts")
+    };
     step(
         session,
         &format!(
-            "put user:101 '{{\"name\": \"Alice\"}}': {} µs each, one after the other, on the disk (sync)",
-            taken.as_micros()
+            "put user:101 '{{\"name\": \"Alice\"}}': {each}, one after the other, on the disk (sync)"
         ),
     )?;
     report.add("put_us", u64::try_from(taken.as_micros()).unwrap_or(u64::MAX));
@@ -193,6 +215,10 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn shown(duration: Duration) -> String {
-    format!("{:.2} s", duration.as_secs_f64())
+fn within(taken: Duration) -> String {
+    if IS_OPTIMISED { format!(" in {:.2} s", taken.as_secs_f64()) } else { String::new() }
+}
+
+fn speed(taken: Duration, rate: u64) -> String {
+    if IS_OPTIMISED { format!("{}: {rate} records/s", within(taken)) } else { String::new() }
 }

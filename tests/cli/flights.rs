@@ -9,7 +9,7 @@ use std::{
 use prkdb_testkit::wait_until;
 use serde_json::Value;
 
-use crate::{generated::root, serve::Node};
+use crate::{generated::root, serve::Node, support::Home};
 
 /// Rows of the file that are produced: the days of January, October and November that come first.
 const ROWS: usize = 30_000;
@@ -129,4 +129,15 @@ fn a_group_is_reset_to_a_time_and_goes_back() {
     assert_eq!((behind(), read()), (0, 0));
     node.done(&reset);
     assert_eq!((read(), behind()), (later, 0));
+}
+
+#[test]
+fn the_demo_shows_rates_only_in_an_optimised_build() {
+    let demo = Home::new().run("demo");
+    assert_eq!(demo.code, 0, "{}", demo.stderr);
+    let (text, is_debug) = (demo.text(), cfg!(debug_assertions));
+    let count = if is_debug { 27_004 } else { 336_776 };
+    assert!(text.contains(&format!("consume departures: {count} events")), "{text}");
+    assert_eq!(text.contains("records/s"), !is_debug, "{text}");
+    assert_eq!(text.contains("cargo run --release -- demo"), is_debug, "{text}");
 }

@@ -7,7 +7,7 @@ use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
-use super::{flights, milliseconds, per_second, shown, step};
+use super::{IS_OPTIMISED, flights, milliseconds, per_second, speed, step, within};
 use crate::{
     produce,
     support::{
@@ -17,8 +17,12 @@ use crate::{
 };
 
 const COLLECTION: &str = "departures";
-/// 2013-06-01T00:00:00Z.
-const JUNE_MS: i64 = 1_370_044_800_000;
+/// A time in the middle of the flights: as text, in milliseconds, and the name of its count in JSON.
+const FROM: (&str, i64, &str) = if IS_OPTIMISED {
+    ("2013-06-01T00:00:00Z", 1_370_044_800_000, "events_from_june")
+} else {
+    ("2013-01-15T00:00:00Z", 1_358_208_000_000, "events_from_mid_january")
+};
 
 /// Produces every flight, with the aircraft as the key and the hour of departure as the timestamp.
 pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut Object) -> Result {
@@ -52,32 +56,33 @@ pub(super) async fn produce(session: &mut Session, client: &Client, report: &mut
     step(
         session,
         &format!(
-            "produce {COLLECTION} --key-column tailnum --timestamp-column time_hour: {} events, {} in {}: {rate} records/s (sync)",
+            "produce {COLLECTION} --key-column tailnum --timestamp-column time_hour: {} events, {}{} (sync)",
             tally.written,
             readable_size(tally.bytes),
-            shown(taken)
+            speed(taken, rate)
         ),
     )?;
     report.add("events", tally.written).add("events_per_second", rate);
     Ok(())
 }
 
-/// Reads the events from June on.
-pub(super) async fn consume_from_june(
+/// Reads the events from a date on.
+pub(super) async fn consume_from_date(
     session: &mut Session,
     client: &Client,
     report: &mut Object,
 ) -> Result {
-    let (records, taken) = consume(client, StartAt::TimestampMs(JUNE_MS)).await?;
+    let (date, date_ms, name) = FROM;
+    let (records, taken) = consume(client, StartAt::TimestampMs(date_ms)).await?;
     let rate = per_second(records, taken);
     step(
         session,
         &format!(
-            "consume {COLLECTION} --from @2013-06-01T00:00:00Z --exit-at-end: {records} events in {}: {rate} records/s",
-            shown(taken)
+            "consume {COLLECTION} --from @{date} --exit-at-end: {records} events{}",
+            speed(taken, rate)
         ),
     )?;
-    report.add("events_from_june", records).add("consumed_per_second", rate);
+    report.add(name, records).add("consumed_per_second", rate);
     Ok(())
 }
 
@@ -88,7 +93,7 @@ pub(super) async fn consume_all(
     report: &mut Object,
 ) -> Result {
     let (records, taken) = consume(client, StartAt::Earliest).await?;
-    step(session, &format!("consume {COLLECTION}: {records} events in {}", shown(taken)))?;
+    step(session, &format!("consume {COLLECTION}: {records} events{}", within(taken)))?;
     report.add("events_after", records).add("consume_ms", milliseconds(taken));
     Ok(())
 }
