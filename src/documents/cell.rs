@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{
     escape::{escape_bytes, one_line},
+    json_text::JsonLine,
     object::Object,
 };
 
@@ -60,11 +61,12 @@ impl Column {
         matches!(self.kind, Kind::Number | Kind::Size | Kind::Duration)
     }
 
-    fn json_name(&self) -> String {
+    /// Returns the end of its name in JSON.
+    fn unit(&self) -> &'static str {
         match self.kind {
-            Kind::Size => format!("{}_bytes", self.json),
-            Kind::Duration => format!("{}_ms", self.json),
-            Kind::Text | Kind::Bytes | Kind::Number | Kind::Time => self.json.to_owned(),
+            Kind::Size => "_bytes",
+            Kind::Duration => "_ms",
+            Kind::Text | Kind::Bytes | Kind::Number | Kind::Time => "",
         }
     }
 }
@@ -147,7 +149,7 @@ impl TimeStyle {
 
 /// Writes RFC 3339 in UTC with milliseconds; `None` outside the years 0 to 9999.
 fn utc_text(ms: i64, buffer: &mut [u8; 24]) -> Option<&str> {
-    let time = DateTime::<Utc>::from_timestamp_millis(ms)?;
+    let time = DateTime::<Utc>::from_timestamp_millis(ms)?.naive_utc();
     let year = u32::try_from(time.year()).ok().filter(|year| *year <= 9999)?;
     *buffer = *b"0000-00-00T00:00:00.000Z";
     let parts = [
@@ -157,7 +159,7 @@ fn utc_text(ms: i64, buffer: &mut [u8; 24]) -> Option<&str> {
         (11, 2, time.hour()),
         (14, 2, time.minute()),
         (17, 2, time.second()),
-        (20, 3, time.timestamp_subsec_millis()),
+        (20, 3, time.nanosecond() / 1_000_000),
     ];
     for (at, length, mut number) in parts {
         for digit in buffer.get_mut(at..at + length)?.iter_mut().rev() {
@@ -206,11 +208,23 @@ impl Cell {
 
     /// Adds the value to a JSON object.
     pub fn add_to(&self, object: &mut Object, column: &Column, time: TimeStyle) {
-        let value = match self {
-            Self::Bytes(bytes) => {
-                object.add_bytes(column.json, bytes);
-                return;
-            }
+        match self {
+            Self::Bytes(bytes) => object.add_bytes(column.json, bytes),
+            _ => object.add([column.json, column.unit()].concat(), self.json(time)),
+        };
+    }
+
+    /// Adds the value to a line of JSON.
+    pub fn add_to_line(&self, line: &mut JsonLine<'_>, column: &Column, time: TimeStyle) {
+        match self {
+            Self::Bytes(bytes) => line.bytes(column.json, Some(bytes)),
+            _ => line.name(column.json, column.unit()).value(&self.json(time)),
+        }
+    }
+
+    /// Returns the JSON of any value but bytes, whose form also decides their name.
+    fn json(&self, time: TimeStyle) -> Value {
+        match self {
             Self::Text(text) => Value::from(text.as_str()),
             Self::Number(n) | Self::Size(n) | Self::Duration(n) => Value::from(*n),
             Self::Signed(n) => Value::from(*n),
@@ -220,9 +234,8 @@ impl Cell {
             Self::Time(ms) => Value::from(time.text(*ms)),
             Self::List(texts) => Value::from(texts.as_slice()),
             Self::Numbers(ids) => Value::from(ids.as_slice()),
-            Self::Absent => Value::Null,
-        };
-        object.add(column.json_name(), value);
+            Self::Absent | Self::Bytes(_) => Value::Null,
+        }
     }
 }
 

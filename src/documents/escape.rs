@@ -14,8 +14,9 @@ pub fn escape_bytes(bytes: &[u8]) -> String {
 
 /// Appends bytes in the form of [`escape_bytes`].
 pub fn escape_into(text: &mut String, bytes: &[u8]) {
-    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\\';
-    if bytes.iter().all(is_plain) {
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') & (*byte != b'\\');
+    // Without an early exit, the loop checks many bytes with each instruction.
+    if bytes.iter().fold(true, |all, byte| all & is_plain(byte)) {
         // ASCII is always valid UTF-8.
         text.push_str(std::str::from_utf8(bytes).unwrap_or_default());
         return;

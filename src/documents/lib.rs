@@ -20,6 +20,7 @@ pub mod failure;
 pub mod groups;
 pub mod json;
 pub mod json_lines;
+pub mod json_text;
 pub mod json_value;
 pub mod keys;
 pub mod lenient;

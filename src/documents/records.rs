@@ -10,6 +10,7 @@ use serde::{
 use super::{
     Listing,
     cell::{Cell, Column, Kind, TimeStyle},
+    json_text::JsonLine,
 };
 
 pub const RECORDS: Listing = Listing {
@@ -55,6 +56,33 @@ pub struct Shown<'a> {
     pub partition: u32,
     pub record: &'a RecordView<'a>,
     pub time: TimeStyle,
+}
+
+impl Shown<'_> {
+    /// Adds the members of [`AsObject`] to a line.
+    pub fn add_to_line(&self, line: &mut JsonLine<'_>, fields: &[Field]) {
+        let Self { collection, partition, record, time } = *self;
+        for field in fields {
+            match field {
+                Field::Partition => line.name("partition", "").number(partition),
+                Field::Offset => line.name("offset", "").number(record.offset),
+                Field::Timestamp if time == TimeStyle::EpochMs => {
+                    line.name("timestamp", "").number(record.timestamp_ms);
+                }
+                Field::Timestamp => {
+                    line.name("timestamp", "")
+                        .text(&time.text_in(record.timestamp_ms, &mut [0; 24]));
+                }
+                Field::Key => line.bytes("key", record.key),
+                Field::Value => line.bytes("value", record.value),
+                Field::Collection => line.name("collection", "").text(collection),
+                Field::Headers => {
+                    let (name, headers) = Headers::of(record);
+                    line.name(name, "").value(&headers);
+                }
+            }
+        }
+    }
 }
 
 /// A record as a JSON object.
@@ -113,12 +141,8 @@ impl Serialize for AsObject<'_> {
                 }
                 Field::Collection => map.serialize_entry("collection", collection)?,
                 Field::Headers => {
-                    let is_text = |(_, value): (&str, Option<&[u8]>)| {
-                        std::str::from_utf8(value.unwrap_or_default()).is_ok()
-                    };
-                    let is_text = record.headers().all(is_text);
-                    let name = if is_text { "headers" } else { "headers_b64" };
-                    map.serialize_entry(name, &Headers { record, is_text })?;
+                    let (name, headers) = Headers::of(record);
+                    map.serialize_entry(name, &headers)?;
                 }
             }
         }
@@ -151,6 +175,15 @@ impl Serialize for AsBase64<'_> {
 struct Headers<'a> {
     record: &'a RecordView<'a>,
     is_text: bool,
+}
+
+impl<'a> Headers<'a> {
+    /// Returns the name of the member, and its value.
+    fn of(record: &'a RecordView<'a>) -> (&'static str, Self) {
+        let is_text =
+            record.headers().all(|(_, value)| str::from_utf8(value.unwrap_or_default()).is_ok());
+        (if is_text { "headers" } else { "headers_b64" }, Self { record, is_text })
+    }
 }
 
 impl Serialize for Headers<'_> {
@@ -217,5 +250,32 @@ pub fn preview(value: &[u8], bytes_max: usize) -> &[u8] {
             head.get(..error.valid_up_to()).unwrap_or(head)
         }
         _ => head,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_types::{Batch, DecompressLimit, ProducerStamp};
+
+    use super::*;
+
+    #[test]
+    fn a_line_has_the_bytes_of_the_object() {
+        for bytes in [None, Some(&b""[..]), Some(b"{\"a\":\n1}"), Some(b"\xff")] {
+            let headers = Vec::from_iter(bytes.map(|value| ("a\"", value)));
+            let batch = Batch::single(ProducerStamp::NONE, 1234, bytes, bytes, &headers).unwrap();
+            let records = batch.records(DecompressLimit::new(1 << 20)).unwrap();
+            let record = &records.get(0).unwrap().unwrap();
+            for time in [TimeStyle::Utc, TimeStyle::EpochMs] {
+                let shown = Shown { collection: "c", partition: 7, record, time };
+                let mut written = Vec::new();
+                let mut line = JsonLine::begin(&mut written, "s");
+                shown.add_to_line(&mut line, &FIELDS);
+                line.end();
+                let object =
+                    AsObject { schema: Some("s"), fields: &FIELDS, shown, preview: usize::MAX };
+                assert_eq!(written, (serde_json::to_string(&object).unwrap() + "\n").as_bytes());
+            }
+        }
     }
 }

@@ -82,6 +82,9 @@ impl Printer {
         let time = output.options.time;
         let shown = Shown { collection, partition, record, time };
         match output.options.format {
+            _ if output.takes_json_lines() => {
+                output.json_line(RECORDS.schema, |line| shown.add_to_line(line, fields))
+            }
             format @ (Format::Json | Format::Ndjson) => {
                 let schema = (format == Format::Ndjson).then_some(RECORDS.schema);
                 rows.item(output, &AsObject { schema, fields, shown, preview: usize::MAX })

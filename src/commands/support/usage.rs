@@ -93,7 +93,7 @@ fn color_choice(args: &[OsString]) -> ColorChoice {
 fn has_json_output(args: &[OsString]) -> bool {
     let asked = value_of(args, &["-o", "--output"]).map(str::to_owned);
     let asked = asked.or_else(|| std::env::var("PRKDB_OUTPUT").ok());
-    matches!(asked.as_deref(), Some("json" | "ndjson"))
+    matches!(asked.as_deref(), Some("json" | "ndjson" | "jsonl"))
 }
 
 fn value_of<'a>(args: &'a [OsString], names: &[&str]) -> Option<&'a str> {

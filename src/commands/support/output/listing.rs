@@ -117,6 +117,13 @@ impl Rows {
     /// As [`Output::bytes`].
     pub fn row(&mut self, output: &mut Output, row: &[Cell]) -> Result {
         self.count += 1;
+        if output.takes_json_lines() {
+            let (time, columns) = (output.options.time, self.listing.columns);
+            let cells = self.shown.iter().filter_map(|at| row.get(*at).zip(columns.get(*at)));
+            return output.json_line(self.listing.schema, |line| {
+                cells.for_each(|(cell, column)| cell.add_to_line(line, column, time));
+            });
+        }
         let row: Row = self.shown.iter().filter_map(|index| row.get(*index).cloned()).collect();
         match output.options.format {
             Format::Table => {

@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
+    json_text::JsonLine,
 };
 use serde::Serialize;
 
@@ -24,6 +25,7 @@ pub enum Format {
     /// One JSON document.
     Json,
     /// One JSON object on each line.
+    #[value(alias = "jsonl")]
     Ndjson,
     /// RFC 4180, with LF at the end of each line.
     Csv,
@@ -160,6 +162,27 @@ impl Output {
         let written = json::write(&mut self.scratch, document, is_pretty, has_int_strings);
         written.map_err(|error| stopped(&error.into()))?;
         self.scratch.push(b'\n');
+        self.writer.write_all(&self.scratch).map_err(|error| stopped(&error))
+    }
+
+    /// Returns whether rows can be printed with [`Output::json_line`], which is faster than a document.
+    pub fn takes_json_lines(&self) -> bool {
+        self.options.format == Format::Ndjson && !self.options.has_int_strings
+    }
+
+    /// Prints an object on one line.
+    ///
+    /// # Errors
+    /// As [`Output::bytes`].
+    pub fn json_line(
+        &mut self,
+        schema: &str,
+        add_members: impl FnOnce(&mut JsonLine<'_>),
+    ) -> Result {
+        self.scratch.clear();
+        let mut line = JsonLine::begin(&mut self.scratch, schema);
+        add_members(&mut line);
+        line.end();
         self.writer.write_all(&self.scratch).map_err(|error| stopped(&error))
     }
 
