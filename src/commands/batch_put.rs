@@ -113,6 +113,8 @@ impl Args {
             run: &self.run,
             parsing: self.parsing()?,
             is_guessed: self.format == FormatArg::Auto && self.input.is_plain(),
+            is_format_named: self.format != FormatArg::Auto,
+            is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
             shape: Shape { ttl: self.ttl.map(Ttl::of), ..Shape::default() },
             collection,

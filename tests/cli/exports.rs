@@ -7,7 +7,7 @@ use crate::{
     support::{lines, said},
 };
 
-fn shell(node: &Node, line: &str) {
+pub(crate) fn shell(node: &Node, line: &str) {
     let done = Command::new("sh").args(["-c", line]).current_dir(node.home.dir.path()).status();
     assert!(done.unwrap().success(), "{line}");
 }

@@ -15,7 +15,12 @@ use prkdb_documents::{
 use serde::Deserialize;
 
 use super::show::SCHEMA;
-use crate::support::output::formula;
+use crate::support::{
+    load::read::{
+        Dialect, InputPosition, Scanner, Table, TableOptions, buffered, decoded, with_line_feeds,
+    },
+    output::formula,
+};
 
 /// Largest file that is read.
 const BYTES_MAX: u64 = 16 << 20;
@@ -39,19 +44,22 @@ pub(super) struct Wanted {
 /// 13 if it cannot be read, 2 if a line is invalid.
 pub(super) fn read(path: &Path, group: &str) -> Result<Wanted> {
     let mut text = String::new();
-    let read = if path.as_os_str() == "-" {
-        io::stdin().lock().take(BYTES_MAX + 1).read_to_string(&mut text)
+    let input = if path.as_os_str() == "-" {
+        Ok(buffered(io::stdin()))
     } else {
-        std::fs::File::open(path)
-            .and_then(|file| file.take(BYTES_MAX + 1).read_to_string(&mut text))
+        std::fs::File::open(path).map(buffered)
     };
+    let read = input.and_then(|input| {
+        with_line_feeds(decoded(input, true)?.0)?.0.take(BYTES_MAX + 1).read_to_string(&mut text)
+    });
     read.map_err(|error| Failure::io(format!("read {}", path.display()), &error))?;
+    let text = text.trim_start_matches('\u{feff}');
     let parsed = if text.len() as u64 > BYTES_MAX {
         Err(format!("a file of offsets has at most {} MiB", BYTES_MAX >> 20))
     } else if text.trim_start().starts_with('{') {
-        printed(&text, group)
+        printed(text, group)
     } else {
-        lines(&text, group)
+        lines(text, group)
     };
     parsed.map_err(|why| Failure::usage(format!("{}: {why}", path.display())).into())
 }
@@ -155,40 +163,53 @@ impl Columns {
     }
 }
 
-/// Parses lines with collection, partition and offset, separated by commas or tabs, and an optional group before
+/// Returns the reader of a table of offsets.
+fn table(text: &str) -> io::Result<Table> {
+    let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
+    // A row has at least three fields, and only the name of a group may contain a separator.
+    let separator = [b'\t', b',', b';', b'|']
+        .into_iter()
+        .find(|it| first.matches(char::from(*it)).count() >= 2);
+    // Kafka's tools align their columns with spaces.
+    let text = match Columns::named(&first.split_whitespace().collect::<Vec<_>>()) {
+        Some(_) if separator.is_none() => {
+            let count = first.split_whitespace().count();
+            text.lines().map(|line| with_commas(line, count)).collect()
+        }
+        _ => text.to_owned(),
+    };
+    let options = TableOptions { separator: separator.unwrap_or(b','), ..TableOptions::default() };
+    let scanner = Scanner::new(buffered(io::Cursor::new(text)), InputPosition::default())?;
+    Table::with_dialect(scanner, options, Dialect { is_csv: true, is_separator_named: false })
+}
+
+/// Parses rows with collection, partition and offset, and an optional group before
 /// them. With a header row, there can be other columns, as in the output of commands.
 fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     let mut found: BTreeMap<(String, u32), (u64, Option<u64>)> = BTreeMap::new();
-    let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    let has_tabs = first.contains('\t');
-    // Kafka's tools align their columns with spaces.
-    let aligned = Columns::named(&first.split_whitespace().collect::<Vec<_>>())
-        .filter(|_| !has_tabs && !first.contains(','))
-        .map(|_| text.lines().map(with_commas).collect::<String>());
-    let text = aligned.as_deref().unwrap_or(text);
-    let mut rows = csv::ReaderBuilder::new();
-    rows.has_headers(false).flexible(true).trim(csv::Trim::All);
-    let mut rows = rows.delimiter(if has_tabs { b'\t' } else { b',' }).from_reader(text.as_bytes());
+    let mut table = table(text).map_err(|error| error.to_string())?;
     let mut names = None;
-    for (index, row) in rows.records().enumerate() {
-        let row = row.map_err(|error| error.to_string())?;
-        let number = row.position().map_or(0, csv::Position::line);
+    while let Some((number, row)) = table.next_fields()? {
         let wrong = |why: &str| format!("line {number}: {why}");
-        let mut fields: Vec<&str> = row.iter().collect();
-        if index == 0 {
-            names = Columns::named(&fields);
-            if names.is_some() {
-                continue;
-            }
+        let mut fields: Vec<&str> =
+            row.iter().map(|field| str::from_utf8(field).unwrap_or_default().trim()).collect();
+        if fields.iter().all(|field| field.is_empty()) {
+            continue;
+        }
+        // Spreadsheets write separators after the last field.
+        let count = names.as_ref().map_or(3, |(_, count)| *count);
+        while fields.len() > count && fields.last() == Some(&"") {
+            fields.pop();
+        }
+        if let Some(header) = Columns::named(&fields) {
+            names = Some((header, fields.len()));
+            continue;
         }
         let unnamed;
         let columns = match &names {
-            Some(names) => names,
+            Some((names, _)) if fields.len() == count => names,
+            Some(_) => return Err(wrong(&format!("{} columns, expected {count}", fields.len()))),
             None => {
-                // Spreadsheets write separators after the last field.
-                while fields.len() > 3 && fields.last() == Some(&"") {
-                    fields.pop();
-                }
                 unnamed = Columns::unnamed(&fields).map_err(|why| wrong(&why))?;
                 &unnamed
             }
@@ -220,8 +241,11 @@ fn lines(text: &str, group: &str) -> std::result::Result<Wanted, String> {
     Ok(Wanted { targets: found.into_iter().map(target).collect(), currents: BTreeMap::new() })
 }
 
-fn with_commas(line: &str) -> String {
-    line.split_whitespace().collect::<Vec<_>>().join(",") + "\n"
+/// The last columns of Kafka's tools are ids of clients, which may contain spaces. Below a header of
+/// more than five columns, further words are therefore dropped.
+fn with_commas(line: &str, columns: usize) -> String {
+    let count = if columns > 5 { columns } else { usize::MAX };
+    line.split_whitespace().take(count).collect::<Vec<_>>().join(",") + "\n"
 }
 
 /// Returns offsets as lines of a file.
@@ -269,6 +293,7 @@ mod tests {
         let both = Ok(vec![(4, Some(70)), (9, None)]);
         for text in [
             "t,4,70\nt,9,-\n",
+            "sep=;\ntopic;partition;offset\r\nt;4;70\r\n;;\r\nt;9;-\r\n",
             "collection,partition,offset\r\nt,9,-\r\nt,4,70",
             "g, t, 4, 70\ng,t,9,-\n",
             "\"t\",4,70\n\"t\",\"9\",\"-\"\n",
@@ -289,6 +314,9 @@ mod tests {
             ("t,4,70\nt,-4,70", "line 2"),
             ("h,t,4,70", "group 'h'"),
             ("t,4", "line 1"),
+            ("topic,partition,offset\nt,0,1,200\n", "line 2: 4 columns, expected 3"),
+            ("topic,partition,offset\nt,0\n", "line 2: 2 columns, expected 3"),
+            ("TOPIC PARTITION OFFSET\nt 0 1 200\n", "line 2: 4 columns, expected 3"),
             ("\n", "no offset"),
         ] {
             assert!(targets(text).unwrap_err().contains(why), "{text}");

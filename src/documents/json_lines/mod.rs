@@ -1,11 +1,12 @@
 //! Reads a record from a line of JSON, for `batch-put`, `produce` and HTTP alike.
 
+mod dumps;
 mod keys;
 mod objects;
 mod printed;
 
-pub use self::objects::ObjectFields;
-use self::printed::or_printed;
+use self::printed::{as_put, or_printed};
+pub use self::{dumps::is_dump, objects::ObjectFields};
 use crate::{
     envelope::{self, Record},
     json_value::FROM_WINDOWS,
@@ -31,10 +32,14 @@ impl LineFormat {
             return Err(format!("not UTF-8 at column {}{FROM_WINDOWS}", error.valid_up_to() + 1));
         }
         let parsed = match self {
-            Self::Keys => keys::parse(line).or_else(|why| or_printed(line, why, hint)),
-            Self::Events(times) => {
-                envelope::parse(line, times).or_else(|why| or_printed(line, why, hint))
-            }
+            Self::Keys => match keys::parse(line) {
+                Err(_) if is_dump(line) => dumps::parse(line).and_then(as_put),
+                parsed => parsed.or_else(|why| or_printed(line, why, hint)),
+            },
+            Self::Events(times) => match envelope::parse(line, times) {
+                Err(_) if is_dump(line) => dumps::parse(line),
+                parsed => parsed.or_else(|why| or_printed(line, why, hint)),
+            },
             Self::Objects(fields) => objects::parse(line, fields),
         };
         let has_return = || line.trim_ascii().windows(2).any(|pair| pair == b"\r{");

@@ -37,13 +37,15 @@ pub(super) fn or_printed(line: &[u8], why: String, hint: &str) -> Result<Record,
     let Ok(printed) = serde_json::from_slice::<Printed<'_>>(line) else { return Err(why + hint) };
     match printed.schema.as_str() {
         "prkdb.get/1" | "prkdb.scan/1" | "prkdb.watch/1" => printed.record(),
-        "prkdb.consume/1" => {
-            let Record { key, value, headers, .. } = envelope::parse(line, &TimestampFormat::Auto)?;
-            let key = key.ok_or("the record has no key")?;
-            Ok(Record { key: Some(key), value, headers, ..Record::default() })
-        }
+        "prkdb.consume/1" => as_put(envelope::parse(line, &TimestampFormat::Auto)?),
         _ => Err(why + hint),
     }
+}
+
+/// Returns the put of an event's key, without its time and partition.
+pub(super) fn as_put(Record { key, value, headers, .. }: Record) -> Result<Record, String> {
+    let key = key.ok_or("the record has no key")?;
+    Ok(Record { key: Some(key), value, headers, ..Record::default() })
 }
 
 impl Printed<'_> {

@@ -10,14 +10,11 @@ use std::{
 
 use prkdb_documents::values;
 
-use super::read::{JsonLayout, buffered, decoded, skip_lines};
+use super::read::{JsonLayout, SAMPLE_BYTES, buffered, decoded, skip_lines};
 use crate::support::input;
 
 /// Largest number of records in a batch for a collection with a key index.
 pub(crate) const BATCH_RECORDS_MAX: u32 = prkdb_types::limits::MAX_KEYED_BATCH_RECORDS;
-
-/// Number of bytes that are read to detect the format of a file.
-const SNIFFED: u64 = 256 << 10;
 
 /// Options of the input.
 #[derive(Clone, Debug, clap::Args)]
@@ -151,10 +148,10 @@ impl InputArgs {
             return None;
         }
         // If the file cannot be read, the run reports it.
-        let (mut file, _) = decoded(buffered(File::open(&self.file).ok()?)).ok()?;
+        let (mut file, _) = decoded(buffered(File::open(&self.file).ok()?), true).ok()?;
         skip_lines(&mut file, self.skip_lines).ok()?;
         let mut begin = Vec::new();
-        file.take(SNIFFED).read_to_end(&mut begin).ok()?;
+        file.take(SAMPLE_BYTES as u64).read_to_end(&mut begin).ok()?;
         match JsonLayout::of(&begin)? {
             JsonLayout::Lines { is_consumed } => Some(JsonLines { is_consumed }),
             _ => None,

@@ -6,24 +6,17 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read as _, Seek as _, SeekFrom, Write as _},
-    path::{Path, PathBuf},
+    io::{self, Write as _},
+    path::Path,
 };
 
-use chrono::{DateTime, SecondsFormat, Utc};
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_types::crc32c;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{
-    read::{InputPosition, buffered, decoded},
-    sticky::Sticky,
-};
+use super::{fingerprint::Input, read::InputPosition, sticky::Sticky};
 
 const SCHEMA: &str = "prkdb.batch-checkpoint/1";
-/// Size of the samples at the start and the end of the processed input that are compared.
-const SAMPLE_BYTES: u64 = 64 << 10;
 /// Largest checkpoint; thousands of lanes need less.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -210,8 +203,7 @@ impl State {
                 &format!("{now:?}"),
             );
         }
-        let fingerprint = input.fingerprint(self.byte_offset)?;
-        if self.fingerprint != fingerprint {
+        if !input.has_fingerprint(&self.fingerprint, self.byte_offset)? {
             let what = format!("the part of {path} that was read has changed");
             return Err(Failure::checkpoint_mismatch(format!("checkpoint: {what}"))
                 .hint("begin anew without --resume")
@@ -219,56 +211,6 @@ impl State {
         }
         Ok(())
     }
-}
-
-/// The input file.
-#[derive(Clone, Debug)]
-pub(crate) struct Input {
-    path: PathBuf,
-    size: u64,
-    mtime: String,
-}
-
-impl Input {
-    /// Describes a file.
-    ///
-    /// # Errors
-    /// 13 if it cannot be read.
-    pub(crate) fn of(path: &Path) -> Result<Self> {
-        let failed =
-            |error: io::Error| Failure::io(format_args!("open {}", path.display()), &error);
-        let path = fs::canonicalize(path).map_err(failed)?;
-        let metadata = fs::metadata(&path).map_err(failed)?;
-        let mtime = metadata.modified().map_err(failed)?;
-        let mtime = DateTime::<Utc>::from(mtime).to_rfc3339_opts(SecondsFormat::Millis, true);
-        Ok(Self { size: metadata.len(), mtime, path })
-    }
-
-    /// Returns checksums of the first and the last part of the input before `end`.
-    ///
-    /// # Errors
-    /// 13.
-    pub(crate) fn fingerprint(&self, end: u64) -> Result<String> {
-        let sample = || -> io::Result<String> {
-            let mut file = File::open(&self.path)?;
-            // The offsets in the text of a packed file say nothing of its bytes.
-            let is_decoded = decoded(buffered(file.try_clone()?))?.1;
-            let end = if is_decoded { self.size } else { end };
-            let first = checksum(&mut file, 0, end.min(SAMPLE_BYTES))?;
-            let last =
-                checksum(&mut file, end.saturating_sub(SAMPLE_BYTES), end.min(SAMPLE_BYTES))?;
-            Ok(format!("{first:08x}-{last:08x}"))
-        };
-        let failed = |error| Failure::io(format_args!("read {}", self.path.display()), &error);
-        sample().map_err(|error| failed(error).into())
-    }
-}
-
-fn checksum(file: &mut File, start: u64, length: u64) -> io::Result<u32> {
-    file.seek(SeekFrom::Start(start))?;
-    let mut bytes = Vec::new();
-    file.take(length).read_to_end(&mut bytes)?;
-    Ok(crc32c(&bytes))
 }
 
 /// Reads a checkpoint.
@@ -338,7 +280,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (data, path) = (dir.path().join("d.txt"), dir.path().join("c.json"));
         fs::write(&data, b"a,1\nb,2\n").unwrap();
-        let input = Input::of(&data).unwrap();
+        let input = Input::of(&data, true).unwrap();
         let args = serde_json::json!({"batch_size": 1000});
         let mut state = State::new(&input, target(), args.clone(), 7);
         state.byte_offset = 4;
@@ -365,9 +307,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("d.txt");
         fs::write(&data, b"a,1\nbad\n").unwrap();
-        let before = Input::of(&data).unwrap().fingerprint(4).unwrap();
+        let before = Input::of(&data, true).unwrap().fingerprint(4).unwrap();
         fs::write(&data, b"a,1\nb,2\nc,3\n").unwrap();
-        assert_eq!(Input::of(&data).unwrap().fingerprint(4).unwrap(), before);
+        assert_eq!(Input::of(&data, true).unwrap().fingerprint(4).unwrap(), before);
     }
 
     #[test]

@@ -79,7 +79,7 @@ async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prep
         linger: None,
         max_key: u64::MAX,
         max_value: u64::MAX,
-        keeps_raw: false,
+        names_partition: false,
     };
     limit(&mut options, &writer.limits());
     let link = Link::Batches { writer, answers, partitions };
@@ -96,7 +96,7 @@ async fn run(prepared: Prepared, mut signals: Signals) -> Result<u64> {
     let mut source = Source {
         chunks,
         skipped,
-        doubt: Arc::default(),
+        doubts: Arc::default(),
         header_row: None,
         warnings: Vec::new(),
         size: None,

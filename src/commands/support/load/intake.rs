@@ -13,62 +13,79 @@ use super::{
 };
 use crate::support::output::readable_size;
 
+/// The lanes in which a record has completed a batch.
+type Completed = [Option<usize>; 2];
+
 impl Pipeline<'_> {
-    /// Processes a record, or its error.
+    /// Processes records that were read together, or their errors.
     ///
     /// # Errors
     /// As [`Pipeline::run`].
-    pub(super) async fn item(&mut self, item: Item) -> Result {
-        let Item { start, end, content, raw } = item;
-        self.marks.pass(start, end)?;
-        if start.record < self.options.skip {
-            self.read_to = end;
-            return Ok(());
+    pub(super) async fn items(&mut self, items: Vec<Item>) -> Result {
+        let mut now_ms = self.options.stamps.now_ms();
+        let mut items = items.into_iter();
+        while let Some(next) = items.as_slice().first() {
+            if self.options.rate.is_some() && next.start.record >= self.options.skip {
+                self.pace().await?;
+                now_ms = self.options.stamps.now_ms();
+            }
+            if self.is_stopping {
+                break;
+            }
+            let Some(item) = items.next() else { break };
+            let [left, filled] = self.item(item, now_ms)?;
+            if let Some(lane) = left {
+                self.send_waiting(lane).await?;
+            }
+            if let Some(lane) = filled {
+                self.send_waiting(lane).await?;
+            }
         }
-        self.pace().await?;
-        if self.is_stopping {
-            // Meanwhile an answer has ended the run before this record.
-            return Ok(());
-        }
-        match content.and_then(|record| self.checked(record)) {
-            Err(reason) => self.reject(start, end, &raw, &reason),
-            Ok(record) => self.record(record, start, end, raw).await,
-        }
+        Ok(())
     }
 
-    async fn record(
-        &mut self,
-        record: Record,
-        start: InputPosition,
-        end: InputPosition,
-        raw: Vec<u8>,
-    ) -> Result {
+    fn item(&mut self, item: Item, now_ms: i64) -> Result<Completed> {
+        let Item { start, end, content, raw } = item;
+        self.marks.pass(start, end)?;
+        match content {
+            _ if start.record < self.options.skip => self.read_to = end,
+            Err(reason) => self.reject(start, end, &raw, &reason)?,
+            Ok(mut record) => {
+                if !self.options.names_partition && self.link.is_placed_by_range(&record) {
+                    // The record may be older than a split, or from a collection with other ranges.
+                    record.partition = None;
+                }
+                let Some(reason) = self.refusal(&record) else {
+                    let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
+                    return Ok(self.add(Entry { record, timestamp_ms, start, raw }, end));
+                };
+                self.reject(start, end, &raw, &reason)?;
+            }
+        }
+        Ok([None; 2])
+    }
+
+    fn add(&mut self, entry: Entry, end: InputPosition) -> Completed {
         let before = self.sticky;
-        let (partition, left) = self.place(&record);
+        let (partition, left) = self.place(&entry.record);
         self.read_to = end;
         if let Some(left) = left {
             // The next records without a key go to another partition: do not wait for more.
             self.lane(left).close();
         }
-        let is_done = start.offset < self.lane(partition).done_to;
+        let is_done = entry.start.offset < self.lane(partition).done_to;
         let mut is_ready = false;
         if let (false, Link::Dry) = (is_done, &self.link) {
             self.tally.written += 1;
-            self.tally.bytes += u64::try_from(record.payload()).unwrap_or(u64::MAX);
+            self.tally.bytes += u64::try_from(entry.record.payload()).unwrap_or(u64::MAX);
         } else if !is_done {
-            let raw = if self.options.keeps_raw { raw } else { Vec::new() };
-            let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| self.options.stamps.now_ms());
-            let entry = Entry { record, timestamp_ms, start, raw };
             let cut = self.options.cut;
             is_ready = self.lane(partition).push(entry, cut, before);
             if self.options.linger.is_some() && self.open_since.is_none() {
                 self.open_since = Some(Instant::now());
             }
         }
-        if let Some(left) = left {
-            self.send_waiting(left).await?;
-        }
-        if is_ready { self.send_waiting(partition).await } else { Ok(()) }
+        [left, is_ready.then_some(partition)]
     }
 
     /// Returns the lane of a record, and the lane that records without a key leave at this point.
@@ -85,7 +102,8 @@ impl Pipeline<'_> {
         (index(self.sticky.partition), left.map(index))
     }
 
-    fn checked(&self, record: Record) -> std::result::Result<Record, String> {
+    /// Returns why the node would refuse a record.
+    fn refusal(&self, record: &Record) -> Option<String> {
         let over = |what: &str, bytes: &[u8], limit: u64| {
             let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
             (length > limit).then(|| {
@@ -94,10 +112,9 @@ impl Pipeline<'_> {
         };
         let key = record.key.as_deref().unwrap_or_default();
         let value = record.value.as_deref().unwrap_or_default();
-        let wrong = over("key", key, self.options.max_key)
+        over("key", key, self.options.max_key)
             .or_else(|| over("value", value, self.options.max_value))
-            .or_else(|| self.link.refusal(&record));
-        wrong.map_or(Ok(record), Err)
+            .or_else(|| self.link.refusal(record))
     }
 
     /// Waits as `--rate` requires, and processes answers meanwhile.

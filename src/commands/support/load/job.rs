@@ -21,6 +21,10 @@ pub(crate) struct Job<'a> {
     pub parsing: Parsing,
     /// Neither an option nor the file's extension gives the format.
     pub is_guessed: bool,
+    /// `--format` gives the format.
+    pub is_format_named: bool,
+    /// The format is CSV, whose fields can be in quotes whatever separates them.
+    pub is_csv: bool,
     /// An option names the column of the value, so a table without a header may have further columns.
     pub picks_columns: bool,
     /// Properties that the options add to every record.
@@ -94,6 +98,10 @@ impl Job<'_> {
         // Checkpoints of older versions lack it.
         if self.input.skip_lines > 0 {
             object.add("skip_lines", self.input.skip_lines);
+        }
+        if self.is_csv && matches!(&self.parsing, Parsing::Table(table) if table.separator == b'\t')
+        {
+            object.add("quotes", true);
         }
         object
     }

@@ -65,16 +65,16 @@ impl Batch {
         compression: Compression,
     ) -> Result<Bytes, BatchError> {
         let mut builder = BatchBuilder::with_capacity(stamp, compression, self.bytes);
+        let mut headers = Vec::new();
         for Entry { record, timestamp_ms, .. } in &self.entries {
             let (key, value) = (record.key.as_deref(), record.value.as_deref());
-            let headers: Vec<(&str, Option<&[u8]>)> = record
-                .headers
-                .iter()
-                .map(|(name, value)| (name.as_str(), value.as_deref()))
-                .collect();
+            headers.clear();
+            headers.extend(
+                record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())),
+            );
             builder.push_with(*timestamp_ms, key, value, &headers)?;
         }
-        Ok(builder.finish()?.to_bytes())
+        builder.finish_bytes()
     }
 }
 
@@ -83,6 +83,8 @@ impl Batch {
 pub(crate) struct Lane {
     /// The batch that is being filled.
     open: Batch,
+    /// Number of records in the batch before it, which is likely its own.
+    last_count: usize,
     /// Complete batches that were not sent yet.
     pub waiting: VecDeque<Batch>,
     /// Batches without an acknowledgement.
@@ -122,6 +124,7 @@ impl Lane {
         }
         if self.open.entries.is_empty() {
             self.open.sticky = sticky;
+            self.open.entries.reserve_exact(self.last_count);
         }
         self.open.bytes += length;
         self.open.entries.push(entry);
@@ -134,6 +137,7 @@ impl Lane {
     /// Completes the batch that is being filled.
     pub(crate) fn close(&mut self) {
         if !self.open.entries.is_empty() {
+            self.last_count = self.open.entries.len();
             self.waiting.push_back(std::mem::take(&mut self.open));
         }
     }

@@ -55,6 +55,13 @@ impl Link {
         }
     }
 
+    /// Returns whether a record names a partition though the range of its key decides.
+    pub(crate) fn is_placed_by_range(&self, record: &Record) -> bool {
+        record.partition.is_some()
+            && record.key.as_ref().is_some_and(|key| !key.is_empty())
+            && matches!(self, Self::Batches { partitions, .. } if partitions.has_ranges())
+    }
+
     /// Returns why a record cannot be stored in the partition that it names.
     pub(crate) fn refusal(&self, record: &Record) -> Option<String> {
         let Self::Batches { partitions, .. } = self else { return None };

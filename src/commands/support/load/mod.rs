@@ -20,6 +20,8 @@ mod command_line;
 mod delete;
 mod end;
 mod inspect;
+mod inspect_table;
+mod open;
 mod prepare;
 mod resume;
 mod run;
@@ -36,6 +38,7 @@ mod splits;
 mod sticky;
 
 mod checkpoint;
+mod fingerprint;
 #[doc(hidden)]
 pub mod fuzz;
 mod offsets;

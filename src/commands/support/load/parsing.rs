@@ -62,11 +62,21 @@ impl Parsing {
         }
     }
 
+    /// Returns whether the input is text with lines.
+    pub(crate) fn has_lines(&self) -> bool {
+        self.terminator() == Some(b'\n')
+    }
+
     /// Returns a reader of the records that the scanner finds; a table begins with its header row.
+    /// `is_indented`: each record of JSON takes several lines.
     ///
     /// # Errors
     /// Errors of the input, and `InvalidInput` if a column is missing in the header row.
-    pub(crate) fn reader(&self, scanner: Scanner) -> io::Result<Box<dyn Reader>> {
+    pub(crate) fn reader(
+        &self,
+        scanner: Scanner,
+        is_indented: bool,
+    ) -> io::Result<Box<dyn Reader>> {
         Ok(match self {
             Self::Delimited { separator, terminator, is_escaped, comment } => Box::new(
                 Delimited::new(scanner, separator.clone(), *terminator)
@@ -74,14 +84,13 @@ impl Parsing {
                     .comment(comment.clone()),
             ),
             Self::Table(options) => Box::new(Table::new(scanner, options.clone())?),
-            Self::Jsonl { comment } => {
-                Box::new(JsonLines::new(scanner, comment.clone(), LineFormat::Keys))
-            }
-            Self::Envelopes { comment, format } => Box::new(JsonLines::new(
-                scanner,
-                comment.clone(),
-                LineFormat::Events(format.clone()),
-            )),
+            Self::Jsonl { comment } => Box::new(
+                JsonLines::new(scanner, comment.clone(), LineFormat::Keys).indented(is_indented),
+            ),
+            Self::Envelopes { comment, format } => Box::new(
+                JsonLines::new(scanner, comment.clone(), LineFormat::Events(format.clone()))
+                    .indented(is_indented),
+            ),
             Self::Objects { comment, fields } => Box::new(JsonLines::new(
                 scanner,
                 comment.clone(),

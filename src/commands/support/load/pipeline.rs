@@ -56,8 +56,8 @@ pub(crate) struct Options {
     pub max_key: u64,
     /// Largest value.
     pub max_value: u64,
-    /// Keep the original bytes of records until they are acknowledged.
-    pub keeps_raw: bool,
+    /// An option names the partition of every record.
+    pub names_partition: bool,
 }
 
 /// Timestamp of records that have none.
@@ -199,14 +199,14 @@ impl<'a> Pipeline<'a> {
                 break;
             };
             let items = chunk.map_err(|error| {
-                Failure::io(format_args!("read {}", self.options.input), &error)
-            })?;
-            for item in items {
-                self.item(item).await?;
-                if self.is_stopping {
-                    break;
+                let failure = Failure::io(format_args!("read {}", self.options.input), &error);
+                if source.is_live && error.kind() == std::io::ErrorKind::InvalidData {
+                    failure.hint("records that are stored already may be wrong; a FILE is checked before its first record")
+                } else {
+                    failure
                 }
-            }
+            })?;
+            self.items(items).await?;
             self.progress.set(self.read_to.offset, self.tally.written);
         }
         self.is_read = true;

@@ -10,8 +10,9 @@ use prkdb_documents::failure::{Failure, Result};
 
 use super::{
     args::BATCH_RECORDS_MAX,
-    checkpoint::{self, Input, State, Target},
+    checkpoint::{self, State, Target},
     conditional::Puts,
+    fingerprint::Input,
     job::{Job, Kind},
     lane::Cut,
     link::Link,
@@ -135,7 +136,7 @@ pub(crate) fn options(session: &Session, job: &Job<'_>) -> Options {
         // The largest limits that a node can have.
         max_key: 64 << 10,
         max_value: 16 << 20,
-        keeps_raw: job.run.rejects.is_some(),
+        names_partition: job.shape.partition.is_some(),
     }
 }
 
@@ -276,7 +277,7 @@ fn target(metadata: &wire::MetadataReply, collection: &wire::Collection, cut: &C
 /// Returns the state from the checkpoint, or a new one.
 fn state(session: &Session, job: &Job<'_>, target: Target) -> Result<Option<State>> {
     let Some(path) = &job.run.checkpoint else { return Ok(None) };
-    let input = Input::of(&job.input.file)?;
+    let input = Input::of(&job.input.file, job.parsing.has_lines())?;
     let fingerprint = serde_json::Value::from(job.fingerprint());
     if job.run.resume {
         let state = checkpoint::read(path)?;

@@ -3,7 +3,8 @@
 use prkdb_documents::failure::{Failure, Result, Stop};
 
 use super::{
-    checkpoint::{Input, LaneState, Rejected, State},
+    checkpoint::{LaneState, Rejected, State},
+    fingerprint::Input,
     link::Link,
     pipeline::Pipeline,
     read::InputPosition,

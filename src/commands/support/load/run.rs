@@ -5,11 +5,13 @@ use prkdb_documents::failure::{Result, Stop};
 use tokio::time::Instant;
 
 use super::{
-    checkpoint::{self, Input, Rejected, State},
+    checkpoint::{self, Rejected, State},
     end::{conclude, failed, finished, interrupted},
+    fingerprint::Input,
     job::{Job, Kind},
     link::Link,
     offsets::Offsets,
+    open::From,
     pipeline::Pipeline,
     prepare::{Prepared, limit, open_writer, options, prepare, purpose},
     progress::Progress,
@@ -17,7 +19,7 @@ use super::{
     rejects::{self, Rejects},
     report::Tally,
     resume::{restore, snapshot},
-    source::{From, Source},
+    source::Source,
 };
 use crate::support::{
     runtime::{Signals, runtime},
@@ -66,7 +68,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
         pipeline.with_offsets(Offsets::begin(&mut session.output)?);
     }
     if let (Some(path), Some(state)) = (&job.run.checkpoint, noted) {
-        let input = Input::of(&job.input.file)?;
+        let input = Input::of(&job.input.file, job.parsing.has_lines())?;
         pipeline.with_save(Box::new(move |pipeline, rejects| {
             checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
         }));
@@ -88,7 +90,7 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     let tally = pipeline.tally();
     let offsets = pipeline.take_offsets();
     drop(pipeline);
-    source.doubt.get().into_iter().for_each(|doubt| session.stderr.warning(doubt));
+    source.doubts.get().into_iter().flatten().for_each(|doubt| session.stderr.warning(doubt));
     let printed = offsets.map_or(Ok(()), |offsets| offsets.end(session.stderr));
     conclude(session, job, &tally, started.elapsed(), ended?, printed)
 }
@@ -116,7 +118,7 @@ pub(crate) async fn from_memory(
     bytes: Vec<u8>,
     job: &Job<'_>,
 ) -> Result<Tally> {
-    let mut source = Source::start(&From::Bytes(bytes), job, InputPosition::default())?;
+    let mut source = Source::start(&From::Bytes(bytes.into()), job, InputPosition::default())?;
     let partitions =
         client.partitions(&job.collection).await.map_err(|error| session::failure(&error))?;
     let writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };

@@ -1,10 +1,7 @@
 //! Reads and parses the input ahead in a thread, with limited memory.
 
 use std::{
-    fs::{self, File},
-    io::{self, Cursor, Read, Seek as _, SeekFrom},
-    os::fd::AsFd as _,
-    path::Path,
+    io::{self, BufRead as _},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -15,12 +12,12 @@ use prkdb_documents::failure::{Failure, Result, Stop};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    inspect::{Inspected, Warning, inspect},
+    inspect::{Inspected, Judge, Warning},
     job::{Job, Kind},
+    open::{From, Opened},
     parsing::Parsing,
     read::{
-        Input, InputPosition, Item, Reader, Scanner, Shape, Table, buffered, decoded, skip_lines,
-        spaced_name, with_line_feeds,
+        Dialect, Input, InputPosition, Item, Reader, Scanner, Shape, Table, skip_lines, spaced_name,
     },
 };
 
@@ -28,16 +25,6 @@ use super::{
 const CHUNK_BYTES: usize = 256 << 10;
 /// Length of the queue, in chunks.
 const CHUNKS: usize = 4;
-
-/// Source of records.
-pub(crate) enum From<'a> {
-    /// Standard input.
-    Stdin,
-    /// A file.
-    File(&'a Path),
-    /// Memory.
-    Bytes(Vec<u8>),
-}
 
 /// Records that the thread passes on together.
 pub(crate) type Chunk = io::Result<Vec<Item>>;
@@ -48,8 +35,8 @@ pub(crate) struct Source {
     pub chunks: mpsc::Receiver<Chunk>,
     /// Number of skipped lines: empty ones and comments.
     pub skipped: Arc<AtomicU64>,
-    /// A warning about the end of the input, once that is read.
-    pub doubt: Arc<OnceLock<String>>,
+    /// Warnings about single rows, once the input is read.
+    pub doubts: Arc<OnceLock<Vec<String>>>,
     /// The header row, if there is one.
     pub header_row: Option<Vec<u8>>,
     /// Warnings about the input.
@@ -69,7 +56,7 @@ impl Source {
     pub(crate) async fn start_beside(job: &Job<'_>, place: InputPosition) -> Result<Self> {
         let (input, run, parsing) = (job.input.clone(), job.run.clone(), job.parsing.clone());
         let (shape, collection) = (job.shape.clone(), job.collection.clone());
-        let Job { is_guessed, picks_columns, sending, kind, .. } = *job;
+        let Job { is_guessed, is_format_named, is_csv, picks_columns, sending, kind, .. } = *job;
         let (sender, started) = oneshot::channel();
         spawn(kind, move || {
             let (input, run) = (&input, &run);
@@ -78,6 +65,8 @@ impl Source {
                 run,
                 parsing,
                 is_guessed,
+                is_format_named,
+                is_csv,
                 picks_columns,
                 shape,
                 collection,
@@ -106,16 +95,25 @@ impl Source {
             }
             Failure::io(format_args!("{what} {name}"), error).into()
         };
-        let open_at = |offset| open(from, job, offset).map_err(|error| failed("open", &error));
+        let open_at =
+            |offset| Opened::at(from, &job.parsing, offset).map_err(|error| failed("open", &error));
         // The first rows say how to read the others, also if the run continues elsewhere.
-        let Opened { mut input, size, is_live } = open_at(0)?;
-        let first =
-            skip_lines(&mut input, job.input.skip_lines).map_err(|it| failed("read", &it))?;
-        let Inspected { parsing, mut warnings } = inspect((&name, from), &mut input, job)?;
+        let mut opened = open_at(0)?;
+        let unreadable = |error| failed("read", &error);
+        let judge = Judge { name: &name, from, coding: opened.coding, job };
+        let binary = judge.kind(opened.input.fill_buf().map_err(unreadable)?)?;
+        let first = skip_lines(&mut opened.input, job.input.skip_lines).map_err(unreadable)?;
+        if first.offset > 0 {
+            opened = opened.sampled(&job.parsing).map_err(unreadable)?;
+        }
+        let Opened { mut input, size, is_live, .. } = opened;
+        let inspected = judge.records(input.fill_buf().map_err(unreadable)?)?;
         let later = (place.offset > 0).then(|| open_at(place.offset)).transpose()?;
         let later = later.map(|opened| (opened.input, place));
         let (reader, header_row) =
-            reader(job, &parsing, (input, first), later).map_err(|error| failed("read", &error))?;
+            reader(job, &inspected, (input, first), later).map_err(unreadable)?;
+        let Inspected { parsing, mut warnings, .. } = inspected;
+        warnings.extend(binary);
         if place.offset > 0 {
             warnings.clear();
         }
@@ -126,7 +124,7 @@ impl Source {
             warnings.push(Warning { message: message.into(), hint: "" });
         }
         let (sender, chunks) = mpsc::channel(CHUNKS);
-        let (skipped, doubt) = (Arc::default(), Arc::default());
+        let (skipped, doubts) = (Arc::default(), Arc::default());
         let ahead = Ahead {
             reader,
             // The thread can outlive `job`.
@@ -134,11 +132,11 @@ impl Source {
             needs_key: matches!(job.kind, Kind::Puts { .. }),
             sender,
             skipped: Arc::clone(&skipped),
-            doubt: Arc::clone(&doubt),
+            doubts: Arc::clone(&doubts),
             is_live,
         };
         spawn(job.kind, move || ahead.run())?;
-        Ok(Self { chunks, skipped, doubt, header_row, warnings, size, is_live })
+        Ok(Self { chunks, skipped, doubts, header_row, warnings, size, is_live })
     }
 }
 
@@ -148,77 +146,26 @@ fn spawn(kind: Kind, read: impl FnOnce() + Send + 'static) -> Result {
     thread.map(drop).map_err(|error| Failure::io("start the reading thread", &error).into())
 }
 
-/// An input whose bytes are unpacked text, if its format has lines.
-struct Opened {
-    input: Input,
-    /// The number of its bytes, if it is known.
-    size: Option<u64>,
-    is_live: bool,
-}
-
-/// Opens an input at an offset of its text.
-fn open(from: &From<'_>, job: &Job<'_>, offset: u64) -> io::Result<Opened> {
-    let (input, size) = open_bytes(from, 0)?;
-    let is_live = size.is_none();
-    let has_lines = job.parsing.terminator() == Some(b'\n');
-    let (input, is_decoded) = if has_lines { decoded(input)? } else { (input, false) };
-    let is_table = matches!(job.parsing, Parsing::Table(_));
-    let (mut input, had_returns) = if is_table { with_line_feeds(input)? } else { (input, false) };
-    if is_decoded || had_returns {
-        io::copy(&mut input.by_ref().take(offset), &mut io::sink())?;
-    } else if offset > 0 {
-        input = open_bytes(from, offset)?.0;
-    }
-    Ok(Opened { input, size: size.filter(|_| !is_decoded), is_live })
-}
-
-fn open_bytes(from: &From<'_>, offset: u64) -> io::Result<(Input, Option<u64>)> {
-    match from {
-        From::Stdin => Ok((buffered(io::stdin()), stdin_size())),
-        From::File(path) => {
-            let mut file = File::open(path)?;
-            let metadata = file.metadata()?;
-            if metadata.is_dir() {
-                return Err(io::ErrorKind::IsADirectory.into());
-            }
-            let size = metadata.is_file().then_some(metadata.len());
-            if offset > 0 {
-                file.seek(SeekFrom::Start(offset))?;
-            }
-            Ok((buffered(file), size))
-        }
-        From::Bytes(bytes) => {
-            let size = u64::try_from(bytes.len()).ok();
-            let mut cursor = Cursor::new(bytes.clone());
-            cursor.set_position(offset);
-            Ok((buffered(cursor), size))
-        }
-    }
-}
-
-/// Returns the size of standard input if it is a file.
-fn stdin_size() -> Option<u64> {
-    let file = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?);
-    file.metadata().ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len())
-}
-
 /// A reader, and the header row if there is one.
 type WithHeader = (Box<dyn Reader>, Option<Vec<u8>>);
 
 /// Makes the reader of an input. It reads the first rows of a table from `first`, even if it continues at `later`.
 fn reader(
     job: &Job<'_>,
-    parsing: &Parsing,
+    Inspected { parsing, is_indented, .. }: &Inspected,
     first: (Input, InputPosition),
     later: Option<(Input, InputPosition)>,
 ) -> io::Result<WithHeader> {
     let scan = |(input, place)| {
-        Scanner::new(input, place).map(|it| it.stops_at_limit(job.stops_at_error()))
+        Scanner::new(input, place)
+            .map(|it| it.stops_at_limit(job.stops_at_error()).keeps_raw(job.run.rejects.is_some()))
     };
     let Parsing::Table(options) = parsing else {
-        return Ok((parsing.reader(scan(later.unwrap_or(first))?)?, None));
+        return Ok((parsing.reader(scan(later.unwrap_or(first))?, *is_indented)?, None));
     };
-    let table = Table::new(scan(first)?, options.clone())?.with_further_columns(job.picks_columns);
+    let dialect = Dialect { is_csv: job.is_csv, is_separator_named: job.input.separator.is_some() };
+    let table = Table::with_dialect(scan(first)?, options.clone(), dialect)?
+        .with_further_columns(job.picks_columns);
     let header_row = table.header_row().map(<[u8]>::to_vec);
     let table = match later {
         Some(later) => table.at(scan(later)?)?,
@@ -234,7 +181,7 @@ struct Ahead {
     needs_key: bool,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
-    doubt: Arc<OnceLock<String>>,
+    doubts: Arc<OnceLock<Vec<String>>>,
     is_live: bool,
 }
 
@@ -268,23 +215,29 @@ impl Ahead {
     }
 
     fn chunk(&mut self) -> (Vec<Item>, Ended) {
-        let mut chunk = Vec::new();
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES.div_ceil(size_of::<Item>()));
         let mut bytes = 0;
         loop {
             match self.reader.next() {
                 Ok(Some(mut item)) => {
-                    item.content = item.content.and_then(|record| match record.key {
-                        None if self.needs_key => Err("the record has no key".to_owned()),
-                        _ => self.shape.apply(record),
-                    });
-                    bytes += item.raw.len() + size_of::<Item>();
+                    if let Ok(record) = &mut item.content {
+                        bytes += record.payload();
+                        if self.needs_key && record.key.is_none() {
+                            item.content = Err("the record has no key".to_owned());
+                        } else if let Err(why) = self.shape.apply(record) {
+                            item.content = Err(why.to_owned());
+                        }
+                    }
+                    bytes += item.raw.len()
+                        + size_of::<Item>()
+                        + item.content.as_ref().err().map_or(0, String::len);
                     chunk.push(item);
                     if bytes >= CHUNK_BYTES || (self.is_live && self.reader.may_wait()) {
                         return (chunk, Ended::Chunk);
                     }
                 }
                 Ok(None) => {
-                    let _set_once = self.reader.doubt().map(|doubt| self.doubt.set(doubt));
+                    let _set_once = self.doubts.set(self.reader.doubts());
                     return (chunk, Ended::Input);
                 }
                 Err(error) => return (chunk, Ended::Error(error)),

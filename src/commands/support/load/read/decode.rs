@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead as _, Read};
 
-use flate2::bufread::MultiGzDecoder;
+use flate2::bufread::GzDecoder;
 
 use super::{Input, buffered};
 
@@ -17,14 +17,34 @@ const UTF_32_LITTLE: &[u8] = b"\xff\xfe\0\0";
 /// Unpacking needs at most 2^27 bytes of memory, which is 128 MiB, however large the result is.
 const UNPACK_WINDOW_LOG_MAX: u32 = 27;
 
-/// Returns the text of an input, and whether its bytes differ from those of the input.
+/// How the bytes of an input differ from its text.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Coding {
+    /// The command that unpacks it, if it is packed.
+    pub(crate) unpacker: Option<&'static str>,
+    is_utf_16: bool,
+}
+
+impl Coding {
+    /// Returns whether they differ at all.
+    pub(crate) fn is_decoded(self) -> bool {
+        self.unpacker.is_some() || self.is_utf_16
+    }
+
+    /// Returns the commands that make the text of the bytes, in order.
+    pub(crate) fn commands(self) -> impl Iterator<Item = &'static str> {
+        self.unpacker.into_iter().chain(self.is_utf_16.then_some("iconv -f UTF-16 -t UTF-8"))
+    }
+}
+
+/// Unpacks an input, and converts it to UTF-8 if it `has_lines`.
 ///
 /// # Errors
 /// Errors of the input.
-pub(crate) fn decoded(input: Input) -> io::Result<(Input, bool)> {
+pub(crate) fn decoded(input: Input, has_lines: bool) -> io::Result<(Input, Coding)> {
     let (input, packing) = starting(input, &[GZIP, ZSTD, ZSTD_SKIPPED])?;
     let input = match packing {
-        Some(GZIP) => buffered(Unpacked("gzip", MultiGzDecoder::new(input))),
+        Some(GZIP) => buffered(Unpacked("gzip", Members(Some(GzDecoder::new(input))))),
         Some(_) => {
             let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
             decoder.window_log_max(UNPACK_WINDOW_LOG_MAX)?;
@@ -32,14 +52,20 @@ pub(crate) fn decoded(input: Input) -> io::Result<(Input, bool)> {
         }
         None => input,
     };
+    let unpacker = packing.map(|magic| if magic == GZIP { "zcat" } else { "zstdcat" });
+    let coding = Coding { unpacker, is_utf_16: false };
+    if !has_lines {
+        return Ok((input, coding));
+    }
     let (mut input, mark) = starting(input, &[UTF_32_LITTLE, UTF_16_LITTLE, UTF_16_BIG])?;
     let unit = match mark {
         Some(UTF_16_LITTLE) => u16::from_le_bytes,
         Some(UTF_16_BIG) => u16::from_be_bytes,
-        _ => return Ok((input, packing.is_some())),
+        _ => return Ok((input, coding)),
     };
     input.consume(UTF_16_BIG.len());
-    Ok((buffered(Utf16 { input, unit, rest: Vec::new(), text: io::Cursor::default() }), true))
+    let text = Utf16 { input, unit, rest: Vec::new(), text: io::Cursor::default() };
+    Ok((buffered(text), Coding { is_utf_16: true, ..coding }))
 }
 
 /// Turns the line ends of a table into LF if they are CR alone, as in files of old Macs. Returns whether they are.
@@ -83,6 +109,32 @@ fn starting(
     let begin = input.fill_buf()?;
     let found = marks.iter().copied().find(|mark| begin.starts_with(mark));
     Ok((input, found))
+}
+
+/// Reads all members of a gzip file. Unlike `MultiGzDecoder`, it accepts zeros that fill its last block.
+struct Members(Option<GzDecoder<Input>>);
+
+impl Read for Members {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let count = member.read(bytes)?;
+            if count > 0 || bytes.is_empty() {
+                return Ok(count);
+            }
+            let (rest, mut is_padded) = (member.get_mut(), false);
+            while rest.fill_buf()?.first() == Some(&0) {
+                rest.consume(1);
+                is_padded = true;
+            }
+            let has_more = !rest.buffer().is_empty();
+            if has_more && is_padded {
+                return Err(io::Error::other("zeros between its members"));
+            }
+            self.0 =
+                self.0.take().filter(|_| has_more).map(|done| GzDecoder::new(done.into_inner()));
+        }
+        Ok(0)
+    }
 }
 
 /// Names the packing in the errors of its decoder.
@@ -166,7 +218,9 @@ mod tests {
     fn text(bytes: &[u8]) -> Result<Vec<u8>, String> {
         let read = |input| {
             let mut text = Vec::new();
-            decoded(input).and_then(|(mut input, _)| input.read_to_end(&mut text)).map(|_| text)
+            decoded(input, true)
+                .and_then(|(mut input, _)| input.read_to_end(&mut text))
+                .map(|_| text)
         };
         let whole = io::Cursor::new(bytes.to_vec());
         let [at_once, in_drops] = [buffered(whole.clone()), buffered(Drops(whole))]
@@ -187,7 +241,7 @@ mod tests {
         let marked = format!("\u{feff}{plain}");
         let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let two_members = [gzip(b"id,"), gzip(&plain.as_bytes()[3..])].concat();
+        let two_members = [gzip(b"id,"), gzip(&plain.as_bytes()[3..]), vec![0; 9]].concat();
         let zstd = zstd::encode_all(plain.as_bytes(), 1).unwrap();
         for form in [plain.into(), gzip(&little), little, big, two_members, zstd] {
             assert_eq!(text(&form), Ok(plain.into()));

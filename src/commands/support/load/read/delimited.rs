@@ -113,7 +113,7 @@ impl Reader for Delimited {
             }
             self.scanner.place.record += 1;
             let content = self.parse();
-            let raw = std::mem::take(&mut self.scanner.raw);
+            let raw = self.scanner.original();
             return Ok(Some(Item { start, end: self.scanner.place, content, raw }));
         }
     }

@@ -144,7 +144,8 @@ fn what_is_said_of_every_record_is_added() {
         timestamp_ms: Some(7),
         ..Shape::default()
     };
-    let record = fixed.apply(Record::event(b"v".to_vec())).unwrap();
+    let mut record = Record::event(b"v".to_vec());
+    fixed.apply(&mut record).unwrap();
     assert_eq!(
         (record.key, record.partition, record.timestamp_ms),
         (Some(b"k".to_vec()), Some(1), Some(7))

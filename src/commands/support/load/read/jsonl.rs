@@ -4,7 +4,11 @@ use std::io;
 
 use prkdb_documents::json_lines::LineFormat;
 
-use super::{Item, Reader, Scanner, delimited::too_long, scanner::Terminator};
+use super::{
+    Item, Reader, Scanner,
+    delimited::too_long,
+    scanner::{Ends, Terminator},
+};
 
 /// Reader of such lines.
 pub struct JsonLines {
@@ -13,12 +17,38 @@ pub struct JsonLines {
     format: LineFormat,
     /// Number of skipped lines: empty ones and comments.
     skipped: u64,
+    is_indented: bool,
+}
+
+/// An indented object ends with the first line that begins with neither `{` nor a space.
+#[derive(Default)]
+struct ObjectEnds {
+    /// The first byte of the current line.
+    first: Option<u8>,
+}
+
+impl Ends for ObjectEnds {
+    fn scan(&mut self, bytes: &[u8]) -> (usize, bool) {
+        for (at, byte) in bytes.iter().enumerate() {
+            self.first.get_or_insert(*byte);
+            if *byte == b'\n' && !matches!(self.first.take(), Some(b'{' | b' ' | b'\t')) {
+                return (at + 1, true);
+            }
+        }
+        (bytes.len(), false)
+    }
 }
 
 impl JsonLines {
     /// Reads lines, and skips those with the prefix `comment`, unless it is empty.
     pub fn new(scanner: Scanner, comment: Vec<u8>, format: LineFormat) -> Self {
-        Self { scanner, comment, format, skipped: 0 }
+        Self { scanner, comment, format, skipped: 0, is_indented: false }
+    }
+
+    /// Reads objects that take several lines each, as rpk prints them.
+    #[must_use]
+    pub fn indented(self, is_indented: bool) -> Self {
+        Self { is_indented, ..self }
     }
 
     /// Returns the advice for a line with fields of the user's own.
@@ -36,7 +66,12 @@ impl Reader for JsonLines {
     fn next(&mut self) -> io::Result<Option<Item>> {
         loop {
             let start = self.scanner.place;
-            if !self.scanner.next(&mut Terminator(b'\n'))? {
+            let is_read = if self.is_indented {
+                self.scanner.next(&mut ObjectEnds::default())?
+            } else {
+                self.scanner.next(&mut Terminator(b'\n'))?
+            };
+            if !is_read {
                 return Ok(None);
             }
             let line = self.scanner.content(b'\n');
@@ -50,7 +85,7 @@ impl Reader for JsonLines {
                 self.format.parse(line, self.hint())
             };
             self.scanner.place.record += 1;
-            let raw = std::mem::take(&mut self.scanner.raw);
+            let raw = self.scanner.original();
             return Ok(Some(Item { start, end: self.scanner.place, content, raw }));
         }
     }

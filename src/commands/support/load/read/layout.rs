@@ -3,7 +3,7 @@
 use super::names::{FirstRow, first_row};
 
 /// How many rows are compared.
-const SAMPLE_ROWS: usize = 24;
+pub(crate) const SAMPLE_ROWS: usize = 24;
 /// The separators that are tried if the comma does not fit.
 const OTHER_SEPARATORS: [u8; 3] = [b';', b'\t', b'|'];
 
@@ -24,7 +24,7 @@ pub(crate) struct Sample(Vec<Row>);
 impl Sample {
     /// Splits the first bytes of a table. Returns no rows if the table names its separator.
     pub(crate) fn of(begin: &[u8], separator: u8, comment: &[u8]) -> Self {
-        let begin = begin.strip_prefix(b"\xef\xbb\xbf").unwrap_or(begin);
+        let begin = begin.strip_prefix(super::BOM).unwrap_or(begin);
         if begin.starts_with(b"sep=") {
             return Self(Vec::new());
         }
@@ -94,8 +94,15 @@ impl Sample {
         (has_units && !has_digit && !records.is_empty()).then_some(units.line)
     }
 
+    /// Returns whether a field of the first row is this name.
+    pub(crate) fn first_row_has(&self, name: &str) -> bool {
+        let mut fields =
+            self.0.iter().take(1).flat_map(|row| row.text.split(|byte| *byte == b'\t'));
+        fields.any(|field| field == name.as_bytes())
+    }
+
     /// Returns whether the rows all have the same number of fields, and more than one.
-    fn is_table(&self, may_have_title: bool) -> bool {
+    pub(crate) fn is_table(&self, may_have_title: bool) -> bool {
         let start = self.header_below_title().filter(|_| may_have_title).unwrap_or(0);
         let mut counts = self.0.iter().filter(|row| row.line >= start).map(|row| row.fields);
         counts.next().is_some_and(|first| first > 1 && counts.all(|count| count == first))
@@ -122,6 +129,19 @@ pub(crate) fn other_separator(begin: &[u8], comment: &[u8], has_header: bool) ->
         }
     }
     None
+}
+
+/// Returns a separator that fits all rows, and comes before the first comma of each. `|` is none: it joins
+/// the parts of keys.
+pub(crate) fn rival_separator(begin: &[u8], comment: &[u8]) -> Option<u8> {
+    [b';', b'\t'].into_iter().find(|separator| {
+        let sample = Sample::of(begin, *separator, comment);
+        let comes_first =
+            |row: &Row| row.text.iter().find(|byte| b",\t".contains(byte)) == Some(&b'\t');
+        sample.is_table(false)
+            && sample.0.iter().all(comes_first)
+            && sample.0.first().is_some_and(|row| row.text.contains(&b','))
+    })
 }
 
 #[cfg(test)]

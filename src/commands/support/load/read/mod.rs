@@ -8,10 +8,12 @@
 mod decode;
 mod delimited;
 mod frames;
+mod header;
 mod jsonl;
 mod kind;
 mod layout;
 mod names;
+mod row;
 mod scanner;
 mod shape;
 mod sniff;
@@ -32,12 +34,12 @@ pub use jsonl::JsonLines;
 pub use prkdb_documents::json_lines::{LineFormat, ObjectFields};
 pub use scanner::Scanner;
 pub use shape::Shape;
-pub use table::{ColumnName, Table, TableOptions};
+pub use table::{ColumnName, Dialect, Table, TableOptions};
 pub use timestamp::TimestampFormat;
 
-pub(crate) use decode::{decoded, with_line_feeds};
+pub(crate) use decode::{Coding, decoded, with_line_feeds};
 pub(crate) use kind::{Foreign, foreign};
-pub(crate) use layout::{Sample, other_separator};
+pub(crate) use layout::{SAMPLE_ROWS, Sample, other_separator, rival_separator};
 pub(crate) use names::{FirstRow, Names, first_row, looks_like_names, names_of, spaced_name};
 pub(crate) use sniff::{JsonLayout, starts_with_value};
 
@@ -45,6 +47,12 @@ pub use prkdb_documents::envelope::{Header, Record};
 
 /// Longest record in the input: twice the largest value, because of escapes and base64.
 pub const RECORD_BYTES_MAX: usize = 34 << 20;
+
+/// The number of first bytes by which an input is judged. They fill its buffer.
+pub(crate) const SAMPLE_BYTES: usize = 256 << 10;
+
+/// Byte order mark, which some editors write at the start of a file.
+pub(crate) const BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// A position between two records of the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,7 +74,7 @@ pub struct Item {
     pub end: InputPosition,
     /// The record, or the reason why it is invalid.
     pub content: Result<Record, String>,
-    /// Its original bytes with the terminator; empty if it was too long.
+    /// Its original bytes with the terminator; empty if it was too long, or if they are not kept.
     pub raw: Vec<u8>,
 }
 
@@ -81,9 +89,9 @@ pub trait Reader: Send {
     /// Returns the number of skipped lines: empty ones and comments.
     fn skipped(&self) -> u64;
 
-    /// Returns a warning about the last record, once the input has ended.
-    fn doubt(&self) -> Option<String> {
-        None
+    /// Returns warnings about single rows, once the input has ended.
+    fn doubts(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Returns whether the next item may not be available yet.
@@ -95,7 +103,7 @@ pub type Input = BufReader<Box<dyn Read + Send>>;
 
 /// Makes an input of any reader.
 pub(crate) fn buffered(input: impl Read + Send + 'static) -> Input {
-    BufReader::with_capacity(256 << 10, Box::new(input))
+    BufReader::with_capacity(SAMPLE_BYTES, Box::new(input))
 }
 
 /// Skips the first lines of an input, and returns the position after them.

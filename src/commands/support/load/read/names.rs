@@ -50,8 +50,10 @@ fn is_name(field: &[u8]) -> bool {
 
 /// Returns whether the first row contains names, and the second one something else.
 pub(crate) fn looks_like_names(begin: &[u8], separator: u8) -> bool {
-    let mut rows = begin.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let (Some(first), Some(second)) = (rows.next(), rows.next()) else { return false };
+    let mut rows = rows(begin, separator, b"");
+    let (Some((first, separator)), Some((second, _))) = (rows.next(), rows.next()) else {
+        return false;
+    };
     let (names, values) = (fields(first, separator), fields(second, separator));
     let differs = |(name, value): (&Vec<u8>, &Vec<u8>)| FieldKind::of(name) != FieldKind::of(value);
     !second.is_empty()
@@ -76,7 +78,7 @@ fn rows<'a>(
     mut separator: u8,
     comment: &'a [u8],
 ) -> impl Iterator<Item = (&'a [u8], u8)> {
-    let begin = begin.strip_prefix(b"\xef\xbb\xbf").unwrap_or(begin);
+    let begin = begin.strip_prefix(super::BOM).unwrap_or(begin);
     let rows = begin.split(|byte| *byte == b'\n').map(|row| row.strip_suffix(b"\r").unwrap_or(row));
     rows.filter_map(move |row| {
         if let Some([other]) = row.strip_prefix(b"sep=") {

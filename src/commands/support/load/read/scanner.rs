@@ -2,10 +2,7 @@
 
 use std::io::{self, BufRead as _, Read};
 
-use super::{Input, InputPosition, RECORD_BYTES_MAX};
-
-/// Byte order mark, which some editors write at the start of a file.
-const BOM: &[u8] = b"\xef\xbb\xbf";
+use super::{BOM, Input, InputPosition, RECORD_BYTES_MAX};
 
 /// Reads the input in pieces that end with a terminator.
 pub struct Scanner {
@@ -18,18 +15,28 @@ pub struct Scanner {
     pub is_too_long: bool,
     limit: usize,
     stops_at_limit: bool,
+    keeps_raw: bool,
 }
 
 /// Finds the end of a piece.
 pub trait Ends {
     /// Returns how many of the bytes belong to the piece, and whether it ends there.
     fn scan(&mut self, bytes: &[u8]) -> (usize, bool);
+
+    /// Returns whether the piece can have a line break only at its end, and always ends with one.
+    fn is_one_line(&self) -> bool {
+        false
+    }
 }
 
 /// A piece ends with this byte.
 pub(crate) struct Terminator(pub u8);
 
 impl Ends for Terminator {
+    fn is_one_line(&self) -> bool {
+        self.0 == b'\n'
+    }
+
     fn scan(&mut self, bytes: &[u8]) -> (usize, bool) {
         match memchr::memchr(self.0, bytes) {
             Some(at) => (at + 1, true),
@@ -71,7 +78,7 @@ impl Scanner {
         }
         let limit = RECORD_BYTES_MAX;
         let (raw, is_too_long, stops_at_limit) = (Vec::new(), false, false);
-        Ok(Self { input, place, raw, is_too_long, limit, stops_at_limit })
+        Ok(Self { input, place, raw, is_too_long, limit, stops_at_limit, keeps_raw: true })
     }
 
     /// Ends the input at a piece that exceeds the limit. Searching for the end of the piece would
@@ -80,6 +87,17 @@ impl Scanner {
     pub fn stops_at_limit(mut self, stops: bool) -> Self {
         self.stops_at_limit = stops;
         self
+    }
+
+    /// Sets whether items get their original bytes, which only a file of rejected records needs.
+    #[must_use]
+    pub fn keeps_raw(self, keeps_raw: bool) -> Self {
+        Self { keeps_raw, ..self }
+    }
+
+    /// Returns the original bytes for the item of the current piece.
+    pub(super) fn original(&mut self) -> Vec<u8> {
+        if self.keeps_raw { std::mem::take(&mut self.raw) } else { Vec::new() }
     }
 
     /// Reads the next piece into `raw`, and moves the position after it; `false` at the end of the input.
@@ -104,7 +122,7 @@ impl Scanner {
             }
             let (taken, is_end) = ends.scan(bytes);
             let piece = bytes.get(..taken).unwrap_or(bytes);
-            self.place.line += count_lines(piece);
+            self.place.line += if ends.is_one_line() { is_end.into() } else { count_lines(piece) };
             self.place.offset += u64::try_from(taken).unwrap_or(u64::MAX);
             if !self.is_too_long {
                 if self.raw.len() + taken > self.limit {
@@ -161,10 +179,15 @@ impl Scanner {
         self
     }
 
-    /// Returns the piece without its terminator; at a line break, also without the carriage return.
+    /// Returns the piece without its terminator. A line also loses its carriage return, and the
+    /// byte order mark that begins each of several joined files.
     pub fn content(&self, terminator: u8) -> &[u8] {
-        let Some(content) = self.raw.strip_suffix(&[terminator]) else { return &self.raw };
-        if terminator == b'\n' { content.strip_suffix(b"\r").unwrap_or(content) } else { content }
+        if terminator != b'\n' {
+            return self.raw.strip_suffix(&[terminator]).unwrap_or(&self.raw);
+        }
+        let ([0xef, 0xbb, 0xbf, line @ ..] | line) = self.raw.as_slice();
+        let ([content @ .., b'\r', b'\n'] | [content @ .., b'\n'] | content) = line;
+        content
     }
 }
 

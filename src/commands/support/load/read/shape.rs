@@ -26,11 +26,11 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Returns the record to store.
+    /// Makes a record the one to store.
     ///
     /// # Errors
     /// Why the record cannot be stored.
-    pub fn apply(&self, mut record: Record) -> Result<Record, String> {
+    pub fn apply(&self, record: &mut Record) -> Result<(), &'static str> {
         if self.null_key.is_some() && record.key == self.null_key {
             record.key = None;
         }
@@ -51,10 +51,10 @@ impl Shape {
         record.partition = self.partition.or(record.partition);
         record.timestamp_ms = self.timestamp_ms.or(record.timestamp_ms);
         match (&record.key, &record.value) {
-            _ if self.is_exact => Ok(record),
-            (Some(key), _) if key.is_empty() => Err("empty key".to_owned()),
-            (None, None) => Err("neither a key nor a value".to_owned()),
-            _ => Ok(record),
+            _ if self.is_exact => Ok(()),
+            (Some(key), _) if key.is_empty() => Err("empty key"),
+            (None, None) => Err("neither a key nor a value"),
+            _ => Ok(()),
         }
     }
 }

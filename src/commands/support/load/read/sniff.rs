@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, de::IgnoredAny};
 
-/// Byte order mark, which some editors write at the start of a file.
-const BOM: &[u8] = b"\xef\xbb\xbf";
+use super::BOM;
+
 /// Beginning of the schema in lines that `consume` prints.
 const CONSUMED: &str = "prkdb.consume/";
 

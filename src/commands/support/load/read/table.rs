@@ -5,13 +5,10 @@ use std::io;
 use super::{
     InputPosition, Item, Reader, Record, Scanner, TimestampFormat,
     delimited::too_long,
-    json::FROM_WINDOWS,
+    header::Header,
     names::{alike, check_once, check_single, is_total},
-    scanner::Ends,
+    row::{Fields, RowEnds, Syntax},
 };
-
-/// Largest number of columns: each one takes memory, even if it is empty.
-const COLUMNS_MAX: usize = 16_384;
 
 /// A column, by its number from 1, or by its name in the header row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +27,7 @@ impl ColumnName {
 }
 
 /// Options of a table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct TableOptions {
     /// Separator between fields.
     pub separator: u8,
@@ -48,10 +45,32 @@ pub struct TableOptions {
     pub comment: Vec<u8>,
 }
 
+impl TableOptions {
+    /// Returns the columns that the options name.
+    pub(crate) fn columns(&self) -> impl Iterator<Item = &ColumnName> {
+        let time = self.timestamp_column.as_ref().map(|(column, _)| column);
+        self.key_columns.iter().chain(&self.value_column).chain(time)
+    }
+}
+
+/// What is known of a table's syntax. It is no part of [`TableOptions`], whose text is in checkpoints.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Dialect {
+    /// Fields can be in quotes even if tabs separate them.
+    pub is_csv: bool,
+    /// An option names the separator, so a line `sep=` does not change it.
+    pub is_separator_named: bool,
+}
+
 /// Reader of a table.
 pub struct Table {
     scanner: Scanner,
     options: TableOptions,
+    dialect: Dialect,
+    /// No row was read yet.
+    is_at_start: bool,
+    /// The first line that repeats the header row.
+    repeated_line: Option<u64>,
     header: Option<Header>,
     keys: Vec<usize>,
     value: Option<usize>,
@@ -65,65 +84,28 @@ pub struct Table {
     total_line: Option<u64>,
 }
 
-/// The header row.
-#[derive(Clone, Debug)]
-struct Header {
-    names: Vec<String>,
-    /// Beginning of each member in a JSON object: `"name":`; empty for a column without a name.
-    members: Vec<Vec<u8>>,
-}
-
-/// The fields of a row without quotes, in a buffer that is reused.
-#[derive(Debug, Default)]
-struct Fields {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-/// Finds the end of a row: a line break outside of quotes.
-struct RowEnds {
-    separator: u8,
-    state: State,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
-    FieldStart,
-    Plain,
-    Quoted,
-    /// After a quote inside quotes: it ends the field, or is the first half of a doubled one.
-    AfterQuote,
-}
-
-impl State {
-    /// Returns the state at the start of a row. In TSV, quotes are ordinary characters.
-    fn begin(separator: u8) -> Self {
-        if separator == b'\t' { Self::Plain } else { Self::FieldStart }
-    }
-}
-
-impl Ends for RowEnds {
-    fn scan(&mut self, bytes: &[u8]) -> (usize, bool) {
-        for (at, byte) in bytes.iter().enumerate() {
-            self.state = match (self.state, *byte) {
-                (State::Quoted, b'"') => State::AfterQuote,
-                (State::Quoted, _) | (State::AfterQuote | State::FieldStart, b'"') => State::Quoted,
-                (_, b'\n') => return (at + 1, true),
-                (_, byte) if byte == self.separator => State::begin(byte),
-                _ => State::Plain,
-            };
-        }
-        (bytes.len(), false)
-    }
-}
-
 impl Table {
     /// Creates a reader, and reads the header row if there is one.
     ///
     /// # Errors
     /// `InvalidInput` for wrong columns, or those of the input.
     pub fn new(scanner: Scanner, options: TableOptions) -> io::Result<Self> {
+        Self::with_dialect(scanner, options, Dialect::default())
+    }
+
+    /// As [`Table::new`].
+    ///
+    /// # Errors
+    /// As there.
+    pub fn with_dialect(
+        scanner: Scanner,
+        options: TableOptions,
+        dialect: Dialect,
+    ) -> io::Result<Self> {
         let mut table = Self {
+            dialect,
+            is_at_start: true,
+            repeated_line: None,
             scanner,
             header: None,
             keys: Vec::new(),
@@ -137,14 +119,9 @@ impl Table {
             options,
         };
         if table.options.has_header && table.next_row()? {
-            if let Some([separator]) = table.scanner.content(b'\n').strip_prefix(b"sep=") {
-                // Spreadsheets can write the separator in a line above the table.
-                table.options.separator = *separator;
-                table.next_row()?;
-            }
             table.read_fields().map_err(wrong)?;
-            let header = Header::new(&table.fields).map_err(wrong)?;
-            if header.names.len() == 1 {
+            let header = Header::new(&table.fields, table.scanner.content(b'\n')).map_err(wrong)?;
+            if header.names.len() == 1 && !dialect.is_separator_named {
                 check_single(table.scanner.content(b'\n')).map_err(wrong)?;
             }
             table.header = Some(header);
@@ -164,7 +141,7 @@ impl Table {
     /// # Errors
     /// Errors of the input.
     pub fn at(mut self, scanner: Scanner) -> io::Result<Self> {
-        while self.is_open && self.next()?.is_some() {}
+        while (self.is_open || self.is_at_start) && self.next()?.is_some() {}
         Ok(Self { scanner, skipped: 0, ..self })
     }
 
@@ -211,11 +188,11 @@ impl Table {
         Ok(())
     }
 
-    /// Reads the next row that is neither empty nor a comment.
+    /// Reads the next row that is not empty, a comment or the header of a joined file.
     fn next_row(&mut self) -> io::Result<bool> {
         loop {
-            let separator = self.options.separator;
-            let mut ends = RowEnds { separator, state: State::begin(separator) };
+            let (separator, line) = (self.options.separator, self.scanner.place.line + 1);
+            let mut ends = RowEnds::new(self.syntax());
             if !self.scanner.next(&mut ends)? {
                 return Ok(false);
             }
@@ -225,67 +202,43 @@ impl Table {
             // Spreadsheets write only separators for a row without content.
             let is_blank = self.columns > 1 && content.trim_ascii().is_empty();
             let is_empty = is_blank || content.iter().all(|byte| *byte == separator);
-            if self.scanner.is_too_long || !(is_empty || is_comment) {
-                return Ok(true);
+            match content {
+                _ if !self.scanner.is_too_long && (is_empty || is_comment) => self.skipped += 1,
+                // Spreadsheets can write the separator in a line above the table.
+                [b's', b'e', b'p', b'=', named] if self.is_at_start => {
+                    if !self.dialect.is_separator_named {
+                        self.options.separator = *named;
+                    }
+                }
+                _ if self.header.as_ref().is_some_and(|header| header.is_repeated_by(content)) => {
+                    self.repeated_line.get_or_insert(line);
+                    self.skipped += 1;
+                }
+                _ => {
+                    self.is_at_start = false;
+                    return Ok(true);
+                }
             }
-            self.skipped += 1;
         }
     }
 
-    /// Splits the row into fields, and removes their quotes.
+    fn syntax(&self) -> Syntax {
+        let separator = self.options.separator;
+        Syntax { separator, has_quotes: self.dialect.is_csv || separator != b'\t' }
+    }
+
     fn read_fields(&mut self) -> Result<(), String> {
-        self.split_fields()?;
-        if self.fields.ends.len() > COLUMNS_MAX {
-            return Err(format!("more than {COLUMNS_MAX} columns"));
-        }
-        Ok(())
+        self.fields.split(self.scanner.content(b'\n'), self.syntax())
     }
 
-    fn split_fields(&mut self) -> Result<(), String> {
-        self.fields.bytes.clear();
-        self.fields.ends.clear();
-        let mut state = State::begin(self.options.separator);
-        for byte in self.scanner.content(b'\n') {
-            state = match (state, *byte) {
-                (State::FieldStart, b'"') => State::Quoted,
-                (State::Quoted, b'"') => State::AfterQuote,
-                (State::AfterQuote, b'"') => {
-                    self.fields.bytes.push(b'"');
-                    State::Quoted
-                }
-                (State::Quoted, byte) => {
-                    self.fields.bytes.push(byte);
-                    State::Quoted
-                }
-                (_, byte) if byte == self.options.separator => {
-                    self.fields.end();
-                    State::begin(byte)
-                }
-                (State::AfterQuote, _) => {
-                    return Err(
-                        "text follows a closing quote; a quote inside of quotes is doubled"
-                            .to_owned(),
-                    );
-                }
-                (State::Plain, b'"')
-                    if self.options.separator != b'\t' && self.fields.is_blank() =>
-                {
-                    return Err(
-                        "a quote follows a space: it must be the first character of its field"
-                            .to_owned(),
-                    );
-                }
-                (_, byte) => {
-                    self.fields.bytes.push(byte);
-                    State::Plain
-                }
-            };
+    /// Returns the line and the fields of the next row, for a caller that picks the columns itself.
+    pub(crate) fn next_fields(&mut self) -> Result<Option<(u64, Vec<&[u8]>)>, String> {
+        if !self.next_row().map_err(|error| error.to_string())? {
+            return Ok(None);
         }
-        if state == State::Quoted {
-            return Err("a quote is not closed".to_owned());
-        }
-        self.fields.end();
-        Ok(())
+        let line = self.scanner.place.line + u64::from(!self.scanner.raw.ends_with(b"\n"));
+        self.read_fields().map_err(|why| format!("line {line}: {why}"))?;
+        Ok(Some((line, self.fields.iter().collect())))
     }
 
     fn parse(&mut self) -> Result<Record, String> {
@@ -294,11 +247,11 @@ impl Table {
         }
         self.read_fields()?;
         let fields = &self.fields;
-        if self.is_open && fields.ends.len() >= self.columns {
-            (self.columns, self.is_open) = (fields.ends.len(), false);
+        if self.is_open && fields.count() >= self.columns {
+            (self.columns, self.is_open) = (fields.count(), false);
         }
-        if fields.ends.len() != self.columns {
-            return Err(format!("{} columns, expected {}", fields.ends.len(), self.columns));
+        if fields.count() != self.columns {
+            return Err(format!("{} columns, expected {}", fields.count(), self.columns));
         }
         let key = match self.keys.as_slice() {
             [] => None,
@@ -318,72 +271,6 @@ impl Table {
             _ => None,
         };
         Ok(Record { key, value: Some(value), timestamp_ms, ..Record::default() })
-    }
-}
-
-impl Fields {
-    /// Ends the current field; beyond the limit, one more field is enough to refuse the row.
-    fn end(&mut self) {
-        if self.ends.len() <= COLUMNS_MAX {
-            self.ends.push(self.bytes.len());
-        }
-    }
-
-    /// Returns whether the current field contains only spaces so far.
-    fn is_blank(&self) -> bool {
-        let begin = self.ends.last().copied().unwrap_or_default();
-        self.bytes.iter().skip(begin).all(|byte| *byte == b' ')
-    }
-
-    /// Returns a field; an empty one if it does not exist.
-    fn get(&self, index: usize) -> &[u8] {
-        let begin = index.checked_sub(1).and_then(|before| self.ends.get(before)).copied();
-        let end = self.ends.get(index).copied().unwrap_or_default();
-        self.bytes.get(begin.unwrap_or_default()..end).unwrap_or_default()
-    }
-}
-
-impl Header {
-    /// Parses the header row.
-    fn new(fields: &Fields) -> Result<Self, String> {
-        let mut header = Self { names: Vec::new(), members: Vec::new() };
-        for index in 0..fields.ends.len() {
-            let name = std::str::from_utf8(fields.get(index));
-            let name = name.map_err(|_| format!("a column's name is not UTF-8{FROM_WINDOWS}"))?;
-            let quoted = serde_json::to_string(name).map_err(|error| error.to_string())?;
-            let member =
-                if name.is_empty() { Vec::new() } else { format!("{quoted}:").into_bytes() };
-            header.names.push(name.to_owned());
-            header.members.push(member);
-        }
-        Ok(header)
-    }
-
-    /// Returns the row as a JSON object of strings, in the order of the header row.
-    fn object(&self, fields: &Fields) -> Result<Vec<u8>, String> {
-        let names: usize = self.members.iter().map(Vec::len).sum();
-        let mut object =
-            Vec::with_capacity(names + fields.bytes.len() + 3 * self.members.len() + 2);
-        object.push(b'{');
-        for (index, member) in self.members.iter().enumerate() {
-            if member.is_empty() {
-                if fields.get(index).is_empty() {
-                    continue;
-                }
-                return Err(format!("column {} has a value and no name", index + 1));
-            }
-            if object.len() > 1 {
-                object.push(b',');
-            }
-            let text = std::str::from_utf8(fields.get(index)).map_err(|_| {
-                let name = self.names.get(index).map_or("", String::as_str);
-                format!("column '{name}' is not UTF-8, which JSON needs{FROM_WINDOWS}")
-            })?;
-            object.extend_from_slice(member);
-            serde_json::to_writer(&mut object, text).map_err(|error| error.to_string())?;
-        }
-        object.push(b'}');
-        Ok(object)
     }
 }
 
@@ -407,7 +294,7 @@ impl Reader for Table {
         let content = self.parse();
         self.total_line =
             (content.is_ok() && is_total(self.fields.get(0))).then_some(start.line + 1);
-        let raw = std::mem::take(&mut self.scanner.raw);
+        let raw = self.scanner.original();
         Ok(Some(Item { start, end: self.scanner.place, content, raw }))
     }
 
@@ -415,9 +302,15 @@ impl Reader for Table {
         self.skipped
     }
 
-    fn doubt(&self) -> Option<String> {
-        let line = self.total_line?;
-        Some(format!("line {line} looks like a row of totals, and is taken for a record"))
+    fn doubts(&self) -> Vec<String> {
+        let doubts = [
+            (self.repeated_line, "repeats the header, as in joined files: such lines are skipped"),
+            (self.total_line, "looks like a row of totals, and is taken for a record"),
+        ];
+        doubts
+            .into_iter()
+            .filter_map(|(line, text)| Some(format!("line {} {text}", line?)))
+            .collect()
     }
 
     fn may_wait(&self) -> bool {

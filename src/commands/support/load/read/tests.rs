@@ -20,7 +20,10 @@ pub(super) fn read(mut reader: impl Reader) -> Vec<Item> {
 }
 
 pub(super) fn shaped(mut item: Item, shape: &Shape) -> Item {
-    item.content = item.content.and_then(|record| shape.apply(record));
+    item.content = item.content.and_then(|mut record| {
+        shape.apply(&mut record)?;
+        Ok(record)
+    });
     item
 }
 

@@ -1,0 +1,185 @@
+//! Inspects the first rows of a table: its separator, a title, and whether the first row has names.
+//!
+//! A guess fills in what the options leave open. Where it contradicts them, it is only a warning.
+
+use prkdb_documents::failure::{Failure, Result};
+
+use super::{
+    args::InputArgs,
+    inspect::Warning,
+    job::Job,
+    read::{
+        ColumnName, FirstRow, Names, Sample, TableOptions, first_row, looks_like_names, names_of,
+        other_separator, rival_separator,
+    },
+};
+
+/// Inspects a table, and sets its separator.
+///
+/// # Errors
+/// Exit 2 for a table that would be stored as something else.
+pub(super) fn inspect(
+    name: &str,
+    begin: &[u8],
+    options: &mut TableOptions,
+    job: &Job<'_>,
+) -> Result<Vec<Warning>> {
+    let warnings = [
+        choose_separator(name, begin, options, job.input)?,
+        title(name, begin, options, job.input)?,
+        names(name, begin, options, job)?,
+        units(begin, options, job.input),
+    ];
+    Ok(warnings.into_iter().flatten().collect())
+}
+
+/// Replaces the comma by the only separator that fits, unless an option has named one.
+fn choose_separator(
+    name: &str,
+    begin: &[u8],
+    options: &mut TableOptions,
+    input: &InputArgs,
+) -> Result<Option<Warning>> {
+    if input.separator.is_some() || options.separator != b',' {
+        return Ok(None);
+    }
+    let Some(other) = other_separator(begin, &options.comment, options.has_header) else {
+        return two_separators(name, begin, &options.comment);
+    };
+    let shown = other.escape_ascii();
+    if !options.has_header && options.columns().all(|column| *column == ColumnName::Number(1)) {
+        let message = format!("{name}: it has one column, or several with '{shown}' between them");
+        let hint = format!("pass --separator ',' for one column, or --separator '{shown}'");
+        return Err(Failure::usage(message).hint(hint).into());
+    }
+    options.separator = other;
+    Ok(Some(Warning {
+        message: format!("the fields are split at '{shown}', since no comma separates them").into(),
+        hint: "--separator names the separator",
+    }))
+}
+
+/// Warns if another separator fits as well as the comma.
+///
+/// # Errors
+/// Exit 2 if all commas may be decimal commas.
+pub(super) fn two_separators(name: &str, begin: &[u8], comment: &[u8]) -> Result<Option<Warning>> {
+    let Some(rival) = rival_separator(begin, comment) else { return Ok(None) };
+    let shown = rival.escape_ascii();
+    let separates = |[before, byte, after]: &[u8; 3]| {
+        *byte == b',' && !(before.is_ascii_digit() && after.is_ascii_digit())
+    };
+    if begin.array_windows().any(separates) {
+        return Ok(Some(Warning {
+            message: format!("the fields are split at ',', but '{shown}' fits too").into(),
+            hint: "--separator names the separator",
+        }));
+    }
+    let message =
+        format!("{name}: its commas may be decimal commas, with '{shown}' between the fields");
+    Err(Failure::usage(message)
+        .hint(format!("pass --separator '{shown}' or --separator ','"))
+        .into())
+}
+
+/// Refuses a table whose header is below a title, unless the first row fits the options.
+fn title(
+    name: &str,
+    begin: &[u8],
+    options: &TableOptions,
+    input: &InputArgs,
+) -> Result<Option<Warning>> {
+    let sample = Sample::of(begin, options.separator, &options.comment);
+    let Some(line) = sample.header_below_title().filter(|_| !input.header_row) else {
+        return Ok(None);
+    };
+    let line = input.skip_lines + line;
+    let is_in_first_row = |column: &ColumnName| matches!(column, ColumnName::Name(name) if sample.first_row_has(name));
+    let is_record = !options.has_header && sample.is_table(false);
+    if is_record || input.skip_lines > 0 || options.columns().any(is_in_first_row) {
+        return Ok(Some(Warning {
+            message: format!(
+                "the rows above line {line} have fewer values, and are read as part of the table"
+            )
+            .into(),
+            hint: "--skip-lines N skips a title",
+        }));
+    }
+    let message =
+        format!("{name}: line {line} looks like the header, and the lines above it like a title");
+    let hint = format!(
+        "pass --skip-lines {} to start there, or --header-row if the first row has the names",
+        line - 1
+    );
+    Err(Failure::usage(message).hint(hint).into())
+}
+
+/// Returns a warning if the row below the header has the units of the columns.
+fn units(begin: &[u8], options: &TableOptions, input: &InputArgs) -> Option<Warning> {
+    let sample = Sample::of(begin, options.separator, &options.comment);
+    let line = input.skip_lines + sample.units_row().filter(|_| options.has_header)?;
+    Some(Warning {
+        message: format!("line {line} looks like a row of units, and is taken for a record").into(),
+        hint: "remove the line if it is no record",
+    })
+}
+
+/// Inspects a table whose first row may be a record or a header.
+fn names(
+    name: &str,
+    begin: &[u8],
+    options: &TableOptions,
+    job: &Job<'_>,
+) -> Result<Option<Warning>> {
+    let input = job.input;
+    if !options.has_header {
+        let warning = Warning {
+            message: "the first row looks like the names of the columns, and is taken for a record"
+                .into(),
+            hint: "pass --header-row, or name the column of the key: --key-column",
+        };
+        return Ok(looks_like_names(begin, options.separator).then_some(warning));
+    }
+    let is_named =
+        input.header_row || input.skip_lines > 0 || options.columns().any(ColumnName::is_name);
+    if let Some(warning) = doubtful_names(begin, options.separator, &options.comment, job.is_csv) {
+        return Ok(Some(warning));
+    }
+    if is_named {
+        return Ok(None);
+    }
+    match first_row(begin, options.separator, &options.comment) {
+        FirstRow::Names => Ok(None),
+        FirstRow::Unclear => Ok(Some(Warning {
+            message: "the first row is taken for the names of the columns, not for a record".into(),
+            hint: "pass --header-row if it has the names; if it is a record, name the column of the value by its \
+                   number: --value-column",
+        })),
+        FirstRow::Record => {
+            let message = format!(
+                "{name}: the first row looks like a record, not like the names of the columns"
+            );
+            Err(Failure::usage(message)
+                .hint(
+                    "write a row with the names above it, or name the column of the value by its number: \
+                     --value-column; pass --header-row if the row has the names",
+                )
+                .into())
+        }
+    }
+}
+
+/// Returns a warning if a header row looks unusual.
+fn doubtful_names(begin: &[u8], separator: u8, comment: &[u8], is_csv: bool) -> Option<Warning> {
+    match names_of(begin, separator, comment)? {
+        Names::Title => Some(Warning {
+            message: "the first row has a single name, as a title has, and is taken for the names of the columns".into(),
+            hint: "--skip-lines N skips the lines above the names",
+        }),
+        Names::Quoted if !is_csv && separator == b'\t' => Some(Warning {
+            message: "the fields are in quotes, which belong to the text of a TSV file".into(),
+            hint: "pass --format csv --separator '\\t' to read them without the quotes",
+        }),
+        Names::Quoted | Names::Plain => None,
+    }
+}

@@ -1,0 +1,158 @@
+//! Finds the end of a table's row, and splits the row into fields.
+
+use super::scanner::Ends;
+
+/// Largest number of columns: each one takes memory, even if it is empty.
+const COLUMNS_MAX: usize = 16_384;
+
+/// How fields are written.
+#[derive(Clone, Copy)]
+pub(super) struct Syntax {
+    pub(super) separator: u8,
+    /// False in TSV, where quotes are ordinary characters.
+    pub(super) has_quotes: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    FieldStart,
+    Plain,
+    Quoted,
+    /// After a quote inside quotes: it ends the field, or is the first half of a doubled one.
+    AfterQuote,
+}
+
+/// Finds the end of a row: a line break outside of quotes.
+pub(super) struct RowEnds {
+    syntax: Syntax,
+    state: State,
+}
+
+impl RowEnds {
+    pub(super) fn new(syntax: Syntax) -> Self {
+        Self { syntax, state: State::FieldStart }
+    }
+}
+
+impl Ends for RowEnds {
+    fn scan(&mut self, bytes: &[u8]) -> (usize, bool) {
+        let Syntax { separator, has_quotes } = self.syntax;
+        // Most rows have no quotes.
+        if self.state != State::Quoted
+            && let Some(at) = memchr::memchr2(b'\n', b'"', bytes)
+            && bytes.get(at) == Some(&b'\n')
+        {
+            return (at + 1, true);
+        }
+        for (at, byte) in bytes.iter().enumerate() {
+            self.state = match (self.state, *byte) {
+                (State::Quoted, b'"') => State::AfterQuote,
+                (State::Quoted, _) => State::Quoted,
+                (State::AfterQuote | State::FieldStart, b'"') if has_quotes => State::Quoted,
+                (_, b'\n') => return (at + 1, true),
+                (_, byte) if byte == separator => State::FieldStart,
+                _ => State::Plain,
+            };
+        }
+        (bytes.len(), false)
+    }
+}
+
+/// The fields of a row without quotes, in a buffer that is reused.
+#[derive(Debug, Default)]
+pub(super) struct Fields {
+    /// A comma follows each field, so a row without quotes is copied as a whole.
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Fields {
+    /// Splits a row into fields, and removes their quotes.
+    pub(super) fn split(&mut self, row: &[u8], syntax: Syntax) -> Result<(), String> {
+        self.bytes.clear();
+        self.ends.clear();
+        if syntax.has_quotes && memchr::memchr(b'"', row).is_some() {
+            self.unquote(row, syntax.separator)?;
+        } else {
+            self.bytes.extend_from_slice(row);
+            for (at, byte) in self.bytes.iter_mut().enumerate() {
+                if *byte == syntax.separator && self.ends.len() <= COLUMNS_MAX {
+                    *byte = b',';
+                    self.ends.push(at);
+                }
+            }
+        }
+        self.end();
+        if self.count() > COLUMNS_MAX {
+            return Err(format!("more than {COLUMNS_MAX} columns"));
+        }
+        Ok(())
+    }
+
+    fn unquote(&mut self, row: &[u8], separator: u8) -> Result<(), &'static str> {
+        let mut state = State::FieldStart;
+        for byte in row {
+            state = match (state, *byte) {
+                (State::FieldStart, b'"') => State::Quoted,
+                (State::Quoted, b'"') => State::AfterQuote,
+                (State::AfterQuote, b'"') | (State::Quoted, _) => {
+                    self.bytes.push(*byte);
+                    State::Quoted
+                }
+                (_, byte) if byte == separator => {
+                    self.end();
+                    State::FieldStart
+                }
+                (State::AfterQuote, _) => {
+                    return Err(
+                        "text follows a closing quote; a quote inside of quotes is doubled",
+                    );
+                }
+                (State::Plain, b'"') if self.is_blank() => {
+                    return Err(
+                        "a quote follows a space: it must be the first character of its field",
+                    );
+                }
+                (_, byte) => {
+                    self.bytes.push(byte);
+                    State::Plain
+                }
+            };
+        }
+        if state == State::Quoted { Err("a quote is not closed") } else { Ok(()) }
+    }
+
+    /// Ends the current field; beyond the limit, one more field is enough to refuse the row.
+    fn end(&mut self) {
+        if self.ends.len() <= COLUMNS_MAX {
+            self.ends.push(self.bytes.len());
+            self.bytes.push(b',');
+        }
+    }
+
+    /// Returns whether the current field contains only spaces so far.
+    fn is_blank(&self) -> bool {
+        let begin = self.ends.last().map_or(0, |end| end + 1);
+        self.bytes.iter().skip(begin).all(|byte| *byte == b' ')
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Returns all fields, with a comma after each.
+    pub(super) fn joined(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Returns a field; an empty one if it does not exist.
+    pub(super) fn get(&self, index: usize) -> &[u8] {
+        let before = index.checked_sub(1).and_then(|before| self.ends.get(before));
+        let end = self.ends.get(index).copied().unwrap_or_default();
+        self.bytes.get(before.map_or(0, |end| end + 1)..end).unwrap_or_default()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.count()).map(|index| self.get(index))
+    }
+}
