@@ -64,7 +64,9 @@ impl Judge<'_> {
         // No list of formats is complete, but nearly all binary ones contain NUL.
         let Some(at) = memchr::memchr(0, begin).filter(|_| !expects_nul) else { return Ok(None) };
         let message = format!("{}: byte {at} is NUL, so it does not look like text", self.name);
-        if self.job.is_format_named {
+        // A log can have a run of NUL where its machine crashed.
+        let begins_as_text = memchr::memchr(b'\n', begin).is_some_and(|end| end < at);
+        if self.job.is_format_named || begins_as_text && is_utf_8(begin) {
             return Ok(Some(Warning { message: message.into(), hint: "" }));
         }
         let hint = "unpack or convert it; pass -0 if NUL ends its records, or --format to read it as it is";
@@ -125,11 +127,8 @@ impl Judge<'_> {
                 .hint("write a JSON value on each line; --format lines stores lines as they are")
                 .into());
         }
-        // The end of the buffer may split a character.
-        let is_other_encoding =
-            str::from_utf8(begin).is_err_and(|error| error.error_len().is_some());
         let kind = match layout {
-            Some(JsonLayout::Lines { is_consumed: false }) if is_event && is_other_encoding => {
+            Some(JsonLayout::Lines { is_consumed: false }) if is_event && !is_utf_8(begin) => {
                 return Ok(Some(Warning {
                     message: "the lines look like JSON but are not UTF-8, and are stored unchanged"
                         .into(),
@@ -187,4 +186,9 @@ impl Judge<'_> {
         let text = steps.fold(first, |line, step| line + " | " + step.trim_end_matches(" <"));
         failure.hint(format!("{text} | prkdb {to}{format}"))
     }
+}
+
+/// The end of a sample may split a character.
+fn is_utf_8(sample: &[u8]) -> bool {
+    !str::from_utf8(sample).is_err_and(|error| error.error_len().is_some())
 }
