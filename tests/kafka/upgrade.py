@@ -39,7 +39,7 @@ def test_new_settings_wait_for_the_last_node(start, monkeypatch):
     for node in (1, 2):
         restart(cluster, node, monkeypatch)
     nodes.until("an upgraded leader", lambda: cluster.prkdb("leader transfer --to 1 -o json", code=None))
-    with pytest.raises(KafkaException, match="needs this release on every node"):
+    with pytest.raises(KafkaException, match="needs version .* on every node"):
         cluster.create("t", 1, both)
     restart(cluster, 3, monkeypatch)
     cluster.create("t", 1, both)

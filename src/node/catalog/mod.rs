@@ -143,7 +143,7 @@ pub async fn require_kafka_level(node: &Arc<Node>, what: &'static str) -> Result
         return Ok(());
     }
     if node.check_leads(0).is_err() {
-        let message = format!("{what} needs this release on every node");
+        let message = format!("{what} needs version {} on every node", crate::VERSION);
         return Err(Failure::new(prkdb_types::ErrorCode::NoLeader, message));
     }
     let node = Arc::clone(node);

@@ -18,7 +18,9 @@ use tracing::{debug, info};
 use super::{
     Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_missing,
 };
-use crate::{Node, NodeError, catalog::Turn, core::Phase, outcome::Failure, raft::Replica};
+use crate::{
+    Node, NodeError, VERSION, catalog::Turn, core::Phase, outcome::Failure, raft::Replica,
+};
 
 /// The level of this release.
 pub(super) const LEVEL: u32 = 2;
@@ -77,7 +79,7 @@ pub(crate) fn check_stored_level(catalog: &Catalog) -> Result<(), NodeError> {
     if level <= LEVEL {
         return Ok(());
     }
-    let reason = format!("the cluster uses level {level}, and this release has level {LEVEL}");
+    let reason = format!("the cluster uses level {level}, and version {VERSION} has level {LEVEL}");
     Err(refuse(ErrorCode::NewerFormat, reason, "start the node with the newer release".to_owned()))
 }
 
@@ -126,9 +128,9 @@ impl Cluster<'_> {
                 Err(_) => "does not answer",
             };
             let message = format!(
-                "{change} needs this release on every node: node {node} ({address}) {state}"
+                "{change} needs version {VERSION} on every node: node {node} ({address}) {state}"
             );
-            let hint = format!("start it with this release, or: prkdb member remove {node}");
+            let hint = format!("start it with version {VERSION}, or: prkdb member remove {node}");
             return Err(refused(message).with_hint(hint));
         }
         let mut properties = catalog.properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();

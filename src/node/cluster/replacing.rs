@@ -99,8 +99,11 @@ impl Cluster<'_> {
             return refusal;
         }
         if !self.has_level(LEVEL_OF_REPAIRS) {
-            let reason =
-                "a repair needs this release on every node, and every node must have run it once";
+            let reason = concat!(
+                "a repair needs version ",
+                env!("CARGO_PKG_VERSION"),
+                " on every node, and every node must have run it once"
+            );
             return reply(State::Blocked, reason.to_owned());
         }
         // An operator's change comes first.
