@@ -6,6 +6,7 @@ use prkdb_documents::failure::{Failure, Result};
 use crate::support::{
     output::{Cell, Column, Kind, Listing, Object},
     session::{self, Session},
+    stderr::Stderr,
 };
 
 const EXAMPLES: &str = "\
@@ -80,6 +81,23 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         return session.output.document(&document);
     }
     session.output.confirmation(&format!("aborted the transaction of {}", id.escape_debug()))
+}
+
+/// Warns that a partition ends at an offset for its readers. An `id` that is not known is empty.
+pub(crate) fn warn_open(
+    stderr: Stderr,
+    (collection, partition): (&str, u32),
+    offset: u64,
+    id: &str,
+) {
+    let named = if id.is_empty() {
+        "an open transaction".to_owned()
+    } else {
+        format!("the open transaction '{id}'")
+    };
+    stderr.warning(&format!(
+        "{collection}/{partition} stops at offset {offset}: later records wait for {named} (prkdb transaction list)"
+    ));
 }
 
 fn row(transaction: &OpenTransaction) -> Vec<Cell> {

@@ -1,6 +1,6 @@
 //! Consumer groups, their partitions and their members as rows.
 
-use prkdb_client::wire;
+use prkdb_client::latest::wire;
 
 use super::{
     Listing,
@@ -33,6 +33,7 @@ pub const PARTITIONS: Listing = Listing {
         Column::new("LOG-START", "log_start", Kind::Number),
         Column::new("COMMITTED", "committed", Kind::Time),
         Column::new("MEMBER", "member", Kind::Text),
+        Column::new("TRANSACTION", "transaction", Kind::Text),
     ],
     empty: "(no commits)",
 };
@@ -120,6 +121,9 @@ pub fn partition_rows(described: &wire::GroupDescription) -> Vec<Vec<Cell>> {
             Cell::Number(partition.log_start),
             partition.committed_ms.map_or(Cell::Absent, Cell::Time),
             owner,
+            partition.open_transaction.map_or(Cell::Absent, |id| {
+                Cell::Text(if id.is_empty() { "(open)".to_owned() } else { id })
+            }),
         ];
         rows.push(row);
     }

@@ -81,7 +81,7 @@ pub(super) async fn list(call: Call) -> Result {
 
 pub(super) async fn describe(call: Call) -> Result {
     let described =
-        call.client().describe_groups(vec![name(&call)?]).await?.pop().unwrap_or_default();
+        call.client().latest().describe_groups(vec![name(&call)?]).await?.pop().unwrap_or_default();
     let members = groups::member_rows(&described);
     let members: Vec<Object> =
         members.iter().map(|row| MEMBERS.item(row, TimeStyle::Utc)).collect();

@@ -133,7 +133,7 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
         }
         (None, None) => BTreeMap::new(),
     };
-    let mut items = client.list_offsets(&call.name, Vec::new()).await?;
+    let mut items = client.latest().list_offsets(&call.name, Vec::new()).await?;
     if let Some(missing) = known.keys().chain(&only).find(|number| **number as usize >= items.len())
     {
         let message = format!("collection '{}' has no partition {missing}", call.name);
@@ -153,25 +153,34 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
         let asked = items
             .iter()
             .map(|item| wire::list_offsets_request::Item { partition: item.partition, position });
-        items = client.list_offsets(&call.name, asked.collect()).await?;
+        items = client.latest().list_offsets(&call.name, asked.collect()).await?;
     }
     let until =
         call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
     let until = until.map(|(until, _)| until.0).unwrap_or_default();
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
-    for wire::list_offsets_reply::Item { partition, log_start, log_end, offset, .. } in items {
+    for prkdb_client::latest::wire::list_offsets_reply::Item {
+        partition,
+        log_start,
+        log_end,
+        offset,
+        held,
+        ..
+    } in items
+    {
         let next = known.get(&partition).copied().unwrap_or(if from.is_some() {
             offset
         } else {
             log_start
         });
-        if !(log_start..=log_end).contains(&next) {
+        if !(log_start..=log_end.saturating_add(held)).contains(&next) {
             let message = format!(
                 "partition {partition} has the offsets {log_start} to {log_end}, not {next}"
             );
             let hint = "start again with ?from=earliest or ?from=latest, or reset the group";
             return Err(Failure::of(ErrorCode::OffsetOutOfRange, message).hint(hint).into());
         }
+        let log_end = log_end.max(next);
         position.0.insert(partition, next);
         ends.insert(
             partition,

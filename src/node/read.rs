@@ -43,6 +43,8 @@ pub struct Resolved {
     pub timestamp_ms: Option<i64>,
     /// The readable offsets of the partition.
     pub bounds: Bounds,
+    /// How many offsets follow them, behind an open transaction.
+    pub held: u64,
 }
 
 /// Resolves a position to an offset.
@@ -55,7 +57,8 @@ pub fn resolve(
     position: Position,
 ) -> Result<Resolved, Failure> {
     let shard = &node.shard(place.shard)?.shard;
-    let (was_served, bounds) = (shard.hosts(place.partition), shard.stream_bounds(place.partition));
+    let (was_served, (bounds, held)) =
+        (shard.hosts(place.partition), shard.held_bounds(place.partition));
     if !was_served || !shard.hosts(place.partition) {
         return Err(not_served(place));
     }
@@ -75,7 +78,7 @@ pub fn resolve(
             }
         }
     };
-    Ok(Resolved { offset, timestamp_ms, bounds })
+    Ok(Resolved { offset, timestamp_ms, bounds, held })
 }
 
 /// A partition that is read.

@@ -29,6 +29,7 @@ mod reshape;
 mod retention;
 mod stream;
 mod transactions;
+mod vacant;
 
 use std::{
     path::Path,

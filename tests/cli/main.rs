@@ -18,6 +18,7 @@ mod data;
 mod directory;
 mod doctor;
 mod dumps;
+mod ends;
 mod examples;
 mod exports;
 mod fake;

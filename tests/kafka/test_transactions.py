@@ -41,6 +41,28 @@ def test_readers_skip_aborted_records_and_reach_the_end(node):
     assert [row["value"] for row in node.rows("consume t --exit-at-end")] == ["kept"]
 
 
+def test_commands_name_the_open_transaction_and_resets_pass_it(node):
+    def said(line):
+        return run("sh", "-c", f'"$0" {line} --timeout=60s 2>&1', PRKDB, env=node.environment)
+
+    node.create("t")
+    assert not node.produce("t", [{"value": "before"}])
+    writer = producer(node, "billing", {"transaction.timeout.ms": 600_000})
+    write(writer, "open")
+    assert not node.produce("t", [{"value": "behind"}] * 2)
+    warning = "t/0 stops at offset 1: later records wait for the open transaction 'billing'"
+    for line in "consume t -g g --exit-at-end", "consumer lag g", "collection truncate t --before latest --yes":
+        assert warning in said(line), line
+    assert [(row["log_end"], row["lag"], row["transaction"]) for row in node.rows("consumer describe g")] == [(1, 3, "billing")]
+    for to, new in ("--to-datetime 2100-01-01", 1), ("--to-offset 3", 3), ("--to-current", 3), ("--to-latest", 4):
+        [row] = node.rows(f"reset-offset g --topic t {to} --yes")
+        assert (row["new"], row["note"]) == (new, "transaction 'billing' is open at 1"), to
+    assert node.rows("consume t -g g --exit-at-end") == []
+    writer.commit_transaction(PATIENCE)
+    assert not node.produce("t", [{"value": "after"}])
+    assert node.rows("consume t -g g -n 1")[0]["value"] == "after"
+
+
 def test_offsets_move_with_a_commit_and_stay_after_an_abort(node):
     node.create("in")
     node.create("t")

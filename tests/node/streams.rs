@@ -241,6 +241,7 @@ async fn check_all(rig: &Rig, ends: [u64; 3]) {
             log_end: ends[0],
             offset: first,
             timestamp_ms: Some(time_of(first)),
+            ..Default::default()
         };
         assert_eq!(found, [expected], "time {time}");
         let got = read(rig, fetch(vec![start(0, Place::TimestampMs(time))])).await.unwrap();

@@ -10,6 +10,7 @@ use crate::{
         output::{Cell, Column, Kind, Listing},
         session::{self, Session},
     },
+    transaction::warn_open,
 };
 
 const LISTING: Listing = Listing {
@@ -74,5 +75,18 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
         ]
     };
     let rows = reply.partitions.iter().map(row).collect();
-    session.output.list(LISTING, rows, &session.stderr)
+    session.output.list(LISTING, rows, &session.stderr)?;
+    // The truncation is done, also if this call fails.
+    for end in client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default() {
+        if let Some(id) = &end.open_transaction
+            && !matches!(before, Before::Offset(offset) if offset <= end.log_end)
+            && reply
+                .partitions
+                .iter()
+                .any(|cut| (cut.number, cut.log_start) == (end.partition, end.log_end))
+        {
+            warn_open(session.stderr, (&args.name, end.partition), end.log_end, id);
+        }
+    }
+    Ok(())
 }

@@ -16,7 +16,7 @@ use tokio::{
 use crate::support::session::Session;
 
 /// Time for a command to clean up after a signal.
-const CLEARING_UP: Duration = Duration::from_secs(5);
+pub(crate) const CLEARING_UP: Duration = Duration::from_secs(5);
 /// Time to wait for the reader of stdout after a signal.
 const STUCK: Duration = Duration::from_secs(2);
 

@@ -78,7 +78,7 @@ async function planned(name, collection, to) {
 export function group({ signal }, name) {
   const partitions = table("The group has committed nothing.", place, [
     ["Partition", (item) => h("a", { href: `#/${collectionPath(item.collection)}/tail` }, place(item)), "wide"],
-    ["Member", (item) => item.member],
+    ["Member", (item) => [item.member, item.transaction && `waits for transaction ${item.transaction}`].filter(Boolean).join(", ") || null],
     ["Last commit", (item) => time(item.committed), "long"],
     ["Offset", (item) => count(item.current), "number"],
     ["End", (item) => count(item.log_end), "number"],

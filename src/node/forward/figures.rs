@@ -24,6 +24,8 @@ use crate::{
 
 /// How long another node may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+/// One request reads at most about so many bytes to count the records of compacted partitions.
+pub(crate) const COUNTED_BYTES_MAX: usize = 64 << 20;
 /// Enough of a batch for its header.
 const HEADER_BYTES: usize = 64;
 
@@ -41,11 +43,12 @@ fn bounds_in(item: &Item) -> Bounds {
 }
 
 fn own_item(handle: &ShardHandle, partition: u32) -> Item {
-    let (state, bounds) =
-        (handle.shard.partition_state(partition), handle.shard.stream_bounds(partition));
+    let (state, (bounds, held)) =
+        (handle.shard.partition_state(partition), handle.shard.held_bounds(partition));
     Item {
         log_start: bounds.log_start,
         log_end: bounds.high_watermark,
+        held,
         size_bytes: state.map_or(0, |state| state.size_bytes),
         writes_per_second: handle.write_rate(partition),
         ..Item::default()
@@ -67,6 +70,7 @@ pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<Figures
         handle.read_barrier().await?;
     }
     let mut items = Vec::with_capacity(asks.items.len());
+    let mut bytes_left = COUNTED_BYTES_MAX;
     for asked in &asks.items {
         let mut item = own_item(&handle, asked.partition);
         if !asks.is_stale {
@@ -77,6 +81,9 @@ pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<Figures
         }
         if let Some(offset) = asked.offset {
             item.timestamp_ms = time_at(&handle.shard, asked.partition, offset);
+        }
+        if let Some(from) = asked.count_from {
+            item.vacant = handle.shard.vacant_from(asked.partition, from, &mut bytes_left);
         }
         items.push(item);
     }
@@ -105,7 +112,9 @@ pub(crate) async fn ask(
     for (asked, item) in asks.items.iter().zip(&reply.items) {
         let before = known.entry(asked.partition).or_default();
         // Answers overtake each other.
-        if (item.log_end, item.log_start) >= (before.log_end, before.log_start) {
+        if (item.log_end, item.held, item.log_start)
+            >= (before.log_end, before.held, before.log_start)
+        {
             *before = *item;
         }
     }
@@ -141,7 +150,7 @@ pub async fn resolve_all(
             } else {
                 None
             },
-            offset: None,
+            ..Default::default()
         });
         let asks = FiguresRequest { shard, items: items.collect(), ..FiguresRequest::default() };
         let found = asked.into_iter().zip(ask(node, &holder, asks).await?);
@@ -161,7 +170,17 @@ fn resolved(item: &Item, position: Position) -> Resolved {
         Position::Earliest => item.log_start,
         Position::Latest | Position::Time(_) => item.offset,
     };
-    Resolved { offset, timestamp_ms: item.timestamp_ms, bounds: bounds_in(item) }
+    Resolved { offset, timestamp_ms: item.timestamp_ms, bounds: bounds_in(item), held: item.held }
+}
+
+/// As [`bounds`], with the offsets behind an open transaction.
+///
+/// # Errors
+/// As there.
+pub fn all_bounds(node: &Node, place: PartitionPlace) -> Result<Bounds, Failure> {
+    let (bounds, item) = (bounds(node, place)?, of(node, place));
+    let end = item.log_end.saturating_add(item.held);
+    Ok(Bounds { high_watermark: end.max(bounds.high_watermark), ..bounds })
 }
 
 /// Returns the offsets that a partition has, as this node knows them.

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Node, catalog,
     context::Context,
-    forward::figures::{bounds, resolve_all},
+    forward::figures::{all_bounds, resolve_all},
     limits::REQUEST_TIME_MAX,
     outcome::Failure,
     read::Position,
@@ -172,7 +172,7 @@ pub async fn commit(
     check_same(&route, request.collection_id)?;
     let node = &context.node;
     let is_known = |one: &&v1::CommittedOffset| {
-        let known = route.place(one.partition).and_then(|place| bounds(node, place));
+        let known = route.place(one.partition).and_then(|place| all_bounds(node, place));
         known.is_ok_and(|known| one.offset <= known.high_watermark)
     };
     // Another node may have more of these partitions by now.
@@ -185,7 +185,7 @@ pub async fn commit(
     Box::pin(catch_up(node, doubtful.into_iter())).await?;
     let mut wanted = BTreeMap::new();
     for v1::CommittedOffset { partition, offset } in request.offsets {
-        let end = bounds(node, route.place(partition)?)?.high_watermark;
+        let end = all_bounds(node, route.place(partition)?)?.high_watermark;
         if offset > end {
             let name = route.collection.name.as_str();
             let message = format!("{name}/{partition} ends at {end}: there is no offset {offset}");

@@ -1,6 +1,9 @@
 //! Converts consumer groups into messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use prkdb_proto::v1;
 
@@ -10,7 +13,7 @@ use super::{
     collections_of,
     commits::{catch_up, committed_to, not_found, read},
     join::sets,
-    lag::lag_in,
+    lag::{lag, vacant},
     store, visible_part,
 };
 use crate::{
@@ -18,7 +21,9 @@ use crate::{
     context::Context,
     forward::figures,
     outcome::Failure,
+    router::Route,
     security::{Action, Resource},
+    transactions::Holders,
 };
 
 /// Returns the state of a group.
@@ -64,6 +69,7 @@ pub async fn describe_all(
             None => names.extend(store::names_in(node, shard).await?),
         }
     }
+    let mut bytes_left = figures::COUNTED_BYTES_MAX;
     for name in names {
         // Each group once, however often it is named.
         if !context.lists(Resource::Group(&name)) || !named.insert(name.clone()) {
@@ -76,7 +82,7 @@ pub async fn describe_all(
         }
         let group = read(node, &name).await?;
         match (group.version, is_all) {
-            (Some(_), _) => described.push(describe(context, name, group).await?),
+            (Some(_), _) => described.push(describe(context, name, group, &mut bytes_left).await?),
             // The group was deleted while the others were read.
             (None, true) => {}
             (None, false) => return Err(not_found(&name)),
@@ -88,24 +94,30 @@ pub async fn describe_all(
     Ok(v1::DescribeGroupsReply { groups: described })
 }
 
-/// Returns the committed offsets of a group that any node may coordinate.
+/// Returns where a group continues that any node may coordinate; `None` is the first record of an added partition.
 ///
 /// # Errors
 /// [`prkdb_types::ErrorCode::GroupNotFound`], and the errors of reading a group.
 pub(super) async fn offsets_of(
     context: &Context,
     name: &str,
-) -> Result<BTreeMap<CommitKey, u64>, Failure> {
+) -> Result<BTreeMap<CommitKey, Option<u64>>, Failure> {
     let (node, shard) = (&context.node, store::shard_of(&context.node, name)?);
     let Some(holder) = node.holder_elsewhere(shard)? else {
         let group = store::read(node, name).await?;
-        let offsets = group.commits.iter().map(|(key, commit)| (*key, commit.offset));
-        return group.version.map(|_| offsets.collect()).ok_or_else(|| not_found(name));
+        let mut offsets = BTreeMap::new();
+        for route in committed_to(node, &group)? {
+            let key = |partition| CommitKey { collection: route.collection.id, partition };
+            let added = (0..route.table.partitions()).map(key).filter(|key| group.is_added(*key));
+            offsets.extend(added.map(|key| (key, None)));
+        }
+        offsets.extend(group.commits.iter().map(|(key, commit)| (*key, Some(commit.offset))));
+        return group.version.map(|_| offsets).ok_or_else(|| not_found(name));
     };
     let described = context.describe_groups_at((&holder, shard), vec![name.to_owned()]).await?;
     let offsets = described.into_iter().flat_map(|group| group.partitions).filter_map(|one| {
         let collection = node.route(&one.collection).ok()?.collection.id;
-        Some((CommitKey { collection, partition: one.partition }, one.committed?))
+        one.lag.map(|_| (CommitKey { collection, partition: one.partition }, one.committed))
     });
     Ok(offsets.collect())
 }
@@ -118,6 +130,7 @@ async fn describe(
     context: &Context,
     name: String,
     group: Group,
+    bytes_left: &mut usize,
 ) -> Result<v1::GroupDescription, Failure> {
     let node = &context.node;
     let state = state(node, &group).to_owned();
@@ -147,28 +160,8 @@ async fn describe(
     let mut partitions = Vec::new();
     let mut collections = Vec::new();
     for route in committed_to(node, group)? {
-        catch_up(node, (0..route.table.partitions()).map(|number| (&route, number))).await?;
-        let collection = route.collection.name.as_str().to_owned();
-        for place in &route.collection.partitions {
-            let key = CommitKey { collection: route.collection.id, partition: place.number };
-            let commit = group.commits.get(&key);
-            let bounds = figures::bounds(node, *place)?;
-            partitions.push(v1::GroupPartition {
-                collection: collection.clone(),
-                partition: place.number,
-                committed: commit.map(|commit| commit.offset),
-                log_start: bounds.log_start,
-                log_end: bounds.high_watermark,
-                lag: lag_in(
-                    node,
-                    *place,
-                    (commit.map(|commit| commit.offset), group.is_added(key)),
-                    bounds,
-                ),
-                committed_ms: commit.map(|commit| commit.committed_ms),
-            });
-        }
-        collections.push(collection);
+        partitions.extend(Box::pin(partitions_of(context, group, &route, bytes_left)).await?);
+        collections.push(route.collection.name.as_str().to_owned());
     }
     let summary = v1::Group {
         coordinator: node.coordinator_of(&name).unwrap_or_default(),
@@ -180,4 +173,43 @@ async fn describe(
         last_commit_ms: group.commits.values().map(|commit| commit.committed_ms).max(),
     };
     Ok(v1::GroupDescription { group: Some(summary), partitions, members })
+}
+
+/// Describes the partitions of one collection. Counting compacted records is taken from `bytes_left`.
+async fn partitions_of(
+    context: &Context,
+    group: &Group,
+    route: &Arc<Route>,
+    bytes_left: &mut usize,
+) -> Result<Vec<v1::GroupPartition>, Failure> {
+    let (node, places) = (&context.node, &route.collection.partitions);
+    catch_up(node, (0..route.table.partitions()).map(|number| (route, number))).await?;
+    let (mut partitions, mut behind, mut holders) = (Vec::new(), Vec::new(), Holders::default());
+    for place in places {
+        let key = CommitKey { collection: route.collection.id, partition: place.number };
+        let commit = group.commits.get(&key);
+        let committed = commit.map(|commit| commit.offset);
+        let (mut bounds, held) = (figures::bounds(node, *place)?, figures::of(node, *place).held);
+        let log_end = bounds.high_watermark;
+        bounds.high_watermark += held;
+        let lag = lag(committed, group.is_added(key), bounds);
+        behind.extend((lag > Some(0)).then_some((*place, committed.unwrap_or(0))));
+        partitions.push(v1::GroupPartition {
+            collection: route.collection.name.as_str().to_owned(),
+            partition: place.number,
+            committed,
+            log_start: bounds.log_start,
+            log_end,
+            lag,
+            committed_ms: commit.map(|commit| commit.committed_ms),
+            open_transaction: (held > 0)
+                .then(|| holders.name(context, key.collection, key.partition)),
+        });
+    }
+    let vacant = vacant(node, behind, bytes_left).await;
+    for (place, described) in places.iter().zip(&mut partitions) {
+        let vacant = vacant.get(&place.partition).copied().unwrap_or(0);
+        described.lag = described.lag.map(|offsets| offsets.saturating_sub(vacant));
+    }
+    Ok(partitions)
 }

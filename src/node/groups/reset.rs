@@ -26,6 +26,7 @@ use crate::{
     router::Route,
     rows::Attempts,
     security::{Action, Resource},
+    transactions::Holders,
 };
 
 /// Largest number of partitions of a plan.
@@ -36,7 +37,8 @@ const REASON_MAX: usize = 1024;
 
 /// The state that a plan is computed from.
 struct Planner<'a> {
-    node: &'a Arc<Node>,
+    context: &'a Context,
+    holders: Holders,
     group: Group,
     out_of_range: OutOfRange,
     offsets: BTreeMap<(String, u32), v1::PlannedOffset>,
@@ -68,7 +70,13 @@ pub async fn plan_reset(
     let out_of_range = if request.strict { OutOfRange::Refuse } else { OutOfRange::Clamp };
     let created_ms = group.created_ms;
     let group = visible_part(context, group);
-    let mut planner = Planner { node, group, out_of_range, offsets: BTreeMap::new() };
+    let mut planner = Planner {
+        context,
+        holders: Holders::default(),
+        group,
+        out_of_range,
+        offsets: BTreeMap::new(),
+    };
     let destination = request.destination.ok_or_else(|| invalid("a destination is missing"))?;
     let timestamp_ms = match &destination {
         Destination::TimestampMs(time_ms) => Some(*time_ms),
@@ -107,7 +115,8 @@ impl Planner<'_> {
             let route = context.route(Action::Observe, &collection)?;
             wanted.push((route, partition, offset.map_or(Wanted::Nothing, Wanted::Offset)));
         }
-        catch_up(self.node, wanted.iter().map(|(route, number, _)| (route, *number))).await?;
+        catch_up(&self.context.node, wanted.iter().map(|(route, number, _)| (route, *number)))
+            .await?;
         for (route, partition, wanted) in wanted {
             self.add(&route, partition, wanted)?;
         }
@@ -122,7 +131,7 @@ impl Planner<'_> {
         destination: &Destination,
         time_ms: Option<i64>,
     ) -> Result<(), Failure> {
-        let node = self.node;
+        let node = &self.context.node;
         let position = time_ms.map_or(Position::Latest, Position::Time);
         let places = scopes.iter().map(|(route, number)| Ok((route.place(*number)?, position)));
         let found = resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
@@ -137,15 +146,19 @@ impl Planner<'_> {
                 Destination::Current(_) => Wanted::Current,
                 Destination::Offset(offset) => Wanted::Offset(*offset),
                 Destination::Shift(by) => Wanted::Shift(*by),
+                // Times behind an open transaction are not searched, so no record there is skipped.
+                Destination::TimestampMs(_) | Destination::BackMs(_) if found.held > 0 => {
+                    Wanted::Time(Some(found.offset))
+                }
                 Destination::TimestampMs(_) | Destination::BackMs(_) => {
                     Wanted::Time(found.timestamp_ms.map(|_| found.offset))
                 }
                 Destination::GroupLike(_) | Destination::Targets(_) => {
                     let key = CommitKey { collection: route.collection.id, partition };
                     let commit = like.as_ref().and_then(|like| like.get(&key));
-                    // The other group has no committed offset here.
+                    // The other group has not begun to read here.
                     let Some(commit) = commit else { continue };
-                    Wanted::Offset(*commit)
+                    commit.map_or(Wanted::Earliest, Wanted::Offset)
                 }
             };
             self.add(&route, partition, wanted)?;
@@ -161,7 +174,7 @@ impl Planner<'_> {
     ) -> Result<Vec<(Arc<Route>, u32)>, Failure> {
         let mut named = Vec::new();
         if scopes.is_empty() {
-            for route in committed_to(self.node, &self.group)? {
+            for route in committed_to(&self.context.node, &self.group)? {
                 named.extend(
                     (0..route.table.partitions()).map(|number| (Arc::clone(&route), number)),
                 );
@@ -198,11 +211,20 @@ impl Planner<'_> {
     fn add(&mut self, route: &Route, partition: u32, wanted: Wanted) -> Result<(), Failure> {
         let name = route.collection.name.as_str();
         let collection_id = route.collection.id;
-        let bounds = figures::bounds(self.node, route.place(partition)?)?;
-        let commit = self.group.commits.get(&CommitKey { collection: collection_id, partition });
-        let current = commit.map(|commit| commit.offset);
+        let (node, place) = (&self.context.node, route.place(partition)?);
+        let bounds = figures::all_bounds(node, place)?;
+        let key = CommitKey { collection: collection_id, partition };
+        let current = self.group.commits.get(&key).map(|commit| commit.offset);
+        let next = current.or(self.group.is_added(key).then_some(bounds.log_start));
         let called = format!("{name}/{partition}");
-        let planned = plan(&called, wanted, current, bounds, self.out_of_range)?;
+        let mut planned = plan(&called, wanted, next, bounds, self.out_of_range)?;
+        let readable = figures::of(node, place);
+        if readable.held > 0 && planned.new >= Some(readable.log_end) {
+            planned.note_transaction(
+                &self.holders.name(self.context, collection_id, partition),
+                readable.log_end,
+            );
+        }
         let offset = v1::PlannedOffset {
             collection: name.to_owned(),
             collection_id,
@@ -363,7 +385,7 @@ fn check_current(
 
 /// Refuses an offset whose record was removed.
 fn check_there(node: &Node, route: &Route, planned: &v1::PlannedOffset) -> Result<(), Failure> {
-    let bounds = figures::bounds(node, route.place(planned.partition)?)?;
+    let bounds = figures::all_bounds(node, route.place(planned.partition)?)?;
     let there = bounds.log_start..=bounds.high_watermark;
     match planned.new.filter(|new| !there.contains(new)) {
         None => Ok(()),

@@ -115,6 +115,7 @@ impl StreamService {
         let found =
             resolve_all(&context.node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
         let mut items = Vec::with_capacity(asked.len());
+        let mut holders = crate::transactions::Holders::default();
         for ((number, _), found) in asked.into_iter().zip(found) {
             items.push(v1::list_offsets_reply::Item {
                 partition: number,
@@ -122,6 +123,9 @@ impl StreamService {
                 log_end: found.bounds.high_watermark,
                 offset: found.offset,
                 timestamp_ms: found.timestamp_ms,
+                held: found.held,
+                open_transaction: (found.held > 0)
+                    .then(|| holders.name(context, route.collection.id, number)),
             });
         }
         Ok(v1::ListOffsetsReply { items })

@@ -7,12 +7,14 @@
 //! - `coordinator`: applies a change, and sends a decision to the shards. `requests`: what clients and operators ask.
 //! - `connections`: refuses a request that arrives after its repeat.
 //! - `batches`: checks records and offsets against the row, at the leader of their partition.
+//! - `holders`: names the transaction that the readers of a partition wait for.
 //! - `moves`: lets the transactions of a partition end before it moves.
 //! - `upkeep`: timeouts, interrupted ends, and the reports of them.
 
 mod batches;
 mod connections;
 mod coordinator;
+mod holders;
 mod moves;
 mod requests;
 mod row;
@@ -23,6 +25,7 @@ pub use batches::{commit_offsets, pending_batch};
 pub use connections::ClientConnection;
 pub(crate) use coordinator::{Coordinator, end_here};
 pub use coordinator::{Pause, pause};
+pub(crate) use holders::Holders;
 pub(crate) use moves::Drain;
 pub use requests::{Producer, add_group, add_partitions, describe, end, init, list};
 pub(crate) use requests::{abort, unfinished};

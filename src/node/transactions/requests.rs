@@ -148,7 +148,7 @@ pub async fn end(
     change_own(context, producer, |row| row.end(is_commit)).await
 }
 
-fn may_see(context: &Context, row: &Row) -> bool {
+pub(super) fn may_see(context: &Context, row: &Row) -> bool {
     check_owner(context, row).is_ok() || context.may(Action::Monitor, Resource::Cluster)
 }
 

@@ -13,13 +13,16 @@ impl Shard {
 
     /// Returns how many offsets of a partition, from one on, have records that are or may become committed.
     pub fn records_from(&self, partition: u32, offset: u64) -> u64 {
+        let bounds = self.stream().all_bounds(partition);
+        let offsets = bounds.high_watermark.saturating_sub(offset.max(bounds.log_start));
+        offsets.saturating_sub(self.vacant_from(partition, offset, &mut 0))
+    }
+
+    /// Returns the offsets that can be read, and how many follow them behind an open transaction.
+    pub fn held_bounds(&self, partition: u32) -> (crate::Bounds, u64) {
         let stream = self.stream();
-        let bounds = stream.all_bounds(partition);
-        let from = offset.max(bounds.log_start);
-        bounds
-            .high_watermark
-            .saturating_sub(from)
-            .saturating_sub(stream.visibility.aborted_since(partition, from))
+        let bounds = stream.bounds(partition);
+        (bounds, stream.all_bounds(partition).high_watermark.saturating_sub(bounds.high_watermark))
     }
 
     /// Returns the open transactions, once for each of their partitions.

@@ -108,11 +108,7 @@ impl Client {
         collection: &str,
         items: Vec<wire::list_offsets_request::Item>,
     ) -> Result<Vec<wire::list_offsets_reply::Item>, ClientError> {
-        let attempts = self.attempts("list offsets", Effect::None);
-        let message = wire::ListOffsetsRequest { collection: collection.to_owned(), items };
-        let call =
-            |link: Arc<Link>, request| async move { link.stream().list_offsets(request).await };
-        Ok(self.shared.call(attempts, message, call).await?.items)
+        Ok(self.latest().list_offsets(collection, items).await?.iter().map(pinned).collect())
     }
 
     /// Removes the oldest records of a collection, or of one of its partitions.

@@ -26,11 +26,7 @@ impl Client {
         &self,
         groups: Vec<String>,
     ) -> Result<Vec<wire::GroupDescription>, ClientError> {
-        let attempts = self.attempts("describe groups", Effect::None);
-        let message = wire::DescribeGroupsRequest { groups };
-        let call =
-            |link: Arc<Link>, request| async move { link.groups().describe_groups(request).await };
-        Ok(self.shared.call(attempts, message, call).await?.groups)
+        Ok(self.latest().describe_groups(groups).await?.iter().map(pinned).collect())
     }
 
     /// Returns the committed offsets of a group in a collection. A group that never committed there has none.

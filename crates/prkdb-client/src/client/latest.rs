@@ -275,6 +275,31 @@ impl Latest<'_> {
         Ok(reply)
     }
 
+    /// As [`Client::list_offsets`].
+    pub async fn list_offsets(
+        self,
+        collection: &str,
+        items: Vec<wire::list_offsets_request::Item>,
+    ) -> Result<Vec<wire::list_offsets_reply::Item>, ClientError> {
+        let attempts = self.0.attempts("list offsets", Effect::None);
+        let message = wire::ListOffsetsRequest { collection: collection.to_owned(), items };
+        let call =
+            |link: Arc<Link>, request| async move { link.stream().list_offsets(request).await };
+        Ok(self.0.shared.call(attempts, message, call).await?.items)
+    }
+
+    /// As [`Client::describe_groups`].
+    pub async fn describe_groups(
+        self,
+        groups: Vec<String>,
+    ) -> Result<Vec<wire::GroupDescription>, ClientError> {
+        let attempts = self.0.attempts("describe groups", Effect::None);
+        let message = wire::DescribeGroupsRequest { groups };
+        let call =
+            |link: Arc<Link>, request| async move { link.groups().describe_groups(request).await };
+        Ok(self.0.shared.call(attempts, message, call).await?.groups)
+    }
+
     /// As [`Client::fetch_offsets`].
     pub async fn fetch_offsets(
         self,

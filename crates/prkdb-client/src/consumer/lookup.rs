@@ -85,7 +85,7 @@ impl Asker {
             list_offsets_request::Item { partition: *partition, position }
         };
         let items = partitions.iter().map(ask).collect();
-        let mut bounds = self.client.list_offsets(&collection, items).await?;
+        let mut bounds = self.client.latest().list_offsets(&collection, items).await?;
         let mut skipped = 0;
         for bound in &mut bounds {
             if self.skips_trimmed && bound.offset < bound.log_start {
@@ -112,7 +112,7 @@ impl Asker {
         is_committed: bool,
     ) -> Result<(), ClientError> {
         let v1::list_offsets_reply::Item { partition, log_start, log_end, offset, .. } = bound;
-        if (log_start..=log_end).contains(&offset) {
+        if (*log_start..=log_end.saturating_add(bound.held)).contains(offset) {
             return Ok(());
         }
         let group = &self.group;

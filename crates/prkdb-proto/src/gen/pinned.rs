@@ -98,6 +98,27 @@ pub struct FetchReply {
     #[prost(uint32, tag = "6")]
     pub collection_id: u32,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffsetsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<list_offsets_reply::Item>,
+}
+/// Nested message and enum types in `ListOffsetsReply`.
+pub mod list_offsets_reply {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(uint32, tag = "1")]
+        pub partition: u32,
+        #[prost(uint64, tag = "2")]
+        pub log_start: u64,
+        #[prost(uint64, tag = "3")]
+        pub log_end: u64,
+        #[prost(uint64, tag = "4")]
+        pub offset: u64,
+        #[prost(int64, optional, tag = "5")]
+        pub timestamp_ms: ::core::option::Option<i64>,
+    }
+}
 /// Generated client implementations.
 pub mod stream_client {
     #![allow(
@@ -237,7 +258,7 @@ pub mod stream_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::ListOffsetsRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ListOffsetsReply>,
+            tonic::Response<super::ListOffsetsReply>,
             tonic::Status,
         > {
             self.inner
@@ -296,7 +317,7 @@ pub mod stream_server {
             &self,
             request: tonic::Request<crate::v1::ListOffsetsRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ListOffsetsReply>,
+            tonic::Response<super::ListOffsetsReply>,
             tonic::Status,
         >;
     }
@@ -477,7 +498,7 @@ pub mod stream_server {
                         T: Stream,
                     > tonic::server::UnaryService<crate::v1::ListOffsetsRequest>
                     for ListOffsetsSvc<T> {
-                        type Response = crate::v1::ListOffsetsReply;
+                        type Response = super::ListOffsetsReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -2230,6 +2251,37 @@ pub mod collections_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupPartition {
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, optional, tag = "3")]
+    pub committed: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub log_start: u64,
+    #[prost(uint64, tag = "5")]
+    pub log_end: u64,
+    #[prost(uint64, optional, tag = "6")]
+    pub lag: ::core::option::Option<u64>,
+    #[prost(int64, optional, tag = "7")]
+    pub committed_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupDescription {
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<crate::v1::Group>,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<GroupPartition>,
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<crate::v1::GroupMember>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeGroupsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<GroupDescription>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchOffsetsReply {
     #[prost(uint32, tag = "1")]
@@ -2356,7 +2408,7 @@ pub mod groups_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::DescribeGroupsRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::DescribeGroupsReply>,
+            tonic::Response<super::DescribeGroupsReply>,
             tonic::Status,
         > {
             self.inner
@@ -2543,7 +2595,7 @@ pub mod groups_server {
             &self,
             request: tonic::Request<crate::v1::DescribeGroupsRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::DescribeGroupsReply>,
+            tonic::Response<super::DescribeGroupsReply>,
             tonic::Status,
         >;
         async fn fetch_offsets(
@@ -2720,7 +2772,7 @@ pub mod groups_server {
                         T: Groups,
                     > tonic::server::UnaryService<crate::v1::DescribeGroupsRequest>
                     for DescribeGroupsSvc<T> {
-                        type Response = crate::v1::DescribeGroupsReply;
+                        type Response = super::DescribeGroupsReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -5829,6 +5881,56 @@ pub mod replace_reply {
                 _ => None,
             }
         }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FiguresRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub items: ::prost::alloc::vec::Vec<figures_request::Item>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub collections: ::prost::alloc::vec::Vec<u32>,
+    #[prost(bool, tag = "4")]
+    pub is_stale: bool,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub cluster_id: ::prost::bytes::Bytes,
+}
+/// Nested message and enum types in `FiguresRequest`.
+pub mod figures_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(uint32, tag = "1")]
+        pub partition: u32,
+        #[prost(int64, optional, tag = "2")]
+        pub timestamp_ms: ::core::option::Option<i64>,
+        #[prost(uint64, optional, tag = "3")]
+        pub offset: ::core::option::Option<u64>,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FiguresReply {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<figures_reply::Item>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<u64>,
+}
+/// Nested message and enum types in `FiguresReply`.
+pub mod figures_reply {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(uint64, tag = "1")]
+        pub log_start: u64,
+        #[prost(uint64, tag = "2")]
+        pub log_end: u64,
+        #[prost(uint64, tag = "3")]
+        pub size_bytes: u64,
+        #[prost(uint64, tag = "4")]
+        pub offset: u64,
+        #[prost(int64, optional, tag = "5")]
+        pub timestamp_ms: ::core::option::Option<i64>,
+        #[prost(uint64, tag = "6")]
+        pub writes_per_second: u64,
     }
 }
 /// Generated client implementations.

@@ -319,7 +319,7 @@ impl stream_server::Stream for Fake {
             log_start: stream.log_start,
             log_end: stream.end(item.partition),
             offset: stream.find(item.partition, item.position.and_then(|at| at.place)),
-            timestamp_ms: None,
+            ..Default::default()
         });
         Ok(Response::new(v1::ListOffsetsReply { items: items.collect() }))
     }
