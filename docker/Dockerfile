@@ -3,7 +3,7 @@ FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 ARG PRKDB_COMMIT=""
-RUN cargo build --profile dist --locked --bin prkdb
+RUN cargo build --profile dist --locked --package prkdb
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/dist/prkdb /usr/local/bin/prkdb

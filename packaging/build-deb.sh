@@ -5,7 +5,7 @@ set -euo pipefail
 umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 binary=$(realpath -m "${1:-$here/../target/dist/prkdb}")
-[ -x "$binary" ] || { echo "there is no $binary: run cargo build --profile dist" >&2; exit 2; }
+[ -x "$binary" ] || { echo "there is no $binary: run cargo build --profile dist --package prkdb" >&2; exit 2; }
 out=$(realpath -m "${2:-$here/../target/debian}")
 version=$("$binary" --version | awk '{ print $2; exit }')-${3:-1}
 
@@ -17,7 +17,8 @@ root=debian/tmp
 put() { install -D -m 644 /dev/stdin "$root/$1"; }
 
 install -D "$binary" $root/usr/bin/prkdb
-strip $root/usr/bin/prkdb
+# The names of functions stay: the backtrace of a panic needs them.
+strip --strip-debug $root/usr/bin/prkdb
 for unit in prkdb.service prkdb-backup.{service,timer}; do put "lib/systemd/system/$unit" < "$here/$unit"; done
 put usr/lib/sysusers.d/prkdb.conf < "$here/prkdb.sysusers"
 for file in server.toml backup.env; do put "etc/prkdb/$file" < "$here/$file"; done
@@ -38,6 +39,8 @@ gzip -9n < debian/changelog | put usr/share/doc/prkdb/changelog.Debian.gz
 gzip -9n < "$here/../CHANGELOG.md" | put usr/share/doc/prkdb/changelog.gz
 printf '%s\n\n%s\n' "PrkDB is licensed under /usr/share/common-licenses/Apache-2.0 or, at your option:" \
   "$(< "$here/../LICENSE-MIT")" | put usr/share/doc/prkdb/copyright
+
+echo 'prkdb: unstripped-binary-or-object [usr/bin/prkdb]' | put usr/share/lintian/overrides/prkdb
 
 (cd $root && find lib usr -type f -exec md5sum {} +) | put DEBIAN/md5sums
 printf '%s\n' /etc/prkdb/{server.toml,backup.env} | put DEBIAN/conffiles

@@ -13,9 +13,10 @@ if [ $# = 1 ]; then
   trap 'rm -rf --one-file-system "$work"' EXIT
   hadolint docker/Dockerfile
   cp -a "$tools/root" "$work/root"
-  for revision in 1 2; do
-    mv "$(packaging/build-deb.sh "$binary" "$work" $revision)" "$work/root/$revision.deb"
-  done
+  packaging/release.sh "$work" "$binary"
+  (cd "$work" && sha256sum --check --quiet SHA256SUMS && tar xzOf prkdb-*.tar.gz --wildcards '*/prkdb' | cmp - "$binary")
+  mv "$work"/prkdb_*.deb "$work/root/1.deb"
+  mv "$(packaging/build-deb.sh "$binary" "$work" 2)" "$work/root/2.deb"
   lintian --allow-root --fail-on error "$work/root/1.deb"
   # The rest has its own mounts, processes and network, where the default ports are free.
   unshare --mount --net --pid --fork --kill-child scripts/checks/package-check.sh "$binary" "$work"

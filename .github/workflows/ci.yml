@@ -1,0 +1,28 @@
+name: CI
+on: [push, pull_request]
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    # The checks install Debian packages, and mount small disks as root.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with: { go-version: stable, cache: false }
+      - uses: actions/setup-node@v4
+        with: { node-version: 20 }
+      - uses: mamba-org/setup-micromamba@v2
+      - run: scripts/lib/debian-install.sh python3-venv default-jdk-headless maven
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run
+      - if: github.ref_type == 'tag'
+        run: packaging/release.sh
+      - if: github.ref_type == 'tag'
+        uses: actions/upload-artifact@v4
+        with: { name: release, path: target/packages }
