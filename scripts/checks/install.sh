@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume http batches servers kafka monitoring backups packages)
+PARTS=(crates python root resume http batches servers kafka monitoring backups packages guides)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -39,6 +39,8 @@ need_root() { debian e2fsprogs util-linux mount strace; }
 need_backups() { debian rclone; }
 
 need_resume() { debian zstd; }
+
+need_guides() { debian curl jq kcat zstd; }
 
 need_servers() { debian postgresql mariadb-server pgbouncer openssl; }
 

@@ -1,9 +1,10 @@
-//! Reads the repository and holds it to its own rules: layers, file sizes, `unsafe`, licences.
+//! Reads the repository and holds it to its own rules: layers, file sizes, `unsafe`, licences, links.
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::indexing_slicing, reason = "an index out of bounds should stop the test")]
 
 mod layers;
 mod licences;
+mod links;
 
 use std::{
     fs,
@@ -17,15 +18,22 @@ fn root() -> &'static Path {
 
 /// Returns every Rust file of ours below `dir`, generated ones left out, in order.
 fn rust_files(dir: &str) -> Vec<PathBuf> {
+    files_in(dir, "rs")
+}
+
+fn files_in(dir: &str, wanted: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut dirs = vec![root().join(dir)];
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).unwrap() {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            if path.is_dir() && name != "gen" && name != "target" {
+            if path.is_dir()
+                && !name.starts_with('.')
+                && !["gen", "node_modules", "target"].contains(&&*name)
+            {
                 dirs.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
+            } else if path.extension().is_some_and(|extension| extension == wanted) {
                 files.push(path);
             }
         }

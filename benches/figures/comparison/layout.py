@@ -45,6 +45,7 @@ TABLES = {
             row("Kafka clients: 64 that wait for each answer, records/s", "waiting-64", "prkdb kafka kafka-cache - -", "rate"),
             row("Kafka clients: small batches in 100 partitions, p99, ms", "partitions", "prkdb kafka kafka-cache - -", "p99_ms"),
             row("64 clients, puts/s", "put-64", "prkdb - - valkey etcd", "rate"),
+            row("the same with a gRPC call for each put", "put-64", "calls - - - -", "rate"),
             row("64 clients on three nodes, puts/s", "put-64", "three - - - etcd-three", "rate"),
             row("one client, gets/s", "get", "prkdb - - valkey etcd", "rate"),
         ],

@@ -51,13 +51,18 @@ def fetch_once(folder: Path, stamp: str, *command: object) -> None:
         fetched.write_text(stamp)
 
 
+def fetch_conda() -> None:
+    """Puts Valkey and librdkafka into the cache."""
+    create = ["micromamba", "create", "--quiet", "--yes", "--prefix", CONDA, "--channel", "conda-forge"]
+    fetch_once(CONDA, " ".join(CONDA_PACKAGES), *create, *CONDA_PACKAGES)
+
+
 def prepare() -> None:
     """Puts the peers and the clients into the cache. Go compiles only what has changed."""
     if missing := [name for name in NEEDED if not shutil.which(name)]:
         raise Failure(f"cannot fetch and build the peers: install {', '.join(missing)}")
     BIN.mkdir(parents=True, exist_ok=True)
-    create = ["micromamba", "create", "--quiet", "--yes", "--prefix", CONDA, "--channel", "conda-forge"]
-    fetch_once(CONDA, " ".join(CONDA_PACKAGES), *create, *CONDA_PACKAGES)
+    fetch_conda()
     pom = CLIENTS / "pom.xml"
     copy = ["mvn", "-q", "-B", "-f", pom, "dependency:copy-dependencies", "-DincludeScope=runtime"]
     fetch_once(JARS, pom.read_text(), *copy, f"-DoutputDirectory={JARS}")
@@ -76,7 +81,7 @@ def build_prkdb() -> Path:
     """Builds the binary of the profile dist, and returns its path."""
     manifest = ["--manifest-path", str(PROJECT / "Cargo.toml")]
     target = json.loads(run("cargo", "metadata", "--format-version=1", "--no-deps", *manifest))["target_directory"]
-    if subprocess.run(["cargo", "build", "--locked", "--profile=dist", "--bin=prkdb", *manifest], cwd=PROJECT).returncode:
+    if subprocess.run(["cargo", "build", "--locked", "--profile=dist", "-p", "prkdb", *manifest], cwd=PROJECT).returncode:
         raise Failure("cannot build PrkDB: cargo's error is above")
     return Path(target, "dist/prkdb")
 
