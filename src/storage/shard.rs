@@ -31,6 +31,7 @@ mod split;
 mod stream;
 mod transactions;
 mod trimmed_keys;
+mod vacant;
 
 use std::{
     path::Path,
