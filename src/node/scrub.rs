@@ -79,6 +79,15 @@ impl Node {
         Some(handle)
     }
 
+    /// Marks a replica in whose log anything has met damage: a request of any protocol, a backup, or the node's own work.
+    pub(crate) fn note_met_damage(&self, handle: &ShardHandle) {
+        let Some(failure) = handle.shard.take_met_damage() else { return };
+        self.damage.scrub_soon();
+        if handle.note_damage(|| failure.clone()) {
+            error!(%failure, "a read found damage");
+        }
+    }
+
     /// Returns the answer to a read that failed. If it has met damage and another replica is sound, the client is made
     /// to ask that one.
     pub(crate) fn read_failed(&self, failure: Failure) -> Failure {

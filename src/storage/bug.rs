@@ -31,8 +31,8 @@ pub enum Bug {
     GenerationTriedTwice,
     /// A checkpoint has no windows of producers.
     CheckpointWithoutWindows,
-    /// Entries before a checkpoint are not checked at their first read.
-    HistoryNotChecked,
+    /// Batches are not compared with their checksums when they are read.
+    ReadsNotChecked,
     /// Inspection does not search past the end of a log for higher watermarks.
     BehindNotRead,
     /// Expiry deletes keys that are not expired.

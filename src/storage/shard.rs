@@ -156,6 +156,8 @@ impl JudgedShard {
         };
         shard.restore_streams()?;
         shard.fold_committed()?;
+        // Recovery has judged what it met: a torn tail is no damage.
+        shard.take_met_damage();
         Ok((shard, recovery))
     }
 

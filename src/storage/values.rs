@@ -3,11 +3,11 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_types::{BatchError, DecompressLimit, RecordView, Records};
+use prkdb_types::{BatchError, RecordView, Records};
 
 use super::{
     Found, StorageError,
-    kv::{state::DECOMPRESSED_BYTES_MAX, tree::Leaf},
+    kv::tree::Leaf,
     log::{PinnedSegments, Segment},
 };
 
@@ -16,7 +16,7 @@ const KEPT_MAX: usize = 16;
 /// Bytes of the batches that a reader keeps, beside the one it reads from.
 const KEPT_BYTES_MAX: usize = 2 << 20;
 
-/// Reads the values of many leaves: a batch that was read lately is not read, decompressed and walked
+/// Reads the values of many leaves: a compressed batch that was read lately is not verified and decompressed
 /// again for each of its records.
 #[derive(Debug)]
 pub struct ValueReader {
@@ -24,7 +24,7 @@ pub struct ValueReader {
     kept: VecDeque<Kept>,
 }
 
-/// A batch.
+/// A decompressed batch.
 #[derive(Debug)]
 struct Kept {
     segment: Arc<Segment>,
@@ -51,9 +51,10 @@ impl ValueReader {
             return kept.read(leaf);
         }
         let segment = known(self.segments.get(u64::from(leaf.segment)), leaf)?;
-        let records = records(&segment, leaf)?;
+        let visit = |record: &RecordView<'_>| found(&segment, leaf, record);
+        let (found, records) = segment.with_record(leaf.position.into(), leaf.start, visit)?;
+        let Some(records) = records else { return found };
         let kept = Kept { segment, position: leaf.position, records };
-        let found = kept.read(leaf);
         self.kept.truncate(KEPT_MAX - 1);
         while self.kept.iter().map(Kept::bytes).sum::<usize>() > KEPT_BYTES_MAX {
             self.kept.pop_back();
@@ -82,6 +83,7 @@ pub(super) fn read(segment: Option<&Segment>, leaf: Leaf) -> Result<Found, Stora
     let segment = known(segment, leaf)?;
     segment
         .with_record(u64::from(leaf.position), leaf.start, |record| found(segment, leaf, record))?
+        .0
 }
 
 /// Examines the value of the record at a leaf, without a copy of it.
@@ -94,10 +96,12 @@ pub(super) fn with_value<T>(
     visit: impl FnOnce(&[u8]) -> T,
 ) -> Result<T, StorageError> {
     let segment = known(segment, leaf)?;
-    segment.with_record(u64::from(leaf.position), leaf.start, |record| {
-        check_offset(segment, leaf, record)?;
-        record.value.map(visit).ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
-    })?
+    segment
+        .with_record(u64::from(leaf.position), leaf.start, |record| {
+            check_offset(segment, leaf, record)?;
+            record.value.map(visit).ok_or_else(|| corrupt(segment, leaf, "a tombstone"))
+        })?
+        .0
 }
 
 /// Reads the record at a leaf with its headers; one without a value has an empty one.
@@ -109,12 +113,14 @@ pub(super) fn read_with_headers(
     leaf: Leaf,
 ) -> Result<(Found, Vec<(String, Bytes)>), StorageError> {
     let segment = known(segment, leaf)?;
-    segment.with_record(u64::from(leaf.position), leaf.start, |record| {
-        let own = |(name, value): (&str, Option<&[u8]>)| {
-            (name.to_owned(), Bytes::copy_from_slice(value.unwrap_or_default()))
-        };
-        Ok((found(segment, leaf, record)?, record.headers().map(own).collect()))
-    })?
+    segment
+        .with_record(u64::from(leaf.position), leaf.start, |record| {
+            let own = |(name, value): (&str, Option<&[u8]>)| {
+                (name.to_owned(), Bytes::copy_from_slice(value.unwrap_or_default()))
+            };
+            Ok((found(segment, leaf, record)?, record.headers().map(own).collect()))
+        })?
+        .0
 }
 
 fn known<S>(segment: Option<S>, leaf: Leaf) -> Result<S, StorageError> {
@@ -122,13 +128,6 @@ fn known<S>(segment: Option<S>, leaf: Leaf) -> Result<S, StorageError> {
         index: leaf.version,
         reason: format!("segment {} is not part of the log", leaf.segment),
     })
-}
-
-fn records(segment: &Segment, leaf: Leaf) -> Result<Records, StorageError> {
-    segment
-        .read_batch(u64::from(leaf.position))?
-        .records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX))
-        .map_err(|error| damaged(segment, leaf, &error))
 }
 
 fn found(segment: &Segment, leaf: Leaf, record: &RecordView<'_>) -> Result<Found, StorageError> {

@@ -259,6 +259,7 @@ impl Cluster<'_> {
 
     /// Acts on the damage of a replica that serves: begins its repair, and sends its readers to a sound leader.
     pub(crate) fn watch_damage(self, handle: &ShardHandle) {
+        self.node.note_met_damage(handle);
         if handle.group.take_suspicion() {
             self.node.damage().scrub_soon();
             // The scrubber does not read the checkpoint.

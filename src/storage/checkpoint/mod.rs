@@ -30,4 +30,5 @@ pub use job::{CheckpointDone, CheckpointJob, CheckpointResult, Finished as Check
 pub(crate) use load::{Loaded, Opened, find, load_copy, refuse_history};
 pub(crate) use manifest::{MANIFEST, Manifest, adopt, checkpoint_name, commit, current, stage};
 pub(crate) use renumber::Renumber;
+pub(crate) use version::Verifier;
 pub use version::{SnapshotFile, SnapshotReport, SnapshotVersion, inspect_snapshot};

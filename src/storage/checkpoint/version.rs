@@ -96,6 +96,14 @@ impl Manifest {
         })
     }
 
+    /// Opens the checkpoint to verify it.
+    ///
+    /// # Errors
+    /// As [`Manifest::version`].
+    pub(crate) fn verifier(&self, disk: &dyn Disk, dir: &Path) -> Result<Verifier, StorageError> {
+        self.checkpoint(disk, dir).map(Verifier)
+    }
+
     fn checkpoint(&self, disk: &dyn Disk, dir: &Path) -> Result<Reader, StorageError> {
         let path = dir.join(checkpoint_name(self.resume.log_id, self.generation));
         let file = disk.open(&path, Access::Read);
@@ -106,6 +114,23 @@ impl Manifest {
         }
         Reader::begin(file, len, self.resume.log_id, self.resume.applied)
             .map_err(|fault| fault.at(&path))
+    }
+}
+
+/// Verifies a checkpoint, a few sections at a time.
+pub(crate) struct Verifier(Reader);
+
+impl Verifier {
+    /// Verifies the sections that begin before `end`.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] and [`StorageError::Corrupt`], which name `path`.
+    pub(crate) fn verify_to(&mut self, end: u64, path: &Path) -> Result<(), StorageError> {
+        let mut content = Vec::new();
+        while self.0.bytes() < end {
+            self.0.next(&mut content).map_err(|fault| fault.at(path))?;
+        }
+        Ok(())
     }
 }
 

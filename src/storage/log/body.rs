@@ -33,32 +33,18 @@ pub enum BodyFault {
     },
 }
 
-/// How much of a body is checked when it is decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Check {
-    /// Everything: after a crash, and on the first read.
-    Full,
-    /// The body's own checksum, not those of the batches.
-    Body,
-}
-
 /// Decodes the body after `header`. `body` has the body and its padding, and nothing more.
 ///
 /// # Errors
 /// The part that fails verification.
-pub fn decode_body(
-    header: &EntryHeader,
-    body: &Bytes,
-    seed: &Seed,
-    check: Check,
-) -> Result<Item, BodyFault> {
+pub fn decode_body(header: &EntryHeader, body: &Bytes, seed: &Seed) -> Result<Item, BodyFault> {
     let body_len = usize::try_from(header.body_len).map_err(|_| BodyFault::Shape)?;
     if body.len() != body_len + padding_of(body_len) {
         return Err(BodyFault::Shape);
     }
     let id = LogId { term: header.term, index: header.index };
     if header.kind == Kind::Normal {
-        let write = decode_write(header, body, body_len, seed, check)?;
+        let write = decode_write(header, body, body_len, seed)?;
         let payload = Payload::Normal(Arc::new(write));
         return Ok(Item::Entry(Entry { id, is_void: header.is_void, payload }));
     }
@@ -102,7 +88,7 @@ pub(super) fn damaged_frames(
     seed: &Seed,
 ) -> Result<Vec<DamagedFrame>, BodyFault> {
     if header.kind != Kind::Normal {
-        return decode_body(header, body, seed, Check::Full).map(|_| Vec::new());
+        return decode_body(header, body, seed).map(|_| Vec::new());
     }
     let body_len = usize::try_from(header.body_len).map_err(|_| BodyFault::Shape)?;
     let (_, frames) = checked_heads(header, body, body_len, seed)?;
@@ -165,7 +151,6 @@ fn decode_write(
     body: &Bytes,
     body_len: usize,
     seed: &Seed,
-    check: Check,
 ) -> Result<Write, BodyFault> {
     let (heads_len, frames) = checked_heads(header, body, body_len, seed)?;
     let heads = body.get(..heads_len).ok_or(BodyFault::Shape)?;
@@ -173,7 +158,7 @@ fn decode_write(
     for (number, head) in frames.iter().enumerate() {
         let fault = || BodyFault::Batch { frame: u32::try_from(number).unwrap_or(u32::MAX) };
         let batch = Batch::parse(body.slice(head.start..head.end)).map_err(|_| fault())?;
-        if check == Check::Full && !bug!(CrcNotChecked) {
+        if !bug!(CrcNotChecked) {
             batch.verify_crc().map_err(|_| fault())?;
         }
         out.push(Frame {
@@ -245,7 +230,7 @@ mod tests {
         assert!(padded(header.body_len.into()) > header.body_len.into(), "there is padding");
         let decode = |header: &EntryHeader, bytes: &[u8]| {
             let body = Bytes::copy_from_slice(&bytes[ENTRY_HEADER_BYTES..]);
-            decode_body(header, &body, &seed, Check::Full)
+            decode_body(header, &body, &seed)
         };
         assert_eq!(decode(&header, &bytes), Ok(item));
         *bytes.last_mut().unwrap() = 1;

@@ -12,12 +12,20 @@ use crate::StorageError;
 impl Segment {
     /// Returns the error for damage at `position`.
     pub fn corrupt(&self, position: u64, expected: &str, found: &str) -> StorageError {
-        corrupt(&self.path, position, expected, found)
+        self.noted(corrupt(&self.path, position, expected, found))
+    }
+
+    /// Every error for damage in a segment passes here, so the shard learns of it whatever the caller does with the error.
+    fn noted(&self, error: StorageError) -> StorageError {
+        if let (Some(met), StorageError::Corrupt { .. }) = (self.met.get(), &error) {
+            met.note(error.to_string());
+        }
+        error
     }
 
     /// Returns the error for bytes that are no header.
     pub fn header_fault(&self, position: u64, fault: HeaderFault) -> StorageError {
-        header_fault(&self.path, position, fault)
+        self.noted(header_fault(&self.path, position, fault))
     }
 
     /// Returns the error for a body that does not verify.

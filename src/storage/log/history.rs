@@ -14,7 +14,6 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    body::Check,
     entry::{Entry, Item, Stamp},
     header::{EntryHeader, Lsn, Seed},
     index::Stretch,
@@ -231,7 +230,7 @@ impl Entries {
             Places::Dense(position, end) if *position < *end => *position,
             Places::Dense(..) => return Ok(None),
         };
-        let (header, item) = self.reader.read_entry(position, Check::Full)?;
+        let (header, item) = self.reader.read_entry(position)?;
         if let Places::Dense(next, _) = &mut self.places {
             *next = position + header.total_bytes();
         }

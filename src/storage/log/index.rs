@@ -166,6 +166,14 @@ impl EntryIndex {
         self.older.iter().chain(&self.stretches).filter(of_it).copied().collect()
     }
 
+    /// Returns the index and the place of each entry with a slot in a segment.
+    pub(super) fn slots_in(&self, segment: u64) -> Vec<(u64, LogPosition)> {
+        let slots = (self.first..).zip(self.places.iter().copied());
+        slots
+            .filter(|(_, place)| *place != NOWHERE && u64::from(place.segment) == segment)
+            .collect()
+    }
+
     /// Returns the index of the first slot.
     pub(super) fn first_slot(&self) -> u64 {
         self.first

@@ -11,6 +11,7 @@
 //! Does not know: Raft's rules, partitions beyond their next offsets, threads, time.
 
 mod batches;
+mod blocks;
 pub mod body;
 mod damage;
 mod direct;
@@ -22,6 +23,7 @@ mod history;
 mod index;
 mod install;
 mod job;
+mod met;
 mod mmap;
 pub mod options;
 mod prepare;
@@ -44,6 +46,7 @@ pub(super) use history::{Entries, HISTORY_FIRST, HistoryWriter, Home, is_history
 pub use index::LogPosition;
 pub(super) use index::{Past, Stretch};
 pub use job::{FlushJob, SyncJob};
+pub(super) use met::MetDamage;
 pub(super) use mmap::map_sealed;
 pub use prepare::{Done as PrepareDone, PrepareJob, PrepareMode, Prepared};
 pub use reader::{ReadPlan, read_placed};

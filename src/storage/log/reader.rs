@@ -7,7 +7,6 @@ use std::{ops::Range, sync::Arc};
 use prkdb_types::batch::Batch;
 
 use super::{
-    body::Check,
     entry::{Entry, Item, Payload, batch_positions},
     index::{LogPosition, Stretch, Whereabouts},
     segments::{Segment, Segments},
@@ -101,6 +100,11 @@ impl Log {
         found
     }
 
+    /// Returns the entries of a segment whose positions are known. They follow those of [`Log::stretches_in`].
+    pub(crate) fn slots_in(&self, segment: u64) -> Vec<(u64, LogPosition)> {
+        self.summary.index.slots_in(segment)
+    }
+
     /// Returns the entry at `index` and its position; `None` if there is none or it has no place yet.
     pub fn locate(&self, index: u64) -> Option<(Option<Entry>, LogPosition)> {
         Some((self.tail.get(index).cloned(), self.summary.index.place(index)?))
@@ -146,7 +150,7 @@ pub fn read_placed(
         .get(u64::from(place.segment))
         .ok_or_else(|| lost("its segment is not part of the log"))?;
     let position = u64::from(place.position);
-    match segment.read_entry(position, Check::Body)? {
+    match segment.read_entry(position)? {
         (_, Item::Entry(entry)) if entry.id.index == index => Ok(entry),
         (header, _) => Err(segment.corrupt(
             position,

@@ -18,10 +18,11 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    batches::Trust,
-    body::{Check, decode_body},
+    blocks::BlockSums,
+    body::decode_body,
     entry::Item,
     header::{ENTRY_HEADER_BYTES, EntryHeader, Seed},
+    met::MetDamage,
     mmap::{self, GrowingMap},
     walk::Walked,
 };
@@ -48,7 +49,9 @@ pub struct Segment {
     growing: OnceLock<Option<Arc<GrowingMap>>>,
     /// The written length, as reported by the writer.
     written: AtomicU64,
-    pub(super) trust: Trust,
+    pub(super) blocks: BlockSums,
+    /// Where damage is noted, once the segment is part of a log.
+    pub(super) met: OnceLock<Arc<MetDamage>>,
 }
 
 impl Segment {
@@ -63,7 +66,8 @@ impl Segment {
             map: OnceLock::new(),
             growing: OnceLock::new(),
             written: AtomicU64::new(0),
-            trust: Trust::Checked,
+            blocks: BlockSums::default(),
+            met: OnceLock::new(),
         }
     }
 
@@ -77,19 +81,14 @@ impl Segment {
     ) -> Self {
         let segment = Self::new(number, path, file, seed);
         segment.seal(len);
-        Self { trust: Trust::ByBatch(OnceLock::new()), ..segment }
-    }
-
-    /// Marks the bytes before the start of recovery as unchecked.
-    #[must_use]
-    pub(super) fn partly_spared(self) -> Self {
-        Self { trust: Trust::ByBatch(OnceLock::new()), ..self }
+        segment
     }
 
     /// Returns a handle of the same file that reads only by `pread`, so that a bad disk causes an error and no signal.
     pub(super) fn unmapped(&self) -> Self {
         // The clones count references.
-        Self::new(self.number, self.path.clone(), Arc::clone(&self.file), self.seed.clone())
+        let (file, met) = (Arc::clone(&self.file), self.met.clone());
+        Self { met, ..Self::new(self.number, self.path.clone(), file, self.seed.clone()) }
     }
 
     /// Seals the segment at `len`.
@@ -195,15 +194,7 @@ impl Segment {
     ///
     /// # Errors
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
-    pub fn read_entry(
-        &self,
-        position: u64,
-        check: Check,
-    ) -> Result<(EntryHeader, Item), StorageError> {
-        let check = match self.trust {
-            Trust::Checked => check,
-            Trust::ByBatch(_) => Check::Full,
-        };
+    pub fn read_entry(&self, position: u64) -> Result<(EntryHeader, Item), StorageError> {
         let head = self.read(position, ENTRY_HEADER_BYTES)?;
         let head: &[u8; ENTRY_HEADER_BYTES] = head
             .as_ref()
@@ -214,7 +205,7 @@ impl Segment {
         let body_len =
             usize::try_from(header.total_bytes()).unwrap_or(usize::MAX) - ENTRY_HEADER_BYTES;
         let body = self.read(position + ENTRY_HEADER_BYTES as u64, body_len)?;
-        let item = decode_body(&header, &body, &self.seed, check)
+        let item = decode_body(&header, &body, &self.seed)
             .map_err(|fault| self.body_fault(position, fault))?;
         Ok((header, item))
     }
@@ -276,6 +267,7 @@ impl BorrowedSegments {
 pub struct Segments {
     known: ArcSwap<Known>,
     pub(super) walked: Walked,
+    pub(crate) met: Arc<MetDamage>,
 }
 
 /// The segments at one moment.
@@ -302,8 +294,13 @@ impl Segments {
         BorrowedSegments(self.known.load())
     }
 
+    fn adopt(&self, segment: &Segment) {
+        segment.met.get_or_init(|| Arc::clone(&self.met));
+    }
+
     /// Adds a segment after all others; only the writer does.
     pub fn insert(&self, segment: &Arc<Segment>) {
+        self.adopt(segment);
         self.known.rcu(|now| {
             let mut next = Known::clone(now);
             next.by_number.insert(segment.number, Arc::clone(segment));
@@ -316,6 +313,7 @@ impl Segments {
 
     /// Adds a segment that is read and has no place in the order yet.
     pub(crate) fn show(&self, segment: &Arc<Segment>) {
+        self.adopt(segment);
         self.known.rcu(|now| {
             let mut next = Known::clone(now);
             next.by_number.insert(segment.number, Arc::clone(segment));
@@ -338,6 +336,9 @@ impl Segments {
 
     /// Replaces all segments before a number, and returns the old ones. They stay readable until they are removed.
     pub(crate) fn begin_with(&self, segments: &[Arc<Segment>], number: u64) -> Vec<Arc<Segment>> {
+        for segment in segments {
+            self.adopt(segment);
+        }
         let before = self.known.load();
         let gone = before.order.iter().take_while(|other| **other != number);
         let gone = gone.filter_map(|number| before.by_number.get(number).cloned()).collect();

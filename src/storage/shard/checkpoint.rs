@@ -131,7 +131,8 @@ impl Shard {
         // A checkpoint pays off if it frees at least its own size.
         let gives_back = (retired > 0 && retired >= known.bytes.min(known.every_bytes))
             || replaced >= known.bytes.max(known.every_bytes / 4);
-        let is_worth_it = gives_back && known.may_try_again(grown_bytes, garbage_bytes);
+        let is_worth_it = (gives_back || self.segments.met.is_in_checkpoint())
+            && known.may_try_again(grown_bytes, garbage_bytes);
         if !is_due && !is_worth_it {
             return None;
         }
@@ -203,7 +204,7 @@ impl Shard {
             (saved, state.next_offsets(), likely, self.stream().save())
         };
         let has_new_entries = known.applied.is_none_or(|last| state.applied.index > last.index);
-        if !has_new_entries && known.retired.is_empty() {
+        if !has_new_entries && known.retired.is_empty() && !self.segments.met.is_in_checkpoint() {
             return None;
         }
         let log = self.log();
@@ -240,6 +241,7 @@ impl Shard {
         known.failed_at = Some(finished.grown_bytes);
         if let Ok(CheckpointDone::Written { bytes }) = result {
             known.failed_at = None;
+            self.segments.met.set_in_checkpoint(false);
             known.bytes = *bytes;
             known.applied = Some(finished.applied);
             known.generation = finished.generation;
@@ -278,11 +280,13 @@ impl Shard {
     }
 
     /// Rebuilds the tracks of a segment.
-    fn restore_segment(&self, number: u64) -> Result<(), StorageError> {
+    pub(super) fn restore_segment(&self, number: u64) -> Result<(), StorageError> {
         if is_history(number) {
             return self.restore_history(number);
         }
-        let stretches = self.log().stretches_in(number);
+        let log = self.log();
+        let (stretches, slots) = (log.stretches_in(number), log.slots_in(number));
+        drop(log);
         let mut entries = Vec::new();
         for stretch in stretches {
             let positions = positions(&self.segments, stretch)?;
@@ -290,6 +294,9 @@ impl Shard {
                 let place = LogPosition { segment: stretch.segment, position: *position };
                 entries.push((read_placed(Some(place), &self.segments, index)?, place));
             }
+        }
+        for (index, place) in slots {
+            entries.push((read_placed(Some(place), &self.segments, index)?, place));
         }
         let placed = entries.iter().map(|(entry, place)| (entry, *place));
         self.stream().restore(number, placed);

@@ -4,20 +4,26 @@
 //! changes any more. A copy pins them: a handle stays valid, and keeps its disk space, when a later checkpoint or a
 //! cleaning removes the name.
 
+mod check;
+
 use std::{
     io::IoSlice,
     path::{Path, PathBuf},
-    sync::{Arc, Weak},
+    sync::{Arc, Mutex, PoisonError, Weak},
 };
 
 use bytes::{Bytes, BytesMut};
 
+use self::check::Check;
 use super::Shard;
 use crate::{
     StorageError,
     checkpoint::{MANIFEST, Manifest, SnapshotVersion, adopt as adopt_manifest, current},
     disk::{Access, Disk, DiskFile},
-    log::segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader},
+    log::{
+        DamageScan,
+        segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader},
+    },
 };
 
 /// Files that together are a shard.
@@ -38,6 +44,8 @@ pub struct CopyPart {
     pub len: u64,
     path: PathBuf,
     source: Source,
+    /// For the files of a running shard.
+    check: Option<Mutex<Check>>,
 }
 
 #[derive(Debug)]
@@ -58,10 +66,11 @@ impl CopyPart {
         }
     }
 
-    /// Reads bytes of it, fewer at its end.
+    /// Reads bytes of it, fewer at its end. The shard learns of damage in them.
     ///
     /// # Errors
-    /// [`StorageError::Io`], and [`StorageError::Corrupt`] if the file is shorter than it was.
+    /// [`StorageError::Io`], and [`StorageError::Corrupt`] if the file is shorter than it was, or is a damaged
+    /// checkpoint.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, StorageError> {
         let left = usize::try_from(self.len.saturating_sub(position)).unwrap_or(usize::MAX);
         let file = match &self.source {
@@ -88,6 +97,10 @@ impl CopyPart {
             for (byte, own) in bytes.iter_mut().zip(page.slice(start..)) {
                 *byte = own;
             }
+        }
+        if let Some(check) = &self.check {
+            let mut check = check.lock().unwrap_or_else(PoisonError::into_inner);
+            check.take((&self.path, self.len), position, &bytes)?;
         }
         Ok(bytes.freeze())
     }
@@ -143,9 +156,21 @@ impl Shard {
     /// [`StorageError::Io`], and [`StorageError::Corrupt`] for a manifest or checkpoint that is damaged.
     pub fn copy(&self) -> Result<Option<ShardCopy>, StorageError> {
         let opened = |name: &str, path: &Path| self.opened(name, path);
+        let met = &self.segments.met;
         let copy = self.of_manifest(|disk, dir, manifest, bytes| {
-            copy_of((disk, dir), manifest, bytes, &opened)
-        })?;
+            let mut copy = copy_of((disk, dir), manifest, bytes, &opened)?;
+            for part in copy.parts.iter_mut().filter(|part| part.name != MANIFEST) {
+                part.check = Some(Mutex::new(match DamageScan::of_file(&part.name) {
+                    Some(scan) => Check::of_segment(scan, met),
+                    None => Check::of_checkpoint(manifest.verifier(disk, dir)?, met),
+                }));
+            }
+            Ok(copy)
+        });
+        if matches!(copy, Err(StorageError::Corrupt { .. })) {
+            met.set_in_checkpoint(true);
+        }
+        let copy = copy?;
         if let Some(copy) = &copy {
             let mut known = self.checkpoints();
             known.copied.retain(|version| version.strong_count() > 0);
@@ -232,7 +257,7 @@ fn copy_of(
             Some(page) => Source::Shortened(file, page),
             None => Source::File(file),
         };
-        Ok::<_, StorageError>(CopyPart { name, len, path, source })
+        Ok::<_, StorageError>(CopyPart { name, len, path, source, check: None })
     };
     let version = manifest.version(disk, dir, manifest_bytes)?;
     let mut parts = vec![CopyPart {
@@ -240,6 +265,7 @@ fn copy_of(
         len: version.manifest.len() as u64,
         path: dir.join(MANIFEST),
         source: Source::Memory(version.manifest.clone()),
+        check: None,
     }];
     for (name, len) in manifest.files() {
         parts.push(open(name, len)?);

@@ -1,4 +1,4 @@
-//! Reading a shard's log for damage, all of it, whether a checkpoint covers it or not.
+//! Damage in a shard's files: what readers have met, and the search of the whole log for more.
 
 use std::{
     ops::ControlFlow,
@@ -7,7 +7,14 @@ use std::{
 };
 
 use super::{JudgedShard, Shard};
-use crate::log::{Damaged, EndsWith, Log, Pace, Segment, read_for_damage};
+use crate::{
+    StorageError,
+    log::{Damaged, EndsWith, Log, Pace, Segment, read_for_damage},
+    stream::StreamIndex,
+};
+
+/// Sidecars that one lookup rebuilds before it gives up.
+const REBUILDS_MAX: usize = 4;
 
 /// Counts of a scrub of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +30,39 @@ pub struct LogRead {
 }
 
 impl Shard {
+    /// Returns a damaged place of the log that any read has met since the last call.
+    pub fn take_met_damage(&self) -> Option<String> {
+        self.segments.met.take()
+    }
+
+    /// Reads the index of streams. A sidecar that proves damaged is rebuilt from its segment, and the read is repeated.
+    ///
+    /// # Errors
+    /// The segment is damaged too, or the disk keeps damaging sidecars.
+    pub(super) fn look_up<T>(
+        &self,
+        read: impl Fn(&mut StreamIndex) -> T,
+    ) -> Result<T, StorageError> {
+        let mut rebuilds = 0;
+        loop {
+            let mut stream = self.stream();
+            let found = read(&mut stream);
+            let Some((segment, path)) = stream.take_damaged_sidecar() else { return Ok(found) };
+            drop(stream);
+            if rebuilds == REBUILDS_MAX {
+                let (expected, found) = ("a sidecar".to_owned(), "a checksum mismatch".to_owned());
+                return Err(StorageError::Corrupt { path, position: 0, expected, found });
+            }
+            rebuilds += 1;
+            // Neither a cleaning nor another reader may replace the tracks meanwhile.
+            let _relocation = self.relocation();
+            let is_damaged = self.stream().has_damaged_sidecar(segment);
+            if is_damaged {
+                self.restore_segment(segment)?;
+            }
+        }
+    }
+
     /// Reads the log as far as it is written, and reports each damaged place with its file. `pace` is called with the
     /// bytes read since its last call, and may wait. Returns `None` if `pace` stopped the reading.
     pub fn read_for_damage(

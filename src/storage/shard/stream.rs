@@ -1,7 +1,7 @@
 //! The stream view of a shard: the batches of a partition from an offset on.
 //!
 //! Sealed segments are returned as slices of their maps, the newest batches as slices of the tail cache; the rest is
-//! read. Only the head of each batch is decoded, to check that it is the expected one.
+//! read. Each batch from a file is compared with its frame and its checksum, and is not decoded.
 
 use std::{
     io,
@@ -103,12 +103,11 @@ impl Shard {
         bytes_max: usize,
         is_committed: bool,
     ) -> Result<Fetched, StorageError> {
-        let (bounds, (from, to), cleaned_end, mut frames, ahead) = {
-            let stream = self.stream();
+        let (bounds, found) = self.look_up(|stream| {
             let bounds =
                 if is_committed { stream.bounds(partition) } else { stream.all_bounds(partition) };
             if asked < bounds.log_start || asked >= bounds.high_watermark {
-                return Ok(Fetched { next_offset: asked, bounds, ..Fetched::default() });
+                return (bounds, None);
             }
             let (from, to) = if is_committed {
                 stream.visibility.next_run(partition, asked, bounds.high_watermark)
@@ -125,7 +124,10 @@ impl Shard {
                 }
                 _ => Frames::default(),
             };
-            (bounds, (from, to), stream.cleaned_end(partition), frames, ahead)
+            (bounds, Some((from, to, stream.cleaned_end(partition), frames, ahead)))
+        })?;
+        let Some((from, to, cleaned_end, frames, ahead)) = found else {
+            return Ok(Fetched { next_offset: asked, bounds, ..Fetched::default() });
         };
         let aborted = from - asked;
         let first = frames.frames.first().map(|frame| frame.base_offset);
@@ -140,14 +142,14 @@ impl Shard {
             return Err(StorageError::Discontinuous { index: from, reason });
         }
         let segment = self.segment(&frames)?;
-        // Return the batches before a damaged one; the next fetch reports the damage.
-        let sound = segment.count_sound(frames.frames.iter().map(|frame| frame.position))?;
-        frames.frames.truncate(sound);
-        let next_offset = frames.frames.last().map_or(from, FrameRef::next_offset);
         if ahead.segment == frames.segment && segment.is_sealed() {
             announce(&segment, &ahead.frames);
         }
-        let parts = self.read_frames(&segment, &frames.frames)?;
+        let mut sound = Parts::default();
+        let read = self.read_frames(&segment, &frames.frames, &mut sound);
+        // Return the batches before a damaged one; the next fetch reports the damage.
+        let next_offset = sound.next_offset.map_or_else(|| read.map(|()| from), Ok)?;
+        let parts = sound.finish();
         let parts = self.without_given(partition, from, parts)?;
         let bytes = parts.iter().map(Bytes::len).sum();
         Ok(Fetched { parts, bytes, next_offset, bounds, aborted })
@@ -155,7 +157,7 @@ impl Shard {
 
     /// Returns the offset after the batch that contains an offset of a partition.
     pub fn offset_behind(&self, partition: u32, offset: u64) -> u64 {
-        let frames = self.stream().frames_from(partition, offset, 1);
+        let frames = self.look_up(|it| it.frames_from(partition, offset, 1)).unwrap_or_default();
         frames.frames.first().map_or(offset, FrameRef::next_offset)
     }
 
@@ -171,7 +173,7 @@ impl Shard {
     ) -> Result<Option<(u64, i64)>, StorageError> {
         let mut from = self.stream().bounds(partition).log_start;
         loop {
-            let frames = self.stream().frames_near(partition, time_ms, from);
+            let frames = self.look_up(|stream| stream.frames_near(partition, time_ms, from))?;
             let Some(last) = frames.frames.last() else { return Ok(None) };
             if let Some(found) = self.first_near(&frames, time_ms, from)? {
                 return Ok(Some(found));
@@ -189,15 +191,13 @@ impl Shard {
     ) -> Result<Option<(u64, i64)>, StorageError> {
         let segment = self.segment(frames)?;
         for frame in &frames.frames {
-            let head = segment.read(frame.position.into(), HEADER_LEN)?;
-            check_head(&segment, frame, &head)?;
-            // The fields "base timestamp" and "largest timestamp". The records decide if the second is not filled in.
-            let [base, largest] = [27, 35].map(|at| i64::from_be_bytes(array_at(&head, at)));
-            if largest >= time_ms || largest < base {
-                let batch = segment.read_batch(frame.position.into())?;
-                if let Some(found) = first_at_time(&batch, time_ms, from) {
-                    return Ok(Some(found));
-                }
+            let batch = read_frame(&segment, frame)?;
+            let header = batch.header();
+            // The records decide if the largest timestamp is not filled in.
+            if (header.max_timestamp >= time_ms || header.max_timestamp < header.base_timestamp)
+                && let Some(found) = first_at_time(&batch, time_ms, from)
+            {
+                return Ok(Some(found));
             }
         }
         Ok(None)
@@ -229,13 +229,13 @@ impl Shard {
         &self,
         segment: &Segment,
         frames: &[FrameRef],
-    ) -> Result<Vec<Bytes>, StorageError> {
-        let mut parts = Parts::default();
+        parts: &mut Parts,
+    ) -> Result<(), StorageError> {
         if segment.is_sealed() {
             for run in frames.chunk_by(|one, next| one.position + one.bytes == next.position) {
-                read_run(segment, run, &mut parts)?;
+                read_run(segment, run, parts)?;
             }
-            return Ok(parts.finish());
+            return Ok(());
         }
         // Numbers of segments have 32 bits in places.
         let number = u32::try_from(segment.number).unwrap_or(u32::MAX);
@@ -243,11 +243,14 @@ impl Shard {
         let cached = self.log().cached_batches(number, positions);
         for (frame, cached) in frames.iter().zip(cached) {
             match cached {
-                Some(batch) => parts.push_batch(&batch),
-                None => read_run(segment, std::slice::from_ref(frame), &mut parts)?,
+                Some(batch) => {
+                    parts.push_batch(&batch);
+                    parts.next_offset = Some(frame.next_offset());
+                }
+                None => read_run(segment, std::slice::from_ref(frame), parts)?,
             }
         }
-        Ok(parts.finish())
+        Ok(())
     }
 }
 
@@ -276,21 +279,30 @@ fn announce(segment: &Segment, frames: &[FrameRef]) {
     }
 }
 
-/// Reads adjacent frames.
+/// Reads and verifies the batch of a frame.
+pub(super) fn read_frame(segment: &Segment, frame: &FrameRef) -> Result<Batch, StorageError> {
+    check_head(segment, frame, &segment.read(frame.position.into(), HEADER_LEN)?)?;
+    segment.read_batch(frame.position.into())
+}
+
+/// Reads adjacent frames, up to the first damaged one.
 fn read_run(segment: &Segment, run: &[FrameRef], parts: &mut Parts) -> Result<(), StorageError> {
     let Some(first) = run.first() else { return Ok(()) };
     let len: u64 = run.iter().map(|frame| u64::from(frame.bytes)).sum();
     let len = usize::try_from(len).unwrap_or(usize::MAX);
-    let bytes = segment.read(first.position.into(), len)?;
-    for frame in run {
-        let at = usize::try_from(frame.position - first.position).unwrap_or(usize::MAX);
-        check_head(segment, frame, bytes.get(at..).unwrap_or_default())?;
-    }
-    if bytes.len() != len {
-        return Err(segment.corrupt(first.position.into(), "whole batches", "the end of the file"));
-    }
+    let mut bytes = segment.read(first.position.into(), len)?;
+    let mut sound = 0;
+    let checked = run.iter().try_for_each(|frame| {
+        let end = usize::try_from(frame.bytes).unwrap_or(usize::MAX).saturating_add(sound);
+        let batch = bytes.get(sound..end).unwrap_or_default();
+        check_head(segment, frame, batch)?;
+        segment.verify_batch(frame.position.into(), batch)?;
+        (sound, parts.next_offset) = (end, Some(frame.next_offset()));
+        Ok(())
+    });
+    bytes.truncate(sound);
     parts.push(bytes);
-    Ok(())
+    checked
 }
 
 /// Refuses bytes that do not begin like the batch of a frame: offset, length and how many offsets it
@@ -333,6 +345,8 @@ fn first_at_time(batch: &Batch, time_ms: i64, from: u64) -> Option<(u64, i64)> {
 struct Parts {
     parts: Vec<Bytes>,
     small: BytesMut,
+    /// The offset after the last batch.
+    next_offset: Option<u64>,
 }
 
 impl Parts {

@@ -147,6 +147,7 @@ impl StreamIndex {
                 partition.segments.insert(at, (number, first));
             }
         }
+        self.waiting.retain(|segment| !run.contains(segment));
         for segment in &run {
             self.finished.remove(segment);
             self.usage.remove(segment);

@@ -5,6 +5,7 @@ mod notes;
 mod saved;
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, VecDeque},
     path::{Path, PathBuf},
     sync::Arc,
@@ -14,7 +15,7 @@ use super::{
     marks::Marks,
     obsolete::Marking,
     rate::Rate,
-    sidecar::{SegmentTracks, SidecarDone, SidecarJob},
+    sidecar::{self, SegmentTracks, SidecarDone, SidecarJob},
     sizes::{Measured, counts_towards_size},
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
@@ -54,6 +55,8 @@ pub(crate) struct StreamIndex {
     is_under_way: bool,
     /// The last one could not be written: tried again when another is due.
     has_failed: bool,
+    /// A segment whose damaged sidecar was read.
+    damaged: Cell<Option<u64>>,
     /// How much of each segment is still needed.
     pub(super) usage: BTreeMap<u64, Usage>,
     /// The offsets of open and aborted transactions.
@@ -116,6 +119,7 @@ impl StreamIndex {
             waiting: VecDeque::new(),
             is_under_way: false,
             has_failed: false,
+            damaged: Cell::new(None),
             usage: BTreeMap::new(),
             visibility: Visibility::default(),
         }
@@ -266,7 +270,26 @@ impl StreamIndex {
         if segment == self.current {
             return self.tracks.get(&partition).map(|track| visit(track.view()));
         }
-        self.finished.get(&segment)?.view(partition).map(visit)
+        let tracks = self.finished.get(&segment)?;
+        let found = tracks.view(partition).map(visit);
+        if tracks.is_damaged() {
+            self.damaged.set(Some(segment));
+        }
+        found
+    }
+
+    /// Returns the segment and the path of a damaged sidecar that was read since the last call, and forgets the sizes
+    /// that may have been measured with it.
+    pub(crate) fn take_damaged_sidecar(&mut self) -> Option<(u64, PathBuf)> {
+        let segment = self.damaged.take()?;
+        for partition in self.partitions.values_mut() {
+            (partition.sizes, partition.counted_at_most) = (BTreeMap::new(), None);
+        }
+        Some((segment, self.dir.join(sidecar::file_name(self.log_id, segment))))
+    }
+
+    pub(crate) fn has_damaged_sidecar(&self, segment: u64) -> bool {
+        self.finished.get(&segment).is_some_and(|tracks| tracks.is_damaged())
     }
 
     /// Returns how many bytes of memory the frames take.

@@ -6,7 +6,7 @@
 //! A sidecar is never synced and never needed: one that is missing, torn or damaged is written again from the log.
 //!
 //! - `track`: the frames of one partition in one segment, packed.
-//! - `sidecar`: the file.
+//! - `sidecar`: the file. `guarded`: its checksums while it is in use.
 //! - `index`: all segments of a shard, and which of them a partition is in.
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
 //! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition, for compaction and retention.
@@ -16,6 +16,7 @@
 //! Does not know: readers, or the source of the batches' bytes.
 
 mod clean;
+mod guarded;
 mod index;
 mod marks;
 mod obsolete;

@@ -31,7 +31,10 @@ use std::{
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::track::{Summary, Track, View};
+use super::{
+    guarded::Guarded,
+    track::{Summary, Track, View},
+};
 use crate::{
     bug::bug,
     disk::{Access, Disk, DiskFile},
@@ -52,7 +55,7 @@ pub(super) enum SegmentTracks {
     /// In memory.
     Memory(BTreeMap<u32, Track>),
     /// In a sidecar.
-    Mapped(Bytes),
+    Mapped(Guarded),
 }
 
 impl SegmentTracks {
@@ -62,6 +65,10 @@ impl SegmentTracks {
             Self::Memory(tracks) => tracks.get(&partition).map(Track::view),
             Self::Mapped(file) => mapped_view(file, partition),
         }
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        matches!(self, Self::Mapped(file) if file.is_damaged())
     }
 
     /// Returns how many bytes of memory it takes.
@@ -90,7 +97,7 @@ pub struct SidecarJob {
 
 /// A sidecar that is there.
 #[derive(Debug)]
-pub struct SidecarDone(pub(super) Bytes);
+pub struct SidecarDone(pub(super) Guarded);
 
 impl SidecarJob {
     /// Maps the existing sidecar if it is correct; otherwise writes it first.
@@ -107,7 +114,7 @@ impl SidecarJob {
             && let Ok(found) = content(file.as_ref())
             && (found == fresh || bug!(SidecarNotCompared))
         {
-            return Ok(SidecarDone(found));
+            return Ok(SidecarDone(Guarded::new(found.clone(), &found)));
         }
         let temporary = path.with_extension("index-new");
         match self.disk.remove(&temporary) {
@@ -122,8 +129,8 @@ impl SidecarJob {
             let _removed = self.disk.remove(&temporary);
             return Err(error);
         }
-        // If the file differs from the written bytes, the next start writes it again.
-        content(file.as_ref()).map(SidecarDone)
+        // If the file differs from the written bytes, its first reader has it written again.
+        content(file.as_ref()).map(|found| SidecarDone(Guarded::new(found, &fresh)))
     }
 
     /// Returns the path of the sidecar.
@@ -133,7 +140,7 @@ impl SidecarJob {
 }
 
 /// Returns the sidecar of a segment that is not read itself; `None` if there is none that verifies.
-pub(super) fn read(disk: &dyn Disk, path: &Path, log_id: u64, number: u64) -> Option<Bytes> {
+pub(super) fn read(disk: &dyn Disk, path: &Path, log_id: u64, number: u64) -> Option<Guarded> {
     let file = disk.open(path, Access::Read).ok()?;
     let found = content(file.as_ref()).ok()?;
     let (header, body) = found.split_at_checked(HEADER_BYTES)?;
@@ -144,7 +151,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, log_id: u64, number: u64) -> Op
         && u64::from_le_bytes(array_at(header, 32)) == found.len() as u64
         && word(44) == seed.checksum(&[header.get(..44)?])
         && word(40) == seed.checksum(&[body]);
-    (is_whole || bug!(SidecarNotCompared)).then_some(found)
+    (is_whole || bug!(SidecarNotCompared)).then(|| Guarded::new(found.clone(), &found))
 }
 
 fn content(file: &dyn DiskFile) -> io::Result<Bytes> {
@@ -170,7 +177,7 @@ fn encode(tracks: &BTreeMap<u32, Track>, log_id: u64, number: u64) -> io::Result
     out.put_bytes(0, HEADER_BYTES);
     let mut at = HEADER_BYTES + ROW_BYTES * tracks.len();
     for (partition, track) in tracks {
-        let View { summary, points, steps } = track.view();
+        let View { summary, points, steps, .. } = track.view();
         out.put_u32_le(*partition);
         out.put_u32_le(summary.frames);
         out.put_u64_le(summary.first_offset);
@@ -201,9 +208,11 @@ fn encode(tracks: &BTreeMap<u32, Track>, log_id: u64, number: u64) -> io::Result
     Ok(out.freeze())
 }
 
-/// Finds the row of a partition. The file was verified when it was mapped.
-fn mapped_view(file: &[u8], partition: u32) -> Option<View<'_>> {
-    let rows = usize::try_from(u32::from_le_bytes(array_at(file.get(..HEADER_BYTES)?, 24))).ok()?;
+/// Finds the row of a partition.
+fn mapped_view(guard: &Guarded, partition: u32) -> Option<View<'_>> {
+    let file = &*guard.bytes;
+    let header = guard.verified(file.get(..HEADER_BYTES)?)?;
+    let rows = usize::try_from(u32::from_le_bytes(array_at(header, 24))).ok()?;
     let rows = file.get(HEADER_BYTES..HEADER_BYTES + rows.checked_mul(ROW_BYTES)?)?;
     let row = |number: usize| rows.get(number * ROW_BYTES..(number + 1) * ROW_BYTES);
     let (mut low, mut high) = (0, rows.len() / ROW_BYTES);
@@ -215,6 +224,9 @@ fn mapped_view(file: &[u8], partition: u32) -> Option<View<'_>> {
             high = middle;
         }
     }
+    // A damaged row that misleads the search is one of the two between which the search ends.
+    let around = low.saturating_sub(1) * ROW_BYTES..rows.len().min((low + 1) * ROW_BYTES);
+    guard.verified(rows.get(around)?)?;
     let row = row(low)?;
     if u32::from_le_bytes(array_at(row, 0)) != partition {
         return None;
@@ -230,5 +242,5 @@ fn mapped_view(file: &[u8], partition: u32) -> Option<View<'_>> {
         next_offset: u64::from_le_bytes(array_at(row, 16)),
         max_timestamp_ms: i64::from_le_bytes(array_at(row, 24)),
     };
-    Some(View { summary, points: part(32)?, steps: part(40)? })
+    Some(View { summary, points: part(32)?, steps: part(40)?, guard: Some(guard) })
 }

@@ -17,6 +17,7 @@
 
 mod saved;
 
+use super::guarded::Guarded;
 use crate::log::header::array_at;
 
 /// Maximum number of frames from one point to the next.
@@ -140,7 +141,7 @@ impl Track {
 
     /// Returns a read-only view of the track.
     pub(super) fn view(&self) -> View<'_> {
-        View { summary: self.summary, points: &self.points, steps: &self.steps }
+        View { summary: self.summary, points: &self.points, steps: &self.steps, guard: None }
     }
 
     /// Returns how many bytes it takes.
@@ -155,6 +156,8 @@ pub(super) struct View<'a> {
     pub(super) summary: Summary,
     pub(super) points: &'a [u8],
     pub(super) steps: &'a [u8],
+    /// The sidecar that has the points and steps.
+    pub(super) guard: Option<&'a Guarded>,
 }
 
 impl<'a> View<'a> {
@@ -201,6 +204,17 @@ impl<'a> View<'a> {
         })
     }
 
+    /// Verifies a run in a sidecar, with the points before and after it. A damaged point that misleads a search is one
+    /// of these two.
+    fn verify_run(&self, number: usize) -> Option<()> {
+        let Some(guard) = self.guard else { return Some(()) };
+        let points = number * POINT_BYTES..self.points.len().min((number + 2) * POINT_BYTES);
+        guard.verified(self.points.get(points)?)?;
+        let at = |number| usize::try_from(self.point(number)?.at).ok();
+        let steps = at(number)?..at(number + 1).unwrap_or(self.steps.len());
+        guard.verified(self.steps.get(steps)?).map(drop)
+    }
+
     fn run(self, point: usize) -> Frames<'a> {
         let mut frames = Frames { view: self, next_point: point, at: 0, offset: 0, end: 0 };
         if let Some(point) = self.point(point) {
@@ -236,6 +250,7 @@ impl Iterator for Frames<'_> {
         if let Some(point) = self.view.point(self.next_point)
             && usize::try_from(point.at).is_ok_and(|at| at == self.at)
         {
+            self.view.verify_run(self.next_point)?;
             (self.offset, self.end) = (point.base_offset, point.end);
             self.next_point += 1;
         }
@@ -356,12 +371,11 @@ mod tests {
         track.push(&frame, 9);
         let view = track.view();
         assert_eq!(view.starting_at(0).collect::<Vec<_>>(), [frame]);
-        let summary = view.summary;
-        let cut = View { summary, points: view.points, steps: &view.steps[..view.steps.len() - 1] };
+        let cut = View { steps: &view.steps[..view.steps.len() - 1], ..view };
         assert_eq!(cut.starting_at(0).count(), 0);
-        let long = View { summary, points: view.points, steps: &[0xff; 40] };
+        let long = View { steps: &[0xff; 40], ..view };
         assert_eq!(long.starting_at(0).count(), 0);
-        assert_eq!(View { summary, points: &[1; 5], steps: &[] }.near_time(0).count(), 0);
+        assert_eq!(View { points: &[1; 5], steps: &[], ..view }.near_time(0).count(), 0);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prkdb::storage::log::{
-    body::{Check, decode_body},
+    body::decode_body,
     entry::{Entry, Item, Payload, Stamp, batch_positions},
     header::{ENTRY_HEADER_BYTES, EntryHeader, Seed},
 };
@@ -43,9 +43,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(header.encode(&seed), (*head, crc), "a header is written as it was read");
     assert_eq!(header.total_bytes() % 8, 0);
     let body = Bytes::copy_from_slice(body);
-    let quick = decode_body(&header, &body, &seed, Check::Body);
-    let Ok(item) = decode_body(&header, &body, &seed, Check::Full) else { return };
-    assert_eq!(quick.as_ref(), Ok(&item), "what is whole is read the same without a look at it");
+    let Ok(item) = decode_body(&header, &body, &seed) else { return };
     let stamp = Stamp {
         lsn: header.lsn,
         synced_lsn: header.synced_lsn,

@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc};
 use super::survey::{Found, Survey};
 use crate::{
     StorageError,
-    log::{body::Check, header::Seed, resume::Resume, segment::any_file_name, segments::Segment},
+    log::{header::Seed, resume::Resume, segment::any_file_name, segments::Segment},
 };
 
 impl Resume {
@@ -67,7 +67,7 @@ pub(super) fn check(
 /// The entry that the checkpoint was taken at was synced before the manifest was written.
 fn check_entry(found: &Found, resume: &Resume) -> Result<(), StorageError> {
     let segment = segment(found, resume.log_id, resume.segment, resume.position);
-    let (header, _) = segment.read_entry(resume.start, Check::Full)?;
+    let (header, _) = segment.read_entry(resume.start)?;
     let is_named = (header.term, header.index) == (resume.applied.term, resume.applied.index);
     let is_it = header.lsn == resume.lsn
         && (is_named || resume.is_installed())

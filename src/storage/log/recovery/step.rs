@@ -6,7 +6,7 @@ use super::scan::End;
 use crate::{
     StorageError,
     log::{
-        body::{BodyFault, Check, decode_body},
+        body::{BodyFault, decode_body},
         entry::Item,
         header::{ENTRY_HEADER_BYTES, EntryHeader, HeaderFault, Lsn},
         segments::Segment,
@@ -80,7 +80,7 @@ pub(super) fn read_entry(
         return Ok(Err(Stop::End));
     }
     let body = window.bytes(body_at, header.total_bytes() - ENTRY_HEADER_BYTES as u64)?;
-    Ok(match decode_body(&header, &body, &window.segment.seed, Check::Full) {
+    Ok(match decode_body(&header, &body, &window.segment.seed) {
         Ok(item) => Ok((header, item, header_crc)),
         Err(fault) => Err(Stop::Body(fault)),
     })

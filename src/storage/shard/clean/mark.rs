@@ -19,7 +19,8 @@ use crate::{
         compaction::{Rules, marked_partitions},
         state::{DECOMPRESSED_BYTES_MAX, State},
     },
-    stream::{Findings, Pass},
+    shard::stream::read_frame,
+    stream::{Findings, FrameRef, Pass},
 };
 
 /// The number of keys in one pass (`compaction-keys`). Their table takes 50 MiB.
@@ -178,7 +179,8 @@ impl Shard {
         while next < to {
             // An aborted record replaces nothing.
             let (first, end) = self.stream().visibility.next_run(partition, next, to);
-            let frames = self.stream().frames_from(partition, first, PIECE_BYTES);
+            let frames = self.look_up(|stream| stream.frames_from(partition, first, PIECE_BYTES));
+            let frames = frames.map_err(Ended::Failed)?;
             if frames.frames.is_empty() {
                 break;
             }
@@ -188,8 +190,7 @@ impl Shard {
                 if !pace(frame.bytes.into()) {
                     return Err(Ended::Stopped);
                 }
-                let records =
-                    self.records_at(frames.segment, frame.position).map_err(Ended::Failed)?;
+                let records = self.records_at(frames.segment, frame).map_err(Ended::Failed)?;
                 for record in &records {
                     let record = record.map_err(|error| {
                         let reason = format!("partition {partition}: {error}");
@@ -203,22 +204,20 @@ impl Shard {
                     }
                 }
             }
-            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset).min(end);
+            next = frames.frames.last().map_or(to, FrameRef::next_offset).min(end);
         }
         Ok(())
     }
 
-    /// Reads a batch and verifies it: a damaged key could make the record of another key look obsolete.
-    fn records_at(&self, segment: u64, position: u32) -> Result<Records, StorageError> {
+    /// Reads a batch and verifies it: a damaged key or offset could make the record of another key look obsolete.
+    fn records_at(&self, segment: u64, frame: &FrameRef) -> Result<Records, StorageError> {
         let segment = self.segments.get(segment).ok_or_else(|| StorageError::Discontinuous {
             index: 0,
             reason: format!("segment {segment} is not part of the log"),
         })?;
-        let batch = segment.read_batch(position.into())?;
-        let limit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
-        let records = batch.verify_crc().and_then(|()| batch.records(limit));
-        records.map_err(|error| {
-            segment.corrupt(position.into(), "a batch that verifies", &error.to_string())
-        })
+        let records =
+            read_frame(&segment, frame)?.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX));
+        records
+            .map_err(|error| segment.corrupt(frame.position.into(), "a batch", &error.to_string()))
     }
 }

@@ -153,7 +153,7 @@ fn what_was_not_read_at_the_start_is_checked_when_it_is_read() {
     let index = applied.index;
     say(&format!("{flips} bits flipped below the checkpoint at {index}: {refused} refused"));
     assert!(refused > 20, "{refused} of {flips}");
-    let planted = bug::plant(Bug::HistoryNotChecked);
+    let planted = bug::plant(Bug::ReadsNotChecked);
     // Not every load has a value where a bit is flipped.
     let found = (1..=8).map(ended_with).find_map(|load| {
         places_below(&load).iter().find_map(|place| read_flipped(&load, place).err())

@@ -6,7 +6,6 @@ use super::{report::Following, tally::records};
 use crate::{
     StorageError,
     log::{
-        body::Check,
         header::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, Lsn},
         segments::Segment,
     },
@@ -70,7 +69,7 @@ impl Search {
             return ENTRY_ALIGNMENT;
         };
         // The header is valid and the body is not, so search for the next entry inside the body.
-        let Ok((_, item)) = segment.read_entry(position, Check::Full) else {
+        let Ok((_, item)) = segment.read_entry(position) else {
             return ENTRY_ALIGNMENT;
         };
         self.committed = self.committed.max(header.committed);

@@ -27,16 +27,13 @@ impl Scan<'_> {
         for (at, number) in chain.iter().enumerate() {
             let Some(found) = self.survey.files.get(number) else { continue };
             let Some(header) = found.header() else { continue };
-            let mut segment = Segment::new(
+            let segment = Segment::new(
                 *number,
                 found.path.clone(),
                 Arc::clone(&found.file),
                 Seed::new(self.log_id, *number),
             );
             let from = self.resume.filter(|resume| resume.segment == *number);
-            if from.is_some() {
-                segment = segment.partly_spared();
-            }
             let segment = Arc::new(segment);
             self.segments.insert(&segment);
             self.recovery.bytes += found.len - from.map_or(0, |from| from.position.min(found.len));

@@ -1,0 +1,53 @@
+#!/usr/bin/env python3
+"""Counts the instructions that a node needs for one get, with callgrind.
+
+usage: get_instructions.py PRKDB-BINARY...
+
+Each figure is the difference between a long and a short run of `bench get`, over all threads of the node, divided by the
+difference of their gets. Compare only builds of one profile.
+"""
+
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
+from lib.nodes import Node
+
+SHORT, LONG = 500, 4500
+# The bytes of a value, and the gets in flight.
+LOADS = [(100, 1), (100, 64), (1000, 64), (20_000, 1)]
+
+
+def count(node: Node, value_bytes: int, clients: int, gets: int) -> int:
+    """Returns the instructions of the node during one run."""
+    control = ["callgrind_control", "--dump", str(node.process.pid)]
+    options = f"--value-size {value_bytes} --clients {clients} --count {gets} --keyspace 200 --warmup 0s --allow-busy"
+    bench = [node.binary, "-s", node.server, "--timeout", "5m", "bench", "get", *options.split()]
+    for command in control, bench, control:
+        subprocess.run(command, check=True, capture_output=True)
+    dump = max(node.home.glob("counts.*"), key=lambda path: int(path.suffix[1:]))
+    return int(re.findall(r"^totals: (\d+)", dump.read_text(), re.MULTILINE)[0])
+
+
+def measure(binary: str) -> list[int]:
+    """Returns the instructions for one get under each load."""
+    wrapper = ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts"]
+    with tempfile.TemporaryDirectory() as home, Node(binary, home, "--scrub-every", "0", wrapper=wrapper) as node:
+        count(node, *LOADS[0], SHORT)
+        return [(count(node, *load, LONG) - count(node, *load, SHORT)) // (LONG - SHORT) for load in LOADS]
+
+
+def main() -> None:
+    """Prints a table with a column for each binary."""
+    binaries = sys.argv[1:] or sys.exit(__doc__)
+    print("| value, bytes | in flight |", " | ".join(binaries), "|\n|---|---|" + "---|" * len(binaries))
+    for (value_bytes, clients), *counts in zip(LOADS, *map(measure, binaries), strict=True):
+        cells = (f"{one:,} ({one / counts[0] - 1:+.1%})" for one in counts)
+        print(f"| {value_bytes:,} | {clients} |", " | ".join(cells), "|")
+
+
+if __name__ == "__main__":
+    main()
