@@ -1,4 +1,4 @@
-//! What the tests of PrkDB share: waits, a seeded generator, node processes and a fake server.
+//! What the tests of PrkDB share: waits, a seeded generator, node processes, a fake server and a model of a collection.
 //!
 //! A test waits for a condition, and asserts nothing about the speed of the machine. Every function here panics if it
 //! fails, which fails the test.
@@ -6,6 +6,7 @@
 #![expect(clippy::missing_panics_doc, reason = "every function fails its test by a panic")]
 
 pub mod fake;
+pub mod model;
 mod process;
 mod rng;
 mod wait;

@@ -1,0 +1,92 @@
+//! What a reader of the log must get: each record once, unchanged, and in the order of its key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Id, Model, Verdict};
+
+/// A record as a reader got it.
+#[derive(Clone, Debug)]
+pub struct Seen {
+    /// Its name.
+    pub id: Id,
+    /// `None` for a tombstone.
+    pub value: Option<Vec<u8>>,
+    /// Whether it is a tombstone that the node wrote for expiry or retention.
+    pub is_from_node: bool,
+}
+
+/// The progress of one reader.
+#[derive(Clone, Debug, Default)]
+pub struct Reading {
+    from: i64,
+    until: Option<i64>,
+    is_unordered: bool,
+    truncated: BTreeSet<Id>,
+    pub(super) seen: BTreeSet<Id>,
+    last: BTreeMap<String, i64>,
+}
+
+impl Model {
+    /// Begins a reader of the records with this timestamp or a later one.
+    pub fn reading(&self, from: i64) -> Reading {
+        let truncated = self.records.iter().filter(|(_, record)| record.is_truncated);
+        let truncated = truncated.map(|(id, _)| id.clone()).collect();
+        Reading { from, truncated, ..Reading::default() }
+    }
+}
+
+impl Reading {
+    /// Ends the reader before a timestamp.
+    #[must_use]
+    pub fn until(self, until: i64) -> Self {
+        Self { until: Some(until), ..self }
+    }
+
+    /// Demands no order of a key's records, for a reader that takes each partition by itself.
+    #[must_use]
+    pub fn unordered(self) -> Self {
+        Self { is_unordered: true, ..self }
+    }
+
+    fn covers(&self, stamp: i64) -> bool {
+        self.from <= stamp && self.until.is_none_or(|until| stamp < until)
+    }
+
+    /// Takes the next record.
+    ///
+    /// # Errors
+    /// The reader must not get this record, or not now.
+    pub fn take(&mut self, model: &Model, seen: &Seen) -> Verdict {
+        let id @ (stamp, key) = &seen.id;
+        let demand =
+            |holds: bool, fault| if holds { Ok(()) } else { Err(format!("{id:?} {fault}")) };
+        if seen.is_from_node {
+            let mut earlier = model.records.iter().filter(|(id, _)| id.1 == *key);
+            let has_cause = earlier.any(|(_, it)| it.is_released || model.is_expired(it));
+            return demand(has_cause, "is a deletion by the node that no setting asks for");
+        }
+        let Some(record) = model.records.get(id) else { return demand(false, "was never written") };
+        demand(record.value.as_deref() == seen.value.as_deref(), "has another value")?;
+        demand(self.covers(*stamp), "is outside of what the reader asked for")?;
+        demand(!self.truncated.contains(id), "was truncated before the reader began")?;
+        demand(self.seen.insert(id.clone()), "comes twice")?;
+        let is_in_order = self.last.insert(key.clone(), *stamp) < Some(*stamp);
+        demand(
+            is_in_order || key.is_empty() || self.is_unordered,
+            "follows a newer record of its key",
+        )
+    }
+
+    /// Checks that the reader has all that it must get.
+    ///
+    /// # Errors
+    /// The first missing record.
+    pub fn check_whole(&self, model: &Model) -> Verdict {
+        let mut owed =
+            model.records.iter().filter(|(id, it)| it.must_be_read() && self.covers(id.0));
+        match owed.find(|(id, _)| !self.seen.contains(id)) {
+            Some((id, _)) => Err(format!("{id:?} is missing")),
+            None => Ok(()),
+        }
+    }
+}

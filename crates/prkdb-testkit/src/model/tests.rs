@@ -1,0 +1,52 @@
+//! Each check of the model can fail.
+
+use super::*;
+
+/// Three values of one key, in batches of 100 bytes.
+fn model(rules: Rules) -> Model {
+    let mut model = Model::default();
+    model.set_rules(rules);
+    for stamp in 1..=3 {
+        let record = Record { id: (stamp, "k".into()), value: Some([7].into()), ttl: None };
+        model.append(0, 100..=100, vec![record]);
+    }
+    model
+}
+
+fn read(model: &Model, stamps: &[i64]) -> Verdict {
+    let mut reading = model.reading(0);
+    for stamp in stamps {
+        let seen = Seen { id: (*stamp, "k".into()), value: Some(vec![7]), is_from_node: false };
+        reading.take(model, &seen)?;
+    }
+    reading.check_whole(model).and(model.check_removed(&reading))
+}
+
+#[test]
+fn a_reader_gets_each_record_once_and_in_order() {
+    let model = model(Rules::default());
+    assert_eq!(read(&model, &[1, 2, 3]), Ok(()));
+    for wrong in [&[1, 3][..], &[1, 2, 3, 3], &[2, 1, 3], &[1, 2, 3, 4]] {
+        assert!(read(&model, wrong).is_err(), "{wrong:?}");
+    }
+}
+
+#[test]
+fn a_retention_removes_no_more_and_no_less() {
+    let sized = model(Rules { bytes: Some(150), ..Rules::default() });
+    let verdicts = [&[1, 2, 3][..], &[2, 3], &[3]].map(|stamps| read(&sized, stamps).is_ok());
+    assert_eq!(verdicts, [false, true, false]);
+    let mut aged = model(Rules { age: Some(64), ..Rules::default() });
+    assert!(read(&aged, &[3]).is_err());
+    aged.pass_to(66);
+    assert!(read(&aged, &[3]).is_ok() && read(&aged, &[2, 3]).is_err());
+}
+
+#[test]
+fn a_key_has_its_latest_value_until_that_expires() {
+    let mut model = model(Rules { ttl: Some(10), ..Rules::default() });
+    let reads = [None, Some(&(2, vec![7])), Some(&(3, vec![8])), Some(&(3, vec![7]))];
+    assert_eq!(reads.map(|it| model.check_key("k", it).is_ok()), [false, false, false, true]);
+    model.pass_to(10);
+    assert_eq!(reads.map(|it| model.check_key("k", it).is_ok()), [true, false, false, false]);
+}

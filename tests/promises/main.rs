@@ -1,0 +1,53 @@
+//! A whole node, used through its clients, against a model of what the guide promises.
+//!
+//! A seed draws the settings of a collection and the steps. `PRKDB_SEEDS` sets how many seeds run, from `PRKDB_SEED` on.
+//! `PRKDB_JOBS` sets how many run at once, and `PRKDB_BIN` names another binary for the node.
+
+#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
+
+mod checks;
+mod coverage;
+mod damage;
+mod kafka;
+mod node;
+mod operator;
+mod plan;
+mod readers;
+mod run;
+mod writes;
+
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicU64, Ordering},
+    thread,
+};
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
+}
+
+/// Runs seeds, and returns the report of each that fails. A seed mostly waits for its node, so several run at once.
+fn failures(seeds: Range<u64>) -> Vec<String> {
+    let next = AtomicU64::new(seeds.start);
+    let work = || {
+        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        let own = own.take_while(|seed| seeds.contains(seed));
+        own.filter_map(|seed| run::seed(seed, None).err()).collect::<Vec<_>>()
+    };
+    thread::scope(|scope| {
+        let jobs: Vec<_> = (0..number("PRKDB_JOBS", 8)).map(|_| scope.spawn(work)).collect();
+        jobs.into_iter().flat_map(|job| job.join().unwrap()).collect()
+    })
+}
+
+#[test]
+fn a_node_keeps_its_promises_through_random_steps() {
+    let (first, count) = (number("PRKDB_SEED", 1), number("PRKDB_SEEDS", 4));
+    let failures = failures(first..first + count);
+    assert!(
+        failures.is_empty(),
+        "{}\n{} of {count} seeds failed",
+        failures.concat(),
+        failures.len()
+    );
+}

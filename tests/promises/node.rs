@@ -1,0 +1,141 @@
+//! A node as a process, for which days can pass.
+//!
+//! The time of its logs begins years ago, and each start can move it towards the present through the file `CLOCK`. So
+//! every backup is old for the commands that read it.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+};
+
+use prkdb::storage::{
+    clock::{OsRng, SystemClock},
+    dir::{DataDir, Kind, Wanted},
+    disk::RealDisk,
+};
+use prkdb_client::{Client, ClientOptions, Clock};
+use prkdb_testkit::{Process, TIME_LIMIT, command, free_addresses, print_log, serve};
+use tempfile::TempDir;
+
+use crate::plan::DAY;
+
+/// How long ago the time of the logs begins.
+pub(crate) const BEGAN: u64 = 30 * 365 * DAY;
+/// The first timestamp. It is later than those of the node's own tombstones, which a search by time thus passes over.
+pub(crate) const FIRST_STAMP: i64 = 9_000_000_000_000;
+
+/// The clock of the clients, which gives each write its own timestamp.
+#[derive(Debug, Default)]
+pub(crate) struct Stamps(AtomicI64);
+
+impl Stamps {
+    pub(crate) fn next(&self) -> i64 {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        self.now_ms()
+    }
+}
+
+impl Clock for Stamps {
+    fn now_ms(&self) -> i64 {
+        FIRST_STAMP + self.0.load(Ordering::Relaxed)
+    }
+}
+
+pub(crate) struct Node {
+    process: Option<Process>,
+    home: TempDir,
+    binary: String,
+    bug: Option<String>,
+    pub(crate) grpc: SocketAddr,
+    pub(crate) http: SocketAddr,
+    pub(crate) kafka: SocketAddr,
+    pub(crate) stamps: Arc<Stamps>,
+    /// The milliseconds that have passed at the next start.
+    pub(crate) now: u64,
+}
+
+impl Node {
+    /// Starts a node with two data shards and the smallest segments.
+    pub(crate) fn new(bug: Option<&str>) -> Self {
+        let [grpc, http, kafka] = free_addresses(3).try_into().unwrap();
+        let mut node = Self {
+            process: None,
+            home: tempfile::tempdir().unwrap(),
+            binary: std::env::var("PRKDB_BIN")
+                .unwrap_or_else(|_| env!("CARGO_BIN_EXE_prkdb").into()),
+            bug: bug.map(String::from).or_else(|| std::env::var("PRKDB_PLANTED_BUG").ok()),
+            grpc,
+            http,
+            kafka,
+            stamps: Arc::default(),
+            now: 0,
+        };
+        // A node refuses a directory that has the file `CLOCK` and no identity.
+        let wanted = Wanted { kind: Kind::Node, node_id: 1, cluster_id: None };
+        let (clock, rng) = (&SystemClock::new(), &mut OsRng::new().unwrap());
+        DataDir::open(&RealDisk, &node.data(), &wanted, clock, rng).unwrap();
+        node.start();
+        node
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        self.home.path().join("data")
+    }
+
+    pub(crate) fn start(&mut self) {
+        fs::write(self.data().join("CLOCK"), (BEGAN - self.now).to_string()).unwrap();
+        let Self { grpc, http, kafka, home, .. } = &*self;
+        let options = format!(
+            "--data-dir data --listen {grpc} --http {http} --kafka {kafka} --shards 2 --segment-bytes 64KiB --scrub-every 0"
+        );
+        // Heartbeats are most of the work of an idle node, and a single node needs none.
+        let options = options + " --heartbeat 1s --election-timeout 5s..6s";
+        let mut command = serve(&self.binary, home.path(), &home.path().join("log"));
+        command.args(options.split(' ')).envs(self.bug.iter().map(|it| ("PRKDB_PLANTED_BUG", it)));
+        self.process.insert(Process::spawn(&mut command)).ready();
+    }
+
+    pub(crate) async fn stop(&mut self, kills: bool) {
+        let mut process = self.process.take().unwrap();
+        process.signal(if kills { "KILL" } else { "TERM" });
+        // The node waits for its clients, which run on this thread.
+        let code = tokio::task::spawn_blocking(move || process.wait()).await.unwrap();
+        assert_eq!(code, (!kills).then_some(0), "the exit code of the node");
+    }
+
+    /// Runs a command, which must succeed.
+    pub(crate) async fn must(&self, line: &str) {
+        let mut command = command(&self.binary, self.home.path());
+        command.args(["--timeout", "2m", "-s", &self.grpc.to_string()]).args(line.split(' '));
+        let done = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+        assert!(done.status.success(), "{line}: {}", String::from_utf8_lossy(&done.stderr));
+    }
+
+    /// Connects a client to which the node sends little ahead, so that a slow reader is behind in the node too.
+    pub(crate) async fn client(&self) -> Client {
+        let options = ClientOptions {
+            timeout: Some(TIME_LIMIT),
+            clock: self.stamps.clone(),
+            ..ClientOptions::at(&self.grpc.to_string()).unwrap()
+        };
+        Client::connect(options.with_window(64 << 10)).await.unwrap()
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        print_log(&self.home.path().join("log"));
+    }
+}
+
+/// Returns the sum of the series of a metric.
+pub(crate) async fn metric(client: &Client, name: &str) -> f64 {
+    let page = client.metrics().await.unwrap();
+    let series = page.lines().filter(|line| line.starts_with(name));
+    series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+}

@@ -1,0 +1,181 @@
+//! Carries out the plan of a seed.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
+
+use prkdb_client::{Client, Clock as _, Partitions, Put, SystemClock};
+use prkdb_proto::v1::{Cleanup, CollectionSettings, CreateCollectionRequest, KeyIndex, Placement};
+use prkdb_testkit::{
+    Rng, TIME_LIMIT,
+    model::{Id, Model, Reading, Rules, Verdict},
+};
+
+use crate::{
+    checks::SlowScan,
+    node::{BEGAN, Node},
+    plan::{DAY, KINDS, Kind, Plan, Reset, Step},
+    readers::Reader,
+};
+
+/// A collection with a partition in each data shard, which keeps only its newest batches. It shows when the node has
+/// checked retentions.
+pub(crate) const PROBE: &str = "probe";
+/// The output of the worker.
+pub(crate) const OUTPUT: &str = "output";
+
+/// What the node must have stored, and so what a backup must bring back.
+#[derive(Clone, Default)]
+pub(crate) struct Expected {
+    pub(crate) name: String,
+    pub(crate) model: Model,
+    pub(crate) readings: BTreeMap<Kind, Reading>,
+    /// The inputs of the worker's commits.
+    pub(crate) processed: Vec<Id>,
+}
+
+pub(crate) struct Run {
+    pub(crate) node: Node,
+    pub(crate) client: Client,
+    pub(crate) rng: Rng,
+    pub(crate) is_keyed: bool,
+    /// Where keys are written. It ignores added partitions of a hashed collection, which would end the order of keys.
+    pub(crate) partitions: Arc<Partitions>,
+    pub(crate) expected: Expected,
+    pub(crate) backup: Option<Expected>,
+    pub(crate) readers: BTreeMap<Kind, Reader>,
+    pub(crate) scan: Option<SlowScan>,
+}
+
+/// How long a promise may take to come true. `PRKDB_PATIENCE` shortens it to so many seconds, to study failures.
+pub(crate) fn patience() -> Duration {
+    Duration::from_secs(crate::number("PRKDB_PATIENCE", TIME_LIMIT.as_secs()))
+}
+
+#[track_caller]
+pub(crate) fn hold(reader: impl std::fmt::Debug, verdict: Verdict) {
+    verdict.unwrap_or_else(|broken| panic!("{reader:?}: {broken}"));
+}
+
+/// Runs a seed, on a node with a planted defect if one is named. A failure lists the steps that led to it.
+pub(crate) fn seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
+    let Plan { create, steps } = Plan::of(seed);
+    let mut done = format!("  {create:?}\n");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let all = Box::pin(async {
+        let mut run = Run::begin(seed, create, bug).await;
+        for step in steps {
+            writeln!(done, "  after {}: {step:?}", run.node.stamps.now_ms()).unwrap();
+            Box::pin(run.step(step)).await;
+        }
+        done.push_str("  all readers read to the end\n");
+        Box::pin(run.end()).await;
+    });
+    catch_unwind(AssertUnwindSafe(|| runtime.block_on(all))).map_err(|panic| {
+        let fault = panic.downcast_ref::<String>().map_or("see its panic above", String::as_str);
+        format!("PRKDB_SEED={seed} PRKDB_SEEDS=1: {fault}\n{done}")
+    })
+}
+
+/// Starts a node whose logs stay in the past.
+async fn start(bug: Option<&str>) -> (Node, Client) {
+    loop {
+        let node = Node::new(bug);
+        let client = node.client().await;
+        let probe = CollectionSettings {
+            partitions: 2,
+            key_index: KeyIndex::Off.into(),
+            retention_ms: BEGAN,
+            retention_bytes: 1,
+            ..CollectionSettings::default()
+        };
+        client.create_collection(PROBE, probe).await.unwrap();
+        // Until it has a retention by age, a node lets its logs jump to the clock after a second.
+        let written = client.put(Put::new("default", "time", "")).await.unwrap();
+        if written.append_time_ms.abs_diff(SystemClock.now_ms()) > DAY {
+            return (node, client);
+        }
+    }
+}
+
+impl Run {
+    async fn begin(seed: u64, create: CreateCollectionRequest, bug: Option<&str>) -> Self {
+        let (node, client) = start(bug).await;
+        let mut output = CollectionSettings { partitions: 1, ..CollectionSettings::default() };
+        output.set_placement(Placement::Colocated);
+        client.create_collection(OUTPUT, output).await.unwrap();
+        let (settings, times) = (create.settings.unwrap(), create.compaction.unwrap_or_default());
+        let mut expected = Expected { name: create.name.clone(), ..Expected::default() };
+        expected.model.set_rules(Rules {
+            age: limit(settings.retention_ms),
+            bytes: limit(settings.retention_bytes),
+            ttl: limit(settings.ttl_ms),
+            compacts: settings.cleanup() == Cleanup::Compact,
+            lag: times.lag_ms.unwrap_or(0),
+            tombstone_retention: times.tombstone_retention_ms.unwrap_or(DAY),
+        });
+        client.latest().create(create).await.unwrap();
+        let mut run = Self {
+            partitions: client.partitions(&expected.name).await.unwrap(),
+            node,
+            client,
+            rng: Rng::new(seed),
+            is_keyed: settings.key_index() == KeyIndex::On,
+            expected,
+            backup: None,
+            readers: BTreeMap::new(),
+            scan: None,
+        };
+        run.reset(Kind::Group, Reset::Earliest).await;
+        run.reset(Kind::Worker, Reset::Earliest).await;
+        run
+    }
+
+    async fn step(&mut self, step: Step) {
+        match step {
+            Step::Puts(keys) => self.puts(keys).await,
+            Step::Batches { keys, each, compression, has_keys } => {
+                self.batches(keys, each, compression, has_keys).await;
+            }
+            Step::Transaction(keys) => self.transaction(keys).await,
+            Step::Get(first) => self.get(first).await,
+            Step::Alter(request) => self.alter(request).await,
+            Step::Split { at, waits } => self.split(at, waits).await,
+            Step::Move { of_key, waits } => self.move_partition(of_key, waits).await,
+            Step::Truncate { of_key, percent } => self.truncate(of_key, percent).await,
+            Step::Rename => self.rename().await,
+            Step::Reset(to) => self.reset(Kind::Group, to).await,
+            Step::Clean => self.clean().await,
+            Step::Restart { kills, pause } => self.restart(kills, pause).await,
+            Step::Backup => self.back_up().await,
+            Step::RestoreNode => self.restore_node().await,
+            Step::RestoreCollection => self.restore_collection().await,
+            Step::Read(kind, count) => self.read(kind, count).await,
+            Step::Scan(rows) => self.scan_on(rows).await,
+            Step::Settle => self.settle().await,
+        }
+    }
+
+    async fn end(mut self) {
+        // A reader stops when it lacks nothing. A last record in each partition makes it pass whatever is surplus.
+        self.write_to_each_partition().await;
+        for kind in KINDS {
+            if self.expected.readings.contains_key(&kind) {
+                self.read(kind, usize::MAX).await;
+            }
+        }
+        if self.scan.is_some() {
+            self.scan_on(usize::MAX).await;
+        }
+        self.check_output().await;
+    }
+}
+
+/// In the protocol, 0 is no limit.
+pub(crate) fn limit(number: u64) -> Option<u64> {
+    (number > 0).then_some(number)
+}
