@@ -101,7 +101,8 @@ async fn catch_up_if_possible(node: &Node) -> bool {
 /// Largest number of partitions in one reply.
 const PARTITIONS_DESCRIBED_MAX: usize = 200_000;
 
-fn metadata(node: &Node, names: &[String]) -> Result<v1::MetadataReply, Failure> {
+fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Failure> {
+    let node = &context.node;
     let names: BTreeSet<&String> = names.iter().collect();
     let mut collections = Vec::new();
     let mut partitions = 0;
@@ -113,7 +114,7 @@ fn metadata(node: &Node, names: &[String]) -> Result<v1::MetadataReply, Failure>
                 format!("more than {PARTITIONS_DESCRIBED_MAX} partitions asked for at once");
             return Err(Failure::new(ErrorCode::MessageTooLarge, message));
         }
-        collections.push(describe::collection(node, &route.collection));
+        collections.push(describe::collection(context, &route.collection));
     }
     Ok(v1::MetadataReply {
         cluster_id: node.cluster_id().to_vec().into(),
@@ -150,7 +151,7 @@ impl Admin for AdminService {
                     context.node.catch_up_catalog().await?;
                 }
             }
-            observe(&context, |node| metadata(node, &names)).await
+            observe(&context, |_| metadata(&context, &names)).await
         };
         context.answer_read(Method::Metadata, read).await
     }
@@ -237,14 +238,14 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::BackupStream>, Status> {
         let context = self.admission.of(&request);
         let opened = async {
-            let is_stale = request.into_inner().is_stale;
-            if is_stale && context.node.shards().is_open() {
+            let request = request.into_inner();
+            if request.is_stale && context.node.shards().is_open() {
                 // A node that starts without a majority never serves, and may be the last one.
                 context.permits(Action::BackUp, Resource::Cluster)?;
             } else {
                 context.authorise(Action::BackUp, Resource::Cluster)?;
             }
-            let backup = Box::pin(Backup::begin(&context, is_stale, self.stop.clone())).await?;
+            let backup = Box::pin(Backup::begin(&context, request, self.stop.clone())).await?;
             let replies: Self::BackupStream = Box::pin(backup.replies());
             Ok(context.while_allowed(replies, |context| {
                 context.permits(Action::BackUp, Resource::Cluster)

@@ -27,6 +27,7 @@ mod read;
 mod renewal;
 mod reshape;
 mod retention;
+mod split;
 mod stream;
 mod transactions;
 mod trimmed_keys;
@@ -48,8 +49,9 @@ pub use self::{
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot},
     read::{Found, Snapshot},
-    reshape::{Inheritance, Piece, PieceCursor},
+    reshape::{Piece, PieceCursor},
     retention::{PastRetention, TrimPoint},
+    split::Inheritance,
     stream::Fetched,
     trimmed_keys::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, TrimmedKeys},
 };

@@ -2,16 +2,17 @@
 
 use std::{
     fs::File,
-    io::{self, BufWriter, IsTerminal as _, Write},
+    io::{self, BufWriter, IsTerminal as _, Seek as _, Write},
     path::{Path, PathBuf},
 };
 
 use prkdb_client::{
     Client,
+    latest::wire::BackupRequest,
     wire::backup_reply::{Begin, Message},
 };
 
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
@@ -24,6 +25,9 @@ use crate::support::{
     output::{Object, readable_size},
     session::{self, Session},
 };
+
+/// How often a backup starts over after it has met damage.
+const RESTARTS_MAX: u32 = 3;
 
 /// Compression of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,7 +43,7 @@ pub(super) enum Compress {
 pub(super) enum Freshness {
     /// Every write that was acknowledged before the backup.
     Linearizable,
-    /// The writes that the connected node has, even if no other node answers.
+    /// The writes that the nodes which still answer have, even without a leader.
     Stale,
 }
 
@@ -84,6 +88,8 @@ pub(super) struct Written {
     bytes: u64,
     /// Damaged places.
     damaged: Vec<String>,
+    /// Shards that are missing, or do not fit the catalogue.
+    missing: Vec<String>,
 }
 
 pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
@@ -119,13 +125,24 @@ pub(super) async fn run(session: &mut Session, args: &CreateArgs) -> Result {
     let temporary =
         tempfile::Builder::new().prefix(".prkdb-backup-").tempfile_in(dir).map_err(failed)?;
     let (written, size) = fill(&client, (temporary.as_file(), path), args).await?;
-    temporary.persist_noclobber(path).map_err(|error| match error.error.kind() {
+    name(temporary, path).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => taken(),
-        _ => failed(error.error),
+        _ => failed(error),
     })?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
     conclude(session, &client, &written, args).await;
     report(session, path, &written, size, started)
+}
+
+/// Gives a finished file its name, unless another file has that.
+pub(super) fn name(file: tempfile::NamedTempFile, path: &Path) -> io::Result<()> {
+    // A mounted bucket stores a file when it is closed.
+    let Err(refused) = file.into_temp_path().persist_noclobber(path) else { return Ok(()) };
+    if path.symlink_metadata().is_ok() {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    // Such file systems can neither link nor rename on a condition.
+    Ok(refused.path.persist(path)?)
 }
 
 /// Refuses a place inside the directory of a node.
@@ -141,11 +158,25 @@ pub(super) fn check_directory(dir: &Path) -> Result {
 /// Writes a backup to a new file, and syncs it. Also returns the size of the file.
 pub(super) async fn fill(
     client: &Client,
-    (file, shown): (&File, &Path),
+    (mut file, shown): (&File, &Path),
     args: &CreateArgs,
 ) -> Result<(Written, u64)> {
     let failed = |error: io::Error| Failure::io(format_args!("write {}", shown.display()), &error);
-    let (mut out, written) = receive(client, BufWriter::with_capacity(1 << 20, file), args).await?;
+    let (mut last, mut attempts_left) = (None, RESTARTS_MAX);
+    let (mut out, written) = loop {
+        match receive(client, BufWriter::with_capacity(1 << 20, file), args).await {
+            // The node knows the damage now, and takes that shard from a sound replica if there is one.
+            Err(Stop::Failed(failure))
+                if failure.code() == ErrorCode::Corrupt.name()
+                    && last != Some(failure.message())
+                    && attempts_left > 0 =>
+            {
+                (last, attempts_left) = (Some(failure.message()), attempts_left - 1);
+                file.set_len(0).and_then(|()| file.rewind()).map_err(failed)?;
+            }
+            received => break received?,
+        }
+    };
     out.flush().and_then(|()| file.sync_all()).map_err(failed)?;
     Ok((written, file.metadata().map_err(failed)?.len()))
 }
@@ -171,9 +202,10 @@ pub(super) async fn conclude(
     if args.consistency == Freshness::Stale {
         let node = written.begin.node_id;
         session.stderr.warning(&format!(
-            "the backup has what node {node} has: acknowledged writes that had not reached it are missing"
+            "the backup has what node {node} and the nodes that it reaches have: acknowledged writes that had not reached them are missing"
         ));
     }
+    written.missing.iter().for_each(|missing| session.stderr.warning(missing));
     for place in &written.damaged {
         session.stderr.warning(&format!("damaged on the node, and missing in the backup: {place}"));
     }
@@ -201,10 +233,9 @@ async fn receive_into<W: Write>(
     let skips_damaged = args.skip_damaged;
     let failed = |error: io::Error| Failure::io("write the backup", &error);
     let odd = || Failure::of(ErrorCode::Internal, "the node sent an invalid backup");
-    let opened = match args.consistency {
-        Freshness::Linearizable => client.backup().await,
-        Freshness::Stale => client.backup_stale().await,
-    };
+    let is_stale = args.consistency == Freshness::Stale;
+    let opened =
+        client.latest().backup(BackupRequest { is_stale, skips_lost_shards: is_stale }).await;
     let mut stream = opened.map_err(|error| session::failure(&error))?;
     let mut out = Some(out);
     let mut writer: Option<(Writer<W>, Begin)> = None;
@@ -232,12 +263,14 @@ async fn receive_into<W: Write>(
         }
     }
     let (writer, begin) = writer.ok_or_else(odd)?;
-    let damaged = records.finish();
+    let contents = records.finish();
+    let missing = [contents.gaps(&about(&begin)), contents.contradictions()].concat();
+    let damaged = contents.damaged;
     if let Some(place) = damaged.first().filter(|_| !skips_damaged) {
         return Err(refused(place).into());
     }
     let (out, files, bytes) = writer.finish().map_err(failed)?;
-    Ok((out, Written { begin, files, bytes, damaged }))
+    Ok((out, Written { begin, files, bytes, damaged, missing }))
 }
 
 fn refused(place: &str) -> Failure {
@@ -267,7 +300,7 @@ fn report(
     size: u64,
     started: Instant,
 ) -> Result {
-    let shards = written.begin.shards.len();
+    let shards = written.begin.shards.iter().filter(|shard| shard.bytes > 0).count();
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.backup-create/1");
         document
@@ -278,6 +311,7 @@ fn report(
             .add("bytes", written.bytes)
             .add("file_bytes", size)
             .add("damaged", written.damaged.clone())
+            .add("missing", written.missing.clone())
             .add("elapsed_ms", u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
         return session.output.document(&document);
     }

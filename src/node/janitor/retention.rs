@@ -24,6 +24,9 @@ const PARTITIONS_AT_ONCE: usize = 32;
 
 /// Trims a shard until `stop`.
 pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
+    if node.config().pauses_retention {
+        return;
+    }
     let mut leading = handle.leading();
     loop {
         tokio::select! {
@@ -55,6 +58,18 @@ async fn retain(node: &Node, handle: &ShardHandle, past: PastRetention) {
 ///
 /// Cancel safety: each write is valid by itself.
 pub async fn trim(
+    node: &Node,
+    handle: &ShardHandle,
+    place: (u32, u32),
+    planned: (Option<u64>, TrimPoint),
+) -> Result<(), Failure> {
+    let inherited = crate::reshape::lineage::before_trim(node, handle, place.0).await;
+    inherited.map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
+    trim_records(node, handle, place, planned).await
+}
+
+/// As [`trim`], without regard to what the partition has inherited by a split.
+pub(crate) async fn trim_records(
     node: &Node,
     handle: &ShardHandle,
     (partition, collection): (u32, u32),

@@ -10,6 +10,7 @@ use super::{Answer, Sequencer, Verdict, WriteRequest, overlay::KeyUnderWay, refu
 use crate::{
     bug::bug,
     kv::{
+        lineage::owner_of,
         state::{Expired, State},
         tree::Leaf,
     },
@@ -33,7 +34,8 @@ impl Sequencer {
         keys: &[(Bytes, u64)],
         reason: Operation,
     ) -> Result<Verdict, Verdict> {
-        let target = self.target(state, partition)?;
+        // The tombstone of a key in an annex belongs to the child.
+        let target = self.target(state, owner_of(partition))?;
         if reason == Operation::Trimmed {
             super::check_trim(state, partition)?;
         }
@@ -53,7 +55,7 @@ impl Sequencer {
             {
                 continue;
             }
-            let under_way = match self.overlay.writes_key(partition, collection, key) {
+            let under_way = match self.overlay.writes_key(target.partition, collection, key) {
                 _ if bug!(SweptUnseen) => KeyUnderWay::No,
                 // If the key were skipped, a trim could remove its record and leave it in the index.
                 KeyUnderWay::Maybe(entry) if bug!(SweepPassesOver) => KeyUnderWay::Yes(entry),

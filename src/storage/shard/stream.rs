@@ -149,8 +149,7 @@ impl Shard {
         let read = self.read_frames(&segment, &frames.frames, &mut sound);
         // Return the batches before a damaged one; the next fetch reports the damage.
         let next_offset = sound.next_offset.map_or_else(|| read.map(|()| from), Ok)?;
-        let parts = sound.finish();
-        let parts = self.without_given(partition, from, parts)?;
+        let parts = self.without_withdrawn(partition, from, sound.finish())?;
         let bytes = parts.iter().map(Bytes::len).sum();
         Ok(Fetched { parts, bytes, next_offset, bounds, aborted })
     }
