@@ -33,4 +33,5 @@ pub(crate) use load::{Loaded, Opened, find, load_copy, refuse_history};
 pub(crate) use manifest::{MANIFEST, Manifest, adopt, checkpoint_name, commit, current, stage};
 pub(crate) use renumber::Renumber;
 pub use scan::CopyScan;
+pub(crate) use version::Verifier;
 pub use version::{SnapshotFile, SnapshotReport, SnapshotVersion, inspect_snapshot};
