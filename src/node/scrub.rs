@@ -80,7 +80,7 @@ impl Node {
     }
 
     /// Marks a replica in whose log anything has met damage: a request of any protocol, a backup, or the node's own work.
-    pub(crate) fn note_met_damage(&self, handle: &ShardHandle) {
+    pub fn note_met_damage(&self, handle: &ShardHandle) {
         let Some(failure) = handle.shard.take_met_damage() else { return };
         self.damage.scrub_soon();
         if handle.note_damage(|| failure.clone()) {

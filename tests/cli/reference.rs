@@ -106,7 +106,9 @@ pub(crate) fn server_file_page() -> String {
     let mut root = cli();
     root.build();
     let flags = root.find_subcommand("serve").into_iter().flat_map(clap::Command::get_arguments);
-    let own = |flag: &&clap::Arg| !flag.is_global_set() && !flag.is_hide_set() && flag.get_help_heading().is_none();
+    let own = |flag: &&clap::Arg| {
+        !flag.is_global_set() && !flag.is_hide_set() && flag.get_help_heading().is_none()
+    };
     for flag in flags.filter(own) {
         let Some(name) = flag.get_long().filter(|name| !matches!(*name, "help" | "check")) else {
             continue;

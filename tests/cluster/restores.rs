@@ -75,12 +75,15 @@ fn a_backup_that_is_older_than_its_retention_comes_back_whole() {
     // Time stands still from here on, so the backup has the records on a slow machine too.
     cluster.stop(0);
     cluster.start_alone(0, &["--pause-retention"]);
-    cluster.put_all(0, "audit", "a,1\nb,2\n");
+    cluster.must(0, "put -c audit a 1");
+    cluster.must(0, "put -c audit b 2");
     cluster.must(0, "put door open --ttl 1s");
     cluster.must(0, "backup create backup");
     let (aged, said) = cluster.restored(&[]);
     assert!(said.contains("audit (retention 1s)") && said.contains("--pause-retention"), "{said}");
-    wait_until("all has aged", || ["audit", "default"].map(|name| aged.keys(0, name)) == ["", ""]);
+    wait_until("the node removes old records", || {
+        !aged.keys(0, "audit").contains('a') && aged.keys(0, "default").is_empty()
+    });
     let (kept, _) = cluster.restored(&["--pause-retention"]);
     for (name, keys) in [("audit", "a,1 b,2"), ("default", "door,open")] {
         cluster.must(0, &format!("backup restore backup --collection {name} --as {name}-then"));
@@ -122,6 +125,6 @@ async fn a_backup_that_meets_damage_comes_from_a_sound_replica() {
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     cluster.must(leader, "get alice");
     cluster.overwrite(leader, 1, "balance=1000", b"balance=9000");
-    cluster.insist(leader, "backup create backup");
+    cluster.must(leader, "backup create backup");
     assert_eq!(cluster.restored(&[]).0.keys(0, "default"), "alice,balance=1000");
 }

@@ -54,7 +54,7 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn put_all(&self, node: usize, collection: &str, lines: &str) {
         fs::write(self.home().join("lines"), lines).unwrap();
-        self.must(node, &format!("batch-put lines --format delimited -c {collection}"));
+        self.must(node, &format!("produce {collection} lines --format delimited"));
     }
 
     /// Returns the keys of a collection as `KEY,VALUE`, with spaces between.

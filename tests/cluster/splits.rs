@@ -81,8 +81,10 @@ fn a_key_goes_with_its_record_and_no_value_outlives_its_tombstone() {
     cluster.has_keys("users", "a,1 z,5");
     cluster.must(0, "partition move users:0 --to-shard 2 --wait");
     cluster.has_keys("users", "a,1 z,5");
+    // The newest batch of a partition outlasts its retention.
+    cluster.must(0, "put -c users n 6");
     cluster.must(0, "collection alter users --retention 1s --yes");
-    wait_until("retention removes the inherited keys", || cluster.keys(0, "users").is_empty());
+    wait_until("retention removes the inherited keys", || !cluster.keys(0, "users").contains('z'));
 }
 
 #[test]

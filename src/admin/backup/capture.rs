@@ -37,6 +37,8 @@ pub(super) async fn all(
     request: v1::BackupRequest,
 ) -> Result<Vec<(Shard, Files)>, Failure> {
     let node = &context.node;
+    // The attempt before this one may have met damage a moment ago.
+    node.shards().local().for_each(|handle| node.note_met_damage(&handle));
     if let Some(part) = context.part {
         return Ok(vec![here(node, part.shard, request.is_stale).await?]);
     }

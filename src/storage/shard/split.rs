@@ -37,7 +37,7 @@ pub(super) struct Withdrawn {
     lineage: Option<Arc<Lineage>>,
     given: Option<Given>,
     /// All are before this offset.
-    before: u64,
+    pub(super) before: u64,
 }
 
 impl Withdrawn {

@@ -18,7 +18,8 @@ impl Shard {
     /// `bytes_left`, and offsets beyond the bytes that were read count as records.
     pub fn vacant_from(&self, partition: u32, offset: u64, bytes_left: &mut usize) -> u64 {
         let mut from = offset.max(self.stream_bounds(partition).log_start);
-        let cleaned_end = self.stream().cleaned_end(partition);
+        let withdrawn_end = self.withdrawn(partition).map_or(0, |withdrawn| withdrawn.before);
+        let cleaned_end = self.stream().cleaned_end(partition).max(withdrawn_end);
         let (mut vacant, mut read) = (0, 0);
         let bytes_max = COUNTED_BYTES_MAX.min(*bytes_left);
         while from < cleaned_end && read < bytes_max {
