@@ -70,6 +70,8 @@ impl Consumer {
                 self.cursors.advance(bound.partition, bound.log_start);
             }
         }
+        // An open stream may still have records that a cursor has just skipped.
+        self.feeds.restart();
         self.trimmed.skipped += skipped;
         match refusal {
             // The refusal had another reason, and would be repeated.
