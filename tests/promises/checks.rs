@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     plan::key,
     readers::{records, text},
-    run::{OUTPUT, PROBE, Run, hold, patience},
+    run::{OUTPUT, PROBE, Run, hold},
     writes::send,
 };
 
@@ -137,7 +137,7 @@ impl Run {
     pub(crate) async fn settle(&self) {
         self.wait_for_layout().await;
         let (name, model) = (&self.expected.name, &self.expected.model);
-        let deadline = Instant::now() + patience();
+        let deadline = Instant::now() + self.patience;
         // What the node writes in one check must not make the next one remove more.
         if model.rules().bytes.is_some() {
             self.wait_for_retention(2, 0).await;

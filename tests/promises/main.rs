@@ -1,7 +1,8 @@
 //! A whole node, used through its clients, against a model of what the guide promises.
 //!
 //! A seed draws the settings of a collection and the steps. `PRKDB_SEEDS` sets how many seeds run, from `PRKDB_SEED` on.
-//! `PRKDB_JOBS` sets how many run at once, and `PRKDB_BIN` names another binary for the node.
+//! `PRKDB_JOBS` sets how many run at once, and `PRKDB_BIN` names another binary for the node. `PRKDB_PATIENCE` sets the
+//! seconds after which a reader that gets nothing fails.
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 

@@ -139,11 +139,21 @@ impl Run {
             allow_new: true,
             strict: false,
         };
-        let group = request.group.clone();
-        let offsets = self.client.plan_offset_reset(request).await.unwrap().offsets;
-        let reset =
-            wire::ResetConsumerOffsetRequest { group, offsets, force: true, ..Default::default() };
-        self.client.reset_consumer_offset(reset).await.unwrap();
+        // A plan is refused if retention has passed it meanwhile.
+        wait_until_async("the group is reset", async || {
+            let offsets = self.client.plan_offset_reset(request.clone()).await.unwrap().offsets;
+            let group = request.group.clone();
+            let reset = wire::ResetConsumerOffsetRequest {
+                group,
+                offsets,
+                force: true,
+                ..Default::default()
+            };
+            let done = self.client.reset_consumer_offset(reset).await;
+            done.inspect_err(|error| assert_eq!(error.code(), ErrorCode::OffsetsMoved, "{error}"))
+                .is_ok()
+        })
+        .await;
         self.expected.readings.extend(from.map(|from| (kind, self.expected.model.reading(from))));
     }
 

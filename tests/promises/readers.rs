@@ -14,7 +14,7 @@ use crate::{
     checks::ends,
     kafka,
     plan::Kind,
-    run::{OUTPUT, Run, hold, patience},
+    run::{OUTPUT, Run, hold},
 };
 
 /// A reader: where it is, and its connection while it has one.
@@ -131,7 +131,7 @@ impl Run {
             None => self.begin_reader(kind).await,
         };
         let mut reading = self.expected.readings.remove(&kind).unwrap();
-        let deadline = Instant::now() + patience();
+        let deadline = Instant::now() + self.patience;
         for _ in 0..count {
             let whole = reading.check_whole(&self.expected.model);
             if whole.is_ok() && kind != Kind::Export {
@@ -146,6 +146,7 @@ impl Run {
                 Err(error) => match error.code() {
                     // Nothing was committed, and the member gets the batch again.
                     ErrorCode::NotOwner => {}
+                    ErrorCode::OffsetOutOfRange if reader.link.is_none() => {}
                     ErrorCode::TokenTooOld if model.may_lack_records() => return,
                     _ => assert!(error.is_retryable(), "{kind:?}: {error}"),
                 },
@@ -162,6 +163,10 @@ impl Run {
         reader: &mut Reader,
     ) -> Result<Option<Vec<Seen>>, ClientError> {
         if reader.link.is_none() {
+            // A consumer does not open at an offset that was removed.
+            for it in self.client.list_offsets(&self.expected.name, Vec::new()).await? {
+                reader.offsets.entry(it.partition).and_modify(|at| *at = it.log_start.max(*at));
+            }
             reader.link = Some(self.connect(kind, reader).await?);
         }
         Ok(match reader.link.as_mut().unwrap() {

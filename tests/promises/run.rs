@@ -49,11 +49,8 @@ pub(crate) struct Run {
     pub(crate) backup: Option<Expected>,
     pub(crate) readers: BTreeMap<Kind, Reader>,
     pub(crate) scan: Option<SlowScan>,
-}
-
-/// How long a promise may take to come true. `PRKDB_PATIENCE` shortens it to so many seconds, to study failures.
-pub(crate) fn patience() -> Duration {
-    Duration::from_secs(crate::number("PRKDB_PATIENCE", TIME_LIMIT.as_secs()))
+    /// How long a promise may take to come true.
+    pub(crate) patience: Duration,
 }
 
 #[track_caller]
@@ -119,6 +116,8 @@ impl Run {
             tombstone_retention: times.tombstone_retention_ms.unwrap_or(DAY),
         });
         client.latest().create(create).await.unwrap();
+        // With a planted defect, the wait is meant to be in vain.
+        let seconds = if bug.is_some() { 10 } else { TIME_LIMIT.as_secs() };
         let mut run = Self {
             partitions: client.partitions(&expected.name).await.unwrap(),
             node,
@@ -129,6 +128,7 @@ impl Run {
             backup: None,
             readers: BTreeMap::new(),
             scan: None,
+            patience: Duration::from_secs(crate::number("PRKDB_PATIENCE", seconds)),
         };
         run.reset(Kind::Group, Reset::Earliest).await;
         run.reset(Kind::Worker, Reset::Earliest).await;
