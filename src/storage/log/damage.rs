@@ -8,7 +8,7 @@ use std::{fmt, ops::ControlFlow};
 use bytes::{Buf as _, BytesMut};
 
 use super::{
-    body::{Check, DamagedFrame, damaged_frames, decode_body},
+    body::{DamagedFrame, damaged_frames, decode_body},
     entry::{Frame, Item, Payload},
     header::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, Lsn, Seed},
     segment::{SEGMENT_HEADER_BYTES, SegmentHeader, parse_any_file_name},
@@ -215,7 +215,7 @@ impl DamageScan {
             Err(_) => self.note(start, Lost::Entry { index: header.index }),
         }
         if let Some((_, kept)) = self.metadata.as_mut().filter(|(after, _)| header.index > *after)
-            && let Ok(Item::Entry(entry)) = decode_body(header, &bytes, &self.seed, Check::Body)
+            && let Ok(Item::Entry(entry)) = decode_body(header, &bytes, &self.seed)
         {
             let frames = match &entry.payload {
                 Payload::Normal(write) if !entry.is_void => write.frames.as_slice(),
