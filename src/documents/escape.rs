@@ -12,11 +12,18 @@ pub fn escape_bytes(bytes: &[u8]) -> String {
     text
 }
 
+/// Returns whether bytes are ASCII that [`escape_bytes`] leaves as it is.
+#[expect(
+    clippy::needless_bitwise_bool,
+    reason = "without branches, each instruction checks many bytes"
+)]
+pub fn is_printable(bytes: &[u8]) -> bool {
+    bytes.iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~') & (*byte != b'\\'))
+}
+
 /// Appends bytes in the form of [`escape_bytes`].
 pub fn escape_into(text: &mut String, bytes: &[u8]) {
-    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') & (*byte != b'\\');
-    // Without an early exit, the loop checks many bytes with each instruction.
-    if bytes.iter().fold(true, |all, byte| all & is_plain(byte)) {
+    if is_printable(bytes) {
         // ASCII is always valid UTF-8.
         text.push_str(std::str::from_utf8(bytes).unwrap_or_default());
         return;

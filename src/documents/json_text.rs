@@ -37,8 +37,11 @@ const fn escapes() -> [[u8; 8]; 256] {
 }
 
 /// Returns whether the bytes are ASCII that a JSON string contains unchanged.
+#[expect(
+    clippy::needless_bitwise_bool,
+    reason = "without branches, each instruction checks many bytes"
+)]
 pub fn is_plain(bytes: &[u8]) -> bool {
-    // Without an early exit, the loop checks many bytes with each instruction.
     bytes.iter().fold(true, |is_plain, byte| {
         is_plain & matches!(byte, 0x20..0x80) & (*byte != b'"') & (*byte != b'\\')
     })

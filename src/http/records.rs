@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use memchr::memmem::Finder;
 use prkdb_client::{
     Consumer, ConsumerOptions, ErrorCode, FetchedBatch, RecordView, StartAt,
+    latest::wire::list_offsets_reply::Item,
     wire::{self, position::Place},
 };
 use prkdb_documents::{
@@ -159,15 +160,7 @@ async fn bounds(call: &Call) -> Result<(Position, BTreeMap<u32, u64>)> {
         call.query.get::<String>("until")?.map(|text| Position::parse(&text)).transpose()?;
     let until = until.map(|(until, _)| until.0).unwrap_or_default();
     let (mut position, mut ends) = (Position::default(), BTreeMap::new());
-    for prkdb_client::latest::wire::list_offsets_reply::Item {
-        partition,
-        log_start,
-        log_end,
-        offset,
-        held,
-        ..
-    } in items
-    {
+    for Item { partition, log_start, log_end, offset, held, .. } in items {
         let next = known.get(&partition).copied().unwrap_or(if from.is_some() {
             offset
         } else {

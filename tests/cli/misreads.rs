@@ -71,7 +71,7 @@ fn an_option_wins_over_a_guess() {
         ("sep=;\na;1,5\n", "--value-column 2", "1,5\n"),
         ("sep=;\na;1,5\n", "--separator , --value-column 2", "5\n"),
     ] {
-        node.stores("t.csv", text.as_bytes(), &Vec::from_iter(flags.split(' ')), values);
+        node.stores("t.csv", text.as_bytes(), &flags.split(' ').collect::<Vec<_>>(), values);
     }
 }
 

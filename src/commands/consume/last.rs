@@ -43,7 +43,7 @@ pub(super) async fn starts(
         let windows = searches.iter().map(|(number, search)| (*number, search.window.clone()));
         let mut counts = BTreeMap::<u32, u64>::new();
         read(client, args, windows.collect(), &mut |number, _| {
-            *counts.entry(number).or_default() += 1
+            *counts.entry(number).or_default() += 1;
         })
         .await?;
         searches.retain(|number, Search { log_start, window, missing }| {

@@ -1,8 +1,9 @@
 //! Prints records.
 
-use std::fmt::Write as _;
+use std::io::Write as _;
 
 use prkdb_documents::{
+    escape::is_printable,
     failure::{Failure, Result},
     records::{AsObject, FIELDS, Field, RECORDS, Shown},
 };
@@ -10,7 +11,7 @@ use prkdb_types::RecordView;
 
 use super::template::Template;
 use crate::support::{
-    output::{Cell, Format, Output, Rows, escape_into},
+    output::{Cell, Format, Output, Rows, escape_bytes, escape_into},
     stderr::Stderr,
 };
 
@@ -22,7 +23,7 @@ pub(crate) struct Printer {
     collection: String,
     form: Form,
     /// Buffer for one record.
-    line: String,
+    line: Vec<u8>,
 }
 
 enum Form {
@@ -53,7 +54,7 @@ impl Printer {
             let fields = fields.collect();
             Form::Rows { rows, fields }
         };
-        Ok(Self { collection: collection.to_owned(), form, line: String::new() })
+        Ok(Self { collection: collection.to_owned(), form, line: Vec::new() })
     }
 
     /// Prints a record.
@@ -124,19 +125,17 @@ impl Printer {
     }
 }
 
-fn add_line(shown: &Shown<'_>, line: &mut String, fields: &[Field]) {
+fn add_line(shown: &Shown<'_>, line: &mut Vec<u8>, fields: &[Field]) {
     for (index, field) in fields.iter().enumerate() {
         if index > 0 {
-            line.push('\t');
+            line.push(b'\t');
         }
-        // Writing to a String cannot fail.
-        let _ = match field {
+        // Writing to a Vec cannot fail.
+        let _written = match field {
             Field::Partition => write!(line, "{}", shown.partition),
             Field::Offset => write!(line, "{}", shown.record.offset),
-            Field::Timestamp => {
-                line.push_str(&shown.time.text_in(shown.record.timestamp_ms, &mut [0; 24]));
-                Ok(())
-            }
+            Field::Timestamp => line
+                .write_all(shown.time.text_in(shown.record.timestamp_ms, &mut [0; 24]).as_bytes()),
             Field::Key => {
                 add_bytes(line, shown.record.key);
                 Ok(())
@@ -147,12 +146,13 @@ fn add_line(shown: &Shown<'_>, line: &mut String, fields: &[Field]) {
             }
             Field::Collection => write!(line, "{}", shown.collection),
             Field::Headers => {
-                add_headers(shown, line);
-                Ok(())
+                let mut text = String::new();
+                add_headers(shown, &mut text);
+                line.write_all(text.as_bytes())
             }
         };
     }
-    line.push('\n');
+    line.push(b'\n');
 }
 
 /// Appends headers as `name=value`, separated by commas; a hyphen if there are none.
@@ -190,10 +190,11 @@ fn cell(shown: &Shown<'_>, field: Field) -> Cell {
 }
 
 /// Appends bytes like a cell of the format `plain`; a hyphen for `None`.
-fn add_bytes(line: &mut String, bytes: Option<&[u8]>) {
+fn add_bytes(line: &mut Vec<u8>, bytes: Option<&[u8]>) {
     match bytes {
-        None | Some(b"") => line.push('-'),
-        Some(b"-") => line.push_str("\\x2d"),
-        Some(bytes) => escape_into(line, bytes),
+        None | Some(b"") => line.push(b'-'),
+        Some(b"-") => line.extend_from_slice(b"\\x2d"),
+        Some(bytes) if is_printable(bytes) => line.extend_from_slice(bytes),
+        Some(bytes) => line.extend_from_slice(escape_bytes(bytes).as_bytes()),
     }
 }

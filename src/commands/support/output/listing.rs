@@ -178,10 +178,10 @@ impl Rows {
     ///
     /// # Errors
     /// As [`Output::bytes`].
-    pub fn line(&mut self, output: &mut Output, line: &str) -> Result {
+    pub fn line(&mut self, output: &mut Output, line: &[u8]) -> Result {
         self.count += 1;
         self.header(output)?;
-        output.bytes(line.as_bytes())
+        output.bytes(line)
     }
 
     /// Flushes all rows so far, since the next one may take a while.

@@ -26,15 +26,20 @@ enum State {
 pub(super) struct RowEnds {
     syntax: Syntax,
     state: State,
+    is_one_line: bool,
 }
 
 impl RowEnds {
     pub(super) fn new(syntax: Syntax) -> Self {
-        Self { syntax, state: State::FieldStart }
+        Self { syntax, state: State::FieldStart, is_one_line: false }
     }
 }
 
 impl Ends for RowEnds {
+    fn is_one_line(&self) -> bool {
+        self.is_one_line
+    }
+
     fn scan(&mut self, bytes: &[u8]) -> (usize, bool) {
         let Syntax { separator, has_quotes } = self.syntax;
         // Most rows have no quotes.
@@ -42,6 +47,7 @@ impl Ends for RowEnds {
             && let Some(at) = memchr::memchr2(b'\n', b'"', bytes)
             && bytes.get(at) == Some(&b'\n')
         {
+            self.is_one_line = true;
             return (at + 1, true);
         }
         for (at, byte) in bytes.iter().enumerate() {
@@ -154,5 +160,10 @@ impl Fields {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.count()).map(|index| self.get(index))
+    }
+
+    /// Returns where each field ends in [`Self::joined`].
+    pub(super) fn ends(&self) -> &[usize] {
+        &self.ends
     }
 }

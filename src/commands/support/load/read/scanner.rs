@@ -23,7 +23,7 @@ pub trait Ends {
     /// Returns how many of the bytes belong to the piece, and whether it ends there.
     fn scan(&mut self, bytes: &[u8]) -> (usize, bool);
 
-    /// Returns whether the piece can have a line break only at its end, and always ends with one.
+    /// Returns whether the bytes that were just scanned have no line break but the one that ends the piece.
     fn is_one_line(&self) -> bool {
         false
     }

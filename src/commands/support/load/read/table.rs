@@ -69,6 +69,8 @@ pub struct Table {
     dialect: Dialect,
     /// No row was read yet.
     is_at_start: bool,
+    /// Where the current row begins.
+    row_start: InputPosition,
     /// The first line that repeats the header row.
     repeated_line: Option<u64>,
     header: Option<Header>,
@@ -105,6 +107,7 @@ impl Table {
         let mut table = Self {
             dialect,
             is_at_start: true,
+            row_start: InputPosition::default(),
             repeated_line: None,
             scanner,
             header: None,
@@ -191,7 +194,8 @@ impl Table {
     /// Reads the next row that is not empty, a comment or the header of a joined file.
     fn next_row(&mut self) -> io::Result<bool> {
         loop {
-            let (separator, line) = (self.options.separator, self.scanner.place.line + 1);
+            self.row_start = self.scanner.place;
+            let separator = self.options.separator;
             let mut ends = RowEnds::new(self.syntax());
             if !self.scanner.next(&mut ends)? {
                 return Ok(false);
@@ -211,7 +215,7 @@ impl Table {
                     }
                 }
                 _ if self.header.as_ref().is_some_and(|header| header.is_repeated_by(content)) => {
-                    self.repeated_line.get_or_insert(line);
+                    self.repeated_line.get_or_insert(self.row_start.line + 1);
                     self.skipped += 1;
                 }
                 _ => {
@@ -236,7 +240,7 @@ impl Table {
         if !self.next_row().map_err(|error| error.to_string())? {
             return Ok(None);
         }
-        let line = self.scanner.place.line + u64::from(!self.scanner.raw.ends_with(b"\n"));
+        let line = self.row_start.line + 1;
         self.read_fields().map_err(|why| format!("line {line}: {why}"))?;
         Ok(Some((line, self.fields.iter().collect())))
     }
@@ -276,20 +280,10 @@ impl Table {
 
 impl Reader for Table {
     fn next(&mut self) -> io::Result<Option<Item>> {
-        let start = self.scanner.place;
         if !self.next_row()? {
             return Ok(None);
         }
-        // A record begins after the empty lines before it, but a resumed run may start at those.
-        let length = u64::try_from(self.scanner.raw.len()).unwrap_or(0);
-        let lines =
-            u64::try_from(memchr::memchr_iter(b'\n', &self.scanner.raw).count()).unwrap_or(0);
-        let start = if self.scanner.is_too_long {
-            start
-        } else {
-            let end = self.scanner.place;
-            InputPosition { offset: end.offset - length, line: end.line - lines, ..start }
-        };
+        let start = self.row_start;
         self.scanner.place.record += 1;
         let content = self.parse();
         self.total_line =
