@@ -245,7 +245,8 @@ fn run(mut engine: Engine, steps: Vec<Step>) -> usize {
 
 /// The long run sets more.
 fn cases() -> u32 {
-    std::env::var("PRKDB_MODEL_CASES").map_or(2000, |number| number.parse().unwrap())
+    std::env::var("PRKDB_MODEL_CASES")
+        .map_or(prkdb_testkit::sweep(2000), |number| number.parse().unwrap())
 }
 
 #[test]
@@ -260,7 +261,7 @@ fn the_engine_agrees_with_a_map() {
         })
         .unwrap();
     let cleanings = cleanings.into_inner();
-    assert!(cleanings > 1000, "{cleanings} cleanings in {} cases", cases());
+    assert!(cleanings > prkdb_testkit::sweep(1000), "{cleanings} cleanings in {} cases", cases());
 }
 
 #[test]

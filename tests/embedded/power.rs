@@ -89,7 +89,7 @@ fn what_is_relaxed_may_be_lost_and_leaves_whole_transactions() {
 fn a_relaxed_log_opens_whatever_the_power_took_of_it() {
     // Large enough for several segments.
     let disk = written(Durability::Relaxed, 60_000);
-    for seed in 0..40 {
+    for seed in 0..prkdb_testkit::sweep(40) {
         let crashed = disk.crash_image(Loss::Coins(seed));
         // It demands that no transaction is there in part.
         has_all(&crashed, Durability::Relaxed, &[19; WRITERS as usize]);

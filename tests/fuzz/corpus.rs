@@ -110,5 +110,5 @@ pub(crate) fn mutate(target: &Target, count: usize) {
 
 #[test]
 fn mutations_of_every_corpus_do_no_harm() {
-    each(|target| mutate(target, mutations(target)));
+    each(|target| mutate(target, prkdb_testkit::sweep(mutations(target))));
 }

@@ -88,10 +88,15 @@ async fn rounds(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_lose_nothing_and_repeat_nothing() {
-    let kills = env::var("PRKDB_KILLS").map_or(25, |number| number.parse().unwrap());
+    let kills =
+        env::var("PRKDB_KILLS").map_or(prkdb_testkit::sweep(25), |number| number.parse().unwrap());
     // The scheduler decides what a kill meets, so the kills continue until each case was met.
     let is_enough = |met: &Met, ledger: &Ledger| {
-        assert!(met.kills < kills * 20, "the kills miss a case: {met:?}, {}", ledger.repeats());
+        assert!(
+            met.kills < Ord::max(kills, 25) * 20,
+            "the kills miss a case: {met:?}, {}",
+            ledger.repeats()
+        );
         met.kills >= kills
             && met.unanswered * 2 >= kills
             && met.start_up * 10 >= kills
@@ -113,7 +118,8 @@ async fn kills_lose_nothing_and_repeat_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_among_direct_writes_lose_nothing_and_repeat_nothing() {
-    let kills = env::var("PRKDB_KILLS").map_or(15, |number| number.parse().unwrap());
+    let kills =
+        env::var("PRKDB_KILLS").map_or(prkdb_testkit::sweep(15), |number| number.parse().unwrap());
     let mut server = Server::start_with_options(&[
         "--direct-writes",
         direct::LOG_GROUPS,
@@ -122,7 +128,10 @@ async fn kills_among_direct_writes_lose_nothing_and_repeat_nothing() {
     ]);
     let is_possible = direct::is_possible(&server);
     let is_enough = |met: &Met, _: &Ledger| {
-        assert!(met.kills < kills * 20, "too few groups are written directly: {met:?}");
+        assert!(
+            met.kills < Ord::max(kills, 15) * 20,
+            "too few groups are written directly: {met:?}"
+        );
         met.kills >= kills && (met.direct >= kills || !is_possible)
     };
     let (met, ledger) = rounds(&mut server, is_enough, Load::Mixed, |_, _| {}).await.unwrap();

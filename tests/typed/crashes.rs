@@ -135,7 +135,7 @@ fn an_index_that_a_power_cut_left_half_built_is_built() {
     drop(open_with_more(&disk));
     let after = disk.clone_image();
     for image in [before, after] {
-        for seed in 0..6 {
+        for seed in 0..prkdb_testkit::sweep(6) {
             let db = open_with_more(&image.crash_image(Loss::Coins(seed)));
             assert_clean(&db);
             assert_eq!(db.query_by::<BookByYear>("year", &1900).wait().unwrap().len(), 4);

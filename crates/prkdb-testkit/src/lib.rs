@@ -11,5 +11,5 @@ mod rng;
 mod wait;
 
 pub use process::{Process, command, free_addresses, print_log, private_ip, serve, signal};
-pub use rng::Rng;
+pub use rng::{Rng, sweep};
 pub use wait::{TIME_LIMIT, speed_goal, wait_until, wait_until_async, within_limit};

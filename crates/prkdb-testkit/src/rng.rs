@@ -41,6 +41,15 @@ impl Rng {
     }
 }
 
+/// Returns how many of the seeds or rounds of a long test to run: all with `PRKDB_FULL=1`, as in CI, and else a fifth.
+pub fn sweep<T: From<u8> + std::ops::Div<Output = T>>(full: T) -> T {
+    if std::env::var_os("PRKDB_FULL").is_some_and(|it| it == "1") {
+        full
+    } else {
+        full / T::from(5)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -391,7 +391,8 @@ fn run(seed: u64) -> Counts {
 
 #[test]
 fn splits_and_moves_change_nothing_that_was_written() {
-    let seeds = std::env::var("PRKDB_RESHAPE_SEEDS").map_or(40, |count| count.parse().unwrap());
+    let seeds = std::env::var("PRKDB_RESHAPE_SEEDS")
+        .map_or(prkdb_testkit::sweep(40), |count| count.parse().unwrap());
     let mut sums = [0; 6];
     for seed in 0..seeds {
         let it = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed}"));
@@ -399,7 +400,7 @@ fn splits_and_moves_change_nothing_that_was_written() {
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
     assert!(
-        sums.iter().all(|sum| *sum > 20),
+        sums.iter().all(|sum| *sum > prkdb_testkit::sweep(20)),
         "splits, moves, cancelled, repeats, outside, power cuts: {sums:?}"
     );
 }

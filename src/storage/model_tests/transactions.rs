@@ -405,12 +405,15 @@ fn run(seed: u64, counts: &mut Counts) {
 
 #[test]
 fn the_index_and_the_readers_have_the_committed_records() {
-    let runs = std::env::var("PRKDB_RUNS").map_or(40, |text| text.parse().unwrap());
+    let runs =
+        std::env::var("PRKDB_RUNS").map_or(prkdb_testkit::sweep(40), |text| text.parse().unwrap());
     let (mut counts, mut seeds) = (Counts::default(), Rng::from_env());
     (0..runs).for_each(|_| run(seeds.next_u64(), &mut counts));
     let Counts { commits, aborts, cleanings, snapshots, power_cuts, swept } = counts;
     assert!(
-        [commits, aborts, cleanings, snapshots, power_cuts, swept].iter().all(|count| *count > 30),
+        [commits, aborts, cleanings, snapshots, power_cuts, swept]
+            .iter()
+            .all(|count| *count > prkdb_testkit::sweep(30)),
         "{counts:?}"
     );
     std::io::Write::write_all(&mut std::io::stdout(), format!("{counts:?}\n").as_bytes()).unwrap();
