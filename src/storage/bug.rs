@@ -31,8 +31,8 @@ pub enum Bug {
     GenerationTriedTwice,
     /// A checkpoint has no windows of producers.
     CheckpointWithoutWindows,
-    /// Entries before a checkpoint are not checked at their first read.
-    HistoryNotChecked,
+    /// Batches are not compared with their checksums when they are read.
+    ReadsNotChecked,
     /// Inspection does not search past the end of a log for higher watermarks.
     BehindNotRead,
     /// Expiry deletes keys that are not expired.
@@ -47,6 +47,10 @@ pub enum Bug {
     SweptPending,
     /// Expiry skips the keys of a partition that has a pending batch.
     SweepPassesOver,
+    /// The tombstones that the node writes count towards a retention by size.
+    OwnTombstonesCounted,
+    /// Records get no append time until a 64th of their partition's age has passed since the last one.
+    OldPartitionUnmarked,
     /// Cleaning removes only trimmed records.
     CleanKeepsReplaced,
     /// Cleaning removes recent tombstones.

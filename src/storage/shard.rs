@@ -7,7 +7,7 @@
 //! - `apply`: the log becomes state.
 //! - `stream`: the batches of a partition from an offset on.
 //! - `checkpoint`: when one is due, and the state that a shard is opened with.
-//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention.
+//! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention, `trimmed_keys` their keys.
 //! - `jobs`: the log's calls.
 //! - `copy`: the files of the last checkpoint, for a backup. `install`: installs those of another replica.
 //! - `damage`: reads the whole log to find damage.
@@ -27,8 +27,10 @@ mod read;
 mod renewal;
 mod reshape;
 mod retention;
+mod split;
 mod stream;
 mod transactions;
+mod trimmed_keys;
 mod vacant;
 
 use std::{
@@ -48,9 +50,11 @@ pub use self::{
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot},
     read::{Found, Snapshot},
-    reshape::{Inheritance, Piece, PieceCursor},
-    retention::PastRetention,
+    reshape::{Piece, PieceCursor},
+    retention::{PastRetention, TrimPoint},
+    split::Inheritance,
     stream::Fetched,
+    trimmed_keys::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, TrimmedKeys},
 };
 use super::{
     StorageError,
@@ -155,6 +159,8 @@ impl JudgedShard {
         };
         shard.restore_streams()?;
         shard.fold_committed()?;
+        // Recovery has judged what it met: a torn tail is no damage.
+        shard.take_met_damage();
         Ok((shard, recovery))
     }
 

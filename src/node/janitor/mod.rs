@@ -20,10 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::{core::Node, raft::Group, shards::ShardHandle};
 
 pub use retention::trim;
-
-/// Keys, and bytes of keys, that get their tombstones in one batch.
-const KEYS_AT_ONCE: usize = 1000;
-const BYTES_AT_ONCE: usize = 256 << 10;
+pub(crate) use retention::trim_records;
 
 /// The purge mark of a log that Raft orders.
 #[derive(Debug)]
@@ -68,5 +65,11 @@ pub(super) fn start(
     let expiry = expiry::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     let retention = retention::run(Arc::clone(node), Arc::clone(handle), stop.clone());
     let leftovers = leftovers::run(Arc::clone(node), Arc::clone(handle), stop.clone());
-    vec![tokio::spawn(expiry), tokio::spawn(retention), tokio::spawn(leftovers)]
+    let splits = leftovers::tend_splits(Arc::clone(node), Arc::clone(handle), stop.clone());
+    vec![
+        tokio::spawn(expiry),
+        tokio::spawn(retention),
+        tokio::spawn(leftovers),
+        tokio::spawn(splits),
+    ]
 }

@@ -5,6 +5,7 @@ mod notes;
 mod saved;
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, VecDeque},
     path::{Path, PathBuf},
     sync::Arc,
@@ -14,7 +15,8 @@ use super::{
     marks::Marks,
     obsolete::Marking,
     rate::Rate,
-    sidecar::{SegmentTracks, SidecarDone, SidecarJob},
+    sidecar::{self, SegmentTracks, SidecarDone, SidecarJob},
+    sizes::{Measured, counts_towards_size},
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
 };
@@ -53,6 +55,8 @@ pub(crate) struct StreamIndex {
     is_under_way: bool,
     /// The last one could not be written: tried again when another is due.
     has_failed: bool,
+    /// A segment whose damaged sidecar was read.
+    damaged: Cell<Option<u64>>,
     /// How much of each segment is still needed.
     pub(super) usage: BTreeMap<u64, Usage>,
     /// The offsets of open and aborted transactions.
@@ -71,8 +75,10 @@ pub(super) struct Partition {
     pub(super) marks: Option<Marks>,
     /// Its obsolete records, if a pass marks them.
     pub(super) marking: Option<Marking>,
-    /// Its bytes in the finished segments that were measured.
-    pub(super) sizes: BTreeMap<u64, u64>,
+    /// Its bytes in the segments that were measured.
+    pub(super) sizes: BTreeMap<u64, Measured>,
+    /// A bound of the bytes that count towards its retention, once they were measured.
+    pub(super) counted_at_most: Option<u64>,
     /// How many records are appended at present.
     pub(super) rate: Rate,
 }
@@ -113,6 +119,7 @@ impl StreamIndex {
             waiting: VecDeque::new(),
             is_under_way: false,
             has_failed: false,
+            damaged: Cell::new(None),
             usage: BTreeMap::new(),
             visibility: Visibility::default(),
         }
@@ -152,7 +159,10 @@ impl StreamIndex {
             }
             partition.bounds.high_watermark = frame.base_offset + u64::from(frame.record_count);
             if let Some(marks) = &mut partition.marks {
-                marks.push(write.append_time_ms, frame.base_offset, frame.batch.len() as u64);
+                marks.push(write.append_time_ms, partition.bounds.high_watermark);
+            }
+            if let Some(bytes) = &mut partition.counted_at_most {
+                *bytes += frame.batch.len() as u64;
             }
         }
     }
@@ -173,6 +183,7 @@ impl StreamIndex {
                 position: place.position + position,
                 // An entry is far below 4 GiB.
                 bytes: u32::try_from(frame.batch.len()).unwrap_or(u32::MAX),
+                is_counted: counts_towards_size(&frame.batch),
             };
             tracks.entry(frame.partition).or_default().push(&found, frame.batch.max_timestamp());
         }
@@ -259,7 +270,26 @@ impl StreamIndex {
         if segment == self.current {
             return self.tracks.get(&partition).map(|track| visit(track.view()));
         }
-        self.finished.get(&segment)?.view(partition).map(visit)
+        let tracks = self.finished.get(&segment)?;
+        let found = tracks.view(partition).map(visit);
+        if tracks.is_damaged() {
+            self.damaged.set(Some(segment));
+        }
+        found
+    }
+
+    /// Returns the segment and the path of a damaged sidecar that was read since the last call, and forgets the sizes
+    /// that may have been measured with it.
+    pub(crate) fn take_damaged_sidecar(&mut self) -> Option<(u64, PathBuf)> {
+        let segment = self.damaged.take()?;
+        for partition in self.partitions.values_mut() {
+            (partition.sizes, partition.counted_at_most) = (BTreeMap::new(), None);
+        }
+        Some((segment, self.dir.join(sidecar::file_name(self.log_id, segment))))
+    }
+
+    pub(crate) fn has_damaged_sidecar(&self, segment: u64) -> bool {
+        self.finished.get(&segment).is_some_and(|tracks| tracks.is_damaged())
     }
 
     /// Returns how many bytes of memory the frames take.

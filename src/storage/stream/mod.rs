@@ -6,16 +6,17 @@
 //! A sidecar is never synced and never needed: one that is missing, torn or damaged is written again from the log.
 //!
 //! - `track`: the frames of one partition in one segment, packed.
-//! - `sidecar`: the file.
+//! - `sidecar`: the file. `guarded`: its checksums while it is in use.
 //! - `index`: all segments of a shard, and which of them a partition is in.
 //! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
-//! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition after compaction.
+//! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition, for compaction and retention.
 //! - `rate`: how many records a partition gets in a second.
 //! - `clean`: updates all of these after a cleaning.
 //!
 //! Does not know: readers, or the source of the batches' bytes.
 
 mod clean;
+mod guarded;
 mod index;
 mod marks;
 mod obsolete;
@@ -29,7 +30,6 @@ mod usage;
 pub(super) use clean::Replacement;
 pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
-pub use marks::TrimPoint;
 pub(super) use obsolete::{BySegment, Findings, Pass};
 pub use sidecar::{SidecarDone, SidecarJob};
 pub(super) use track::{FrameRef, Track};

@@ -12,10 +12,12 @@
 //! | 16 | 4 | where in the segment the batch before it ends |
 //! | 20 | 4 | where in the steps the run begins |
 //!
-//! All numbers are little-endian.
+//! All numbers are little-endian. The last number of a frame that does not count towards a retention by size ends with a
+//! needless zero byte. Earlier releases read that as the same number.
 
 mod saved;
 
+use super::guarded::Guarded;
 use crate::log::header::array_at;
 
 /// Maximum number of frames from one point to the next.
@@ -34,9 +36,16 @@ pub(crate) struct FrameRef {
     pub(crate) position: u32,
     /// Its size.
     pub(crate) bytes: u32,
+    /// Whether it counts towards a retention by size.
+    pub(crate) is_counted: bool,
 }
 
 impl FrameRef {
+    /// Returns how many bytes it has for a retention by size.
+    pub(super) fn counted_bytes(&self) -> u32 {
+        if self.is_counted { self.bytes } else { 0 }
+    }
+
     /// Returns the offset after its last record.
     pub(crate) fn next_offset(&self) -> u64 {
         self.base_offset + u64::from(self.offset_count)
@@ -97,6 +106,14 @@ impl Track {
         put_number(&mut self.steps, frame.position.saturating_sub(self.end));
         put_number(&mut self.steps, frame.bytes);
         put_number(&mut self.steps, frame.offset_count);
+        // A number has at most five bytes.
+        if !frame.is_counted
+            && frame.offset_count < 1 << 28
+            && let Some(last) = self.steps.last_mut()
+        {
+            *last |= 0x80;
+            self.steps.push(0);
+        }
         self.run += 1;
         self.end = frame.position.saturating_add(frame.bytes);
         if is_first {
@@ -124,7 +141,7 @@ impl Track {
 
     /// Returns a read-only view of the track.
     pub(super) fn view(&self) -> View<'_> {
-        View { summary: self.summary, points: &self.points, steps: &self.steps }
+        View { summary: self.summary, points: &self.points, steps: &self.steps, guard: None }
     }
 
     /// Returns how many bytes it takes.
@@ -139,6 +156,8 @@ pub(super) struct View<'a> {
     pub(super) summary: Summary,
     pub(super) points: &'a [u8],
     pub(super) steps: &'a [u8],
+    /// The sidecar that has the points and steps.
+    pub(super) guard: Option<&'a Guarded>,
 }
 
 impl<'a> View<'a> {
@@ -185,6 +204,17 @@ impl<'a> View<'a> {
         })
     }
 
+    /// Verifies a run in a sidecar, with the points before and after it. A damaged point that misleads a search is one
+    /// of these two.
+    fn verify_run(&self, number: usize) -> Option<()> {
+        let Some(guard) = self.guard else { return Some(()) };
+        let points = number * POINT_BYTES..self.points.len().min((number + 2) * POINT_BYTES);
+        guard.verified(self.points.get(points)?)?;
+        let at = |number| usize::try_from(self.point(number)?.at).ok();
+        let steps = at(number)?..at(number + 1).unwrap_or(self.steps.len());
+        guard.verified(self.steps.get(steps)?).map(drop)
+    }
+
     fn run(self, point: usize) -> Frames<'a> {
         let mut frames = Frames { view: self, next_point: point, at: 0, offset: 0, end: 0 };
         if let Some(point) = self.point(point) {
@@ -220,6 +250,7 @@ impl Iterator for Frames<'_> {
         if let Some(point) = self.view.point(self.next_point)
             && usize::try_from(point.at).is_ok_and(|at| at == self.at)
         {
+            self.view.verify_run(self.next_point)?;
             (self.offset, self.end) = (point.base_offset, point.end);
             self.next_point += 1;
         }
@@ -230,7 +261,9 @@ impl Iterator for Frames<'_> {
         let offset_count = take_number(&mut rest)?;
         self.at += before - rest.len();
         let position = self.end.checked_add(gap)?;
-        let frame = FrameRef { base_offset: self.offset, offset_count, position, bytes };
+        let is_counted = self.view.steps.get(self.at - 1) != Some(&0);
+        let frame =
+            FrameRef { base_offset: self.offset, offset_count, position, bytes, is_counted };
         self.end = position.checked_add(bytes)?;
         self.offset = self.offset.checked_add(offset_count.into())?;
         Some(frame)
@@ -274,7 +307,13 @@ mod tests {
             let build = |(gap, bytes, offset_count, hole, time)| {
                 offset += if hole == 0 { 5 } else { 0 };
                 let position = end + gap;
-                let frame = FrameRef { base_offset: offset, offset_count, position, bytes };
+                let frame = FrameRef {
+                    base_offset: offset,
+                    offset_count,
+                    position,
+                    bytes,
+                    is_counted: hole % 3 > 0,
+                };
                 end = position + bytes;
                 offset = frame.next_offset();
                 (frame, time)
@@ -321,22 +360,33 @@ mod tests {
 
     #[test]
     fn what_is_no_track_ends_early() {
-        let frame = FrameRef { base_offset: 3, offset_count: 2, position: 4096, bytes: 80 };
+        let frame = FrameRef {
+            base_offset: 3,
+            offset_count: 2,
+            position: 4096,
+            bytes: 80,
+            is_counted: true,
+        };
         let mut track = Track::default();
         track.push(&frame, 9);
         let view = track.view();
         assert_eq!(view.starting_at(0).collect::<Vec<_>>(), [frame]);
-        let summary = view.summary;
-        let cut = View { summary, points: view.points, steps: &view.steps[..view.steps.len() - 1] };
+        let cut = View { steps: &view.steps[..view.steps.len() - 1], ..view };
         assert_eq!(cut.starting_at(0).count(), 0);
-        let long = View { summary, points: view.points, steps: &[0xff; 40] };
+        let long = View { steps: &[0xff; 40], ..view };
         assert_eq!(long.starting_at(0).count(), 0);
-        assert_eq!(View { summary, points: &[1; 5], steps: &[] }.near_time(0).count(), 0);
+        assert_eq!(View { points: &[1; 5], steps: &[], ..view }.near_time(0).count(), 0);
     }
 
     #[test]
     fn a_saved_track_that_counts_wrong_is_refused() {
-        let frame = FrameRef { base_offset: 3, offset_count: 2, position: 4096, bytes: 80 };
+        let frame = FrameRef {
+            base_offset: 3,
+            offset_count: 2,
+            position: 4096,
+            bytes: 80,
+            is_counted: true,
+        };
         let mut track = Track::default();
         track.push(&frame, 9);
         let loaded = |track: &Track| {

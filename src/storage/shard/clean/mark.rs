@@ -19,7 +19,8 @@ use crate::{
         compaction::{Rules, marked_partitions},
         state::{DECOMPRESSED_BYTES_MAX, State},
     },
-    stream::{Findings, Pass},
+    shard::stream::read_frame,
+    stream::{Findings, FrameRef, Pass},
 };
 
 /// The number of keys in one pass (`compaction-keys`). Their table takes 50 MiB.
@@ -110,6 +111,9 @@ impl Shard {
         };
         let Some(began) = installs() else { return marked };
         for partition in self.follow_rules().unwrap_or_default().into_keys() {
+            let settled_to = self.settled(partition).map_or(u64::MAX, |settled| settled.before);
+            let withdrawn = self.catalog().lineage(partition).map_or(0, |it| it.fingerprint());
+            self.stream().follow_lineage(partition, settled_to, withdrawn);
             let Some(pass) = self.stream().next_pass(partition, self.log_time_ms()) else {
                 continue;
             };
@@ -147,18 +151,21 @@ impl Shard {
             !is_full
         })?;
         let mut found = Findings { marked_to, ..Findings::default() };
-        let given = self.given_away(partition);
+        let withdrawn = self.withdrawn(partition);
+        // A child settles only the keys that it still has: for those of its own children, its ancestors may show values.
+        let range = self.settled(partition).and(self.catalog().role(partition).cloned());
         self.for_each_record(partition, (pass.log_start, marked_to), pace, |segment, record| {
             // A record without a key is an event, and stays.
             let (Some(key), offset) = (record.key, record.offset) else { return true };
             let is_tombstone = record.value.is_none();
-            if (is_tombstone && offset < pass.tombstones_before)
+            let can_age = is_tombstone && range.as_ref().is_none_or(|range| range.contains(key));
+            if (can_age && offset < pass.tombstones_before)
                 || last.replaces(key, offset)
-                || given.as_ref().is_some_and(|given| !is_tombstone && *key >= *given.from)
+                || withdrawn.as_ref().is_some_and(|withdrawn| withdrawn.contains(record))
                 || pass.known.get(&segment).is_some_and(|known| known.contains(offset))
             {
                 found.obsolete.entry(segment).or_default().push(offset, !is_tombstone);
-            } else if is_tombstone {
+            } else if can_age {
                 found.first_tombstone.get_or_insert(offset);
             }
             true
@@ -178,7 +185,8 @@ impl Shard {
         while next < to {
             // An aborted record replaces nothing.
             let (first, end) = self.stream().visibility.next_run(partition, next, to);
-            let frames = self.stream().frames_from(partition, first, PIECE_BYTES);
+            let frames = self.look_up(|stream| stream.frames_from(partition, first, PIECE_BYTES));
+            let frames = frames.map_err(Ended::Failed)?;
             if frames.frames.is_empty() {
                 break;
             }
@@ -188,8 +196,7 @@ impl Shard {
                 if !pace(frame.bytes.into()) {
                     return Err(Ended::Stopped);
                 }
-                let records =
-                    self.records_at(frames.segment, frame.position).map_err(Ended::Failed)?;
+                let records = self.records_at(frames.segment, frame).map_err(Ended::Failed)?;
                 for record in &records {
                     let record = record.map_err(|error| {
                         let reason = format!("partition {partition}: {error}");
@@ -203,22 +210,20 @@ impl Shard {
                     }
                 }
             }
-            next = frames.frames.last().map_or(to, crate::stream::FrameRef::next_offset).min(end);
+            next = frames.frames.last().map_or(to, FrameRef::next_offset).min(end);
         }
         Ok(())
     }
 
-    /// Reads a batch and verifies it: a damaged key could make the record of another key look obsolete.
-    fn records_at(&self, segment: u64, position: u32) -> Result<Records, StorageError> {
+    /// Reads a batch and verifies it: a damaged key or offset could make the record of another key look obsolete.
+    fn records_at(&self, segment: u64, frame: &FrameRef) -> Result<Records, StorageError> {
         let segment = self.segments.get(segment).ok_or_else(|| StorageError::Discontinuous {
             index: 0,
             reason: format!("segment {segment} is not part of the log"),
         })?;
-        let batch = segment.read_batch(position.into())?;
-        let limit = DecompressLimit::new(DECOMPRESSED_BYTES_MAX);
-        let records = batch.verify_crc().and_then(|()| batch.records(limit));
-        records.map_err(|error| {
-            segment.corrupt(position.into(), "a batch that verifies", &error.to_string())
-        })
+        let records =
+            read_frame(&segment, frame)?.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX));
+        records
+            .map_err(|error| segment.corrupt(frame.position.into(), "a batch", &error.to_string()))
     }
 }
