@@ -70,3 +70,18 @@ async fn planted_reads_of_a_leader_that_was_replaced_are_caught() {
     history.answered("k", begun, Did::Got(Some(1)));
     assert!(history.check().is_err(), "the check must see the defect");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_has_missed_a_write_reads_it() {
+    let cluster = Cluster::start(3);
+    for level in ["linearizable", "follower"] {
+        let leader = cluster.leader_among(&[0, 1, 2]).await;
+        let behind = (leader + 1) % 3;
+        cluster.signal(behind, "STOP");
+        cluster.put_all(leader, "default", &format!("k,{}\n", "x".repeat(10_000)).repeat(300));
+        cluster.must(leader, &format!("put k {level}"));
+        cluster.signal(behind, "CONT");
+        let read = format!("scan --consistency {level} --columns value --no-headers");
+        assert_eq!(cluster.must(behind, &read), level);
+    }
+}

@@ -43,3 +43,18 @@ fn planted_links_lead_nowhere() {
         assert!(!leads_somewhere(&root().join("README.md"), link), "{link}");
     }
 }
+
+#[test]
+fn every_promise_names_a_test_that_exists() {
+    let page = prose(&root().join("docs/concepts/consistency.md"));
+    let parts: Vec<&str> = page.split('`').collect();
+    let named = parts.windows(3).filter_map(|three| match three {
+        [file, " ", test] if file.ends_with(".rs") => Some((file, test)),
+        _ => None,
+    });
+    let checked = named.inspect(|(file, test)| {
+        let source = fs::read_to_string(root().join(file)).unwrap();
+        assert!(source.contains(&format!("fn {test}(")), "{file} has no {test}");
+    });
+    assert!(checked.count() > 20);
+}
