@@ -52,3 +52,27 @@ fn a_node_keeps_its_promises_through_random_steps() {
         failures.len()
     );
 }
+
+/// Fails unless a seed reports a planted defect in these words. The likely seed only saves time.
+fn find(bug: &str, likely: u64, words: &[&str]) {
+    let mut reports =
+        [likely].into_iter().chain(1..=200).filter_map(|seed| run::seed(seed, Some(bug)).err());
+    assert!(
+        reports.any(|report| words.iter().any(|it| report.contains(it))),
+        "no seed finds {bug}"
+    );
+}
+
+#[test]
+fn planted_tombstones_that_count_towards_a_size_are_found() {
+    find(
+        "OwnTombstonesCounted",
+        88,
+        &["is missing\n", "no setting asks for", "has lost its value"],
+    );
+}
+
+#[test]
+fn planted_records_without_an_age_are_found() {
+    find("OldPartitionUnmarked", 55, &["is kept beyond the retention by age"]);
+}
