@@ -23,6 +23,8 @@ pub(crate) struct Reader {
     offsets: BTreeMap<u32, u64>,
     until: BTreeMap<u32, u64>,
     token: Option<String>,
+    /// The commit of the last batch has failed.
+    is_uncommitted: bool,
     link: Option<Link>,
 }
 
@@ -141,10 +143,15 @@ impl Run {
             let next = next.ok().filter(|_| Instant::now() < deadline);
             let model = &self.expected.model;
             match next.unwrap_or_else(|| panic!("{kind:?} waits in vain: {whole:?}")) {
-                Ok(Some(all)) => hold(kind, all.iter().try_for_each(|it| reading.take(model, it))),
+                Ok(Some(all)) => {
+                    hold(kind, all.iter().try_for_each(|it| reading.take(model, it)));
+                    if reader.is_uncommitted {
+                        reading.allow_again(&all);
+                    }
+                }
                 Ok(None) => return hold(kind, whole),
                 Err(error) => match error.code() {
-                    // Nothing was committed, and the member gets the batch again.
+                    // Nothing was committed, and the worker gets the batch again.
                     ErrorCode::NotOwner => {}
                     ErrorCode::OffsetOutOfRange if reader.link.is_none() => {}
                     ErrorCode::TokenTooOld if model.may_lack_records() => return,
@@ -181,7 +188,11 @@ impl Run {
                 let batch = member.next_batch().await?.expect("a member has no end");
                 let inputs = records(&batch);
                 if kind == Kind::Group {
-                    member.commit().await?;
+                    let failure = member.commit().await.err();
+                    reader.is_uncommitted = failure.is_some();
+                    let is_final =
+                        |it: &ClientError| it.code() != ErrorCode::NotOwner && !it.is_retryable();
+                    failure.filter(is_final).map_or(Ok(()), Err)?;
                 } else {
                     process(client, &batch, &inputs).await?;
                     self.expected.processed.extend(inputs.iter().map(|input| input.id.clone()));

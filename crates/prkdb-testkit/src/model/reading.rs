@@ -23,6 +23,7 @@ pub struct Reading {
     is_unordered: bool,
     truncated: BTreeSet<Id>,
     pub(super) seen: BTreeSet<Id>,
+    uncommitted: BTreeSet<Id>,
     last: BTreeMap<String, i64>,
 }
 
@@ -69,12 +70,20 @@ impl Reading {
         demand(record.value.as_deref() == seen.value.as_deref(), "has another value")?;
         demand(self.covers(*stamp), "is outside of what the reader asked for")?;
         demand(!self.truncated.contains(id), "was truncated before the reader began")?;
+        if self.uncommitted.remove(id) {
+            return Ok(());
+        }
         demand(self.seen.insert(id.clone()), "comes twice")?;
         let is_in_order = self.last.insert(key.clone(), *stamp) < Some(*stamp);
         demand(
             is_in_order || key.is_empty() || self.is_unordered,
             "follows a newer record of its key",
         )
+    }
+
+    /// Lets records that were taken come once more: a member of a group could not commit them.
+    pub fn allow_again(&mut self, records: &[Seen]) {
+        self.uncommitted.extend(records.iter().map(|seen| seen.id.clone()));
     }
 
     /// Checks that the reader has all that it must get.
