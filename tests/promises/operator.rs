@@ -106,7 +106,6 @@ impl Run {
             name: self.expected.name.clone(),
             partition,
             before: Some(wire::truncate_collection_request::Before::TimestampMs(stamp)),
-            ..Default::default()
         };
         self.client.truncate_collection(request).await.unwrap();
         self.expected.model.truncate(partition, stamp);

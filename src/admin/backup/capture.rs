@@ -71,7 +71,7 @@ async fn one(
         (Some(survey), None) => survey.newest(shard),
         (Some(survey), Some(handle)) => {
             match timeout(CATCH_UP_TIME_MAX, handle.read_barrier()).await {
-                Ok(Ok(_)) => Best::Here,
+                Ok(Ok(())) => Best::Here,
                 _ => survey.newest(shard),
             }
         }

@@ -136,7 +136,7 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
                 return Ok(role);
             }
             Decision::Wait(reason) => {
-                node.waits(node.cluster().expected_by_member().unwrap_or(reason))
+                node.waits(node.cluster().expected_by_member().unwrap_or(reason));
             }
         }
         tokio::time::sleep(PAUSE).await;

@@ -81,6 +81,6 @@ impl Cluster<'_> {
                 }
             });
         join_all(calls).await;
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }

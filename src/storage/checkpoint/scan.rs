@@ -62,7 +62,7 @@ impl CopyScan {
         *self.lengths.entry(name.clone()).or_default() += bytes.len() as u64;
         match open {
             Open::Manifest(all) if all.len() as u64 <= manifest::BYTES_MAX => {
-                all.extend_from_slice(bytes)
+                all.extend_from_slice(bytes);
             }
             Open::Checkpoint(scan) => scan.push(bytes),
             Open::Segment(scan) => {

@@ -73,6 +73,9 @@ impl Shard {
     ///
     /// # Errors
     /// As [`Shard::piece`].
+    ///
+    /// # Panics
+    /// If the parent has taken a key of the child since the split.
     pub fn inheritance(
         &self,
         child: u32,
