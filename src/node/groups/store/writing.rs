@@ -20,10 +20,10 @@ use crate::{
 };
 
 /// Updates the number of partitions that each collection had when the group began to read it, after a change of
-/// members or partitions.
+/// members, partitions or offsets.
 fn partitions_at_start(
     group: &Group,
-    forgotten: &BTreeSet<u32>,
+    (commits, forgotten): (&[Change], &BTreeSet<u32>),
     roster: &Roster,
     catalog: &Catalog,
 ) -> BTreeMap<u32, u32> {
@@ -36,6 +36,12 @@ fn partitions_at_start(
         let owned = group.roster.owners.keys().filter(|key| key.collection == id);
         let owned = owned.map(|key| key.partition + 1).max();
         counts.entry(id).or_insert_with(|| owned.unwrap_or(now));
+    }
+    // A reset or a commit can begin a group that has no members.
+    for Change { key, .. } in commits.iter().filter(|change| change.offset.is_some()) {
+        if let Some(row) = catalog.collections.get(&key.collection) {
+            counts.entry(key.collection).or_insert(row.settings.partitions);
+        }
     }
     counts
 }
@@ -128,7 +134,8 @@ pub(in crate::groups) fn changes(
     if let Some(roster) = roster {
         let created_ms = group.version.map_or(timestamp_ms, |_| group.created_ms);
         let catalog = node.catalog();
-        let partitions_at_start = partitions_at_start(group, &edit.forgotten, &roster, &catalog);
+        let partitions_at_start =
+            partitions_at_start(group, (&edit.commits, &edit.forgotten), &roster, &catalog);
         let row = GroupRow { partitions_at_start, ..row_of((created_ms, resets), roster) };
         values.push((rows::group_key(name), Some(row.encode_to_vec().into())));
     }
