@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the instructions that a node needs for one get, with callgrind.
+"""Counts the instructions that a node needs for one get, with callgrind. Needs valgrind and strace.
 
 usage: get_instructions.py PRKDB-BINARY...
 
@@ -23,7 +23,7 @@ LOADS = [(100, 1), (100, 64), (1000, 64), (20_000, 1)]
 
 def count(node: Node, value_bytes: int, clients: int, gets: int) -> int:
     """Returns the instructions of the node during one run."""
-    control = ["callgrind_control", "--dump", str(node.process.pid)]
+    control = ["vgdb", "--max-invoke-ms=0", f"--pid={node.process.pid}", "dump"]
     options = f"--value-size {value_bytes} --clients {clients} --count {gets} --keyspace 200 --warmup 0s --allow-busy"
     bench = [node.binary, "-s", node.server, "--timeout", "5m", "bench", "get", *options.split()]
     for command in control, bench, control:
@@ -34,7 +34,9 @@ def count(node: Node, value_bytes: int, clients: int, gets: int) -> int:
 
 def measure(binary: str) -> list[int]:
     """Returns the instructions for one get under each load."""
-    wrapper = ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts"]
+    # With prctl, the node would find the kernel's vDSO, which valgrind has unmapped.
+    wrapper = ["strace", "-D", "-f", "--seccomp-bpf", "-o/dev/null", "-etrace=prctl", "-einject=prctl:error=EINVAL"]
+    wrapper += ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts"]
     with tempfile.TemporaryDirectory() as home, Node(binary, home, "--scrub-every", "0", wrapper=wrapper) as node:
         count(node, *LOADS[0], SHORT)
         return [(count(node, *load, LONG) - count(node, *load, SHORT)) // (LONG - SHORT) for load in LOADS]
