@@ -134,6 +134,7 @@ impl Log {
         let segment = Arc::new(Segment::new(number, found.path.clone(), file, seed));
         self.segments.insert(&segment);
         let position = SEGMENT_HEADER_BYTES as u64;
+        segment.advance(position);
         self.active = Some(Active { segment, position, capacity: found.len });
         Ok(())
     }
@@ -234,6 +235,7 @@ impl Log {
             (self.synced_lsn, self.marked_lsn, self.next_lsn) = (lsn, lsn, lsn + 1);
         }
         self.joint.prev_crc = prev_crc;
+        active.segment.advance(active.position);
         self.segments.insert(&active.segment);
         self.active = Some(active);
         self.preparation.next_number = number + 1;
