@@ -20,6 +20,7 @@ use crate::{
     attempts::{Effect, Fault},
     error::ClientError,
     link::ConsumerLink,
+    work::Work,
 };
 
 pub use crate::wire::{WatchEvent, watch_event::Type as EventType};
@@ -116,7 +117,9 @@ type Opened = Result<(Box<Feed>, WatchReply), ClientError>;
 
 enum State {
     Open(Box<Feed>),
-    Opening(Pin<Box<dyn Future<Output = Opened> + Send>>),
+    Opening(Work<Opened>),
+    /// Opening has failed, and the next call tries again.
+    Closed,
     Ended(ClientError),
 }
 
@@ -130,6 +133,7 @@ impl fmt::Debug for State {
         f.write_str(match self {
             Self::Open(_) => "Open",
             Self::Opening(_) => "Opening",
+            Self::Closed => "Closed",
             Self::Ended(_) => "Ended",
         })
     }
@@ -201,6 +205,7 @@ impl WatchStream {
         loop {
             match &mut self.state {
                 State::Ended(error) => return Poll::Ready(Err(error.clone())),
+                State::Closed => self.reopen(None),
                 State::Open(feed) => {
                     let status = match ready!(Pin::new(&mut feed.replies).poll_next(context)) {
                         Some(Ok(reply)) => return Poll::Ready(Ok(reply)),
@@ -211,7 +216,7 @@ impl WatchStream {
                     self.interrupted = Some(Instant::now());
                     self.reopen(Some(fault));
                 }
-                State::Opening(opening) => match ready!(opening.as_mut().poll(context)) {
+                State::Opening(opening) => match ready!(opening.poll(context)) {
                     Ok((feed, first)) => {
                         (self.state, self.interrupted) = (State::Open(feed), None);
                         return Poll::Ready(Ok(first));
@@ -222,7 +227,7 @@ impl WatchStream {
                             ErrorKind::Retry | ErrorKind::Unavailable
                         ) =>
                     {
-                        self.reopen(None);
+                        self.state = State::Closed;
                         return Poll::Ready(Err(error));
                     }
                     Err(error) => (self.state, self.interrupted) = (State::Ended(error), None),
@@ -233,7 +238,7 @@ impl WatchStream {
 
     fn reopen(&mut self, fault: Option<Fault>) {
         self.state =
-            State::Opening(Box::pin(open(self.client.clone(), self.request.clone(), fault)));
+            State::Opening(Work::spawn(open(self.client.clone(), self.request.clone(), fault)));
     }
 }
 

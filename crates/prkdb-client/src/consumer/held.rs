@@ -4,10 +4,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, task::Context, time::Duration};
 
-use tokio::task::JoinSet;
-
 use super::{CollectionPartition, Consumer, ConsumerOptions, GroupConsumer, StartAt};
-use crate::{client::Client, error::ClientError};
+use crate::{client::Client, error::ClientError, work::Work};
 
 /// Interval at which the commits of another member are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,13 +18,13 @@ pub(super) type Held = BTreeMap<CollectionPartition, Vec<Split>>;
 pub(super) struct Split {
     ancestor: u32,
     offset: u64,
-    /// The task that waits for the commit of another member. It runs by itself, because it takes locks of the client.
-    waiting: JoinSet<()>,
+    /// Waits for the commit of another member.
+    waiting: Option<Work<()>>,
 }
 
 impl Split {
     pub(super) fn new((ancestor, offset): (u32, u64)) -> Self {
-        Self { ancestor, offset, waiting: JoinSet::new() }
+        Self { ancestor, offset, waiting: None }
     }
 }
 
@@ -64,12 +62,12 @@ impl GroupConsumer {
             let end = self.end_of(&of, own.next).map_or(split.offset, |end| end.min(split.offset));
             return cursor.unwrap_or(own.next) >= end;
         }
-        if split.waiting.is_empty() {
+        let waiting = split.waiting.get_or_insert_with(|| {
             let (client, group, start) =
                 (self.client.clone(), self.group.clone(), self.settings.start);
-            split.waiting.spawn(Ancestor { client, group, of, start, split: split.offset }.wait());
-        }
-        split.waiting.poll_join_next(context).is_ready()
+            Work::spawn(Ancestor { client, group, of, start, split: split.offset }.wait())
+        });
+        waiting.poll(context).is_ready()
     }
 }
 

@@ -12,9 +12,8 @@ use prkdb_types::ErrorCode;
 use super::{
     Consumer, StartAt,
     cursors::{Cursor, Cursors},
-    group::Work,
 };
-use crate::{client::Client, error::ClientError};
+use crate::{client::Client, error::ClientError, work::Work};
 
 /// What a partition waits for.
 #[derive(Clone, Debug, Default)]
@@ -134,17 +133,9 @@ impl Consumer {
         if let Some(added) = lineage.added.clone() {
             let (client, collection) = (lineage.client.clone(), self.collection.clone());
             let asking = lineage.asking.get_or_insert_with(|| {
-                Box::pin(async move { holds(&client, &collection, added.collect()).await })
+                Work::spawn(async move { holds(&client, &collection, added.collect()).await })
             });
-            let Poll::Ready(found) = asking.as_mut().poll(context) else {
-                // Streams that are being opened may hold a lock of the client that the lookup needs.
-                if let Err(error) = ready!(self.feeds.poll_open(context, &mut self.cursors)) {
-                    lineage.asking = None;
-                    self.take_refusal(error)?;
-                    context.waker().wake_by_ref();
-                }
-                return Poll::Pending;
-            };
+            let found = ready!(asking.poll(context));
             lineage.asking = None;
             let found = found?;
             pin_starts(&found, &mut self.cursors);

@@ -5,8 +5,8 @@ use std::task::{Context, Poll, ready};
 use prkdb_proto::v1::list_offsets_reply;
 use prkdb_types::ErrorCode;
 
-use super::{Consumer, group::Work};
-use crate::error::ClientError;
+use super::Consumer;
+use crate::{error::ClientError, work::Work};
 
 /// A consumer's handling of removed records.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Consumer {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), ClientError>> {
         let Some(asking) = &mut self.trimmed.asking else { return Poll::Ready(Ok(())) };
-        let bounds = ready!(asking.as_mut().poll(context));
+        let bounds = ready!(asking.poll(context));
         self.trimmed.asking = None;
         let refusal = self.trimmed.refusal.take();
         let mut skipped = 0;

@@ -144,3 +144,21 @@ async fn a_partition_without_a_leader_stops_no_other() {
     let again = fake.state().stream.fetches[1].starts.clone();
     assert_eq!(again.iter().map(|start| start.partition).collect::<Vec<_>>(), [1]);
 }
+
+#[tokio::test]
+async fn a_consumer_that_rests_while_it_reconnects_holds_up_no_call() {
+    let fake = fake_with(1, 0).await;
+    fake.state().stream.fetch_script.push_back(FetchStep::CutAfter(0));
+    let client = fake.client().await;
+    let mut consumer = Consumer::open(&client, "events", ConsumerOptions::default()).await.unwrap();
+    let before = fake.state().metadata_calls;
+    // The consumer is last polled while it asks for the leaders, which only one caller does at a time.
+    while fake.state().metadata_calls == before {
+        tokio::select! {
+            biased;
+            batch = consumer.next_batch() => panic!("{batch:?}"),
+            () = std::future::ready(()) => tokio::task::yield_now().await,
+        }
+    }
+    timeout(TIME_LIMIT, client.partitions("events")).await.unwrap().unwrap();
+}
