@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, error::Error};
 
-use prkdb_client::{Client, ConsumedRecord, Consumer, ConsumerOptions, StartAt, wire::{self, list_offsets_request::Item}};
+use prkdb_client::{
+    Client, ConsumedRecord, Consumer, ConsumerOptions, StartAt,
+    wire::{self, list_offsets_request::Item},
+};
 use prkdb_types::{ErrorCode, adapter::BoxFuture};
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +104,8 @@ impl Follower for Node {
             for route in &mut self.routes {
                 let state = self.client.describe_collection(&route.collection).await?;
                 // The ends of a description may be old. Children come first: the end of a parent is then past its split.
-                let position = Some(wire::Position { place: Some(wire::position::Place::Latest(true)) });
+                let position =
+                    Some(wire::Position { place: Some(wire::position::Place::Latest(true)) });
                 let places = state.partitions.iter().rev().filter_map(|it| it.place.as_ref());
                 let items = places.map(|place| Item { partition: place.number, position });
                 let found = self.client.list_offsets(&route.collection, items.collect()).await?;
