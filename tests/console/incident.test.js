@@ -8,7 +8,13 @@ import { browse } from "./browser.js";
 import { run, start } from "./nodes.js";
 
 const picture = (page, node, name) => page.screenshot({ path: join(process.env.PRKDB_PICTURES ?? node.cwd, `${name}.png`) });
-const banners = (page) => page.locator(".problem:visible > span").allTextContents();
+// The machine's disk may be nearly full, which makes the cluster degraded.
+const DISK_LOW = "are free on the disk";
+const banners = (page) => page.locator(".problem:visible > span").filter({ hasNotText: DISK_LOW }).allTextContents();
+
+/** Waits until the page has a current status without problems. */
+const healthy = (page) => page.waitForSelector(
+  `:is([data-cluster=healthy], [data-cluster=degraded]):not(:has([role=status] .problem:not(:has-text("${DISK_LOW}")))) #page:not(:has(.old))`);
 
 /** Reports how long something takes. The goal is checked only on request, since the machine may be busy. */
 async function timed(t, name, goalMs, action) {
@@ -31,7 +37,7 @@ test("a frozen node is one banner, and its figures are marked as old", async (t)
   const { page, go } = await browse(t, node);
   for (const [name, address] of [["overview", ""], ["collections", "collections"]]) {
     await go(address, "tbody tr, .chart");
-    await page.waitForSelector("[data-cluster=healthy]");
+    await healthy(page);
     node.signal("SIGSTOP");
     await timed(t, "a frozen node is shown", 5000, () => page.waitForSelector("text=The node does not answer."));
     assert.match((await banners(page)).join("\n"), /^The node does not answer\. All figures are old: they are from [\d:]+ UTC\.$/);
@@ -39,7 +45,7 @@ test("a frozen node is one banner, and its figures are marked as old", async (t)
     assert.match(await page.$eval(".card", (card) => getComputedStyle(card).filter), /grayscale/);
     await picture(page, node, `frozen-${name}`);
     node.signal("SIGCONT");
-    await page.waitForSelector("[data-cluster=healthy] #page:not(:has(.old))");
+    await healthy(page);
   }
   await node.stop();
   await page.waitForSelector("#page .symptom", { state: "attached" });
@@ -57,7 +63,7 @@ test("a follower shows the cluster's rates, and a lost majority as one cause", a
   assert.ok((await follower.json("history")).items.every((point) => point.records_in === 0));
 
   for (const [name, signal, lost] of [["frozen", "SIGSTOP", [2, 3, 4]], ["killed", "SIGKILL", [0, 3, 4]]]) {
-    await page.waitForSelector("[data-cluster=healthy]");
+    await healthy(page);
     lost.forEach((index) => nodes[index].signal(signal));
     await timed(t, `a ${name} majority is shown`, 5000, () => page.waitForSelector("text=no majority: 2 of 5 nodes answer"));
     assert.equal((await banners(page)).length, 1);
