@@ -15,10 +15,11 @@ pub(super) struct Trimmed {
     pub(super) is_skipped: bool,
     /// Number of skipped offsets.
     pub(super) skipped: u64,
-    /// Request for the current starts of the partitions, after a server has refused an offset.
-    asking: Option<Work<Result<Vec<list_offsets_reply::Item>, ClientError>>>,
-    refusal: Option<ClientError>,
+    /// A server's refusal of an offset, and the request for the current starts of the partitions that followed it.
+    pub(super) asking: Option<(ClientError, Work<Bounds>)>,
 }
+
+pub(super) type Bounds = Result<Vec<list_offsets_reply::Item>, ClientError>;
 
 impl std::fmt::Debug for Trimmed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -48,8 +49,7 @@ impl Consumer {
         if !self.trimmed.is_skipped || error.code() != ErrorCode::OffsetOutOfRange {
             return Err(error);
         }
-        self.trimmed.asking = Some(self.feeds.ask_bounds());
-        self.trimmed.refusal = Some(error);
+        self.trimmed.asking = Some((error, self.feeds.ask_bounds()));
         Ok(())
     }
 
@@ -58,10 +58,9 @@ impl Consumer {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), ClientError>> {
-        let Some(asking) = &mut self.trimmed.asking else { return Poll::Ready(Ok(())) };
+        let Some((_, asking)) = &mut self.trimmed.asking else { return Poll::Ready(Ok(())) };
         let bounds = ready!(asking.poll(context));
-        self.trimmed.asking = None;
-        let refusal = self.trimmed.refusal.take();
+        let refusal = self.trimmed.asking.take().map(|(refusal, _)| refusal);
         let mut skipped = 0;
         for bound in bounds? {
             let next = self.cursors.get(bound.partition).map(super::cursors::Cursor::next);

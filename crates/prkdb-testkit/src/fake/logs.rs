@@ -7,9 +7,9 @@ use prkdb_proto::v1::{self, position::Place, stream_server};
 use prkdb_types::{Batch, DecompressLimit, ErrorCode, sequence_after};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::{Fake, Replies, refusal, status_with};
+use super::{Fake, Replies, refusal};
 
 /// The id of every collection.
 pub const COLLECTION_ID: u32 = 7;
@@ -224,23 +224,20 @@ impl Fake {
             let mut ready = Vec::new();
             for start in request.starts {
                 let number = start.partition;
-                if leaderless == Some(number) {
-                    let error = Some(refusal(ErrorCode::NoLeader, v1::Outcome::Unspecified));
-                    ready.push(Ok(v1::FetchReply {
-                        partition: number,
-                        error,
-                        ..Default::default()
-                    }));
-                    continue;
-                }
                 let offset = stream.find(number, start.from.and_then(|from| from.place));
-                places.insert(number, offset);
-                if offset < stream.log_start || offset > stream.end(number) {
-                    let detail = refusal(ErrorCode::OffsetOutOfRange, v1::Outcome::Unspecified);
-                    ready.push(Err(status_with(Code::OutOfRange, &detail)));
+                let refused = |code| v1::FetchReply {
+                    partition: number,
+                    error: Some(refusal(code, v1::Outcome::Unspecified)),
+                    ..Default::default()
+                };
+                ready.push(Ok(if leaderless == Some(number) {
+                    refused(ErrorCode::NoLeader)
+                } else if offset < stream.log_start || offset > stream.end(number) {
+                    refused(ErrorCode::OffsetOutOfRange)
                 } else {
-                    ready.push(Ok(stream.reply(number, &[], offset)));
-                }
+                    places.insert(number, offset);
+                    stream.reply(number, &[], offset)
+                }));
             }
             (places, ready)
         };

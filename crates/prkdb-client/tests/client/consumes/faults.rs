@@ -89,6 +89,23 @@ async fn an_offset_that_is_not_there_is_final_and_keeps_the_servers_words() {
 }
 
 #[tokio::test]
+async fn a_refusal_of_an_offset_that_was_skipped_meanwhile_is_forgotten() {
+    let fake = fake_with(3, 2).await;
+    fake.state().stream.log_start = 5;
+    // The reply for partition 1 arrives between two refusals, and the first skip moves both other partitions.
+    let partitions = [(0, 3), (1, 5), (2, 3)].map(|(number, at)| (number, StartAt::Offset(at)));
+    let options =
+        ConsumerOptions { partitions: partitions.into(), ..until(&[(0, 10), (1, 10), (2, 10)]) };
+    let client = fake.client().await;
+    let mut consumer = Consumer::open(&client, "events", options).await.unwrap().skip_trimmed();
+    // The three replies arrive during another call.
+    client.list_offsets("events", Vec::new()).await.unwrap();
+    let all = BTreeMap::from([0, 1, 2].map(|number| (number, offsets(5..10))));
+    assert_eq!(read(&mut consumer).await, all);
+    assert_eq!(consumer.trimmed(), 4);
+}
+
+#[tokio::test]
 async fn a_partition_that_does_not_exist_is_named() {
     let fake = fake_with(2, 1).await;
     let options = ConsumerOptions {
