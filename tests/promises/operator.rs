@@ -176,6 +176,8 @@ impl Run {
         self.node.now += pause;
         self.expected.model.pass_to(self.node.now);
         self.node.start();
+        // A read replaces the broken connection. A change that meets it first has an unknown outcome.
+        self.describe().await;
     }
 
     pub(crate) async fn back_up(&mut self) {
