@@ -53,6 +53,12 @@ fn a_node_keeps_its_promises_through_random_steps() {
     );
 }
 
+/// In these seeds a retention by size and a truncation end before a child's first record, after the node's own.
+#[test]
+fn a_child_that_loses_no_record_of_a_user_keeps_its_inherited_keys() {
+    assert_eq!([207, 605].map(|seed| run::seed(seed, None)), [Ok(()), Ok(())]);
+}
+
 /// Fails unless a seed reports a planted defect in these words. The likely seed only saves time.
 fn find(bug: &str, likely: u64, words: &[&str]) {
     let mut reports =

@@ -135,6 +135,17 @@ impl StreamIndex {
             self.view(stays.segment, number, |it| it.starting_at(log_start).find(is_needed))??;
         Some(first.base_offset)
     }
+
+    /// Returns the offset of a partition's first batch that a user has written.
+    pub(crate) fn first_counted(&mut self, number: u32) -> Option<u64> {
+        let log_start = self.partitions.get(&number)?.bounds.log_start;
+        let sizes = self.sizes_from(number, log_start)?;
+        let segment = sizes.iter().find(|size| size.counted > 0)?.segment;
+        let is_counted = |frame: &FrameRef| frame.is_counted;
+        let first =
+            self.view(segment, number, |it| it.starting_at(log_start).find(is_counted))??;
+        Some(first.base_offset)
+    }
 }
 
 fn counted(sizes: &[Size]) -> u64 {
