@@ -35,6 +35,8 @@ use crate::{Node, cluster::LEVEL_OF_PROPERTIES, outcome::Failure};
 
 /// The level that adds compaction without a key index or with a retention, and what else Kafka's applications store.
 pub(crate) const LEVEL_OF_KAFKA_APPLICATIONS: u32 = 2;
+/// The level that adds what large Kafka jobs store: transactions that move, many ids, and the epochs of large groups.
+pub(crate) const LEVEL_OF_KAFKA_JOBS: u32 = 4;
 
 /// A change of one collection.
 #[derive(Clone, Debug)]
@@ -139,7 +141,16 @@ pub async fn create(
 /// # Errors
 /// A member runs an older release.
 pub async fn require_kafka_level(node: &Arc<Node>, what: &'static str) -> Result<(), Failure> {
-    if node.cluster().has_level(LEVEL_OF_KAFKA_APPLICATIONS) {
+    require_level(node, LEVEL_OF_KAFKA_APPLICATIONS, what).await
+}
+
+/// Refuses `what` unless the cluster has `level`, or this node can raise it to that now.
+pub(crate) async fn require_level(
+    node: &Arc<Node>,
+    level: u32,
+    what: &'static str,
+) -> Result<(), Failure> {
+    if node.cluster().has_level(level) {
         return Ok(());
     }
     if node.check_leads(0).is_err() {
@@ -149,9 +160,7 @@ pub async fn require_kafka_level(node: &Arc<Node>, what: &'static str) -> Result
     let node = Arc::clone(node);
     // A task of its own: the lock must be held while an entry is pending.
     let raising = tokio::spawn(async move {
-        node.cluster()
-            .require_level(&Turn::take(&node).await?, LEVEL_OF_KAFKA_APPLICATIONS, what)
-            .await
+        node.cluster().require_level(&Turn::take(&node).await?, level, what).await
     });
     raising.await.unwrap_or_else(|_| Err(Failure::unknown("the node is stopping")))
 }
