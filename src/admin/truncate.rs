@@ -81,6 +81,15 @@ pub(super) async fn serve(
             .await
             .map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
     }
+    if !done.is_empty() && !is_forwarded && route.collection.has_ranges() {
+        // The child of a split keeps its first offset unless it loses a record of a user.
+        let after = forward::figures::resolve_all(&context.node, &asked).await;
+        let after = after.map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
+        for (cut, found) in partitions.iter_mut().zip(after) {
+            let kept = cut.log_start.saturating_sub(found.bounds.log_start).min(cut.trimmed);
+            (cut.log_start, cut.trimmed) = (cut.log_start - kept, cut.trimmed - kept);
+        }
+    }
     Ok(v1::TruncateCollectionReply { partitions })
 }
 

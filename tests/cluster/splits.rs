@@ -88,6 +88,19 @@ fn a_key_goes_with_its_record_and_no_value_outlives_its_tombstone() {
 }
 
 #[test]
+fn a_truncation_prints_the_first_offset_that_a_child_keeps() {
+    let cluster = node(&[]);
+    cluster.must(0, "collection create users --partitioner range");
+    cluster.put_all(0, "users", "n,1\nx,2\n");
+    cluster.split("users:0", "m");
+    // The node writes the tombstone of n at offset 2 of the child.
+    cluster.must(0, "collection truncate users --partition 0 --before 1 --yes");
+    cluster.must(0, "put -c users z 3");
+    let line = "collection truncate users --partition 1 --before 3 --yes";
+    assert_eq!(cluster.numbers(line, "log_start"), [2]);
+}
+
+#[test]
 fn compaction_removes_a_deleted_key_from_the_parent_and_then_its_tombstone_from_the_child() {
     let cluster = node(&["--checkpoint-bytes", "1MiB"]);
     cluster.must(
