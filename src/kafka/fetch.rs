@@ -15,7 +15,7 @@ use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    call::{Call, Confirmed, int32},
+    call::{Call, Confirmed},
     errors::{Code, Result},
     fetch_response::{FetchResponse, PartitionData, TopicData, commit_marker, empty_batch},
 };
@@ -153,6 +153,8 @@ impl Cursor<'_> {
         let PartitionPlace { partition, number, shard } = self.place;
         let handle = call.node().shard(shard)?;
         let shard = &handle.shard;
+        // Set while the last offsets that were passed have no batch: whether one of them was aborted.
+        let mut skipped = None;
         loop {
             let (from, bounds) = (self.next_offset, shard.stream_bounds(partition));
             if !shard.hosts(partition) {
@@ -168,6 +170,17 @@ impl Cursor<'_> {
                 .into());
             }
             let room = self.bytes_max.min(budget.bytes_max.saturating_sub(budget.bytes));
+            let unreadable = |error| {
+                let at = (self.route.collection.name.as_str(), number, from);
+                scrub::unreadable(at, shard.offset_behind(partition, from), &error)
+            };
+            if let Some(is_aborted) = skipped.filter(|_| from >= end) {
+                // Clients advance by batches alone, and order their positions by leader epoch first.
+                let filler = if is_aborted { commit_marker } else { empty_batch };
+                let epoch = shard.epoch_before(partition, from).map_err(unreadable)?;
+                self.data.batches.extend(epoch.map(|epoch| filler(from - 1, epoch)));
+                return Ok(false);
+            }
             if from >= end || (room == 0 && budget.bytes > 0) {
                 return Ok(from >= end);
             }
@@ -176,10 +189,7 @@ impl Cursor<'_> {
             } else {
                 shard.fetch_uncommitted(partition, from, room.max(1))
             };
-            let fetched = fetched.map_err(|error| {
-                let at = (self.route.collection.name.as_str(), number, from);
-                scrub::unreadable(at, shard.offset_behind(partition, from), &error)
-            })?;
+            let fetched = fetched.map_err(unreadable)?;
             // Only the first batch of an answer may exceed the limits.
             if fetched.bytes > room && budget.bytes > 0 {
                 return Ok(false);
@@ -190,14 +200,13 @@ impl Cursor<'_> {
             self.data.log_end = self.data.log_end.max(fetched.bounds.high_watermark);
             self.next_offset = fetched.next_offset;
             if fetched.bytes == 0 {
-                // The rest is aborted or compacted away, and clients advance by batches alone.
-                let filler = if fetched.aborted > 0 { commit_marker } else { empty_batch };
-                let skipped = (fetched.next_offset > from).then(|| fetched.next_offset - 1);
-                let epoch =
-                    handle.current_term() + u64::from(self.route.collection.epoch_base(number));
-                self.data.batches.extend(skipped.map(|last| filler(last, int32(epoch))));
-                return Ok(false);
+                if fetched.next_offset == from {
+                    return Ok(false);
+                }
+                skipped = Some(skipped == Some(true) || fetched.aborted > 0);
+                continue;
             }
+            skipped = None;
             call.node().metrics().fetched(self.route.collection.id, &fetched);
             budget.bytes += fetched.bytes;
             self.bytes_max = self.bytes_max.saturating_sub(fetched.bytes);

@@ -50,7 +50,6 @@ pub(super) fn refused(call: &Call, refusal: Refusal, knows_fenced: bool) -> Erro
         Refusal::Fenced => Code::InvalidProducerEpoch,
         Refusal::UnknownProducer => Code::InvalidProducerIdMapping,
         Refusal::InvalidState => Code::InvalidTxnState,
-        Refusal::Moving => Code::ConcurrentTransactions,
         Refusal::NotOwner => Code::TransactionalIdAuthorizationFailed,
         Refusal::InvalidTimeout => Code::InvalidTransactionTimeout,
         Refusal::Limit(limit) => {

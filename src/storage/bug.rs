@@ -77,6 +77,8 @@ pub enum Bug {
     ExpiryNotRead,
     /// A record that a split or a move has copied begins its time to live again.
     CopyRestartsTtl,
+    /// Compaction does not wait for a transaction that has moved with its partition.
+    MovedHoldsNothing,
     /// A move pauses after each of its steps, so that a test can kill a node there.
     MovePauses,
     /// A decoder trusts a length without checking that the bytes exist.

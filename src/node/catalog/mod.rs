@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub use decide::altered;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
-pub(crate) use mover::finish_splits_and_moves;
+pub(crate) use mover::{StuckJobs, finish_splits_and_moves, stuck};
 pub use partitions::{move_partition, range_layout, split_partition};
 use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings, KeyIndex};

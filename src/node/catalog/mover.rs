@@ -4,27 +4,31 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use prkdb_proto::v1::reshape_request::{Copy, Inherit, Step};
+use prkdb_driver::signal::lock;
+use prkdb_proto::v1::{
+    self,
+    reshape_request::{Copy, Inherit, Step},
+};
 use prkdb_storage::{
     bug::bug,
     kv::catalog::{Catalog, CollectionEntry},
 };
-use prkdb_types::command::PartitionPlace;
-use tokio::time::{sleep, timeout};
+use prkdb_types::{command::PartitionPlace, shell};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{
-    Turn,
+    LEVEL_OF_KAFKA_JOBS, Turn,
     partitions::{ShardChoice, begin_move},
     shards,
 };
-use crate::{Node, outcome::Failure, reshape::ask, transactions::Drain};
+use crate::{Node, VERSION, outcome::Failure, reshape::ask, transactions};
 
 /// Interval of checks for a change of the catalogue.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,6 +38,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 const STEPS_MAX: usize = 8;
 /// How long clients wait for a sealed partition, before its source serves it again (`sealed-time`).
 const SEALED_TIME_MAX: Duration = Duration::from_secs(5);
+/// `status` reports a split or a move whose steps have failed for this long.
+const STUCK_TIME: Duration = Duration::from_secs(5);
 /// Elections of the source after its last answer that cannot make the leader epoch of a moved partition fall.
 const TERMS_MARGIN: u64 = 16;
 
@@ -50,7 +56,42 @@ enum Job {
 struct Progress {
     /// The last failure, which is logged once.
     failure: Option<Failure>,
-    drain: Drain,
+    /// When its steps began to fail.
+    failing_since: Option<Instant>,
+    /// Whether it has tried to raise the level of the cluster.
+    has_asked_for_level: bool,
+}
+
+/// The jobs whose steps keep failing, each with its last failure.
+#[derive(Debug, Default)]
+pub(crate) struct StuckJobs(Mutex<BTreeMap<Job, String>>);
+
+/// Returns the reason for `status` if a split or a move waits.
+pub(crate) fn stuck(node: &Node) -> Option<v1::Reason> {
+    let jobs = lock(&node.stuck_jobs.0);
+    let (job, cause) = jobs.first_key_value()?;
+    let (Job::Split(id, _) | Job::Move(id, _) | Job::Leftovers(id)) = *job;
+    let name = stored(node, id)?.name;
+    let what = match job {
+        Job::Split(_, number) => format!("the split that makes partition {name}:{number}"),
+        Job::Move(_, number) => format!("the move of partition {name}:{number}"),
+        Job::Leftovers(_) => format!("the removal of what moves of {name} have left behind"),
+    };
+    let others = match jobs.len() - 1 {
+        0 => String::new(),
+        count => format!("; {count} more wait"),
+    };
+    Some(v1::Reason {
+        severity: v1::Severity::Degraded.into(),
+        code: "partition_stuck".to_owned(),
+        node: Some(node.node_id()),
+        shard: None,
+        message: format!("{what} waits: {cause}{others}"),
+        hint: format!(
+            "it goes on when that is mended; to cancel a move, move the partition to its present shard: prkdb collection describe {}",
+            shell::name_with(name.as_str(), "")
+        ),
+    })
 }
 
 fn jobs_of(catalog: &Catalog) -> BTreeSet<Job> {
@@ -90,7 +131,10 @@ pub(crate) async fn finish_splits_and_moves(node: Arc<Node>, stop: CancellationT
             {
                 match known.get_mut(&job).filter(|_| leads && jobs.contains(&job)) {
                     Some(progress) => running.push(step(&node, job, std::mem::take(progress))),
-                    None => drop(known.remove(&job)),
+                    None => {
+                        known.remove(&job);
+                        lock(&node.stuck_jobs.0).remove(&job);
+                    }
                 }
             }
             tokio::select! {
@@ -108,9 +152,15 @@ pub(crate) async fn finish_splits_and_moves(node: Arc<Node>, stop: CancellationT
 async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) {
     let (Job::Split(id, _) | Job::Move(id, _) | Job::Leftovers(id)) = job;
     let Some(row) = stored(node, id) else { return (job, progress) };
+    let began = Instant::now();
     let result = match job {
         Job::Split(_, child) => Box::pin(split(node, &row, child)).await,
-        Job::Move(_, number) => Box::pin(copy(node, &row, number, &mut progress.drain)).await,
+        Job::Move(_, number) => {
+            if !std::mem::replace(&mut progress.has_asked_for_level, true) {
+                Box::pin(raise_level(node)).await;
+            }
+            Box::pin(copy(node, &row, number)).await
+        }
         Job::Leftovers(_) => Box::pin(clear_leftovers(node, &row)).await,
     };
     if let Err(failure) = &result {
@@ -119,7 +169,26 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
         }
         sleep(PAUSE).await;
     }
-    (job, Progress { failure: result.err(), ..progress })
+    let failing_since = result.is_err().then(|| progress.failing_since.unwrap_or(began));
+    let is_stuck = failing_since.is_some_and(|since| since.elapsed() >= STUCK_TIME);
+    match result.as_ref().err().filter(|_| is_stuck) {
+        Some(failure) => lock(&node.stuck_jobs.0).insert(job, failure.message.to_string()),
+        None => lock(&node.stuck_jobs.0).remove(&job),
+    };
+    (job, Progress { failure: result.err(), failing_since, ..progress })
+}
+
+/// Lets open transactions move, if all members can. A single node raises its level only when it needs to.
+async fn raise_level(node: &Node) {
+    let raising = async {
+        let turn = Turn::take(node).await?;
+        node.cluster().require_level(&turn, LEVEL_OF_KAFKA_JOBS, "a move of transactions").await
+    };
+    if !node.cluster().has_level(LEVEL_OF_KAFKA_JOBS)
+        && let Err(failure) = raising.await
+    {
+        info!(%failure, "a move will wait until its partition has no open Kafka transaction");
+    }
 }
 
 /// Returns the row of a collection, unless it is dropped.
@@ -215,12 +284,7 @@ async fn reached(row: &CollectionEntry, partition: u32, step: &str) {
     }
 }
 
-async fn copy(
-    node: &Node,
-    row: &CollectionEntry,
-    number: u32,
-    drain: &mut Drain,
-) -> Result<(), Failure> {
+async fn copy(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Failure> {
     let (Some(under_way), Some(places)) =
         (row.layout.moves.get(&number), row.place(number).zip(row.target(number)))
     else {
@@ -231,13 +295,15 @@ async fn copy(
     {
         return Ok(());
     }
-    let drained = if is_restored { None } else { drain.attempt(node, row.id, number).await? };
-    if !is_restored && drained.is_none() {
+    let takes_transactions = node.cluster().has_level(LEVEL_OF_KAFKA_JOBS);
+    if !is_restored && !takes_transactions && transactions::has_open(node, row.id, number)? {
         // A seal of an earlier leader would keep the open transactions from ending.
         if under_way.is_sealed {
             unseal(node, row.id, number).await?;
         }
-        let message = format!("partition {number} has an open Kafka transaction");
+        let message = format!(
+            "it has an open Kafka transaction, which can move only with version {VERSION} on every node"
+        );
         return Err(Failure::new(prkdb_types::ErrorCode::Deadline, message));
     }
     reached(row, number, "the copy is near the end").await;
@@ -309,4 +375,44 @@ async fn clear_leftovers(node: &Node, row: &CollectionEntry) -> Result<(), Failu
     let Some(mut row) = stored(node, row.id) else { return Ok(()) };
     row.layout.leftovers.retain(|left| !leftovers.contains(left));
     write(&turn, &mut row).await
+}
+
+#[cfg(test)]
+mod tests {
+    use prkdb_testkit::wait_until_async;
+    use prkdb_types::{CollectionSettings, KeyIndex};
+
+    use super::*;
+    use crate::{Config, catalog, testing::Running};
+
+    #[test]
+    fn a_move_that_waits_for_its_target_is_reported_until_it_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::new(dir.path().join("data"), 1 << 30);
+        let running =
+            Running::boot(Config { shards: 2, segment_bytes: 1 << 20, ..config }).unwrap();
+        let node = &running.node;
+        running.runtime.block_on(async {
+            wait_until_async("it leads", async || (0..3).all(|it| node.check_leads(it).is_ok()))
+                .await;
+            let settings = CollectionSettings {
+                key_index: KeyIndex::Off,
+                ..CollectionSettings::with_partitions(1)
+            };
+            let (mut row, _) =
+                catalog::create(node, catalog::parse_name("t").unwrap(), settings).await.unwrap();
+            let source = row.partitions[0];
+            let (turn, target) = (Turn::take(node).await.unwrap(), 3 - source.shard);
+            begin_move(node, &mut row, source, target).await.unwrap();
+            node.shards().stop(target).await.unwrap();
+            write(&turn, &mut row).await.unwrap();
+            drop(turn);
+            wait_until_async("it is reported", async || stuck(node).is_some()).await;
+            assert!(stuck(node).unwrap().message.starts_with("the move of partition t:0 waits: "));
+            node.shards().start(node, target).await.unwrap();
+            let has_ended = || stored(node, row.id).unwrap().partitions[0].shard == target;
+            wait_until_async("it ends", async || has_ended() && stuck(node).is_none()).await;
+        });
+        running.stop();
+    }
 }

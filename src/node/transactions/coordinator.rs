@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Phase, Refusal, Row, connections::LastRequests, store};
+use super::{Phase, Refusal, Row, connections::LastRequests, moves, store};
 use crate::{Node, forward, outcome::Failure, proposer::no_leader, rows::Attempts};
 
 /// How long one change may take. Its client then repeats it, or the upkeep finishes it.
@@ -28,14 +28,23 @@ const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Coordinator {
     /// Shared by the changes in progress; a backup takes it alone.
     running: RwLock<()>,
-    /// The decision of each id that is being sent, and the shards that have not confirmed it.
-    sent: Mutex<HashMap<String, (EndTransaction, BTreeSet<u32>)>>,
+    /// By transactional id.
+    sent: Mutex<HashMap<String, Sent>>,
     pub(super) requests: LastRequests,
-    pub(super) closed: super::moves::Closed,
+}
+
+/// A decision that is being sent.
+#[derive(Debug)]
+struct Sent {
+    end: EndTransaction,
+    /// The term of the sender. Another coordinator may have moved a partition without its knowledge.
+    term: u64,
+    /// The shards that have not confirmed it.
+    left: BTreeSet<u32>,
 }
 
 impl Coordinator {
-    fn sent(&self) -> MutexGuard<'_, HashMap<String, (EndTransaction, BTreeSet<u32>)>> {
+    fn sent(&self) -> MutexGuard<'_, HashMap<String, Sent>> {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -43,8 +52,8 @@ impl Coordinator {
     pub(super) fn waits_for(&self, id: &str, row: &Row) -> Option<BTreeSet<u32>> {
         let sent = self.sent();
         sent.get(id)
-            .filter(|(end, _)| row.is_decided() && *end == end_of(row))
-            .map(|(_, shards)| shards.clone())
+            .filter(|sent| row.is_decided() && sent.end == end_of(row))
+            .map(|sent| sent.left.clone())
     }
 
     /// Returns a row as clients see it: complete as soon as all shards have confirmed.
@@ -136,7 +145,9 @@ pub(super) async fn change(
         loop {
             let stored = store::read(node, id)?;
             let known = match &stored {
-                Some((row, _)) if row.is_decided() => Some(carry_out(node, id, row.clone()).await?),
+                Some((row, _)) if row.is_decided() => {
+                    Some(carry_out(node, term, id, row.clone()).await?)
+                }
                 other => other.as_ref().map(|(row, _)| row.clone()),
             };
             // A backup may lack records of a transaction that was open, so that one must not commit.
@@ -162,7 +173,7 @@ pub(super) async fn change(
             }
             if next.is_decided() {
                 // The row says "complete" later, with the next transaction or by the upkeep. That saves a write here.
-                return Ok(carry_out(node, id, next).await?);
+                return Ok(carry_out(node, term, id, next).await?);
             }
             node.transactions.sent().remove(id);
             return Ok(next);
@@ -172,38 +183,39 @@ pub(super) async fn change(
     timeout_at(deadline, changing).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Ends a decided transaction in all its shards, unless this node has done so.
-async fn carry_out(node: &Node, id: &str, row: Row) -> Result<Row, Failure> {
-    let own = &node.transactions;
-    if own.waits_for(id, &row).is_some_and(|shards| shards.is_empty()) {
+/// Ends a decided transaction in all its shards, unless this node has done so in this term.
+async fn carry_out(node: &Node, term: u64, id: &str, row: Row) -> Result<Row, Failure> {
+    let (own, end) = (&node.transactions, end_of(&row));
+    let is_it = |sent: &Sent| (sent.end, sent.term) == (end, term);
+    if own.sent().get(id).is_some_and(|sent| is_it(sent) && sent.left.is_empty()) {
         return Ok(row.completed());
     }
-    // The catalogue is as new as the decision, and a partition moves only while it has no open transaction.
-    let (end, catalog) = (end_of(&row), node.catalog());
-    let shards: BTreeSet<u32> = row
-        .partitions
-        .iter()
-        .filter_map(|partition| {
-            let collection =
-                catalog.collections.get(&partition.collection).filter(|row| !row.is_dropped)?;
-            Some(collection.partitions.get(partition.number as usize)?.shard)
-        })
-        .collect();
-    own.sent().insert(id.to_owned(), (end, shards.clone()));
     let send = |shard| async move {
         end_in(node, shard, end).await?;
-        if let Some((_, left)) = own.sent().get_mut(id).filter(|(sent, _)| *sent == end) {
-            left.remove(&shard);
+        // The last one stays until it is known that no partition has moved.
+        if let Some(sent) = own.sent().get_mut(id).filter(|it| is_it(it) && it.left.len() > 1) {
+            sent.left.remove(&shard);
         }
         Ok::<_, Failure>(())
     };
-    let failed = join_all(shards.into_iter().map(send)).await.into_iter().find_map(Result::err);
-    // The address of a data shard's leader would mislead a client of the coordinator.
-    failed.map_or_else(|| Ok(row.completed()), |failure| Err(Failure::unknown(failure.message)))
+    loop {
+        let places = moves::places(&node.catalog(), &row);
+        let left: BTreeSet<u32> = places.iter().map(|place| place.shard).collect();
+        own.sent().insert(id.to_owned(), Sent { end, term, left: left.clone() });
+        let failed = join_all(left.into_iter().map(send)).await.into_iter().find_map(Result::err);
+        if let Some(failure) = failed {
+            // The address of a data shard's leader would mislead a client of the coordinator.
+            return Err(Failure::unknown(failure.message));
+        }
+        if moves::settled_places(node, &row).await == places {
+            own.sent().insert(id.to_owned(), Sent { end, term, left: BTreeSet::new() });
+            return Ok(row.completed());
+        }
+    }
 }
 
 /// Ends a transaction in one shard, here or at its leader.
-pub(super) async fn end_in(node: &Node, shard: u32, end: EndTransaction) -> Result<(), Failure> {
+async fn end_in(node: &Node, shard: u32, end: EndTransaction) -> Result<(), Failure> {
     if let Some(leader) = node.leader_elsewhere(shard) {
         return forward::transactions::end(node, &leader, shard, end).await;
     }

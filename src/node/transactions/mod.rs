@@ -8,7 +8,7 @@
 //! - `connections`: refuses a request that arrives after its repeat.
 //! - `batches`: checks records and offsets against the row, at the leader of their partition.
 //! - `holders`: names the transaction that the readers of a partition wait for.
-//! - `moves`: lets the transactions of a partition end before it moves.
+//! - `moves`: lets the end of a transaction follow a partition that moves.
 //! - `upkeep`: timeouts, interrupted ends, and the reports of them.
 
 mod batches;
@@ -26,7 +26,7 @@ pub use connections::ClientConnection;
 pub(crate) use coordinator::{Coordinator, end_here};
 pub use coordinator::{Pause, pause};
 pub(crate) use holders::Holders;
-pub(crate) use moves::Drain;
+pub(crate) use moves::has_open;
 pub use requests::{Producer, add_group, add_partitions, describe, end, init, list};
 pub(crate) use requests::{abort, unfinished};
 pub use row::{Partition, Phase, Refusal, Row};

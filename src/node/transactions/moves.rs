@@ -1,104 +1,51 @@
-//! Lets the transactions of a partition end before it is sealed for a move.
+//! Lets the end of a transaction follow a partition that moves.
 //!
-//! A sealed partition is handed over only without open transactions, and these cannot finish while it refuses their
-//! batches. So the coordinator first keeps new transactions out of it, and waits for the others. One partition is
-//! closed at a time: two transactions could otherwise wait for each other's partition.
+//! A move copies open transactions, and the ends that reach its source before the seal. A later end may be missing from
+//! the copy. So the coordinator, which also writes the seal, waits for the outcome of the move and sends the end again.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use prkdb_storage::kv::catalog::{Catalog, CollectionEntry};
+use prkdb_types::command::PartitionPlace;
 
-use super::{Partition, Phase, Refusal, Row, store};
+use super::{Partition, Row, store};
 use crate::{Node, outcome::Failure};
 
-/// How long a partition is closed at first. Each attempt that fails doubles it, so that a move cannot starve.
-const CLOSED_TIME_FIRST: Duration = Duration::from_secs(2);
+/// Interval of the checks for the end of a seal.
+const INTERVAL: Duration = Duration::from_millis(10);
 
-/// Interval of the checks for the last transaction's end.
-const INTERVAL: Duration = Duration::from_millis(20);
-
-/// The partition that no transaction may add at present.
-#[derive(Debug, Default)]
-pub(super) struct Closed {
-    partition: Mutex<Option<Partition>>,
-    turn: tokio::sync::Mutex<()>,
+/// Returns the collection and the number of each partition of a transaction, without those that are dropped.
+fn partitions<'a>(
+    catalog: &'a Catalog,
+    row: &'a Row,
+) -> impl Iterator<Item = (&'a CollectionEntry, u32)> {
+    row.partitions.iter().filter_map(|Partition { collection, number }| {
+        Some((catalog.collections.get(collection).filter(|it| !it.is_dropped)?, *number))
+    })
 }
 
-impl Closed {
-    fn partition(&self) -> MutexGuard<'_, Option<Partition>> {
-        self.partition.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Refuses to add the closed partition to a transaction that does not have it yet.
-    pub(super) fn check(&self, row: &Row, added: &[Partition]) -> Result<(), Refusal> {
-        let is_new = |closed| {
-            added.contains(&closed)
-                && !(row.phase() == Phase::Open && row.partitions.contains(&closed))
-        };
-        if self.partition().is_some_and(is_new) { Err(Refusal::Moving) } else { Ok(()) }
-    }
+/// Returns where the partitions of a transaction are served.
+pub(super) fn places(catalog: &Catalog, row: &Row) -> Vec<PartitionPlace> {
+    partitions(catalog, row).filter_map(|(collection, number)| collection.place(number)).collect()
 }
 
-/// Keeps a partition closed to new transactions until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Drained<'a> {
-    closed: &'a Closed,
-    _turn: tokio::sync::MutexGuard<'a, ()>,
-}
-
-impl Drop for Drained<'_> {
-    fn drop(&mut self) {
-        *self.closed.partition() = None;
-    }
-}
-
-/// The attempts of one move to find its partition without transactions.
-#[derive(Debug, Default)]
-pub(crate) struct Drain {
-    failures: u32,
-    /// The id and the number of the transactions that outlasted the last attempt.
-    outlasting: BTreeSet<(String, u64)>,
-}
-
-/// Returns the id and the number of the transactions that may have pending records in a partition.
-fn users(node: &Node, partition: Partition) -> Result<BTreeSet<(String, u64)>, Failure> {
-    let rows = store::all(node, true)?.into_iter();
-    let using = rows.filter(|(id, row)| {
-        node.transactions.shown(id, row.clone()).partitions.contains(&partition)
-    });
-    Ok(using.map(|(id, row)| (id, row.number)).collect())
-}
-
-impl Drain {
-    /// Closes a partition, and waits until it has no transaction. `None`: try again later.
-    pub(crate) async fn attempt<'a>(
-        &mut self,
-        node: &'a Node,
-        collection: u32,
-        number: u32,
-    ) -> Result<Option<Drained<'a>>, Failure> {
-        let (partition, closed) = (Partition { collection, number }, &node.transactions.closed);
-        // Other transactions go on while a long one ends.
-        if !self.outlasting.is_disjoint(&users(node, partition)?) {
-            return Ok(None);
+/// As [`places`], as soon as none of them is sealed.
+pub(super) async fn settled_places(node: &Node, row: &Row) -> Vec<PartitionPlace> {
+    let is_sealed = |(collection, number): (&CollectionEntry, u32)| {
+        collection.layout.moves.get(&number).is_some_and(|under_way| under_way.is_sealed)
+    };
+    loop {
+        let catalog = node.catalog();
+        if !partitions(&catalog, row).any(is_sealed) {
+            return places(&catalog, row);
         }
-        let drained = Drained { closed, _turn: closed.turn.lock().await };
-        *closed.partition() = Some(partition);
-        let until = Instant::now() + CLOSED_TIME_FIRST * (1 << self.failures.min(11));
-        loop {
-            self.outlasting = users(node, partition)?;
-            if self.outlasting.is_empty() {
-                return Ok(Some(drained));
-            }
-            if Instant::now() >= until {
-                self.failures += 1;
-                return Ok(None);
-            }
-            sleep(INTERVAL).await;
-        }
+        tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Returns whether a partition may have records of an open transaction.
+pub(crate) fn has_open(node: &Node, collection: u32, number: u32) -> Result<bool, Failure> {
+    let partition = Partition { collection, number };
+    let mut rows = store::all(node, true)?.into_iter();
+    Ok(rows.any(|(id, row)| node.transactions.shown(&id, row).partitions.contains(&partition)))
 }

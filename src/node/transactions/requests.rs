@@ -108,11 +108,7 @@ pub async fn add_partitions(
     partitions: &[Partition],
 ) -> Result<(), Refusal> {
     let node = &context.node;
-    change_own(context, producer, |row| {
-        node.transactions.closed.check(&row, partitions)?;
-        row.add(partitions, now_ms(node)?, cluster(node))
-    })
-    .await
+    change_own(context, producer, |row| row.add(partitions, now_ms(node)?, cluster(node))).await
 }
 
 /// Adds the partition with a group's offsets to a producer's transaction.

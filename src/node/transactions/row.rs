@@ -30,8 +30,6 @@ pub enum Refusal {
     Limit(&'static str),
     /// The request came on a connection that its client may have given up.
     OldConnection,
-    /// A partition takes no new transactions until it has moved.
-    Moving,
     /// The consumer group refuses the offsets.
     Group(classic::Refusal),
     /// The node cannot serve the request.

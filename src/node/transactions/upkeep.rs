@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     Phase, Refusal, Row,
-    coordinator::{change, cluster, end_in, new_producer, now_ms},
+    coordinator::{change, cluster, end_here, new_producer, now_ms},
     store,
 };
 use crate::{Node, outcome::Failure};
@@ -94,20 +94,21 @@ async fn abort_unknown(node: &Node, shard: u32) -> Result<(), Failure> {
     };
     let (handle, mut seen) = (node.shard(shard)?, BTreeSet::new());
     for begin in handle.shard.open_transactions().into_iter().map(|open| open.begin) {
-        let BeginTransaction { producer, number, .. } = begin;
-        if !seen.insert((producer, number)) || is_known(&begin)? {
+        let BeginTransaction { producer, number, partition, .. } = begin;
+        // The copy of a move learns late of an end, and a source that has left never does.
+        if !handle.shard.hosts(partition) || !seen.insert((producer, number)) || is_known(&begin)? {
             continue;
         }
         node.catch_up_catalog().await?;
         // A row moves on only after its end is applied, so this is still open only if no end will come.
         let is_open = || handle.shard.open_transactions().iter().any(|open| open.begin == begin);
-        if !is_known(&begin)? && is_open() {
+        if !is_known(&begin)? && is_open() && handle.shard.hosts(partition) {
             warn!(
                 shard,
                 id = begin.id,
                 "aborting a transaction that its coordinator does not know"
             );
-            end_in(node, shard, EndTransaction { producer, number, is_commit: false }).await?;
+            end_here(node, shard, EndTransaction { producer, number, is_commit: false }).await?;
         }
     }
     Ok(())

@@ -191,6 +191,12 @@ impl Catalog {
         self.roles.get(&partition)
     }
 
+    /// Returns the leader epoch that Kafka clients see for a hosted partition in a term. It is 31 bits wide.
+    pub(crate) fn leader_epoch(&self, partition: u32, term: u64) -> i32 {
+        let base = self.role(partition).map_or(0, |role| role.epoch_base);
+        i32::try_from(term + u64::from(base)).unwrap_or(i32::MAX)
+    }
+
     /// Returns the state of a hosted partition as a parent and as a child.
     pub fn lineage(&self, partition: u32) -> Option<&Arc<Lineage>> {
         self.lineages.get(&partition)

@@ -31,6 +31,25 @@ pub(crate) struct Note {
     /// A change of the partition's state as a parent or a child. It needs level 3.
     #[prost(message, optional, tag = "6")]
     pub(crate) lineage: Option<Lineage>,
+    /// Whether the offsets that it leaves without records were aborted. This field and the next two need level 4.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_aborted: bool,
+    /// Open transactions of the copy that have ended at its source.
+    #[prost(message, repeated, tag = "8")]
+    pub(crate) ended: Vec<Outcome>,
+    /// The record that began the transaction of the next batch, which is open at the source.
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub(crate) begins: Option<Bytes>,
+}
+
+/// How a Kafka transaction has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Outcome {
+    /// Its first offset in the copy.
+    #[prost(uint64, tag = "1")]
+    pub(crate) first: u64,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_commit: bool,
 }
 
 /// The records that the key index takes from some frames, and when they expire. It ignores all others.

@@ -1,14 +1,17 @@
 //! Kafka transactions against a replay of the committed records: with plain writes, repeated ends, expiry, trims,
-//! cleaning, snapshots and power cuts.
+//! cleaning, snapshots, power cuts and moves.
+
+mod moves;
+mod readers;
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
 use bytes::Bytes;
 use prkdb_testkit::Rng;
 use prkdb_types::{
-    BatchBuilder, Compression, DecompressLimit, ErrorCode, ProducerStamp, ShardCommand,
-    batch::{Batches, CheckedBatch},
-    command::{EndTransaction, PartitionPut, ShardChange},
+    BatchBuilder, Compression, ErrorCode, ProducerStamp,
+    batch::CheckedBatch,
+    command::EndTransaction,
     headers::{self, Operation},
 };
 
@@ -17,6 +20,7 @@ use crate::{
     Install,
     bug::{self, Bug},
     disk::sim::Loss,
+    kv::role::Role,
     sequencer::{Answer, Condition, PendingBatch, Verdict, WriteRequest},
 };
 
@@ -47,6 +51,8 @@ struct Counts {
     snapshots: usize,
     power_cuts: usize,
     swept: usize,
+    /// Transactions that were open in a partition when it changed its shard.
+    moved: usize,
 }
 
 struct World {
@@ -56,33 +62,30 @@ struct World {
     log: BTreeMap<u32, Vec<Written>>,
     /// The last end of each producer.
     ended: BTreeMap<i64, EndTransaction>,
+    /// The shard to which all partitions are moving.
+    target: Option<Engine>,
+    /// The version of the partitions' commands, and what their moves have added to the leader epoch.
+    version: u64,
+    epoch_base: u32,
+    /// The next offset and the last leader epoch of a reader, by its partition and whether it reads only committed records.
+    readers: BTreeMap<(u32, bool), (u64, i32)>,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
         let mut engine = Engine::without_partitions();
-        let put = |(partition, collection)| {
-            let (key_index, compact) = (partition != 4, partition != 3);
-            let put = PartitionPut {
-                partition,
-                collection,
-                key_index,
-                compact,
-                ..PartitionPut::default()
-            };
-            ShardCommand {
-                id: partition.into(),
-                version: 1,
-                change: Some(ShardChange::PartitionPut(put)),
-            }
-        };
-        engine.accept(&WriteRequest::Control {
-            commands: PARTITIONS.map(put).into(),
-            timestamp_ms: 0,
-        });
-        engine.commit();
+        moves::host(&mut engine, 1, &Role::default());
         let log = PARTITIONS.map(|(partition, _)| (partition, Vec::new())).into();
-        Self { engine, rng: Rng::new(seed), log, ended: BTreeMap::new() }
+        Self {
+            engine,
+            rng: Rng::new(seed),
+            log,
+            ended: BTreeMap::new(),
+            target: None,
+            version: 1,
+            epoch_base: 0,
+            readers: BTreeMap::new(),
+        }
     }
 
     fn number(&self, producer: i64) -> u64 {
@@ -144,15 +147,20 @@ impl World {
         }
     }
 
-    /// Ends a transaction twice; a batch that arrives then is refused.
+    fn decide_end(&mut self, producer: i64) -> EndTransaction {
+        EndTransaction { producer, number: self.number(producer), is_commit: self.rng.below(3) > 0 }
+    }
+
     fn end(&mut self, producer: i64, counts: &mut Counts) {
+        let end = self.decide_end(producer);
+        self.send_end(end, counts);
+    }
+
+    /// Ends a transaction twice; a batch that arrives then is refused.
+    fn send_end(&mut self, end: EndTransaction, counts: &mut Counts) {
+        let producer = end.producer;
         let place = self.rng.pick(&PARTITIONS);
         let (late, _) = self.batch(place, Some(producer));
-        let end = EndTransaction {
-            producer,
-            number: self.number(producer),
-            is_commit: self.rng.below(3) > 0,
-        };
         for _ in 0..2 {
             self.engine.accept(&WriteRequest::End(end));
             assert_eq!(refusal(&self.engine.decide(&late)), Some(ErrorCode::ProducerFenced));
@@ -245,7 +253,8 @@ impl World {
     fn trim(&mut self) {
         self.engine.commit();
         let (place, to) = (PARTITIONS[2], self.rng.below(self.log[&3].len() + 1) as u64);
-        let Some(point) = self.engine.shard.trim_point(3, to) else { return };
+        let point = self.engine.shard.trim_point(3, to);
+        let Some(point) = point.filter(|_| self.target.is_none()) else { return };
         let sweeps = self.engine.shard.trimmed_keys(place, point).flatten();
         let keys = sweeps.flat_map(|sweep| match sweep {
             WriteRequest::Sweep { keys, .. } => keys,
@@ -290,74 +299,6 @@ impl World {
         let disk = empty.disk.clone_image();
         Self { engine: self.engine.start_on(disk), ..self }
     }
-
-    /// Returns the value and version of each key, by a replay of the committed records.
-    fn index(&self, partition: u32, now_ms: i64) -> BTreeMap<Vec<u8>, (Vec<u8>, u64)> {
-        let mut keys = BTreeMap::new();
-        for (offset, record) in
-            (0..).zip(&self.log[&partition]).filter(|(_, it)| it.fate == Fate::Committed)
-        {
-            match record.value.clone().filter(|_| record.expires_ms > now_ms) {
-                Some(value) => keys.insert(record.key.clone(), (value, offset)),
-                None => keys.remove(&record.key),
-            };
-        }
-        keys
-    }
-
-    fn check(&mut self) {
-        self.engine.commit();
-        let shard = &self.engine.shard;
-        for (partition, collection) in PARTITIONS {
-            let (log, bounds) = (&self.log[&partition], shard.stream_bounds(partition));
-            let stable =
-                log.iter().position(|it| matches!(it.fate, Fate::Open(_))).unwrap_or(log.len());
-            assert_eq!(
-                (bounds.high_watermark, shard.log_end(partition)),
-                (stable as u64, log.len() as u64)
-            );
-            let start = usize::try_from(bounds.log_start).unwrap();
-            let waiting = log[start..].iter().filter(|it| it.fate != Fate::Aborted).count();
-            assert_eq!(shard.records_from(partition, 0), waiting as u64);
-            let (mut from, mut read, mut count) = (bounds.log_start, BTreeMap::new(), 0);
-            while from < bounds.high_watermark {
-                let fetched = shard.fetch(partition, from, 700).unwrap();
-                for batch in Batches::new(fetched.parts) {
-                    let records = batch.unwrap().records(DecompressLimit::new(1 << 20)).unwrap();
-                    for record in records.iter().map(Result::unwrap).filter(|it| it.offset >= from)
-                    {
-                        let written = &log[usize::try_from(record.offset).unwrap()];
-                        assert!(
-                            written.fate == Fate::Committed
-                                && record.offset < bounds.high_watermark
-                        );
-                        assert_eq!(record.value, written.value.as_deref());
-                        read.insert(&written.key, &written.value);
-                        count += 1;
-                    }
-                }
-                assert!(fetched.next_offset > from);
-                from = fetched.next_offset;
-            }
-            // A reader that stops at the stable end has the last committed value of each key before it.
-            let committed = || log[start..stable].iter().filter(|it| it.fate == Fate::Committed);
-            let mut expected: BTreeMap<_, _> = committed().map(|it| (&it.key, &it.value)).collect();
-            read.retain(|_, value| value.is_some());
-            expected.retain(|_, value| value.is_some());
-            assert!(read == expected, "a reader of partition {partition} ends with other values");
-            assert!(partition != 3 || count == committed().count());
-            if partition != 4 {
-                let expected = self.index(partition, shard.log_time_ms());
-                for key in (0..30).map(|number| format!("{partition}-{number}").into_bytes()) {
-                    let found = shard
-                        .get(collection, &key)
-                        .unwrap()
-                        .map(|it| (it.value.to_vec(), it.version));
-                    assert_eq!(found.as_ref(), expected.get(&key));
-                }
-            }
-        }
-    }
 }
 
 fn refusal(verdict: &Verdict) -> Option<ErrorCode> {
@@ -372,12 +313,13 @@ fn run(seed: u64, counts: &mut Counts) {
     for _ in 0..700 {
         // The last producer's transactions are long.
         let producer = world.rng.pick(&[1, 1, 1, 1, 2, 2, 2, 2, 2, 3]);
-        match world.rng.below(200) {
+        match world.rng.below(215) {
             0 => (world, counts.snapshots) = (world.replace_replica(), counts.snapshots + 1),
             1..3 => (world, counts.power_cuts) = (world.cut_power(), counts.power_cuts + 1),
             3..5 => world.trim(),
             5..10 => world.expire(counts),
             10..22 => world.clean(),
+            200.. => world.move_on(producer, counts),
             step => {
                 match step {
                     22..45 => world.end(producer, counts),
@@ -413,9 +355,9 @@ fn the_index_and_the_readers_have_the_committed_records() {
         std::env::var("PRKDB_RUNS").map_or(prkdb_testkit::sweep(40), |text| text.parse().unwrap());
     let (mut counts, mut seeds) = (Counts::default(), Rng::from_env());
     (0..runs).for_each(|_| run(seeds.next_u64(), &mut counts));
-    let Counts { commits, aborts, cleanings, snapshots, power_cuts, swept } = counts;
+    let Counts { commits, aborts, cleanings, snapshots, power_cuts, swept, moved } = counts;
     assert!(
-        [commits, aborts, cleanings, snapshots, power_cuts, swept]
+        [commits, aborts, cleanings, snapshots, power_cuts, swept, moved]
             .iter()
             .all(|count| *count > prkdb_testkit::sweep(30)),
         "{counts:?}"
@@ -425,7 +367,9 @@ fn the_index_and_the_readers_have_the_committed_records() {
 
 #[test]
 fn planted_defects_of_transactions_are_seen() {
-    for planted in [Bug::EndOfAnyNumber, Bug::ReplacedNotHeld, Bug::SweptPending] {
+    for planted in
+        [Bug::EndOfAnyNumber, Bug::ReplacedNotHeld, Bug::SweptPending, Bug::MovedHoldsNothing]
+    {
         let _planted = bug::plant(planted);
         let result = std::panic::catch_unwind(|| {
             (0..200).for_each(|seed| run(seed, &mut Counts::default()));

@@ -3,6 +3,8 @@
 //! A change of roles is a barrier: nothing else is decided until it is applied, so every check here needs only the
 //! applied state.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prkdb_types::{
     Batch, BatchError, DecompressLimit, ErrorCode, ShardCommand, command::ShardChange,
@@ -13,7 +15,7 @@ use crate::{
     kv::{
         layout::role_in,
         lineage::{Lineage, is_annex, owner_of},
-        note::{KeySpan, Listing, Note},
+        note::{KeySpan, Listing, Note, Outcome},
         role::{Phase, Role},
         state::{DECOMPRESSED_BYTES_MAX, State},
     },
@@ -65,6 +67,21 @@ pub struct Copied {
     pub(crate) listing: Listing,
     /// What follows the last record of a sealed source.
     pub(crate) ending: Option<Note>,
+    pub(crate) transactions: CopiedTransactions,
+}
+
+/// What the source of a move knows about the Kafka transactions of a piece. Field numbers are protocol.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct CopiedTransactions {
+    /// The offset after each aborted run, by its first. The piece has no batches there.
+    #[prost(btree_map = "uint64, uint64", tag = "1")]
+    pub(crate) aborted: BTreeMap<u64, u64>,
+    /// The record that began each open transaction, by the offset of its first batch in the piece.
+    #[prost(btree_map = "uint64, bytes", tag = "2")]
+    pub(crate) open: BTreeMap<u64, Vec<u8>>,
+    /// Those that are open in the copy, and have ended.
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) ended: Vec<Outcome>,
 }
 
 /// The frames of one step in one partition.
@@ -99,14 +116,23 @@ impl Frames {
     }
 
     /// Leaves the offsets up to one without records.
-    fn skip_to(&mut self, offset: u64) -> Result<(), Verdict> {
+    fn skip_to(&mut self, offset: u64, is_aborted: bool) -> Result<(), Verdict> {
         while self.next_offset < offset {
             self.note(
-                &Note::default(),
+                &Note { is_aborted, ..Note::default() },
                 u32::try_from(offset - self.next_offset).unwrap_or(u32::MAX),
             )?;
         }
         if self.next_offset == offset { Ok(()) } else { Err(outdated(self.partition)) }
+    }
+
+    /// As [`Frames::skip_to`], across aborted runs.
+    fn pass_to(&mut self, offset: u64, aborted: &BTreeMap<u64, u64>) -> Result<(), Verdict> {
+        for (from, to) in aborted.range(self.next_offset.min(offset)..offset) {
+            self.skip_to(*from, false)?;
+            self.skip_to(*to, true)?;
+        }
+        self.skip_to(offset, false)
     }
 
     fn bytes(&self) -> u64 {
@@ -171,7 +197,7 @@ impl Sequencer {
             });
             if let Some((log_start, end)) = offsets {
                 let mut frames = Frames { partition, next_offset: 0, all: Vec::new() };
-                frames.skip_to(end)?;
+                frames.skip_to(end, false)?;
                 frames.note(&Note { log_start, ..Note::default() }, 0)?;
                 children.push(frames);
             }
@@ -211,14 +237,19 @@ impl Sequencer {
         if is_keyed && !inherits && state.index_bytes() > self.limits.index_bytes_max {
             return Err(self.index_memory(state));
         }
-        frames.note(&Note { listing: Some(piece.listing.clone()), ..Note::default() }, 0)?;
+        let CopiedTransactions { aborted, open, ended } = &piece.transactions;
+        let listing = Some(piece.listing.clone());
+        frames.note(&Note { listing, ended: ended.clone(), ..Note::default() }, 0)?;
         for batch in &piece.batches {
             let (base_offset, record_count) = (batch.base_offset(), batch.header().offset_count());
-            frames.skip_to(base_offset)?;
+            frames.pass_to(base_offset, aborted)?;
+            if let Some(begin) = open.get(&base_offset) {
+                frames.note(&Note { begins: Some(begin.clone().into()), ..Note::default() }, 0)?;
+            }
             frames.all.push(Frame { partition, record_count, base_offset, batch: batch.clone() });
             frames.next_offset = batch.next_offset();
         }
-        frames.skip_to(piece.listing.end)?;
+        frames.pass_to(piece.listing.end, aborted)?;
         if let Some(ending) = &piece.ending {
             frames.note(ending, 0)?;
         }

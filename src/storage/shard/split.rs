@@ -17,7 +17,7 @@ use crate::{
         note::Listing,
         role::{Given, Phase},
     },
-    sequencer::{Copied, Reshape, WriteRequest},
+    sequencer::{Copied, CopiedTransactions, Reshape, WriteRequest},
 };
 
 /// The next step of a child that inherits keys.
@@ -107,8 +107,13 @@ impl Shard {
             "a parent takes no key of its child"
         );
         let next_offset = fetched.next_offset.min(end);
-        let piece =
-            Copied { from, batches, listing: Listing::new(&listed, next_offset), ending: None };
+        let piece = Copied {
+            from,
+            batches,
+            listing: Listing::new(&listed, next_offset),
+            ending: None,
+            transactions: CopiedTransactions::default(),
+        };
         let write = (next_offset > from)
             .then(|| WriteRequest::Reshape(Arc::new(Reshape::Copy { partition, piece })));
         Ok(Some(Inheritance { write, next_offset, end }))

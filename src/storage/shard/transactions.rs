@@ -1,9 +1,13 @@
 //! Questions about the Kafka transactions of a shard.
 
 use bytes::Bytes;
+use prkdb_types::batch::Batches;
 
 use super::Shard;
-use crate::kv::{transactions::OpenTransaction, window::Remembered};
+use crate::{
+    StorageError,
+    kv::{transactions::OpenTransaction, window::Remembered},
+};
 
 impl Shard {
     /// Returns the offset that the next record of a partition gets. Readers stop before it while a transaction is open.
@@ -25,6 +29,25 @@ impl Shard {
         (bounds, stream.all_bounds(partition).high_watermark.saturating_sub(bounds.high_watermark))
     }
 
+    /// Returns the leader epoch for a batch that a reader gets just before the end of what it can read: no batch before
+    /// that offset has a higher one, and no later batch a lower one. `None` if the end has moved on.
+    ///
+    /// # Errors
+    /// As [`Shard::fetch`].
+    pub fn epoch_before(&self, partition: u32, end: u64) -> Result<Option<i32>, StorageError> {
+        {
+            let state = self.state();
+            if state.partition(partition).is_some_and(|stats| stats.next_offset == end) {
+                // Not the replica's present term: entries of earlier terms may still be applied.
+                let term = state.applied().map_or(0, |id| id.term);
+                return Ok(Some(state.catalog().leader_epoch(partition, term)));
+            }
+        }
+        let next = Batches::new(self.fetch_uncommitted(partition, end, 1)?.parts).next();
+        let next = next.and_then(Result::ok).filter(|batch| batch.base_offset() == end);
+        Ok(next.map(|batch| batch.header().leader_epoch))
+    }
+
     /// Returns the open transactions, once for each of their partitions.
     pub fn open_transactions(&self) -> Vec<OpenTransaction> {
         self.state().transactions().open.values().map(|open| open.head.clone()).collect()
@@ -43,5 +66,13 @@ impl Shard {
     /// Returns the producers of a partition, each with its epoch and its last batch.
     pub fn producers(&self, partition: u32) -> Vec<(i64, i16, Remembered)> {
         self.state().windows().of_partition(partition)
+    }
+}
+
+#[cfg(test)]
+impl Shard {
+    /// Returns how many aborted runs a partition keeps in memory.
+    pub(crate) fn aborted_runs(&self, partition: u32) -> usize {
+        self.stream().visibility.runs(partition, (0, u64::MAX)).len()
     }
 }

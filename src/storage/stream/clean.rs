@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{index::StreamIndex, marks::Marks, sidecar::SegmentTracks, track::Track, usage::Usage};
-use crate::kv::state::{Effects, RetentionSet};
+use crate::kv::{
+    catalog::Catalog,
+    role::Phase,
+    state::{Effects, RetentionSet},
+};
 
 /// The result of cleaning neighbouring segments.
 #[derive(Debug)]
@@ -127,7 +131,8 @@ impl StreamIndex {
     }
 
     /// Replaces the cleaned segments with their history segment, or with nothing.
-    pub(crate) fn replace(&mut self, replacement: Replacement) {
+    pub(crate) fn replace(&mut self, replacement: Replacement, catalog: &Catalog) {
+        let mut cleaned = Vec::new();
         let Replacement { run, number, tracks, mut usage } = replacement;
         for (partition_number, partition) in &mut self.partitions {
             for segment in &run {
@@ -138,10 +143,12 @@ impl StreamIndex {
             }
             let is_gone = |(segment, _): &(u64, u64)| run.contains(segment);
             let Some(at) = partition.segments.iter().position(is_gone) else { continue };
+            let from = partition.segments.get(at).map_or(0, |(_, first)| *first);
             partition.segments.retain(|it| !is_gone(it));
             let next = partition.segments.get(at).map(|(_, first)| *first);
             let end = next.unwrap_or(partition.bounds.high_watermark);
             partition.cleaned_end = partition.cleaned_end.max(end);
+            cleaned.push((*partition_number, (from, end)));
             let track = tracks.get(partition_number).map(Track::first_offset);
             if let (Some(number), Some(first)) = (number, track) {
                 partition.segments.insert(at, (number, first));
@@ -160,6 +167,12 @@ impl StreamIndex {
                 usage.kill(counted.superseded);
             }
             self.usage.insert(number, usage);
+        }
+        for (partition, offsets) in cleaned {
+            // A move asks its source which transactions were aborted.
+            if catalog.phase(partition) == Phase::Serving {
+                self.join_aborted(partition, offsets);
+            }
         }
     }
 }
@@ -182,7 +195,10 @@ mod tests {
         index.take_effects(effects);
         let usage = Usage { superseded: 2, ..usage };
         let number = Some(number);
-        index.replace(Replacement { run: vec![1], number, tracks: BTreeMap::new(), usage });
+        index.replace(
+            Replacement { run: vec![1], number, tracks: BTreeMap::new(), usage },
+            &Catalog::default(),
+        );
         assert_eq!(index.usage[&(1 << 31)].superseded, 5);
         assert!(!index.usage.contains_key(&7));
     }

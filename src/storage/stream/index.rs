@@ -56,7 +56,7 @@ pub(crate) struct StreamIndex {
     /// The last one could not be written: tried again when another is due.
     has_failed: bool,
     /// A segment whose damaged sidecar was read.
-    damaged: Cell<Option<u64>>,
+    pub(super) damaged: Cell<Option<u64>>,
     /// How much of each segment is still needed.
     pub(super) usage: BTreeMap<u64, Usage>,
     /// The offsets of open and aborted transactions.

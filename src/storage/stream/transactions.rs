@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::index::StreamIndex;
-use crate::kv::state::State;
+use crate::kv::{role::Phase, state::State, transactions::ALL_OFFSETS};
 
 impl StreamIndex {
     /// Lets readers see only the committed records of a state's transactions.
@@ -32,13 +32,34 @@ impl StreamIndex {
         }
     }
 
+    /// Joins the aborted runs around some offsets between which cleaning has left no record.
+    pub(super) fn join_aborted(&self, partition: u32, offsets: (u64, u64)) {
+        for (from, to) in self.visibility.between_runs(partition, offsets) {
+            let next = self.frames_from(partition, from, 1).frames;
+            let is_empty = next.first().is_none_or(|frame| frame.base_offset >= to);
+            if is_empty && to <= self.cleaned_end(partition) && self.damaged.get().is_none() {
+                self.visibility.abort(partition, (from, to));
+            }
+        }
+    }
+
     /// Returns the segments that must not be cleaned now: those with records that readers cannot reach yet, or with
     /// records that one of those has replaced.
     pub(crate) fn held_segments(&self, state: &State) -> BTreeSet<u64> {
+        let catalog = state.catalog();
+        let compacts = |partition: &u32| {
+            catalog.partitions.get(partition).is_some_and(|put| put.compact && put.key_index)
+        };
         let mut held = BTreeSet::new();
+        // An open transaction may be among what a copy still lacks.
+        for (put, _) in catalog.reshaping().filter(|(_, phase)| *phase == Phase::Arriving) {
+            let spans = self.spans(put.partition).filter(|_| compacts(&put.partition));
+            held.extend(spans.map(|(segment, ..)| segment));
+        }
         for ((partition, _), open) in &state.transactions().open {
             let is_held = |(_, first, end): &(u64, u64, u64)| {
                 *end > open.head.first
+                    || (open.held.contains(&ALL_OFFSETS) && compacts(partition))
                     || open.held.range(*first..).next().is_some_and(|offset| offset < end)
             };
             held.extend(self.spans(*partition).filter(is_held).map(|(segment, ..)| segment));

@@ -3,23 +3,29 @@
 use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
+    ops::Range,
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use kafka_protocol::{
     ResponseError,
     messages::{
-        AddPartitionsToTxnRequest, EndTxnRequest, InitProducerIdRequest, ListOffsetsRequest,
-        ProduceRequest, RequestHeader, ResponseHeader, TopicName,
+        AddPartitionsToTxnRequest, EndTxnRequest, FetchRequest, FetchResponse,
+        InitProducerIdRequest, ListOffsetsRequest, ProduceRequest, RequestHeader, ResponseHeader,
+        TopicName,
         add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+        fetch_request::{FetchPartition, FetchTopic},
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
     },
     protocol::{Decodable as _, Encodable as _, HeaderVersion as _, Request, StrBytes},
 };
 use prkdb_testkit::wait_until;
-use prkdb_types::{Batch, ProducerStamp, batch::CheckedBatch};
+use prkdb_types::{
+    Batch, ProducerStamp,
+    batch::{Batches, CheckedBatch},
+};
 
 pub(super) const PARTITIONS: [i32; 3] = [0, 1, 2];
 
@@ -49,6 +55,26 @@ pub(crate) fn exchange<R: Request>(
     let mut bytes = Bytes::from(bytes);
     ResponseHeader::decode(&mut bytes, R::Response::header_version(version)).unwrap();
     Some(R::Response::decode(&mut bytes, version).unwrap())
+}
+
+/// A batch of a fetch.
+pub(super) struct Fetched {
+    pub(super) offsets: Range<u64>,
+    pub(super) leader_epoch: i32,
+    /// `None` if it only stands in for offsets without records.
+    pub(super) records: Option<Batch>,
+}
+
+impl Fetched {
+    fn of(bytes: Bytes) -> Self {
+        const CONTROL: i16 = 0x20;
+        let at = |position: usize| bytes.slice(position..);
+        let (first, leader_epoch) = (at(0).get_u64(), at(12).get_i32());
+        let offsets = first..first + u64::from(at(23).get_u32()) + 1;
+        let has_records = at(21).get_i16() & CONTROL == 0 && at(57).get_u32() > 0;
+        let records = has_records.then(|| Batches::new(vec![bytes]).next().unwrap().unwrap());
+        Self { offsets, leader_epoch, records }
+    }
 }
 
 /// Writes to the topic `t`. It sends each request on a new connection, to one node after the other.
@@ -164,6 +190,27 @@ impl Producer {
 
     pub(super) fn end(&self, is_commit: bool) -> Result<(), ResponseError> {
         self.ask(3, &self.end_request(is_commit), |it| it.error_code).map(drop)
+    }
+
+    /// Returns the batches of one fetch from partition 0, and the offset at which a reader has no lag.
+    pub(super) fn fetch(&self, offset: u64, is_committed: bool) -> (Vec<Fetched>, u64) {
+        let asked = FetchPartition::default()
+            .with_fetch_offset(offset.cast_signed())
+            .with_partition_max_bytes(1 << 20);
+        let topic = FetchTopic::default().with_topic(topic()).with_partitions(vec![asked]);
+        let request = FetchRequest::default()
+            .with_isolation_level(is_committed.into())
+            .with_topics(vec![topic]);
+        let only = |it: &FetchResponse| it.responses.first()?.partitions.first().cloned();
+        let data =
+            only(&self.ask(11, &request, |it| only(it).unwrap().error_code).unwrap()).unwrap();
+        let end = if is_committed { data.last_stable_offset } else { data.high_watermark };
+        let (mut rest, mut batches) = (data.records.unwrap_or_default(), Vec::new());
+        while !rest.is_empty() {
+            let length = (rest.slice(8..).get_u32() + 12) as usize;
+            batches.push(Fetched::of(rest.split_to(length)));
+        }
+        (batches, end.cast_unsigned())
     }
 
     /// Returns whether readers of committed records can reach the end of every partition.

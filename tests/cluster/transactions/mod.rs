@@ -3,6 +3,8 @@
 //! More kills and backups: `PRKDB_KILLS=40 cargo test --workspace --test cluster -- transactions:: --nocapture`.
 
 pub(crate) mod client;
+mod fetches;
+mod moves;
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +34,8 @@ struct Scene {
 
 impl Scene {
     fn stopped(count: usize) -> Self {
-        let cluster = Cluster::new(count).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
+        let small = ["--segment-bytes", "1MiB", "--checkpoint-bytes", "1MiB", "--shards", "3"];
+        let cluster = Cluster::new(count).with(&small);
         Self { cluster, kafka: free_addresses(count) }
     }
 
@@ -264,48 +267,4 @@ async fn keys_and_watches_have_only_committed_records_also_after_a_restart() {
     watch.wait_for("new");
     assert!(!watch.has_printed("aborted"));
     assert_eq!(scene.committed().into_keys().collect::<Vec<_>>(), ["new", "old"]);
-}
-
-#[test]
-fn a_partition_moves_between_transactions_and_leaves_aborted_records_behind() {
-    let moves = std::env::var("PRKDB_KILLS").map_or(2, |text| text.parse().unwrap());
-    let scene = Scene::start(1, "--no-index");
-    let mut long = Producer::start(&scene.kafka, "long", HOUR_MS);
-    long.write_all("aborted");
-    scene.cluster.must(0, "partition move t:0 --to-shard 3");
-    wait_until("the move waits", || scene.cluster.has_logged(0, "has an open Kafka transaction"));
-    long.write(0, None, "aborted").unwrap();
-    long.end(false).unwrap();
-    let is_over = AtomicBool::new(false);
-    // Their transactions overlap, so the partition is never free by itself.
-    let write = |id| {
-        let (mut producer, mut committed) =
-            (Producer::start(&scene.kafka, id, HOUR_MS), Vec::new());
-        for number in (0..100_000).take_while(|_| !is_over.load(Ordering::SeqCst)) {
-            let (value, is_commit) = (format!("{id} {number}"), number % 3 != 1);
-            producer.write_all(&value);
-            producer.end(is_commit).unwrap();
-            committed.extend(is_commit.then_some((value, 3)));
-        }
-        committed
-    };
-    let expected: BTreeMap<String, usize> = std::thread::scope(|scope| {
-        let writers = ["one", "two", "three"].map(|id| scope.spawn(move || write(id)));
-        for number in 0..moves {
-            scene
-                .eventually(0, &format!("partition move t:0 --to-shard {} --wait", 3 - number % 3));
-        }
-        is_over.store(true, Ordering::SeqCst);
-        writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
-    });
-    assert!(scene.states(0).is_empty() && long.is_all_stable());
-    assert_eq!(scene.committed(), expected);
-    say(&format!(
-        "{moves} moves during {} commits: 0 transactions torn, 0 left open",
-        expected.len()
-    ));
-
-    scene.cluster.must(0, "collection drop t --confirm t");
-    scene.cluster.must(0, "collection create t --partitioner range");
-    assert_eq!(long.try_begin(), Err(ResponseError::InvalidTopicException));
 }

@@ -38,10 +38,12 @@ impl State {
         &mut self,
         collection: u32,
         frame: &Frame,
+        revision: u64,
     ) -> Result<AppliedFrame, String> {
         let Frame { partition, base_offset, .. } = *frame;
         let unreadable = || format!("a note of partition {partition} cannot be read");
         let note = Note::of(frame).ok_or_else(unreadable)?;
+        self.take_transactions(frame, &note, revision).ok_or_else(unreadable)?;
         if let Some(listing) = note.listing {
             self.listed = Some(Listed { partition, end: listing.end, records: listing.records() });
         }
@@ -59,6 +61,8 @@ impl State {
                     "partition {partition} is to forget its keys, and has not left"
                 ));
             }
+            // A later commit would put keys back into the index.
+            self.abort_all(partition);
             self.forget(collection, partition, &keys);
         }
         Ok(AppliedFrame {

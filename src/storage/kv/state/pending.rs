@@ -43,6 +43,12 @@ impl Pending {
         self.by_key.contains_key(key)
     }
 
+    /// Returns the expiry of a key's record at a partition and an offset.
+    pub(super) fn expiry(&self, key: &[u8], at: (u32, u64)) -> Option<i64> {
+        let mut leaves = self.by_key.get(key)?.iter().map(|record| record.leaf);
+        leaves.find(|leaf| (leaf.partition, leaf.version) == at).map(|leaf| leaf.expires_ms)
+    }
+
     pub(super) fn keys_with(&self, prefix: &[u8]) -> Vec<Bytes> {
         let keys = self.by_key.range(Bytes::copy_from_slice(prefix)..).map(|(key, _)| key);
         keys.take_while(|key| key.starts_with(prefix)).cloned().collect()
@@ -174,6 +180,12 @@ impl Index {
             let Some(record) = records.next() else { return Ok(()) };
             let record = record.map_err(|error| error.to_string())?;
             let Some(key) = record.key.filter(|key| is_indexed(key)) else { continue };
+            let Some(expires_ms) = lifetime.of(&record) else {
+                if let Some(effects) = &mut effects {
+                    *effects.replaced.entry(place.segment).or_default() += 1;
+                }
+                continue;
+            };
             let (key, LogPosition { segment, position }) = (Bytes::copy_from_slice(key), place);
             let earlier = self.pending.take_own(&key, (partition, producer), false);
             self.pending.note_replaced(&earlier, effects.as_deref_mut());
@@ -181,7 +193,7 @@ impl Index {
                 // The clone counts a reference.
                 keys.push(key.clone());
             }
-            let (version, expires_ms) = (record.offset, lifetime.expires_ms(&record));
+            let version = record.offset;
             let leaf = Leaf { segment, position, start, partition, version, expires_ms };
             self.pending.push(key, Record { producer, leaf, is_tombstone: record.value.is_none() });
         }

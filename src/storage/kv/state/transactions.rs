@@ -6,14 +6,17 @@ use prkdb_types::{
     command::{BeginTransaction, EndTransaction, TransactionRecord},
 };
 
-use super::{DECOMPRESSED_BYTES_MAX, Effects, Index, Lifetime, State};
+use super::{DECOMPRESSED_BYTES_MAX, Effects, Index, Lifetime, Listed, State};
 use crate::{
     bug::bug,
     checkpoint::{
         Renumber,
         codec::{Malformed, Put as _, Take},
     },
-    kv::transactions::{OpenTransaction, Transactions},
+    kv::{
+        note::{Note, Outcome},
+        transactions::{ALL_OFFSETS, OpenTransaction, Transactions},
+    },
     log::{LogPosition, entry::Frame},
 };
 
@@ -44,6 +47,16 @@ impl State {
             .unwrap_or_default()
     }
 
+    /// Returns when a record of an open transaction expires; `None` if a later record has replaced it.
+    pub(crate) fn pending_expiry(
+        &self,
+        collection: u32,
+        key: &[u8],
+        at: (u32, u64),
+    ) -> Option<i64> {
+        self.indexes.get(&collection)?.pending.expiry(key, at)
+    }
+
     pub(super) fn apply_transaction(
         &mut self,
         record: TransactionRecord,
@@ -53,18 +66,12 @@ impl State {
         *self.effects.uncounted.entry(segment).or_default() += 1;
         match record {
             TransactionRecord::Begin(begin) => {
-                let BeginTransaction { partition, producer, .. } = begin;
+                let partition = begin.partition;
                 let stats = self.partitions.get(&partition);
                 let first = stats
                     .ok_or_else(|| format!("partition {partition} is not hosted"))?
                     .next_offset;
-                // A transaction begins only after the one before is complete. So what is still open was never decided.
-                self.close(partition, producer, false, revision);
-                self.transactions.begin(OpenTransaction {
-                    begin,
-                    began_ms: self.log_time_ms,
-                    first,
-                });
+                self.begin(begin, first, revision);
             }
             TransactionRecord::End(EndTransaction { producer, number, is_commit }) => {
                 let own = self.transactions.of_producer(producer);
@@ -76,6 +83,45 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    fn begin(&mut self, begin: BeginTransaction, first: u64, revision: u64) {
+        // A transaction begins only after the one before is complete. So what is still open was never decided.
+        self.close(begin.partition, begin.producer, false, revision);
+        self.transactions.begin(OpenTransaction { begin, began_ms: self.log_time_ms, first });
+    }
+
+    /// Applies what the note of a move says about the transactions of its source. `None`: it cannot be read.
+    pub(super) fn take_transactions(
+        &mut self,
+        frame: &Frame,
+        note: &Note,
+        revision: u64,
+    ) -> Option<()> {
+        let Frame { partition, base_offset, record_count, .. } = *frame;
+        if note.is_aborted && record_count > 0 {
+            let run = (base_offset, base_offset + u64::from(record_count));
+            self.transactions.visibility.abort(partition, run);
+        }
+        for Outcome { first, is_commit } in &note.ended {
+            // Its own end may have come first, if it has another partition in this shard.
+            let open = self.transactions.of_partition(partition).find(|it| it.head.first == *first);
+            if let Some(producer) = open.map(|open| open.head.begin.producer) {
+                self.close(partition, producer, *is_commit, revision);
+            }
+        }
+        let Some(record) = &note.begins else { return Some(()) };
+        let TransactionRecord::Begin(begin) = TransactionRecord::parse_record(record)? else {
+            return None;
+        };
+        let own = (partition, begin.producer);
+        if self.transactions.open.get(&own).is_none_or(|it| it.head.begin.number != begin.number) {
+            self.begin(BeginTransaction { partition, ..begin }, base_offset, revision);
+            if !bug!(MovedHoldsNothing) {
+                self.transactions.open.get_mut(&own)?.held.insert(ALL_OFFSETS);
+            }
+        }
+        Some(())
     }
 
     /// Aborts the transactions of a partition that is removed.
@@ -128,15 +174,17 @@ impl State {
         let (mut keys, mut added) = (std::mem::take(&mut open.keys), Ok(()));
         let hosted = self.catalog.partitions.get(&frame.partition);
         let default_ttl_ms = hosted.map(|put| put.ttl_ms).filter(|ttl_ms| *ttl_ms > 0);
+        let listed = self.listed.take();
         let lifetime = Lifetime {
             default_ttl_ms,
             append_time_ms,
             time_before_ms: append_time_ms,
-            listed: None,
+            listed: Listed::of(listed.as_ref(), frame),
         };
         self.change_index(frame.partition, |index, effects| {
             added = index.add_pending((frame, place), lifetime, effects, &mut keys);
         });
+        self.listed = listed;
         if let Some(open) = self.transactions.open.get_mut(&own) {
             open.keys = keys;
         }

@@ -16,6 +16,9 @@ pub(crate) use self::visibility::Visibility;
 /// How long the end of a transaction is remembered: twice the longest timeout.
 const ENDED_KEPT_MS: i64 = 2 * 60 * 60 * 1000;
 
+/// Stands in [`Open::held`] for all offsets: a move does not copy which records were replaced.
+pub(crate) const ALL_OFFSETS: u64 = u64::MAX;
+
 /// A transaction that is open in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenTransaction {
@@ -71,6 +74,14 @@ impl Transactions {
     /// Returns the open transactions of a partition.
     pub(crate) fn of_partition(&self, partition: u32) -> impl Iterator<Item = &Open> {
         self.open.range((partition, i64::MIN)..=(partition, i64::MAX)).map(|(_, open)| open)
+    }
+
+    /// Returns the open transaction that has an offset.
+    pub(crate) fn open_at(&self, partition: u32, offset: u64) -> Option<&Open> {
+        self.of_partition(partition).find(|open| {
+            let at = open.ranges.partition_point(|(_, end)| *end <= offset);
+            open.ranges.get(at).is_some_and(|(from, _)| *from <= offset)
+        })
     }
 
     pub(super) fn begin(&mut self, head: OpenTransaction) {

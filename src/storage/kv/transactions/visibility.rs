@@ -20,6 +20,16 @@ struct Hidden {
 /// The offset after each run of aborted batches, by its first.
 type Aborted = BTreeMap<u64, u64>;
 
+impl Hidden {
+    /// Adds a run, and joins it to those that it touches.
+    fn abort(&mut self, (from, to): (u64, u64)) {
+        let before = self.aborted.range(..from).next_back().filter(|(_, end)| **end == from);
+        let from = before.map_or(from, |(first, _)| *first);
+        let to = self.aborted.remove(&to).unwrap_or(to);
+        self.aborted.insert(from, to);
+    }
+}
+
 impl Visibility {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Hidden>> {
         // A panic ends the process.
@@ -34,15 +44,34 @@ impl Visibility {
         let mut all = self.lock();
         let hidden = all.entry(partition).or_default();
         hidden.open.remove(&first);
-        for &(mut from, to) in aborted {
-            if let Some((before, _)) =
-                hidden.aborted.range(..from).next_back().filter(|(_, end)| **end == from)
-            {
-                from = *before;
-            }
-            let to = hidden.aborted.remove(&to).unwrap_or(to);
-            hidden.aborted.insert(from, to);
-        }
+        aborted.iter().for_each(|run| hidden.abort(*run));
+    }
+
+    /// Counts offsets that have no records as aborted.
+    pub(crate) fn abort(&self, partition: u32, run: (u64, u64)) {
+        self.lock().entry(partition).or_default().abort(run);
+    }
+
+    /// Returns the aborted runs that have an offset from `from` up to `end`.
+    pub(crate) fn runs(&self, partition: u32, (from, end): (u64, u64)) -> Vec<(u64, u64)> {
+        let all = self.lock();
+        let before_end = all.get(&partition).map(|hidden| hidden.aborted.range(..end).rev());
+        let runs = before_end.into_iter().flatten().map(|(first, to)| (*first, *to));
+        let mut runs: Vec<_> = runs.take_while(|(_, to)| *to > from).collect();
+        runs.reverse();
+        runs
+    }
+
+    /// Returns the offsets between neighbouring aborted runs, where they touch those from `from` up to `end`.
+    pub(crate) fn between_runs(&self, partition: u32, (from, end): (u64, u64)) -> Vec<(u64, u64)> {
+        let all = self.lock();
+        let Some(Hidden { aborted, .. }) = all.get(&partition) else { return Vec::new() };
+        let first = aborted.range(..=from).next_back().map_or(from, |(first, _)| *first);
+        let neighbours = aborted.range(first..).zip(aborted.range(first..).skip(1));
+        neighbours
+            .map(|((_, to), (next, _))| (*to, *next))
+            .take_while(|(to, _)| *to <= end)
+            .collect()
     }
 
     pub(super) fn restore(&self, partition: u32, aborted: Aborted) {

@@ -161,10 +161,10 @@ impl World {
     fn copy_piece(&mut self, source: PartitionPlace, target: PartitionPlace) -> Option<Piece> {
         let (shard, mut producer) = (target.shard as usize, 0);
         loop {
-            let offset = self.shards[shard].shard.partition_state(target.partition)?.next_offset;
-            let (from, cursor) =
-                (&self.shards[source.shard as usize].shard, PieceCursor { offset, producer });
-            let piece = from.piece(source.partition, self.row.version, cursor, 2000).unwrap()?;
+            let cursor = self.shards[shard].shard.piece_cursor(target.partition, true)?;
+            let (offset, cursor) = (cursor.offset, PieceCursor { producer, ..cursor });
+            let from = &self.shards[source.shard as usize].shard;
+            let piece = from.piece(source.partition, self.row.version, &cursor, 2000).unwrap()?;
             let piece = Piece::decode(piece.encode_to_vec().as_slice()).unwrap();
             self.is_applied(shard, piece.write(target.partition, offset).unwrap()).then_some(())?;
             let Some(next) = piece.next_producer else { return Some(piece) };
