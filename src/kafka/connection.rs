@@ -31,6 +31,7 @@ use super::{
     errors::Closed,
     frame::Frame,
     login::{Login, State},
+    pattern::LastPattern,
     requests::{Pending, Request},
     sequences::OpenSequences,
 };
@@ -61,6 +62,7 @@ pub(super) struct Session {
     pub(super) login: Login,
     pub(super) batches: Arc<Semaphore>,
     pub(super) commits: OpenCommits,
+    pub(super) pattern: LastPattern,
     pub(super) accepted: ClientConnection,
     /// Cancelled when no more requests are read. Requests then stop waiting for records or members.
     pub(super) closing: CancellationToken,
@@ -84,6 +86,7 @@ impl Session {
             login: Login::new(origin),
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
             commits: OpenCommits::default(),
+            pattern: LastPattern::default(),
             accepted: ClientConnection::accepted(),
             closing,
         }

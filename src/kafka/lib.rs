@@ -35,6 +35,7 @@ mod login;
 mod members;
 mod metadata;
 mod operations;
+mod pattern;
 mod polled;
 mod produce;
 mod records;

@@ -1,6 +1,9 @@
 //! `ConsumerGroupHeartbeat` and `ConsumerGroupDescribe`: groups with `group.protocol=consumer`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
@@ -9,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use prkdb_node::{
     groups::{
-        self, CommitKey, Group, Member, Owners,
+        self, Assignor, Balanced, CommitKey, Group, Member,
         classic::{self, Refusal},
         polled::{self, Heartbeat, JOINS, Polled},
     },
@@ -17,8 +20,7 @@ use prkdb_node::{
     router::Route,
     security::{Action, Resource},
 };
-use prkdb_types::ErrorCode;
-use regex_lite::{Regex, RegexBuilder};
+use prkdb_types::{CollectionName, ErrorCode};
 
 use super::{
     access::operations,
@@ -27,52 +29,36 @@ use super::{
     members::{MEMBER_BYTES_MAX, NAME_MAX, client_name},
 };
 
-/// The name of Kafka's assignor that spreads partitions as PrkDB does.
-const ASSIGNOR: &str = "uniform";
 /// The interval of heartbeats in milliseconds, and that while partitions move.
 const INTERVAL_MS: i32 = 2000;
 const MOVING_INTERVAL_MS: i32 = 250;
-/// Size of a subscription's regular expression, as text and compiled (`kafka-pattern-bytes`).
-const PATTERN_BYTES_MAX: usize = 64 << 10;
 
 fn invalid(message: impl Into<String>) -> Error {
     Error::Kafka(Code::InvalidRequest, message.into())
 }
 
-/// Compiles a subscription's pattern, which must match a whole name.
-fn compile(pattern: &str) -> Result<Regex> {
-    let wrong = |why: String| Error::Kafka(Code::InvalidRegularExpression, why);
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(wrong(format!(
-            "a pattern has at most {PATTERN_BYTES_MAX} bytes (kafka-pattern-bytes)"
-        )));
-    }
-    let build =
-        |pattern: &str| RegexBuilder::new(pattern).size_limit(16 * PATTERN_BYTES_MAX).build();
-    // Alone first: a stray parenthesis could pair up with those around it.
-    build(pattern)
-        .and_then(|_| build(&format!("^(?:{pattern})$")))
-        .map_err(|error| wrong(error.to_string()))
+fn assignor_of(name: &str) -> Result<Assignor> {
+    Assignor::ALL.into_iter().find(|assignor| assignor.name() == name).ok_or_else(|| {
+        let known = Assignor::ALL.map(Assignor::name).join(" and ");
+        let message =
+            format!("PrkDB has the assignors {known}; for {name}, set group.protocol=classic");
+        Error::Kafka(Code::UnsupportedAssignor, message)
+    })
 }
 
 /// Returns the collections that a subscription covers, and that the caller may read.
 fn subscribed(call: &Call, member: &Polled) -> BTreeSet<u32> {
-    let named = member.topics.iter().filter_map(|name| {
-        call.node().route(name).ok().filter(|route| route.collection.name.as_str() == name)
-    });
     let pattern = Some(member.pattern.as_str()).filter(|pattern| !pattern.is_empty());
     let matched =
-        pattern.and_then(|pattern| compile(pattern).ok()).into_iter().flat_map(|pattern| {
-            let topics = call
-                .visible_topics()
-                .into_iter()
-                .filter(|route| !route.collection.name.is_hidden());
-            topics.filter(move |route| pattern.is_match(route.collection.name.as_str()))
-        });
+        pattern.and_then(|pattern| call.session.pattern.matches(call.node(), pattern).ok());
+    let matched = matched.iter().flat_map(|names| names.iter()).map(CollectionName::as_str);
+    let routes = member.topics.iter().map(String::as_str).chain(matched).filter_map(|name| {
+        call.node().route(name).ok().filter(|route| route.collection.name.as_str() == name)
+    });
     let may_read = |route: &Arc<Route>| {
         call.context.may(Action::Read, Resource::Collection(route.collection.name.as_str()))
     };
-    named.chain(matched).filter(may_read).map(|route| route.collection.id).collect()
+    routes.filter(may_read).map(|route| route.collection.id).collect()
 }
 
 /// Checks a request.
@@ -89,12 +75,7 @@ fn heartbeat_of(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<
             "a member id and an instance id are text of 1 to {NAME_MAX} bytes"
         )));
     }
-    if let Some(assignor) = request.server_assignor.as_deref().filter(|name| *name != ASSIGNOR) {
-        let message = format!(
-            "PrkDB has only the assignor {ASSIGNOR}; for {assignor}, set group.protocol=classic"
-        );
-        return Err(Error::Kafka(Code::UnsupportedAssignor, message));
-    }
+    let assignor = request.server_assignor.as_deref().map(assignor_of).transpose()?;
     let names = request.subscribed_topic_names.as_ref();
     let topics: Option<Vec<String>> =
         names.map(|names| names.iter().map(|name| name.to_string()).collect());
@@ -106,7 +87,7 @@ fn heartbeat_of(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<
     }
     topics.iter().flatten().try_for_each(|name| call.authorise(Action::Read, name))?;
     let pattern = request.subscribed_topic_regex.as_deref();
-    pattern.map(compile).transpose()?;
+    pattern.map(|pattern| call.session.pattern.matches(call.node(), pattern)).transpose()?;
     let rebalance_ms = request.rebalance_timeout_ms.try_into().ok();
     if joins && (rebalance_ms.is_none() || (topics.is_none() && pattern.is_none())) {
         return Err(invalid("the first heartbeat needs a rebalance timeout and a subscription"));
@@ -123,7 +104,18 @@ fn heartbeat_of(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> Result<
     });
     let (client, host) = (client_name(call), format!("/{}", call.session.host));
     let (epoch, pattern) = (request.member_epoch, pattern.map(str::to_owned));
-    Ok(Heartbeat { member, epoch, instance, client, host, rebalance_ms, topics, pattern, reported })
+    Ok(Heartbeat {
+        member,
+        epoch,
+        instance,
+        client,
+        host,
+        rebalance_ms,
+        topics,
+        pattern,
+        assignor,
+        reported,
+    })
 }
 
 /// Groups partitions, which are in order, by their topic. Those of dropped collections are left out.
@@ -141,7 +133,7 @@ fn by_topic(call: &Call, keys: &[CommitKey]) -> Vec<(Arc<Route>, Vec<i32>)> {
     topics.collect()
 }
 
-fn error_of(call: &Call, refusal: Refusal) -> Error {
+fn error_of(call: &Call, heartbeat: &Heartbeat, refusal: Refusal) -> Error {
     let said = |code, error: Error| Error::Kafka(code, error.message().unwrap_or_default());
     match &refusal {
         // Kafka's answer where a classic group cannot be converted.
@@ -150,6 +142,13 @@ fn error_of(call: &Call, refusal: Refusal) -> Error {
         }
         Refusal::Failed(failure) if failure.code == ErrorCode::MessageTooLarge => {
             said(Code::GroupMaxSizeReached, refusal.into())
+        }
+        // The level of the cluster is too low.
+        Refusal::Failed(failure)
+            if failure.code == ErrorCode::MemberRefused
+                && heartbeat.assignor == Some(Assignor::Range) =>
+        {
+            said(Code::UnsupportedAssignor, refusal.into())
         }
         Refusal::Full => {
             call.node().metrics().limit(names::KAFKA_GROUP_MEMBERS);
@@ -169,7 +168,8 @@ pub(super) async fn heartbeat(
         let answer =
             Box::pin(polled::heartbeat(&call.context, &request.group_id, &heartbeat, &subscribed))
                 .await;
-        Ok((heartbeat.member, answer.map_err(|refusal| error_of(call, refusal))?))
+        let answer = answer.map_err(|refusal| error_of(call, &heartbeat, refusal))?;
+        Ok((heartbeat.member, answer))
     };
     let answered = answered.await;
     let response = ConsumerGroupHeartbeatResponse::default()
@@ -194,26 +194,25 @@ pub(super) async fn heartbeat(
         .with_assignment((answer.epoch > 0).then_some(assignment))
 }
 
-/// Returns the state of a group; `None` unless it has members with this protocol.
-pub(super) fn state(call: &Call, group: &Group) -> Option<&'static str> {
-    let mut roster = group.roster.clone();
-    roster.members.values().find(|member| member.polled.is_some())?;
-    let next = roster.balance(&groups::collections_of(&call.node().catalog(), &roster));
-    let has_settled = |(id, member): (&String, &Member)| {
-        member
-            .polled
-            .as_ref()
-            .is_none_or(|polled| polled.is_settled(owned(&roster.owners, id).len()))
-    };
-    Some(if next.is_settled() && roster.members.iter().all(has_settled) {
-        "Stable"
-    } else {
-        "Reconciling"
-    })
+/// Returns a group as its next heartbeat will find it, and the sizes of its collections; `None` unless it has members with
+/// this protocol.
+fn balanced(call: &Call, group: &Group) -> Option<(Balanced, BTreeMap<u32, u32>)> {
+    group.roster.members.values().find(|member| member.polled.is_some())?;
+    let collections = groups::collections_of(&call.node().catalog(), &group.roster);
+    Some((Balanced::new((*group.roster).clone(), &collections), collections))
 }
 
-fn owned(owners: &Owners, id: &str) -> Vec<CommitKey> {
-    owners.iter().filter(|(_, owner)| *owner == id).map(|(key, _)| *key).collect()
+/// Returns the state of a group; `None` unless it has members with this protocol.
+pub(super) fn state(call: &Call, group: &Group) -> Option<&'static str> {
+    balanced(call, group).map(|(group, _)| state_of(&group))
+}
+
+fn state_of(group: &Balanced) -> &'static str {
+    let has_settled = |(id, member): (&String, &Member)| {
+        member.polled.as_ref().is_none_or(|polled| polled.is_settled(group.owned(id).len()))
+    };
+    let is_settled = group.next.is_settled() && group.roster.members.iter().all(has_settled);
+    if is_settled { "Stable" } else { "Reconciling" }
 }
 
 pub(super) async fn describe(
@@ -230,7 +229,7 @@ pub(super) async fn describe(
                 "the group has no members with this protocol".to_owned(),
             )
         };
-        let found = read.and_then(|group| Ok((state(call, &group).ok_or_else(other)?, group)));
+        let found = read.and_then(|group| balanced(call, &group).ok_or_else(other));
         let mut answer = described::DescribedGroup::default()
             .with_error_code(call.code(&found))
             .with_error_message(message(&found))
@@ -239,27 +238,39 @@ pub(super) async fn describe(
                 request.include_authorized_operations,
                 Resource::Group(&name),
             ));
-        if let Ok((state, group)) = found {
-            let roster = groups::visible_part(&call.context, group).roster;
-            answer.members.extend(
-                roster.members.iter().map(|(id, one)| member(call, &roster.owners, id, one)),
-            );
-            let epoch = answer.members.iter().map(|member| member.member_epoch).max().unwrap_or(0);
-            answer = answer.with_group_state(state.into()).with_assignor_name(ASSIGNOR.into());
-            answer = answer.with_group_epoch(epoch).with_assignment_epoch(epoch);
+        if let Ok((group, collections)) = found {
+            let (roster, target) = (&group.roster, group.target(&collections));
+            let targets = groups::by_member(&target);
+            answer.members.extend(roster.members.iter().map(|(id, one)| {
+                let target = targets.get(id.as_str()).map_or(&[][..], Vec::as_slice);
+                member(call, id, one)
+                    .with_assignment(assignment(call, group.owned(id)))
+                    .with_target_assignment(assignment(call, target))
+            }));
+            answer = answer
+                .with_group_state(state_of(&group).into())
+                .with_assignor_name(roster.assignor().name().into())
+                .with_group_epoch(roster.epoch)
+                .with_assignment_epoch(roster.epoch);
         }
         response.groups.push(answer.with_group_id(name));
     }
     response
 }
 
-fn member(call: &Call, owners: &Owners, id: &str, member: &Member) -> described::Member {
-    const HAS_THIS_PROTOCOL: i8 = 1;
-    let topics = by_topic(call, &owned(owners, id)).into_iter().map(|(route, partitions)| {
+/// Describes the partitions of the topics that the caller may see.
+fn assignment(call: &Call, keys: &[CommitKey]) -> described::Assignment {
+    let mut topics = by_topic(call, keys);
+    topics.retain(|(route, _)| groups::is_visible(&call.context, route.collection.id));
+    let topics = topics.into_iter().map(|(route, partitions)| {
         let topic = described::TopicPartitions::default().with_topic_id(call.topic_id(&route));
         topic.with_topic_name(topic_name(&route)).with_partitions(partitions)
     });
-    let assignment = described::Assignment::default().with_topic_partitions(topics.collect());
+    described::Assignment::default().with_topic_partitions(topics.collect())
+}
+
+fn member(call: &Call, id: &str, member: &Member) -> described::Member {
+    const HAS_THIS_PROTOCOL: i8 = 1;
     let polled = member.polled.clone().unwrap_or_default();
     let names = polled.topics.iter().filter(|name| call.context.lists(Resource::Collection(name)));
     described::Member::default()
@@ -270,7 +281,5 @@ fn member(call: &Call, owners: &Owners, id: &str, member: &Member) -> described:
         .with_client_host(text(&polled.host))
         .with_subscribed_topic_names(names.map(|name| text(name).into()).collect())
         .with_subscribed_topic_regex((!polled.pattern.is_empty()).then(|| text(&polled.pattern)))
-        .with_target_assignment(assignment.clone())
-        .with_assignment(assignment)
         .with_member_type(HAS_THIS_PROTOCOL)
 }

@@ -70,6 +70,17 @@ impl RowChanges {
         owner: &str,
         deadline: Instant,
     ) -> Result<(), Failure> {
+        self.write_for_version(node, collection, owner, deadline).await.map(drop)
+    }
+
+    /// As [`RowChanges::write`]. Returns the new version of the first row.
+    pub(crate) async fn write_for_version(
+        self,
+        node: &Node,
+        collection: &str,
+        owner: &str,
+        deadline: Instant,
+    ) -> Result<u64, Failure> {
         let (shard, versions, changes) = self.place(node, collection, owner)?;
         let transaction = Transaction {
             attached: None,
@@ -82,7 +93,7 @@ impl RowChanges {
             producers: BTreeMap::new(),
         };
         let request = WriteRequest::Transaction(Arc::new(transaction));
-        node.write(shard, request, Some(deadline)).await.map(drop)
+        node.write(shard, request, Some(deadline)).await.map(|written| written.base_offset)
     }
 }
 

@@ -27,6 +27,29 @@ def test_members_share_partitions_keep_them_over_a_restart_and_get_added_ones(no
     share(members[:1], 6)
 
 
+def test_the_assignor_range_gives_a_member_the_same_partitions_of_each_topic(node):
+    def numbers(partitions):
+        return [sorted(one.partition for one in partitions if one.topic == topic) for topic in "ab"]
+
+    def has_ranges():
+        assert not any(member.poll(0.02) for member in members)
+        return sorted(numbers(member.assignment()) for member in members) == ranges
+
+    for topic in "ab":
+        node.create(topic, 3)
+    members = [node.member("^[ab]", NEW | {"group.remote.assignor": "range"})]
+    share(members, 6)
+    members.append(node.member("^[ab]", NEW))
+    ranges = [[[0, 1], [0, 1]], [[2], [2]]]
+    until("ranges", has_ranges)
+    node.kill(1)
+    node.start(1)
+    described = result(node.admin.describe_consumer_groups(["g"]))
+    assert described.partition_assignor == "range"
+    assert sorted(numbers(one.target_assignment.topic_partitions) for one in described.members) == ranges
+    assert "assignor" in node.member("a", NEW | {"group.remote.assignor": "sticky"}).poll(PATIENCE).error().str()
+
+
 def test_offsets_are_shared_and_reset(node):
     node.create("t")
     node.produce("t", [{"value": str(number)} for number in range(10)])

@@ -1,4 +1,4 @@
-"""Topics that an earlier release has stored. It needs that release: PRKDB_OLD=BINARY run.sh BINARY upgrade.py."""
+"""Topics and groups that an earlier release has stored. It needs that release: PRKDB_OLD=BINARY run.sh BINARY upgrade.py."""
 
 import os
 
@@ -6,6 +6,9 @@ import nodes
 import pytest
 from confluent_kafka import KafkaException
 from test_compaction import SMALL, churn, compact_until, stored, write
+from test_groups import share
+
+from lib.polled import Connection, Member, settle  # isort: skip
 
 OLD, NEW = os.environ["PRKDB_OLD"], nodes.PRKDB
 
@@ -43,3 +46,37 @@ def test_new_settings_wait_for_the_last_node(start, monkeypatch):
         cluster.create("t", 1, both)
     restart(cluster, 3, monkeypatch)
     cluster.create("t", 1, both)
+
+
+def test_a_group_keeps_its_members_at_old_and_new_coordinators(start, monkeypatch):
+    def settle_at(node):
+        nodes.until("the leader", lambda: cluster.prkdb(f"leader transfer --to {node} -o json", code=None))
+        connection = Connection(cluster.kafka[node])
+        for member in members:
+            member.connection = connection
+        settle(members)
+        return [(member.epoch, member.owned) for member in members]
+
+    def join(name, node):
+        members.append(Member(None, "g", name, ["t"]))
+        shares = settle_at(node)
+        assert [len(*owned.values()) for _, owned in shares] == [12 // len(members)] * len(members)
+        return shares
+
+    monkeypatch.setattr(nodes, "PRKDB", OLD)
+    cluster, members = start(3), []
+    cluster.create("t", 12)
+    shares = join("a", 1)
+    for node in (1, 2):
+        restart(cluster, node, monkeypatch)
+    assert settle_at(1) == shares
+    shares = join("b", 1)
+    assert settle_at(3) == shares
+    shares = join("c", 3)
+    restart(cluster, 3, monkeypatch)
+    assert settle_at(2) == shares
+    # This assignor waits for the level.
+    share([cluster.member("t", {"group.id": "other", "group.protocol": "consumer", "group.remote.assignor": "range"})], 12)
+    shares = join("d", 2)
+    assert settle_at(3) == shares
+    assert members[0].commit(0, 0, epoch=members[0].epoch - 1) == 0

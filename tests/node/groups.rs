@@ -132,6 +132,38 @@ async fn join(rig: &Rig, begin: Begin) -> Result<(Member, JoinReply), Status> {
 }
 
 #[tokio::test]
+async fn a_late_commit_changes_nothing_when_the_member_has_its_partition_again() {
+    let rig = Rig::with(|_| {}).await;
+    create(&rig, 2).await;
+    Producer::open(&rig, EVENTS).await.unwrap().produce(1, 1, 10, 8).await;
+    let commit = async |member: &JoinReply, sequence, offset| {
+        let offsets = vec![CommittedOffset { partition: 1, offset }];
+        let member = member.member.clone();
+        let request = CommitOffsetsRequest { member, sequence, offsets, ..committing("g", 0) };
+        rig.groups().commit_offsets(request).await.unwrap();
+        let asked = FetchOffsetsRequest { group: "g".to_owned(), collection: EVENTS.to_owned() };
+        rig.groups().fetch_offsets(asked).await.unwrap().into_inner().offsets[0].offset
+    };
+    let next = async |(_, replies): &mut Member| replies.message().await.unwrap().unwrap();
+    let (mut slow, first) = join(&rig, reading("g")).await.unwrap();
+    assert_eq!(commit(&first, 7, 2).await, 2);
+    let (mut other, second) = join(&rig, reading("g")).await.unwrap();
+    let released = next(&mut slow).await.revoked;
+    slow.0.send(JoinRequest { released: released.clone(), ..Default::default() }).await.unwrap();
+    assert_eq!(next(&mut other).await.owned, released);
+    assert_eq!(commit(&second, 1, 9).await, 9);
+    other.0.send(JoinRequest { leave: true, ..Default::default() }).await.unwrap();
+    while other.1.message().await.unwrap().is_some() {}
+    // A new stream of the member does not forget its commits.
+    let (_stay, back) =
+        join(&rig, Begin { member: first.member.clone(), ..reading("g") }).await.unwrap();
+    assert_eq!(back, first);
+    assert_eq!(commit(&first, 7, 2).await, 9, "the first attempt arrives after its repeat");
+    assert_eq!(commit(&first, 8, 5).await, 5, "the owner may go back");
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn an_instance_that_was_cut_off_does_not_put_its_replacement_out() {
     let rig = with_records(16 << 20).await;
     let begin = |member: &str| Begin {

@@ -53,7 +53,7 @@ pub(super) async fn write(
 ) -> Result<(), Failure> {
     catalog::ensure_internal(node, COLLECTION, settings()).await?;
     let deadline = Instant::now() + REQUEST_TIME_MAX;
-    store::write(node, name, rests_on, edit, deadline).await
+    store::write(node, name, rests_on, edit, deadline).await.map(drop)
 }
 
 /// Returns a group, after removing members whose session has expired.
@@ -232,11 +232,9 @@ pub async fn commit(
         // commits that it replaces.
         let group = store::read_commits(node, &request.group, &keys).await?;
         check_owner(&route, (&request.group, &group), &by.0, &keys)?;
-        let is_younger =
-            |commit: &Commit| by.0.is_empty() || commit.by.0 != by.0 || commit.by.1 < by.1;
         let commits: Vec<Change> = wanted
             .iter()
-            .filter(|(key, _)| group.commits.get(key).is_none_or(is_younger))
+            .filter(|(key, _)| group.last_sequence(&by.0, **key).is_none_or(|last| last < by.1))
             .map(|(key, offset)| Change { key: *key, offset: Some(*offset) })
             .collect();
         if commits.is_empty() {
@@ -257,26 +255,31 @@ pub async fn commit(
 pub async fn delete(context: &Context, name: &str) -> Result<v1::DeleteGroupReply, Failure> {
     admit(context, Action::Delete, name)?;
     let node = &context.node;
-    let group = read(node, name).await?;
-    if group.version.is_none() {
-        return Err(not_found(name));
-    }
     let is_readable = |route: &Arc<Route>| {
         context.may(Action::Read, Resource::Collection(route.collection.name.as_str()))
     };
-    if !committed_to(node, &group)?.iter().all(is_readable) {
-        // The message leaves out the collection, whose name the caller may not see.
-        let message = format!(
-            "group '{name}' also has offsets in a collection that you may not read; nothing was changed"
-        );
-        return Err(Failure::new(ErrorCode::PermissionDenied, message)
-            .with_hint("ask an admin, or delete your own offsets: prkdb consumer delete-offsets"));
+    let mut attempts = Attempts::default();
+    loop {
+        let group = read(node, name).await?;
+        if group.version.is_none() {
+            return Err(not_found(name));
+        }
+        if !committed_to(node, &group)?.iter().all(is_readable) {
+            // The message leaves out the collection, whose name the caller may not see.
+            let message = format!(
+                "group '{name}' also has offsets in a collection that you may not read; nothing was changed"
+            );
+            return Err(Failure::new(ErrorCode::PermissionDenied, message).with_hint(
+                "ask an admin, or delete your own offsets: prkdb consumer delete-offsets",
+            ));
+        }
+        check_inactive(name, &group)?;
+        let commits = group.commits.keys().map(|key| Change { key: *key, offset: None }).collect();
+        let edit = Edit { commits, row: RowEdit::Remove, ..Edit::default() };
+        if attempts.is_applied(write(node, name, (&group, &[]), edit).await)? {
+            return Ok(v1::DeleteGroupReply {});
+        }
     }
-    check_inactive(name, &group)?;
-    let commits = group.commits.keys().map(|key| Change { key: *key, offset: None }).collect();
-    let edit = Edit { commits, row: RowEdit::Remove, ..Edit::default() };
-    write(node, name, (&group, &[]), edit).await?;
-    Ok(v1::DeleteGroupReply {})
 }
 
 /// Deletes commits of a group without members.

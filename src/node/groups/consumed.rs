@@ -83,7 +83,7 @@ impl Consumed {
         to: &mut Attached,
     ) -> Result<Option<Failure>, Failure> {
         let keys: Vec<CommitKey> = self.ranges.keys().copied().collect();
-        let group = store::commits_in(snapshot, self.rows, &self.group, &keys)?;
+        let group = store::commits_in(node, (snapshot, self.rows), &self.group, &keys)?;
         let change = |(key, (_, _, next)): (&CommitKey, &(_, u64, u64))| Change {
             key: *key,
             offset: Some(*next),
@@ -99,9 +99,13 @@ impl Consumed {
     }
 
     /// Returns whether a group already has exactly these offsets from this member.
-    pub(crate) fn is_committed(&self, snapshot: &ShardSnapshot) -> Result<bool, Failure> {
+    pub(crate) fn is_committed(
+        &self,
+        node: &Node,
+        snapshot: &ShardSnapshot,
+    ) -> Result<bool, Failure> {
         let keys: Vec<CommitKey> = self.ranges.keys().copied().collect();
-        let group = store::commits_in(snapshot, self.rows, &self.group, &keys)?;
+        let group = store::commits_in(node, (snapshot, self.rows), &self.group, &keys)?;
         Ok(self.ranges.iter().all(|(key, (_, _, next))| {
             group
                 .commits

@@ -32,7 +32,7 @@ pub(super) fn state(node: &Node, group: &Group) -> &'static str {
         return if classic.phase() == Phase::Stable { "stable" } else { "balancing" };
     }
     // Balance a copy, to see whether partitions would move.
-    let mut roster: Roster = group.roster.clone();
+    let mut roster = Roster::clone(&group.roster);
     if roster.members.is_empty() {
         return "empty";
     }

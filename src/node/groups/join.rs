@@ -132,7 +132,7 @@ fn member(context: &Context, begin: &Begin) -> Result<Member, Failure> {
         ms => Duration::from_millis(ms.into()).clamp(SESSION_MIN, SESSION_MAX),
     };
     let (instance, client) = (begin.instance_id.clone(), begin.client.clone());
-    Ok(Member { collections, session, instance, client, polled: None })
+    Ok(Member { collections, session, instance, client, ..Member::default() })
 }
 
 /// A member that is connected.

@@ -36,9 +36,7 @@ impl Model {
         let member = Member {
             collections: BTreeSet::from([1]),
             session: Duration::from_secs(45),
-            instance: String::new(),
-            client: String::new(),
-            polled: None,
+            ..Member::default()
         };
         self.joined += 1;
         let id = format!("member-{}", self.joined);

@@ -10,7 +10,7 @@ use prkdb_proto::v1::{
 use prkdb_types::ErrorCode;
 
 use super::{
-    Change, CommitKey, Edit, Group, ResetOffset, ResetRow, Roster, RowEdit,
+    Change, CommitKey, Edit, Group, ResetOffset, ResetRow, RowEdit,
     commits::{admit, catch_up, check_inactive, check_same, committed_to, not_found, read, write},
     describe::{offsets_of, state},
     is_visible,
@@ -297,11 +297,15 @@ pub async fn reset(
         }
         let changed = u32::try_from(changes.len()).unwrap_or(u32::MAX);
         // Members must not commit the offsets that they have read: they are removed, and own no partitions.
-        let is_active = group.roster != Roster::default();
+        let is_active = !group.roster.members.is_empty();
         if changes.is_empty() && !is_active {
             return Ok(v1::ResetConsumerOffsetReply { changed, offsets: before });
         }
-        let row = if is_active { RowEdit::Roster(Roster::default()) } else { RowEdit::Keep };
+        let row = if is_active {
+            RowEdit::Roster(Arc::new(group.roster.emptied()))
+        } else {
+            RowEdit::Keep
+        };
         let reset = reset_row(node, &request.reason, &group, &changes);
         let edit = Edit { commits: changes, row, reset, ..Edit::default() };
         // After a conflict, the next attempt finds its reason, or finds that the offsets are the same.

@@ -2,18 +2,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use super::{
     CommitKey,
-    assign::{Assignment, Owners, assign},
+    assign::{Assignment, Assignor, Owners, by_member},
     classic::ClassicGroup,
     polled::Polled,
 };
 
 /// A member, connected or not.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// Ids of the collections that it reads.
     pub collections: BTreeSet<u32>,
@@ -24,7 +25,10 @@ pub struct Member {
     /// Name that its process has given itself.
     pub client: String,
     /// Present if it polls for its assignment.
-    pub polled: Option<Box<Polled>>,
+    pub polled: Option<Arc<Polled>>,
+    /// The sequence number of its last commit in each partition that it has released. Late attempts up to that number
+    /// change nothing, also when the member has the partition again.
+    pub released: BTreeMap<CommitKey, u64>,
 }
 
 /// The members of a group and their partitions.
@@ -36,12 +40,61 @@ pub struct Roster {
     pub owners: Owners,
     /// Present while the members are Kafka clients. They assign the partitions themselves.
     pub classic: Option<Box<ClassicGroup>>,
+    /// The last epoch that a member got. It outlasts the members, because one may join again under its id.
+    pub epoch: i32,
+}
+
+/// A roster whose free partitions are assigned, with what a request about one member needs from all others.
+#[derive(Debug, Default)]
+pub struct Balanced {
+    /// The members and their partitions.
+    pub roster: Arc<Roster>,
+    /// The partitions that must move.
+    pub next: Assignment,
+    owned: BTreeMap<String, Vec<CommitKey>>,
+}
+
+impl Balanced {
+    /// Balances a roster, as [`Roster::balance`] does.
+    pub fn new(mut roster: Roster, collections: &BTreeMap<u32, u32>) -> Self {
+        let next = roster.balance(collections);
+        let owned = by_member(&roster.owners).into_iter().map(|(id, keys)| (id.to_owned(), keys));
+        Self { owned: owned.collect(), next, roster: Arc::new(roster) }
+    }
+
+    /// Returns the partitions of a member, in order.
+    pub fn owned(&self, id: &str) -> &[CommitKey] {
+        self.owned.get(id).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the owners after all moves.
+    pub fn target(&self, collections: &BTreeMap<u32, u32>) -> Owners {
+        let mut kept = self.roster.owners.clone();
+        kept.retain(|key, _| !self.next.revoked.contains(key));
+        self.roster.assignor().assign(&kept, &self.roster.members, collections).owners
+    }
 }
 
 impl Roster {
+    /// Returns the roster after all members have left.
+    #[must_use]
+    pub fn emptied(&self) -> Self {
+        Self { epoch: self.epoch, ..Self::default() }
+    }
+
+    /// Returns the assignor that most members ask for. A tie goes to `range`, which some applications depend on.
+    pub fn assignor(&self) -> Assignor {
+        let votes = |assignor: Assignor| {
+            let states = self.members.values().filter_map(|member| member.polled.as_ref());
+            states.filter(|state| state.assignor == Some(i32::from(assignor))).count()
+        };
+        let (range, uniform) = (votes(Assignor::Range), votes(Assignor::Uniform));
+        if range > 0 && range >= uniform { Assignor::Range } else { Assignor::Uniform }
+    }
+
     /// Adds a member, or updates an existing one. If another member has the same instance id, that one is removed,
     /// and this one gets its partitions.
-    pub fn join(&mut self, id: &str, member: Member) {
+    pub fn join(&mut self, id: &str, mut member: Member) {
         let is_before = |(other, known): (&String, &Member)| {
             let is_same = !member.instance.is_empty() && known.instance == member.instance;
             (is_same && other != id).then(|| other.clone())
@@ -52,6 +105,7 @@ impl Roster {
                 id.clone_into(owner);
             }
         }
+        member.released = self.members.remove(id).map(|same| same.released).unwrap_or_default();
         self.members.insert(id.to_owned(), member);
     }
 
@@ -69,7 +123,7 @@ impl Roster {
     /// Assigns free partitions, and returns which ones must move. `collections` has the number of partitions of each
     /// existing collection.
     pub fn balance(&mut self, collections: &BTreeMap<u32, u32>) -> Assignment {
-        let mut next = assign(&self.owners, &self.members, collections);
+        let mut next = self.assignor().assign(&self.owners, &self.members, collections);
         for (key, owner) in &self.owners {
             // Such a member can change its subscription, and reads on until it has released the partitions.
             let polled = self.members.get(owner).and_then(|member| member.polled.as_ref());
@@ -92,13 +146,7 @@ mod tests {
     fn member(instance: &str) -> Member {
         let session = Duration::from_secs(45);
         let collections = BTreeSet::from([1]);
-        Member {
-            collections,
-            session,
-            instance: instance.to_owned(),
-            client: String::new(),
-            polled: None,
-        }
+        Member { collections, session, instance: instance.to_owned(), ..Member::default() }
     }
 
     #[test]

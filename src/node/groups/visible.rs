@@ -1,6 +1,6 @@
 //! The part of a group that a caller may see. A right to a group is no right to the collections that it reads.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::Group;
 use crate::{context::Context, security::Resource};
@@ -20,8 +20,9 @@ pub fn visible_part(context: &Context, mut group: Group) -> Group {
     let mut hidden: BTreeSet<u32> = keys.map(|key| key.collection).chain(read).collect();
     hidden.retain(|collection| !is_visible(context, *collection));
     group.commits.retain(|key, _| !hidden.contains(&key.collection));
-    group.roster.owners.retain(|key, _| !hidden.contains(&key.collection));
-    for member in group.roster.members.values_mut() {
+    let roster = Arc::make_mut(&mut group.roster);
+    roster.owners.retain(|key, _| !hidden.contains(&key.collection));
+    for member in roster.members.values_mut() {
         member.collections.retain(|collection| !hidden.contains(collection));
     }
     group

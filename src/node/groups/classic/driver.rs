@@ -151,9 +151,10 @@ async fn serve(
 async fn replace(
     node: &Arc<Node>,
     name: &str,
-    stored: &mut Roster,
+    stored: &mut Arc<Roster>,
     roster: Roster,
 ) -> Result<(), Failure> {
+    let roster = Arc::new(Roster { epoch: stored.epoch, ..roster });
     if roster == *stored {
         return Ok(());
     }
@@ -161,7 +162,7 @@ async fn replace(
     if group.roster != *stored {
         return Err(interrupted());
     }
-    let edit = Edit { row: RowEdit::Roster(roster.clone()), ..Edit::default() };
+    let edit = Edit { row: RowEdit::Roster(Arc::clone(&roster)), ..Edit::default() };
     commits::write(node, name, (&group, &[]), edit).await?;
     *stored = roster;
     Ok(())

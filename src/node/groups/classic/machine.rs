@@ -12,7 +12,7 @@ use super::{Answer, Caller, ClassicGroup, ClassicMember, Join, Phase, Refusal, R
 /// Members of one group (`kafka-group-members`).
 pub(in crate::groups) const MEMBERS_MAX: usize = 1000;
 /// The subscriptions of all members of one group (`kafka-group-bytes`).
-const GROUP_BYTES_MAX: usize = 256 << 20;
+pub(in crate::groups) const GROUP_BYTES_MAX: usize = 256 << 20;
 /// Wait before the first generation of an empty group, like Kafka's `group.initial.rebalance.delay.ms`. Clients rely on
 /// it: a kafka-python consumer that leads before it has the metadata of its topics can stay without partitions.
 const INITIAL_DELAY: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ mod state;
 use bytes::Bytes;
 
 pub(super) use driver::Drivers;
-pub(super) use machine::MEMBERS_MAX;
+pub(super) use machine::{GROUP_BYTES_MAX, MEMBERS_MAX};
 pub(crate) use offsets::pending_rows;
 pub use offsets::{Offset, commit, delete_offsets, read};
 pub use state::{ClassicGroup, ClassicMember, Phase, Protocol};

@@ -1,6 +1,9 @@
 //! Simulated clients that join, crash, leave and lose answers in any order, while the coordinator changes.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use proptest::{prelude::*, test_runner::RngSeed};
@@ -26,6 +29,8 @@ struct World {
     clients: Vec<Client>,
     /// Former processes of clients, which may still try to commit.
     zombies: Vec<Client>,
+    /// For each partition, the members and generations that have had it, in order.
+    holders: BTreeMap<u8, Vec<Caller>>,
     unanswered: BTreeSet<u64>,
     tickets: u64,
     now: Duration,
@@ -44,6 +49,7 @@ impl World {
             stored: ClassicGroup::default(),
             clients: (0..CLIENTS).map(new_client).collect(),
             zombies: Vec::new(),
+            holders: BTreeMap::new(),
             unanswered: BTreeSet::new(),
             tickets: 0,
             now: Duration::ZERO,
@@ -90,6 +96,10 @@ impl World {
     }
 
     fn fail_over(&mut self) {
+        if self.stored.members.is_empty() {
+            // The row of an empty group has no generation.
+            self.stored = ClassicGroup::default();
+        }
         self.machine = Machine::new(self.stored.clone(), self.now);
         self.unanswered.clear();
         self.clients.iter_mut().for_each(|client| client.waits = None);
@@ -114,6 +124,25 @@ impl World {
         }
         let owned = self.committable();
         assert!(owned.windows(2).all(|pair| pair[0] != pair[1]), "two owners: {owned:?}");
+        self.check_former_holders();
+    }
+
+    /// A member's earlier generation never commits again, also if the member has its partitions back.
+    fn check_former_holders(&mut self) {
+        for client in
+            self.clients.iter().filter(|client| self.stored.check_commit(&client.caller).is_ok())
+        {
+            for partition in client.owned.iter().flatten() {
+                let holders = self.holders.entry(*partition).or_default();
+                if holders.last() != Some(&client.caller) {
+                    holders.push(client.caller.clone());
+                }
+            }
+        }
+        for former in self.holders.values().flat_map(|holders| holders.iter().rev().skip(1)) {
+            // A transaction needs only the generation.
+            assert!(self.stored.check_generation(former).is_err(), "{former:?} commits");
+        }
     }
 
     /// Returns the partitions of all processes whose commits would be accepted.

@@ -140,7 +140,7 @@ impl ClassicGroup {
                 session: member.session(),
                 instance: member.instance.clone(),
                 client: member.client.clone(),
-                polled: None,
+                ..Member::default()
             };
             roster.members.insert(id.clone(), shown);
             roster.owners.extend(owned.into_iter().map(|key| (key, id.clone())));

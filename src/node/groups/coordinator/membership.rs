@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 use super::{CommitKey, Coordinator, MemberAssignment, Membership, Present, Wait, balance, lock};
-use crate::outcome::Failure;
+use crate::{
+    groups::{Roster, store},
+    outcome::Failure,
+};
 
 impl Membership {
     fn coordinator(&self) -> &Coordinator {
@@ -26,8 +29,7 @@ impl Membership {
 
     /// Records a heartbeat.
     pub fn heartbeat(&self) {
-        let live = lock(&self.coordinator().groups).get(&self.group).cloned();
-        if let Some(live) = live {
+        if let Some(live) = self.coordinator().live(&self.group) {
             let mut present = lock(&live.present);
             if self.is_in(&present) {
                 present.attendance.heartbeat(&self.id, Instant::now());
@@ -46,8 +48,17 @@ impl Membership {
         }
         // The member keeps partitions that it was not asked to release.
         let asked = self.assignment.borrow().revoked.clone();
-        let released = asked.intersection(partitions).copied().collect();
-        balance(&self.node, &self.group, &live, |roster| roster.release(&self.id, &released)).await
+        let released: BTreeSet<CommitKey> = asked.intersection(partitions).copied().collect();
+        let keys: Vec<CommitKey> = released.iter().copied().collect();
+        let group = store::read_commits(&self.node, &self.group, &keys).await?;
+        let last = |key: &CommitKey| Some((*key, group.last_sequence(&self.id, *key)?));
+        let release = |roster: &mut Roster| {
+            roster.release(&self.id, &released);
+            if let Some(member) = roster.members.get_mut(&self.id) {
+                member.released.extend(keys.iter().filter_map(last));
+            }
+        };
+        balance(&self.node, &self.group, &live, release).await
     }
 
     /// Removes the member, and assigns its partitions to others at once, unless a later stream of it exists.
@@ -73,8 +84,7 @@ impl Membership {
 
 impl Drop for Membership {
     fn drop(&mut self) {
-        let live = lock(&self.coordinator().groups).get(&self.group).cloned();
-        let Some(live) = live else { return };
+        let Some(live) = self.coordinator().live(&self.group) else { return };
         let mut present = lock(&live.present);
         if self.is_in(&present) {
             present.streams.remove(&self.id);

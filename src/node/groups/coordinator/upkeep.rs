@@ -46,8 +46,8 @@ impl Coordinator {
                     (present.term, present.attendance.next_lapse())
                 };
                 let is_same = known == term && !is_changed;
-                if is_same && lapse.is_none_or(|lapse| lapse > now) {
-                    next = lapse.map_or(next, |lapse| next.min(lapse));
+                if let Some(lapse) = lapse.filter(|lapse| is_same && *lapse > now) {
+                    next = next.min(lapse);
                     continue;
                 }
                 if let Err(failure) = self.tend(node, &name).await {

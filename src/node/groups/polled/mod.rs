@@ -1,7 +1,7 @@
 //! Members that poll for their assignment with heartbeats: Kafka's clients with `group.protocol=consumer` (KIP-848).
 //!
 //! They are members of the same roster as PrkDB's own clients, and the same coordinator assigns their partitions. In
-//! place of a stream, the group's row stores what each one was told and has reported, so the next coordinator continues.
+//! place of a stream, the group's rows store what each one was told and has reported, so the next coordinator continues.
 //!
 //! - `step`: the effect of one heartbeat on the roster; pure.
 
@@ -9,19 +9,20 @@
 mod model;
 mod step;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
 use super::{
-    CommitKey, Roster,
+    Assignor, CommitKey, Roster,
     classic::{Refusal, admit_member},
-    collections_of,
+    collections_of, store,
 };
-use crate::{catalog::require_kafka_level, context::Context};
+use crate::{
+    catalog::{LEVEL_OF_KAFKA_JOBS, require_kafka_level, require_level},
+    context::Context,
+    outcome::Failure,
+};
 
 /// The epoch with which a member joins.
 pub const JOINS: i32 = 0;
@@ -31,7 +32,7 @@ const PAUSES: i32 = -2;
 /// The stored state of such a member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Polled {
-    /// Rises with each change of `assigned`.
+    /// Taken from the group's counter whenever the member is told other partitions, or has released some.
     #[prost(int32, tag = "1")]
     pub epoch: i32,
     /// The epoch before, which the member still has if it missed an answer; 0 for none.
@@ -61,19 +62,21 @@ pub struct Polled {
     /// A static member has stopped, and its successor may join.
     #[prost(bool, tag = "10")]
     is_paused: bool,
-}
-
-fn number(key: CommitKey) -> u64 {
-    u64::from(key.collection) << 32 | u64::from(key.partition)
+    /// The epoch in which it was told each partition that it may be reading. Those from before level 4 are missing.
+    #[prost(btree_map = "uint64, int32", tag = "11")]
+    assigned_in: BTreeMap<u64, i32>,
+    /// The number of the [`Assignor`] that it asks for.
+    #[prost(int32, optional, tag = "12")]
+    pub(super) assignor: Option<i32>,
 }
 
 impl Polled {
     fn is_assigned(&self, key: CommitKey) -> bool {
-        self.assigned.binary_search(&number(key)).is_ok()
+        self.assigned.binary_search(&key.number()).is_ok()
     }
 
     fn is_reported(&self, key: CommitKey) -> bool {
-        self.reported.binary_search(&number(key)).is_ok()
+        self.reported.binary_search(&key.number()).is_ok()
     }
 
     /// Returns whether the member may be reading a partition.
@@ -86,14 +89,23 @@ impl Polled {
         self.assigned == self.reported && self.assigned.len() == owned
     }
 
-    /// A commit may have been sent before the last change of the assignment. It counts if the member has kept its
-    /// partitions.
+    /// Removes what nodes before level 4 do not know.
+    pub(super) fn clear_level_4(&mut self) {
+        (self.assigned_in, self.assignor) = (BTreeMap::new(), None);
+    }
+
+    /// A commit may have been sent before the last change of the assignment. It counts if the member has had its
+    /// partitions ever since. As in Kafka, the current epoch counts for any partition: applications rely on that.
     pub(super) fn check_commit(
         &self,
         epoch: i32,
         mut keys: impl Iterator<Item = CommitKey>,
     ) -> Result<(), Refusal> {
-        let has_kept = (1..self.epoch).contains(&epoch) && keys.all(|key| self.may_read(key));
+        let is_kept = |key: CommitKey| {
+            self.may_read(key)
+                && self.assigned_in.get(&key.number()).is_none_or(|first| *first <= epoch)
+        };
+        let has_kept = (1..self.epoch).contains(&epoch) && keys.all(is_kept);
         if (epoch == self.epoch && !self.is_paused) || has_kept {
             Ok(())
         } else {
@@ -116,6 +128,7 @@ pub struct Heartbeat {
     pub rebalance_ms: Option<u32>,
     pub topics: Option<Vec<String>>,
     pub pattern: Option<String>,
+    pub assignor: Option<Assignor>,
     /// The partitions that it reads.
     pub reported: Option<BTreeSet<CommitKey>>,
 }
@@ -144,15 +157,30 @@ pub async fn heartbeat(
 ) -> Result<HeartbeatAnswer, Refusal> {
     let node = &context.node;
     admit_member(context, group).await?;
-    require_kafka_level(node, "group.protocol=consumer").await?;
-    let answer = Mutex::new(Err(Refusal::UnknownMember));
+    require_levels(context, heartbeat).await?;
+    let partitions = |roster: &Roster| collections_of(&node.catalog(), roster);
+    let world =
+        || step::World { now_ms: node.clock().wall_ms(), subscribed, partitions: &partitions };
+    let without_news = |balanced: &_| step::without_news(balanced, heartbeat, &world()).map(Ok);
     let event = |roster: &mut Roster| {
-        let partitions = |roster: &Roster| collections_of(&node.catalog(), roster);
-        let world =
-            step::World { now_ms: node.clock().wall_ms(), subscribed, partitions: &partitions };
-        *answer.lock().unwrap_or_else(PoisonError::into_inner) =
-            step::step(roster, heartbeat, &world);
+        let deleted_epoch = if roster.epoch == 0 { store::deleted_epoch(node, group)? } else { 0 };
+        step::step(roster, heartbeat, &world(), deleted_epoch)
     };
-    node.coordinator().poll(node, group, &heartbeat.member, event).await?;
-    answer.into_inner().unwrap_or_else(PoisonError::into_inner)
+    node.coordinator().poll(node, (group, &heartbeat.member), without_news, event).await?
+}
+
+async fn require_levels(context: &Context, heartbeat: &Heartbeat) -> Result<(), Failure> {
+    let node = &context.node;
+    if node.cluster().has_level(LEVEL_OF_KAFKA_JOBS) {
+        return Ok(());
+    }
+    if heartbeat.assignor == Some(Assignor::Range) {
+        return require_level(node, LEVEL_OF_KAFKA_JOBS, "the assignor range").await;
+    }
+    // A cluster raises its level when its last node is upgraded, and a single node only when it uses a feature.
+    let replicas = node.shard(0)?.replicas();
+    if replicas.iter().all(|replica| [0, node.node_id()].contains(&replica.member.node_id)) {
+        return require_level(node, LEVEL_OF_KAFKA_JOBS, "group.protocol=consumer").await;
+    }
+    require_kafka_level(node, "group.protocol=consumer").await
 }

@@ -1,6 +1,9 @@
 //! A stored group, and the changes that can be made to it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::groups::{
     roster::Roster,
@@ -19,7 +22,9 @@ pub struct Group {
     /// Number of partitions that each collection had when the group began to read it, by collection id.
     pub partitions_at_start: BTreeMap<u32, u32>,
     /// Members and their partitions.
-    pub roster: Roster,
+    pub roster: Arc<Roster>,
+    /// Number of members that have rows of their own; `None` if the group was last written before level 4.
+    pub(super) member_rows: Option<u32>,
     /// Committed offsets, as far as they were read.
     pub commits: BTreeMap<CommitKey, Commit>,
     /// Partitions with an offset in an open Kafka transaction, if all offsets were read.
@@ -84,6 +89,13 @@ impl Group {
     pub fn is_added(&self, key: CommitKey) -> bool {
         self.partitions_at_start.get(&key.collection).is_some_and(|count| key.partition >= *count)
     }
+
+    /// Returns the sequence number of a member's last commit in a partition, whose offset must have been read.
+    pub(in crate::groups) fn last_sequence(&self, member: &str, key: CommitKey) -> Option<u64> {
+        let released = self.roster.members.get(member)?.released.get(&key).copied();
+        let own = self.commits.get(&key).filter(|commit| commit.by.0 == member);
+        released.max(own.map(|commit| commit.by.1))
+    }
 }
 
 /// Change of a group's own row.
@@ -93,7 +105,7 @@ pub enum RowEdit {
     #[default]
     Keep,
     /// New members, or new owners of partitions.
-    Roster(Roster),
+    Roster(Arc<Roster>),
     /// Remove the group.
     Remove,
 }

@@ -1,19 +1,23 @@
 //! Turns the change of a group into rows, and writes them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use prkdb_storage::kv::catalog::Catalog;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Change, CommitNote, Edit, Group, RowEdit};
+use super::{Change, CommitNote, Edit, Group, RowEdit, deleted_row, members};
 use crate::{
     Node,
+    catalog::LEVEL_OF_KAFKA_JOBS,
     groups::{
         coordinator::collections_of,
-        roster::{Member, Roster},
-        rows::{self, COLLECTION, CommitKey, CommitRow, GroupRow, MemberRow, OwnerRow},
+        roster::Roster,
+        rows::{self, COLLECTION, CommitKey, CommitRow, DeletedRow, GroupRow},
     },
     outcome::Failure,
     rows::RowChanges,
@@ -34,8 +38,7 @@ fn partitions_at_start(
     for (id, now) in collections_of(catalog, roster) {
         // Earlier versions did not store it: assume that the group began with the partitions that its members own.
         let owned = group.roster.owners.keys().filter(|key| key.collection == id);
-        let owned = owned.map(|key| key.partition + 1).max();
-        counts.entry(id).or_insert_with(|| owned.unwrap_or(now));
+        counts.entry(id).or_insert_with(|| owned.map(|key| key.partition + 1).max().unwrap_or(now));
     }
     // A reset or a commit can begin a group that has no members.
     for Change { key, .. } in commits.iter().filter(|change| change.offset.is_some()) {
@@ -46,32 +49,28 @@ fn partitions_at_start(
     counts
 }
 
-fn row_of((created_ms, resets): (i64, u64), roster: Roster) -> GroupRow {
-    let owner = |(key, member): (CommitKey, String)| OwnerRow {
-        collection: key.collection,
-        partition: key.partition,
-        member,
-    };
-    let member = |(id, member): (String, Member)| MemberRow {
-        id,
-        collections: member.collections.into_iter().collect(),
-        session_ms: u32::try_from(member.session.as_millis()).unwrap_or(u32::MAX),
-        instance: member.instance,
-        client: member.client,
-        polled: member.polled,
-    };
-    GroupRow {
-        created_ms,
-        resets,
-        partitions_at_start: BTreeMap::new(),
-        classic: roster.classic,
-        owners: roster.owners.into_iter().map(owner).collect(),
-        members: roster.members.into_iter().map(member).collect(),
+/// Returns a group's own row as far as it depends on the roster, and the rows of the members that change.
+fn rows_of(
+    node: &Node,
+    (name, group): (&str, &Group),
+    roster: &Roster,
+) -> (GroupRow, Vec<(Bytes, Option<Bytes>)>) {
+    assert!(roster.epoch > 0 || group.roster.epoch == 0, "a group keeps its epoch");
+    // The row may be newer than this node's catalogue.
+    if group.member_rows.is_none() && !node.cluster().has_level(LEVEL_OF_KAFKA_JOBS) {
+        return (members::inline(roster), Vec::new());
     }
+    let none = Roster::default();
+    let before = if group.member_rows > Some(0) { &*group.roster } else { &none };
+    let (inline, after) = if roster.classic.is_some() { (roster, &none) } else { (&none, roster) };
+    let member_rows = Some(u32::try_from(after.members.len()).unwrap_or(u32::MAX));
+    let row = GroupRow { member_rows, epoch: roster.epoch, ..members::inline(inline) };
+    (row, members::changed(name, before, after))
 }
 
 /// Changes a group in one entry, which is applied as a whole or not at all. The group, and the committed offsets of
-/// `keys`, must not have changed since they were read. The collection must exist.
+/// `keys`, must not have changed since they were read. The collection must exist. After a change of the
+/// roster, the result is the new version of the group's own row.
 ///
 /// # Errors
 /// [`prkdb_types::ErrorCode::VersionMismatch`] if something has changed: then nothing is written.
@@ -81,8 +80,19 @@ pub async fn write(
     rests_on: (&Group, &[CommitKey]),
     edit: Edit,
     deadline: Instant,
-) -> Result<(), Failure> {
-    changes(node, name, rests_on, edit).write(node, COLLECTION, name, deadline).await
+) -> Result<u64, Failure> {
+    let (group, is_removed) = (rests_on.0, edit.row == RowEdit::Remove);
+    let mut changes = changes(node, name, rests_on, edit);
+    if is_removed && group.member_rows.is_some() {
+        // A former member may join a new group of this name under its id.
+        let ((key, version), row) = deleted_row(node, name)?;
+        if row.epoch < group.roster.epoch {
+            let row = DeletedRow { epoch: group.roster.epoch };
+            changes.expected.push((key.clone(), version));
+            changes.values.push((key, Some(row.encode_to_vec().into())));
+        }
+    }
+    changes.write_for_version(node, COLLECTION, name, deadline).await
 }
 
 /// Returns the rows that [`write`] writes, with their conditions.
@@ -122,10 +132,11 @@ pub(in crate::groups) fn changes(
         RowEdit::Keep => {
             let is_new =
                 group.version.is_none() || resets != group.resets || !edit.forgotten.is_empty();
-            is_new.then(|| group.roster.clone())
+            is_new.then(|| Arc::clone(&group.roster))
         }
         RowEdit::Roster(roster) => Some(roster),
         RowEdit::Remove => {
+            assert!(group.roster.members.is_empty(), "a group with members is not removed");
             values.push((rows::group_key(name), None));
             values.extend(rows::reset_keys(name, resets).map(|key| (key, None)));
             None
@@ -136,8 +147,11 @@ pub(in crate::groups) fn changes(
         let catalog = node.catalog();
         let partitions_at_start =
             partitions_at_start(group, (&edit.commits, &edit.forgotten), &roster, &catalog);
-        let row = GroupRow { partitions_at_start, ..row_of((created_ms, resets), roster) };
-        values.push((rows::group_key(name), Some(row.encode_to_vec().into())));
+        let (row, of_members) = rows_of(node, (name, group), &roster);
+        let row = GroupRow { created_ms, resets, partitions_at_start, ..row };
+        // First, so that the write returns its version.
+        values.insert(0, (rows::group_key(name), Some(row.encode_to_vec().into())));
+        values.extend(of_members);
     }
     RowChanges { expected, values }
 }

@@ -80,7 +80,10 @@ pub(super) async fn commit(
             let snapshot = context.node.shard(shard)?.shard.snapshot();
             refusal = consumed.attach(&context.node, &snapshot, &mut attached)?;
             // Offsets alone have no producer that would show a repeat. Writing them again changes nothing.
-            if refusal.is_some() && !has_own_records && consumed.is_committed(&snapshot)? {
+            if refusal.is_some()
+                && !has_own_records
+                && consumed.is_committed(&context.node, &snapshot)?
+            {
                 (refusal, transaction.basis) = (None, Basis::Nothing);
             }
         }
