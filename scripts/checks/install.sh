@@ -62,12 +62,13 @@ kafka_clients() {
   venv -r "$clients/requirements.txt"
   npm install --prefix "$tools" --silent --no-audit --no-fund --ignore-scripts "$1"
   mvn -q -B -f "$clients/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/jars"
+  mvn -q -B -f "$clients/mirror-pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$tools/mirror"
 }
 
 need_kafka() {
   local clients=$project/tests/kafka/clients kafkajs=kafkajs@2.2.4
   debian kcat
-  once "$kafkajs $(cat "$clients/requirements.txt" "$clients/pom.xml" | sha256sum)" kafka_clients $kafkajs
+  once "$kafkajs $(cat "$clients/requirements.txt" "$clients"/*pom.xml | sha256sum)" kafka_clients $kafkajs
   go build -C "$clients" -o "$tools/bin/franz-worker" worker.go
 }
 

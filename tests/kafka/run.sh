@@ -12,11 +12,11 @@ clients=$tools
 
 # Maven has the classes of Kafka's tools, and not their scripts.
 for tool in topics=TopicCommand console-producer=ConsoleProducer console-consumer=consumer.ConsoleConsumer \
-  consumer-groups=consumer.group.ConsumerGroupCommand acls=AclCommand; do
+  consumer-groups=consumer.group.ConsumerGroupCommand acls=AclCommand metadata-quorum=MetadataQuorumCommand; do
   printf '#!/bin/sh\nexec java org.apache.kafka.tools.%s "$@"\n' "${tool#*=}" >"$clients/bin/kafka-${tool%=*}"
   chmod +x "$clients/bin/kafka-${tool%=*}"
 done
 
-export PRKDB CLASSPATH="$clients/jars/*" NODE_PATH="$clients/node_modules"
+export PRKDB CLASSPATH="$clients/jars/*" MIRROR_JARS="$clients/mirror/*" NODE_PATH="$clients/node_modules"
 export JDK_JAVA_OPTIONS='-Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1' PYTHONDONTWRITEBYTECODE=1
 exec pytest -q -p no:cacheprovider -o tmp_path_retention_policy=none --tb=short "$@"
