@@ -4,7 +4,7 @@
 //! - `requests`: the one table of supported requests. `shape`, `shapes`: the check of a request before it is decoded.
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
 //! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `polled`, `commits`,
-//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `transactions`.
+//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `quorum`, `transactions`.
 //!
 //! Does not know: gRPC, consensus, terminals.
 
@@ -37,6 +37,7 @@ mod metadata;
 mod operations;
 mod polled;
 mod produce;
+mod quorum;
 mod records;
 mod requests;
 mod sequences;

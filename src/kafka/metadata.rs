@@ -32,10 +32,10 @@ use super::{
 const CREATIONS_MAX: usize = 100;
 
 /// Host and port of the nodes that are up, by id, as the clients of one listener reach them.
-struct Brokers(BTreeMap<BrokerId, (StrBytes, i32)>);
+pub(super) struct Brokers(pub(super) BTreeMap<BrokerId, (StrBytes, i32)>);
 
 impl Brokers {
-    fn of(call: &Call) -> Self {
+    pub(super) fn of(call: &Call) -> Self {
         let parse = |(id, address): (u64, String)| {
             let (host, port) = address.rsplit_once(':')?;
             Some((BrokerId(int32(id)), (text(host.trim_matches(['[', ']'])), port.parse().ok()?)))
@@ -83,6 +83,10 @@ impl Brokers {
     }
 }
 
+fn rack(node: &Node, id: BrokerId) -> Option<StrBytes> {
+    node.cluster().rack_of(id.0.try_into().ok()?).map(StrBytes::from)
+}
+
 fn cluster_id(node: &Node) -> StrBytes {
     format!("{:032x}", u128::from_be_bytes(node.cluster_id())).into()
 }
@@ -121,7 +125,8 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             .with_partitions(partitions.collect())
     });
     let broker = |(id, (host, port))| {
-        MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port)
+        let broker = MetadataResponseBroker::default().with_node_id(id).with_rack(rack(node, id));
+        broker.with_host(host).with_port(port)
     };
     MetadataResponse::default()
         .with_topics(found.chain(failed).collect())
@@ -197,7 +202,8 @@ pub(super) async fn cluster(
     call.refresh_catalog().await;
     let brokers = Brokers::of(call);
     let broker = |(id, (host, port))| {
-        DescribeClusterBroker::default().with_broker_id(id).with_host(host).with_port(port)
+        let broker = DescribeClusterBroker::default().with_broker_id(id).with_host(host);
+        broker.with_port(port).with_rack(rack(call.node(), id))
     };
     DescribeClusterResponse::default()
         .with_cluster_id(cluster_id(call.node()))

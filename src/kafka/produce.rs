@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kafka_protocol::messages::{
     ProduceRequest, ProduceResponse,
-    produce_response::{PartitionProduceResponse, TopicProduceResponse},
+    produce_response::{BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse},
 };
 use prkdb_node::{
-    batches::kafka_write_of,
+    batches::{kafka_write_of, refused_kafka_records},
     catalog::require_kafka_level,
     core::Submission,
     limits::{REQUEST_TIME_MAX, names, size_and_limit},
@@ -25,8 +25,8 @@ use tokio::{
 };
 
 use super::{
-    call::{Call, message},
-    errors::{Closed, Code, Result},
+    call::{Call, int32, message},
+    errors::{Closed, Code, Error, Result},
     sequences::First,
     settings,
     transactions::refused,
@@ -34,6 +34,9 @@ use super::{
 
 /// Minimum time limit of a write: with `acks=1`, clients count on Kafka ignoring the timeout.
 const WRITE_TIME_MIN: Duration = Duration::from_secs(5);
+
+/// Invalid records that one answer names (`kafka-record-errors`).
+const RECORD_ERRORS_MAX: usize = 10_000;
 
 /// A batch that is with its shard.
 struct UnderWay {
@@ -46,7 +49,7 @@ struct UnderWay {
 
 /// A request whose batches are with their shards.
 pub(super) struct Submitted {
-    topics: Vec<(TopicProduceResponse, Vec<(i32, Result<UnderWay>)>)>,
+    topics: Vec<(TopicProduceResponse, Vec<(PartitionProduceResponse, Result<UnderWay>)>)>,
     deadline: Instant,
 }
 
@@ -59,6 +62,7 @@ pub(super) async fn produce(call: &Call, request: ProduceRequest) -> ProduceResp
 pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
     let mut topics = Vec::with_capacity(request.topic_data.len());
     let id = request.transactional_id.as_ref().map_or("", |id| id.as_str());
+    let mut errors_left = if call.version >= 8 { RECORD_ERRORS_MAX } else { 0 };
     for topic in request.topic_data {
         let route = match request.acks {
             -1..=1 => call.topic_of(Action::Write, &topic.name, topic.topic_id).await,
@@ -70,9 +74,18 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
             let first =
                 call.session.sequences.open((&topic.name, topic.topic_id, partition.index), &batch);
             let submitted = async {
-                submit_batch(call, &route.clone()?, partition.index, (batch, id), first).await
+                submit_batch(call, &route.clone()?, partition.index, (&batch, id), first).await
             };
-            partitions.push((partition.index, submitted.await));
+            let submitted = submitted.await;
+            let mut answer = PartitionProduceResponse::default().with_index(partition.index);
+            if let (Ok(route), Err(error), 1..) = (&route, &submitted, errors_left)
+                && error.code(call.role) == Code::InvalidRecord
+            {
+                answer.record_errors =
+                    record_errors(call, route, partition.index, batch, errors_left);
+                errors_left -= answer.record_errors.len();
+            }
+            partitions.push((answer, submitted));
         }
         let response =
             TopicProduceResponse::default().with_name(topic.name).with_topic_id(topic.topic_id);
@@ -82,11 +95,29 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
     Submitted { topics, deadline: Instant::now() + timeout.clamp(WRITE_TIME_MIN, REQUEST_TIME_MAX) }
 }
 
+/// Names the invalid records of a refused batch, so that the client can tell them from the others.
+fn record_errors(
+    call: &Call,
+    route: &Route,
+    index: i32,
+    batch: Bytes,
+    count_max: usize,
+) -> Vec<BatchIndexAndErrorMessage> {
+    let refused =
+        refused_kafka_records(call.node(), route, index.cast_unsigned(), batch, count_max);
+    let named = |(number, failure)| {
+        BatchIndexAndErrorMessage::default()
+            .with_batch_index(int32(number))
+            .with_batch_index_error_message(Error::from(failure).message().map(Into::into))
+    };
+    refused.into_iter().map(named).collect()
+}
+
 async fn submit_batch(
     call: &Call,
     route: &Arc<Route>,
     index: i32,
-    (batch, transactional_id): (Bytes, &str),
+    (batch, transactional_id): (&Bytes, &str),
     first: Option<First>,
 ) -> Result<UnderWay> {
     let node = call.node();
@@ -102,7 +133,7 @@ async fn submit_batch(
         && route.has_client_partitioner()
         && Box::pin(require_kafka_level(node, "a key of more than 64 KiB")).await.is_ok()
     {
-        request = kafka_write_of(node, route, place, batch);
+        request = kafka_write_of(node, route, place, batch.clone());
     }
     let (mut request, mut append_time_ms) = (request?, None);
     if let WriteRequest::Batch { partition, collection, mut batch } = request {
@@ -142,7 +173,7 @@ impl Submitted {
     pub(super) async fn finish(self, call: &Call) -> ProduceResponse {
         let mut response = ProduceResponse::default();
         for (mut topic, partitions) in self.topics {
-            for (index, submitted) in partitions {
+            for (response, submitted) in partitions {
                 let (mut log_start, mut append_time) = (-1, None);
                 let written = async {
                     let UnderWay { place, answered, first, append_time_ms } = submitted?;
@@ -163,8 +194,7 @@ impl Submitted {
                 };
                 let written: Result<Written> = written.await;
                 topic.partition_responses.push(
-                    PartitionProduceResponse::default()
-                        .with_index(index)
+                    response
                         .with_error_code(call.code(&written))
                         .with_error_message(message(&written))
                         .with_log_start_offset(log_start)

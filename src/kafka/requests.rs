@@ -25,7 +25,8 @@ use super::{
     errors::{Closed, Code, Role},
     fetch,
     frame::{Body as _, Frame},
-    groups, list_offsets, login, members, metadata, operations, polled, produce, records, settings,
+    groups, list_offsets, login, members, metadata, operations, polled, produce, quorum, records,
+    settings,
     shape::{Field, Walk},
     shapes, topics, transactions,
 };
@@ -111,6 +112,7 @@ requests! {
     AlterClientQuotas(AlterClientQuotasRequest) 0..=1, SET_QUOTAS, Any, KafkaAdmin => operations::set_quotas;
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) 0..=0, SCRAM_USERS, Any, KafkaAdmin => access::describe_passwords;
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) 0..=0, SET_SCRAM_USERS, Any, KafkaAdmin => access::alter_passwords;
+    DescribeQuorum(DescribeQuorumRequest) 0..=2, DESCRIBE_QUORUM, Any, KafkaAdmin => quorum::describe;
     DescribeCluster(DescribeClusterRequest) 0..=2, DESCRIBE_CLUSTER, Any, KafkaMetadata => metadata::cluster;
     DescribeProducers(DescribeProducersRequest) 0..=0, DESCRIBE_PRODUCERS, Leader, KafkaAdmin => transactions::producers;
     DescribeTransactions(DescribeTransactionsRequest) 0..=0, DESCRIBE_TRANSACTIONS, Transactions, KafkaAdmin => transactions::describe;

@@ -75,6 +75,7 @@ pub(super) const CREATE_PARTITIONS: Shape =
 pub(super) const DELETE_GROUPS: Shape = &[TEXTS];
 pub(super) const CHANGE_CONFIGS: Shape = &[Structs(&[I8, Text, Structs(&[Text, I8, Text])]), I8];
 pub(super) const OFFSET_DELETE: Shape = &[Text, PARTITIONS];
+pub(super) const DESCRIBE_QUORUM: Shape = &[Structs(&[Text, Structs(&[I32])])];
 pub(super) const DESCRIBE_CLUSTER: Shape = &[I8, Since(1, &I8), Since(2, &I8)];
 pub(super) const SASL_HANDSHAKE: Shape = &[Text];
 pub(super) const SASL_AUTHENTICATE: Shape = &[Blob];

@@ -95,7 +95,8 @@ impl Generator {
             }
             Field::Text => {
                 let fresh = self.random.next_u32().to_string();
-                let text = self.pick(&["t", "t", "t", "t", "", "", "T", "retention.ms", &fresh]);
+                let (setting, quorum) = ("retention.ms", "__cluster_metadata");
+                let text = self.pick(&["t", "t", "t", "t", "", "", "T", setting, quorum, &fresh]);
                 self.length(text.len(), 2);
                 self.bytes.extend(text.as_bytes());
             }

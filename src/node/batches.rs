@@ -47,30 +47,72 @@ pub fn kafka_write_of(
     place: PartitionPlace,
     bytes: Bytes,
 ) -> Result<WriteRequest, Failure> {
+    let request = checked(node, route, place, |rules| {
+        CheckedBatch::check_kafka(bytes, for_kafka(route, rules).as_ref())
+    });
+    request.map_err(|failure| with_kafka_hint(route, failure))
+}
+
+/// Returns the records for which [`kafka_write_of`] refuses a batch, by their number in it. Returns none if there are
+/// more than `count_max`, since a part of the list would declare the other records valid.
+pub fn refused_kafka_records(
+    node: &Node,
+    route: &Route,
+    number: u32,
+    bytes: Bytes,
+    count_max: usize,
+) -> Vec<(usize, Failure)> {
+    let refused = with_rules(node, route, number, |rules| {
+        for_kafka(route, rules)?.refused_records(bytes, count_max)
+    });
+    let failure =
+        |(number, error): (usize, InputError)| (number, with_kafka_hint(route, error.into()));
+    refused.into_iter().flatten().map(failure).collect()
+}
+
+/// Returns the rules for the batches of Kafka clients; `None` if the collection takes any record.
+fn for_kafka<'a>(route: &Route, rules: KeyRules<'a>) -> Option<KeyRules<'a>> {
     let is_compacted = route.is_compacted();
     let keyless = if is_compacted { Keyless::Refused } else { Keyless::Allowed };
-    let request = checked(node, route, place, |rules| {
-        // Kafka clients limit a batch by its bytes.
-        let rules = KeyRules { records_max: u32::MAX, keyless, ..rules };
-        CheckedBatch::check_kafka(bytes, (route.is_keyed() || is_compacted).then_some(&rules))
-    });
-    request.map_err(|failure| match failure.code {
+    // Kafka clients limit a batch by its bytes.
+    let rules = KeyRules { records_max: u32::MAX, keyless, ..rules };
+    (route.is_keyed() || is_compacted).then_some(rules)
+}
+
+fn with_kafka_hint(route: &Route, failure: Failure) -> Failure {
+    match failure.code {
         ErrorCode::WrongPartition => failure.with_hint(format!(
             "prkdb collection alter {} --partitioner client",
             route.collection.name
         )),
         _ => failure,
-    })
+    }
 }
 
-/// Runs `check` with the rules for the keys of a partition.
+fn is_free(route: &Route) -> bool {
+    route.has_client_partitioner() || !route.is_keyed()
+}
+
+/// Returns the write of the batch that `check` accepts.
 fn checked(
     node: &Node,
     route: &Route,
     PartitionPlace { partition, number, .. }: PartitionPlace,
     check: impl FnOnce(KeyRules<'_>) -> Result<CheckedBatch, InputError>,
 ) -> Result<WriteRequest, Failure> {
-    let (config, is_free) = (node.config(), route.has_client_partitioner() || !route.is_keyed());
+    let batch = with_rules(node, route, number, check)?;
+    let batch = if is_free(route) { batch.with_keys_of_any_partition() } else { batch };
+    Ok(WriteRequest::Batch { partition, collection: route.collection.id, batch })
+}
+
+/// Runs `check` with the rules for the keys of a partition.
+fn with_rules<T>(
+    node: &Node,
+    route: &Route,
+    number: u32,
+    check: impl FnOnce(KeyRules<'_>) -> T,
+) -> T {
+    let (config, is_free) = (node.config(), is_free(route));
     // As in Kafka, only the size of its batch limits a record of a compacted topic. Older nodes index every key.
     let (bytes_max, value_bytes_max) = match (is_free && route.is_compacted(), route.is_keyed()) {
         (false, _) => (config.max_key, config.max_value),
@@ -81,7 +123,7 @@ fn checked(
     };
     // The sequencer checks ranges, after it has looked for a repeat: a range may have been wider.
     let takes_any_key = is_free || route.collection.has_ranges();
-    let batch = check(KeyRules {
+    check(KeyRules {
         bytes_max,
         value_bytes_max,
         records_max: MAX_KEYED_BATCH_RECORDS,
@@ -93,7 +135,5 @@ fn checked(
         number,
         partition_of: &|key| if takes_any_key { number } else { route.partition_of(key) },
         keyless: Keyless::Allowed,
-    })?;
-    let batch = if is_free { batch.with_keys_of_any_partition() } else { batch };
-    Ok(WriteRequest::Batch { partition, collection: route.collection.id, batch })
+    })
 }

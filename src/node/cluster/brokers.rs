@@ -66,6 +66,16 @@ impl<'a> Cluster<'a> {
         all.filter(|(_, address)| !address.is_empty()).collect()
     }
 
+    /// Returns the rack of a node, if it has named one.
+    pub fn rack_of(self, node_id: u64) -> Option<String> {
+        let rack = if node_id == self.node.node_id() {
+            self.node.config().rack.clone()
+        } else {
+            self.introduction_of(node_id)?.rack.clone()
+        };
+        Some(rack).filter(|rack| !rack.is_empty())
+    }
+
     /// Keeps [`Cluster::brokers`] up to date. Never returns.
     pub async fn track_brokers(self) {
         loop {

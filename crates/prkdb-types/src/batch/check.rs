@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::{Batch, BatchError, BatchHeader, DecompressLimit, HEAD_LEN};
+use super::{Batch, BatchError, BatchHeader, DecompressLimit, HEAD_LEN, RecordView};
 use crate::{ErrorCode, crc::crc32c, headers, limits::MAX_DECOMPRESSED_BATCH};
 
 /// Why a key, a value or a batch is refused.
@@ -152,11 +152,8 @@ impl CheckedBatch {
             for (number, record) in records.iter().enumerate() {
                 let record = record?;
                 max_timestamp = max_timestamp.max(record.timestamp_ms);
-                let in_record = |error: InputError| error.in_record(number);
-                rules.check_record(record.key, record.value, is_from_kafka).map_err(in_record)?;
-                headers::ttl(&record).map_err(|error| {
-                    in_record(InputError::new(ErrorCode::BatchInvalid, error.to_string()))
-                })?;
+                let checked = rules.check_record(&record, is_from_kafka);
+                checked.map_err(|error| error.in_record(number))?;
             }
         } else {
             max_timestamp = records.check()?;
@@ -281,6 +278,27 @@ fn without_stray_sequence(bytes: &[u8]) -> Option<Bytes> {
 }
 
 impl KeyRules<'_> {
+    /// Returns the records of a Kafka client's batch that break the rules, by their number in it. Returns `None` if
+    /// there are more than `count_max`, or if the batch cannot be read.
+    #[doc(hidden)]
+    pub fn refused_records(
+        &self,
+        bytes: Bytes,
+        count_max: usize,
+    ) -> Option<Vec<(usize, InputError)>> {
+        let batch = Batch::parse(without_stray_sequence(&bytes).unwrap_or(bytes)).ok()?;
+        let records = batch.records(DecompressLimit::new(self.decompressed_bytes_max)).ok()?;
+        let mut refused = Vec::new();
+        for (number, record) in records.iter().enumerate() {
+            let error = self.check_record(&record.ok()?, true).err();
+            refused.extend(error.map(|error| (number, error)));
+            if refused.len() > count_max {
+                return None;
+            }
+        }
+        Some(refused)
+    }
+
     fn check_count(&self, header: &BatchHeader) -> Result<(), InputError> {
         let (count, limit) = (header.record_count(), self.records_max);
         if count > limit {
@@ -290,7 +308,14 @@ impl KeyRules<'_> {
         Ok(())
     }
 
-    fn check_record(
+    #[inline]
+    fn check_record(&self, record: &RecordView<'_>, is_from_kafka: bool) -> Result<(), InputError> {
+        self.check_key_and_value(record.key, record.value, is_from_kafka)?;
+        let ttl = headers::ttl(record);
+        ttl.map(drop).map_err(|error| InputError::new(ErrorCode::BatchInvalid, error.to_string()))
+    }
+
+    fn check_key_and_value(
         &self,
         key: Option<&[u8]>,
         value: Option<&[u8]>,
