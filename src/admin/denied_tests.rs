@@ -109,6 +109,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ),
     ("Txn/List", &["monitor cluster"]),
     ("Txn/Abort", &["administer cluster"]),
+    ("Txn/Release", &["administer cluster"]),
     ("Txn/Rollback", &["observe cluster"]),
     ("Watch/Watch", &["read collection"]),
 ];
@@ -197,6 +198,7 @@ impl Policy for Allowed {
         let kind = match resource {
             Resource::Collection(_) => "collection",
             Resource::Group(_) => "group",
+            Resource::TransactionalId(_) => "transactional id",
             Resource::Cluster => "cluster",
         };
         let right = format!("{action:?} {kind}").to_lowercase();

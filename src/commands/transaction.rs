@@ -1,4 +1,4 @@
-//! `prkdb transaction`: lists and aborts the open transactions of Kafka clients.
+//! `prkdb transaction`: lists and aborts the open transactions of Kafka clients, and releases their ids.
 
 use prkdb_client::{ErrorCode, latest::wire::OpenTransaction};
 use prkdb_documents::failure::{Failure, Result};
@@ -12,7 +12,8 @@ use crate::support::{
 const EXAMPLES: &str = "\
 Examples:
   prkdb transaction list
-  prkdb transaction abort billing";
+  prkdb transaction abort billing
+  prkdb transaction release billing";
 
 const TRANSACTIONS: Listing = Listing {
     schema: "prkdb.transaction-list/1",
@@ -41,6 +42,8 @@ enum Command {
     List(ListArgs),
     /// Abort an open transaction, and fence its producer
     Abort(AbortArgs),
+    /// Remove the owner of a transactional id, so that another user can take it
+    Release(ReleaseArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -54,33 +57,58 @@ struct AbortArgs {
     id: String,
 }
 
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  prkdb transaction release billing")]
+struct ReleaseArgs {
+    /// The producer's transactional.id
+    id: String,
+}
+
 /// Runs `transaction`.
 ///
 /// # Errors
-/// 3 if the id has no open transaction, 7 if it commits first.
+/// 3 if the id is not known or has no open transaction to abort, 7 if that commits first.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
-    if matches!(args.command, Command::List(_)) {
-        session.output.begin(TRANSACTIONS)?;
+    let (schema, done, id) = match args.command {
+        Command::List(_) => return list(session).await,
+        Command::Abort(AbortArgs { id }) => {
+            abort(session, &id).await?;
+            ("prkdb.transaction-abort/1", "aborted the transaction of", id)
+        }
+        Command::Release(ReleaseArgs { id }) => {
+            let client = session.client().await?;
+            let released = session.writing(client.latest().release_transactional_id(&id)).await;
+            released.map_err(|error| session::failure(&error))?;
+            ("prkdb.transaction-release/1", "released the transactional id", id)
+        }
+    };
+    if session.output.options.format.is_json() {
+        let mut document = Object::document(schema);
+        document.add("id", id.as_str());
+        return session.output.document(&document);
     }
+    session.output.confirmation(&format!("{done} {}", id.escape_debug()))
+}
+
+async fn list(session: &mut Session) -> Result {
+    session.output.begin(TRANSACTIONS)?;
     let client = session.client().await?;
     let open =
         client.latest().list_transactions().await.map_err(|error| session::failure(&error))?;
-    let Command::Abort(AbortArgs { id }) = args.command else {
-        return session.output.list(TRANSACTIONS, open.iter().map(row).collect(), &session.stderr);
-    };
+    session.output.list(TRANSACTIONS, open.iter().map(row).collect(), &session.stderr)
+}
+
+async fn abort(session: &mut Session, id: &str) -> Result {
+    let client = session.client().await?;
+    let open =
+        client.latest().list_transactions().await.map_err(|error| session::failure(&error))?;
     let listed = open.iter().find(|transaction| transaction.id == id).ok_or_else(|| {
         Failure::of(ErrorCode::KeyNotFound, format!("'{id}' has no open transaction"))
             .hint("prkdb transaction list")
     })?;
     let aborted = session.writing(client.latest().abort_transaction(listed)).await;
-    aborted.map_err(|error| session::failure(&error))?;
-    if session.output.options.format.is_json() {
-        let mut document = Object::document("prkdb.transaction-abort/1");
-        document.add("id", id.as_str());
-        return session.output.document(&document);
-    }
-    session.output.confirmation(&format!("aborted the transaction of {}", id.escape_debug()))
+    Ok(aborted.map_err(|error| session::failure(&error))?)
 }
 
 /// Warns that a partition ends at an offset for its readers. An `id` that is not known is empty.

@@ -39,6 +39,7 @@ const ANY: i8 = 1;
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
 const CLUSTER: i8 = 4;
+const TRANSACTIONAL_ID: i8 = 5;
 /// Types of patterns. `MATCH` finds every pattern that covers a name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
@@ -74,6 +75,7 @@ pub(super) fn operations(call: &Call, is_asked: bool, resource: Resource<'_>) ->
             (Action::Commit, &[READ]),
             (Action::Delete, &[DELETE]),
         ],
+        Resource::TransactionalId(_) => &[(Action::Write, &[DESCRIBE, WRITE])],
         Resource::Cluster => &[
             (Action::Observe, &[DESCRIBE, DESCRIBE_CONFIGS, IDEMPOTENT_WRITE]),
             (Action::Administer, &[CREATE, ALTER, ALTER_CONFIGS]),
@@ -90,18 +92,22 @@ fn acls_of(role: &Role) -> Vec<(Pattern, &'static [i8])> {
         vec![
             (literal(TOPIC, "*"), topics),
             (literal(GROUP, "*"), others),
+            (literal(TRANSACTIONAL_ID, "*"), others),
             (literal(CLUSTER, "kafka-cluster"), others),
         ]
     };
     if let Role::Scoped(level, pattern) = role {
         let prefix = pattern.strip_suffix('*').filter(|prefix| !prefix.is_empty());
         let (form, name) = prefix.map_or((LITERAL, pattern.as_str()), |prefix| (PREFIXED, prefix));
-        let (topics, groups): (&[i8], &[i8]) = match level {
-            Level::Reader => (&[READ, DESCRIBE, DESCRIBE_CONFIGS], &[READ, DESCRIBE]),
-            Level::Writer => (&[READ, WRITE, DESCRIBE, DESCRIBE_CONFIGS], &[READ, DESCRIBE]),
-            Level::Owner => (&[ALL], &[ALL]),
+        let (topics, groups, ids): (&[i8], &[i8], &[i8]) = match level {
+            Level::Reader => (&[READ, DESCRIBE, DESCRIBE_CONFIGS], &[READ, DESCRIBE], &[]),
+            Level::Writer => {
+                (&[READ, WRITE, DESCRIBE, DESCRIBE_CONFIGS], &[READ, DESCRIBE], &[WRITE, DESCRIBE])
+            }
+            Level::Owner => (&[ALL], &[ALL], &[ALL]),
         };
-        vec![((TOPIC, form, name.to_owned()), topics), ((GROUP, form, name.to_owned()), groups)]
+        let kinds = [(TOPIC, topics), (GROUP, groups), (TRANSACTIONAL_ID, ids)];
+        kinds.map(|(kind, operations)| ((kind, form, name.to_owned()), operations)).into()
     } else if *role == Role::Admin {
         everything(&[ALL][..], &[ALL][..])
     } else if *role == Role::Monitor {
@@ -174,13 +180,15 @@ pub(super) async fn describe_acls(
 fn grant_for(acl: &AclCreation) -> Option<String> {
     let user = user_name(acl.principal.strip_prefix("User:")?).ok()?;
     let level = match acl.operation {
+        _ if acl.resource_type == TRANSACTIONAL_ID => "writer",
         READ | DESCRIBE | DESCRIBE_CONFIGS => "reader",
         WRITE => "writer",
         _ => "owner",
     };
     let star = if acl.resource_pattern_type == PREFIXED { "*" } else { "" };
     let role: Role = format!("{level}:{}{star}", acl.resource_name.as_str()).parse().ok()?;
-    let fits = acl.permission_type == ALLOW && [TOPIC, GROUP].contains(&acl.resource_type);
+    let fits = acl.permission_type == ALLOW
+        && [TOPIC, GROUP, TRANSACTIONAL_ID].contains(&acl.resource_type);
     fits.then(|| format!("{} {}", quoted(user.as_ref()), quoted(role.to_string().as_ref())))
 }
 

@@ -33,6 +33,7 @@ use super::{
     login::{Login, State},
     requests::{Pending, Request},
     sequences::OpenSequences,
+    stalls::Stalls,
 };
 
 /// Requests of a connection that are read and not answered (`kafka-requests`).
@@ -62,6 +63,7 @@ pub(super) struct Session {
     pub(super) batches: Arc<Semaphore>,
     pub(super) commits: OpenCommits,
     pub(super) accepted: ClientConnection,
+    pub(super) stalls: Stalls,
     /// Cancelled when no more requests are read. Requests then stop waiting for records or members.
     pub(super) closing: CancellationToken,
 }
@@ -85,6 +87,7 @@ impl Session {
             batches: Arc::new(Semaphore::new(BATCHES_MAX)),
             commits: OpenCommits::default(),
             accepted: ClientConnection::accepted(),
+            stalls: Stalls::default(),
             closing,
         }
     }

@@ -5,6 +5,7 @@
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
 //! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `polled`, `commits`,
 //!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `quorum`, `transactions`.
+//! - `stalls`: wakes a producer that waits for a former coordinator.
 //!
 //! Does not know: gRPC, consensus, terminals.
 
@@ -44,6 +45,7 @@ mod sequences;
 mod settings;
 mod shape;
 mod shapes;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod topics;

@@ -51,7 +51,7 @@ pub(super) fn refused(call: &Call, refusal: Refusal, knows_fenced: bool) -> Erro
         Refusal::UnknownProducer => Code::InvalidProducerIdMapping,
         Refusal::InvalidState => Code::InvalidTxnState,
         Refusal::Moving => Code::ConcurrentTransactions,
-        Refusal::NotOwner => Code::TransactionalIdAuthorizationFailed,
+        Refusal::NotAllowed => Code::TransactionalIdAuthorizationFailed,
         Refusal::InvalidTimeout => Code::InvalidTransactionTimeout,
         Refusal::Limit(limit) => {
             // These answers have no room for a message.
@@ -161,6 +161,7 @@ pub(super) async fn add_offsets(
     let producer =
         producer(call, &request.transactional_id, request.producer_id, request.producer_epoch);
     let added = transactions::add_group(&call.context, producer, &request.group_id).await;
+    let added = added.map(|shard| call.session.stalls.expect_offsets(call, shard));
     let added = added.map_err(|refusal| refused(call, refusal, call.version >= 2));
     AddOffsetsToTxnResponse::default().with_error_code(call.code(&added))
 }
@@ -168,6 +169,7 @@ pub(super) async fn add_offsets(
 pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
     let producer =
         producer(call, &request.transactional_id, request.producer_id, request.producer_epoch);
+    call.session.stalls.end();
     let ended = transactions::end(&call.context, producer, request.committed).await;
     EndTxnResponse::default()
         .with_error_code(call.code(&ended.map_err(|it| refused(call, it, call.version >= 2))))
@@ -270,9 +272,13 @@ pub(super) async fn list(
     call: &Call,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
-    let rows = transactions::list(&call.context).await.map_err(Error::from);
-    let response = ListTransactionsResponse::default().with_error_code(call.code(&rows));
     let states: BTreeSet<_> = request.state_filters.into_iter().collect();
+    // A job that starts asks for its open transactions, which are few among its ids.
+    let is_unfinished = |state: &str| state == "Ongoing" || state.starts_with("Prepare");
+    let only_unfinished = request.duration_filter >= 0
+        || (!states.is_empty() && states.iter().all(|state| is_unfinished(state)));
+    let rows = transactions::list(&call.context, only_unfinished).await.map_err(Error::from);
+    let response = ListTransactionsResponse::default().with_error_code(call.code(&rows));
     let producers: BTreeSet<_> = request.producer_id_filters.into_iter().collect();
     let is_asked = |(_, row, age_ms): &(String, Row, i64)| {
         (states.is_empty() || states.contains(&text(state(row))))

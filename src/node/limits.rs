@@ -70,8 +70,10 @@ pub mod names {
     pub const KAFKA_GROUP_MEMBERS: &str = "kafka-group-members";
     /// Size of a Kafka consumer's subscription or assignment.
     pub const KAFKA_MEMBER_BYTES: &str = "kafka-member-bytes";
+    /// Memory of the transactional ids of Kafka clients.
+    pub const TRANSACTIONAL_ID_MEMORY: &str = "transactional-id-memory";
     /// All of them.
-    pub const ALL: [&str; 15] = [
+    pub const ALL: [&str; 16] = [
         CONNECTIONS,
         NODE_BYTES,
         CONNECTION_BYTES,
@@ -87,6 +89,7 @@ pub mod names {
         KAFKA_REQUEST_BYTES,
         KAFKA_GROUP_MEMBERS,
         KAFKA_MEMBER_BYTES,
+        TRANSACTIONAL_ID_MEMORY,
     ];
 }
 

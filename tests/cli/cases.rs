@@ -62,6 +62,7 @@ const CASES: &[Case] = &[
     case("transaction", "", "--help", 0),
     case("transaction list", "--columns nope", "", 4),
     case("transaction abort", "", "billing", 4),
+    case("transaction release", "", "billing", 4),
     case("shard", "", "--help", 0),
     case("shard list", "--columns nope", "", 4),
     case("shard describe", "x", "1", 4),

@@ -102,6 +102,7 @@ fn expected(example: &str) -> i32 {
         | "prkdb member replace 3 --yes --wait 10m"
         | "prkdb consumer remove-member my-group pod-3"
         | "prkdb transaction abort billing"
+        | "prkdb transaction release billing"
         | "prkdb shard move 1 --from 2 --to 5 --wait"
         | "prkdb drain 2"
         | "prkdb partition move users:3 --to-shard 2 --wait"

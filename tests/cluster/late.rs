@@ -1,7 +1,15 @@
 //! The first attempt of a change arrives after its repeat, and after later changes. It must change nothing.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{SocketAddr, TcpStream},
+};
 
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, GroupId, InitProducerIdRequest, SaslAuthenticateRequest,
+    SaslHandshakeRequest, TransactionalId,
+};
 use prkdb_client::{Delete, Put, Transport, wire};
 use prkdb_testkit::{wait_until, within_limit};
 
@@ -11,6 +19,7 @@ use crate::{
     raw_calls::methods,
     relay::Relay,
     shell::{Follower, WITH_USERS, text},
+    transactions::client::exchange,
 };
 
 /// An RPC; the steps before its call; the step that calls it; later steps; the command that shows what it could change.
@@ -48,6 +57,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Collections/Move", "", "partition move r:0 --to-shard 1", "collection drop r --confirm r", "collection list --columns name"),
     ("Admin/CreateSnapshot", "", "snapshot create", "put -c t k later", RECORDS),
     ("Admin/ConfirmBackup", "", "backup create first", "backup create later", "metrics --match last_backup"),
+    ("Txn/Release", "@kafka-transaction", "transaction release id", "@kafka-transaction", "transaction list --columns id,owner"),
     ("Access/CreateUser", "", "user create ann --role monitor --no-token", "user drop ann --yes", "user list"),
     ("Access/AlterUser", "user create ann --role monitor --no-token", "user grant ann admin", "user revoke ann admin", "user list"),
     ("Access/DropUser", "", "user drop ann --yes", "user create ann --role monitor --no-token", "user list"),
@@ -94,7 +104,7 @@ fn every_rpc_has_a_row_or_stores_nothing() {
 async fn a_late_attempt_changes_no_data() {
     let mut cluster = Cluster::new(1).with(&WITH_USERS);
     cluster.must(0, "auth init");
-    cluster.start_again(&[0]);
+    cluster.start_alone(0, &["--kafka", "127.0.0.1:0"]);
     fs::write(cluster.home().join("pairs"), "k,first\n").unwrap();
     let token = Some(cluster.must(0, "user create root --role admin"));
     Scene { cluster, token, reader: None }.play(ON_ONE_NODE).await;
@@ -113,6 +123,25 @@ async fn a_late_attempt_changes_no_member_and_no_leader() {
     ]);
     cluster.start_alone(0, &[]);
     Scene { cluster, token: None, reader: None }.play(ON_TWO_NODES).await;
+}
+
+/// Opens a Kafka transaction of the id `id`, which the token's user then owns.
+fn open_transaction(address: &str, token: &str) {
+    let socket = &mut TcpStream::connect(address).unwrap();
+    let handshake = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
+    let login =
+        SaslAuthenticateRequest::default().with_auth_bytes(format!("\0root\0{token}").into());
+    exchange(socket, 1, &handshake).unwrap();
+    exchange(socket, 1, &login).unwrap();
+    let id = TransactionalId("id".into());
+    let init = InitProducerIdRequest::default().with_transactional_id(Some(id.clone()));
+    let started = exchange(socket, 4, &init.with_transaction_timeout_ms(3_600_000)).unwrap();
+    let add = AddOffsetsToTxnRequest::default()
+        .with_transactional_id(id)
+        .with_producer_id(started.producer_id)
+        .with_producer_epoch(started.producer_epoch)
+        .with_group_id(GroupId("other".into()));
+    assert_eq!(exchange(socket, 3, &add).unwrap().error_code, 0);
 }
 
 struct Scene {
@@ -198,6 +227,10 @@ impl Scene {
                     ..Default::default()
                 };
                 client.commit_offsets(request).await.unwrap();
+            }
+            "kafka-transaction" => {
+                let node = client.latest().status().await.unwrap().node.unwrap();
+                open_transaction(&node.kafka_address, self.token.as_ref().unwrap());
             }
             "revoke" => {
                 let id = cluster.must(0, "token list --user ann --columns id --no-headers");

@@ -90,21 +90,3 @@ def test_a_successor_and_a_timeout_abort_and_fence(node):
     assert (
         error_of(lambda: producer(node, "long", {"transaction.timeout.ms": 3_600_001})) == KafkaError.INVALID_TRANSACTION_TIMEOUT
     )
-
-
-def test_an_id_belongs_to_its_first_user(start, tmp_path):
-    run(PRKDB, "auth", "init", cwd=tmp_path)
-    node = start(1, "--cluster-key=cluster.key")
-    node.environment["PRKDB_CLUSTER_KEY"] = "cluster.key"
-    (tmp_path / "ca.pem").write_text(node.prkdb("auth ca"))
-    node.config |= {"security.protocol": "SASL_SSL", "ssl.ca.location": str(tmp_path / "ca.pem"), "sasl.mechanism": "PLAIN"}
-    node.prkdb("collection create t --no-index")
-    ann, bob = (
-        {"sasl.username": name, "sasl.password": node.prkdb(f"user create {name} --role writer:t").strip()}
-        for name in ["ann", "bob"]
-    )
-    writer = producer(node, config=ann)
-    write(writer, "of ann")
-    assert error_of(lambda: producer(node, config=bob)) == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    assert [(row["id"], row["owner"]) for row in node.rows("transaction list")] == [("id", "ann")]
-    writer.commit_transaction(PATIENCE)

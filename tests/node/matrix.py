@@ -58,6 +58,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Txn/CommitEvents": ("write", "collection", "as Commit; offsets need the rights of Groups/CommitOffsets"),
     "Txn/List": ("monitor", "cluster", ""),
     "Txn/Abort": ("administer", "cluster", ""),
+    "Txn/Release": ("administer", "cluster", ""),
     "Txn/Rollback": ("a user", "", "another user's snapshot stays"),
     "Collections/List": ("list", "collections", ""),
     "Collections/Create": ("own", "collection", ""),

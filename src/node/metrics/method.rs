@@ -113,6 +113,8 @@ methods! {
     ListTransactions = "Txn/List";
     /// An operator's abort of a Kafka transaction.
     AbortTransaction = "Txn/Abort";
+    /// An operator's release of a transactional id.
+    ReleaseTransactionalId = "Txn/Release";
     /// The list of collections.
     ListCollections = "Collections/List";
     /// The creation of a collection.

@@ -20,6 +20,7 @@ pub const LIMIT_REMEDIES: &[[&str; 3]] = &[
     [names::KAFKA_REQUEST_BYTES, "size of a Kafka request", "lower the client's `max.request.size`; the log names the client"],
     [names::KAFKA_GROUP_MEMBERS, "Kafka consumers in one group", "split the group"],
     [names::KAFKA_MEMBER_BYTES, "size of a Kafka consumer's subscription or assignment", "subscribe to fewer topics"],
+    [names::TRANSACTIONAL_ID_MEMORY, "memory of Kafka's transactional ids; idle ones are removed early", "raise `serve --transactional-id-memory`"],
 ];
 
 #[cfg(test)]

@@ -39,6 +39,8 @@ pub enum Resource<'a> {
     Collection(&'a str),
     /// A consumer group, by name.
     Group(&'a str),
+    /// A transactional id of Kafka clients.
+    TransactionalId(&'a str),
     /// The cluster as a whole.
     Cluster,
 }
@@ -48,6 +50,7 @@ impl fmt::Display for Resource<'_> {
         match self {
             Self::Collection(name) => write!(f, "collection '{name}'"),
             Self::Group(name) => write!(f, "group '{name}'"),
+            Self::TransactionalId(id) => write!(f, "transactional id '{id}'"),
             Self::Cluster => f.write_str("the cluster"),
         }
     }

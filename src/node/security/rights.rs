@@ -37,6 +37,11 @@ impl Policy for Security {
 }
 
 impl Users {
+    /// Returns whether a user exists, and may write to some collection.
+    pub(crate) fn is_writer(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|user| user.roles.iter().any(role::allows_some_write))
+    }
+
     /// Returns the user of a login whose credential is still valid.
     pub(super) fn find(&self, login: &Login, now_ms: i64) -> Result<&User, Failure> {
         let Login { name, proof, expires_ms } = login;

@@ -24,6 +24,11 @@ pub(super) fn allows(role: &Role, action: Action, resource: Resource<'_>) -> boo
     }
 }
 
+/// Returns whether a role allows writing to some collection.
+pub(super) fn allows_some_write(role: &Role) -> bool {
+    matches!(role, Role::Admin | Role::Scoped(Level::Writer | Level::Owner, _))
+}
+
 /// Returns the smallest role that allows an action.
 pub(super) fn needed_for(action: Action, resource: Resource<'_>) -> Option<Role> {
     match (action, resource) {
@@ -31,15 +36,20 @@ pub(super) fn needed_for(action: Action, resource: Resource<'_>) -> Option<Role>
         (Action::Monitor, _) => Some(Role::Monitor),
         (Action::BackUp, _) => Some(Role::Backup),
         (_, Resource::Cluster) => Some(Role::Admin),
-        (_, Resource::Collection(name) | Resource::Group(name)) => {
-            Some(Role::Scoped(level_for(action)?, name.to_owned()))
-        }
+        (
+            _,
+            Resource::Collection(name) | Resource::Group(name) | Resource::TransactionalId(name),
+        ) => Some(Role::Scoped(level_for(action)?, name.to_owned())),
     }
 }
 
-/// Names of collections compare regardless of case, those of groups exactly.
+/// Names of collections compare regardless of case, all others exactly.
 fn is_match(pattern: &str, resource: Resource<'_>) -> bool {
-    let (Resource::Collection(name) | Resource::Group(name)) = resource else { return false };
+    let (Resource::Collection(name) | Resource::Group(name) | Resource::TransactionalId(name)) =
+        resource
+    else {
+        return false;
+    };
     let (wanted, name) = match pattern.strip_suffix('*') {
         Some(prefix) => (prefix, name.get(..prefix.len()).unwrap_or(name)),
         None => (pattern, name),
@@ -66,6 +76,7 @@ mod tests {
             let found = [Resource::Collection(name), Resource::Group(name)]
                 .map(|resource| is_match(pattern, resource));
             assert_eq!(found, [as_collection, as_group], "{pattern} {name}");
+            assert_eq!(is_match(pattern, Resource::TransactionalId(name)), as_group);
         }
     }
 }

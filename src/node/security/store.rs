@@ -158,7 +158,7 @@ impl Users {
     }
 
     /// Reads the rows that have changed. The log names them; if it has lost some, all rows are read.
-    pub(super) fn refresh(node: &Node) -> Result<Arc<Self>, Failure> {
+    pub(crate) fn refresh(node: &Node) -> Result<Arc<Self>, Failure> {
         let (security, handle) = (node.security(), node.shard(0)?);
         let mut read = lock(&security.users_read);
         let revision = handle.shard.revision();

@@ -405,6 +405,15 @@ impl Txn for TxnService {
             .await
     }
 
+    async fn release(
+        &self,
+        request: Request<v1::ReleaseTransactionalIdRequest>,
+    ) -> Result<Response<v1::ReleaseTransactionalIdReply>, Status> {
+        let context = self.admission.of(&request);
+        let releasing = crate::transactions::release(&context, request.get_ref());
+        context.answer(Method::ReleaseTransactionalId, releasing).await
+    }
+
     async fn rollback(
         &self,
         request: Request<v1::RollbackTxnRequest>,

@@ -8,9 +8,7 @@ use prkdb_types::{
     command::PartitionPlace,
 };
 
-use super::{
-    Partition, Producer, Refusal, coordinator::now_ms, requests::check_owner, row::Epoch, store,
-};
+use super::{Partition, Producer, Refusal, coordinator::now_ms, owners, row::Epoch, store};
 use crate::{
     context::Context,
     groups::{self, CommitKey, classic},
@@ -29,7 +27,7 @@ async fn registered(
     let node = &context.node;
     let checked = || {
         let (row, _) = store::read(node, id)?.ok_or(Refusal::UnknownProducer)?;
-        check_owner(context, &row)?;
+        owners::check(context, id, &row)?;
         row.check_batch(
             epoch,
             Partition { collection: route.collection.id, number: place.number },

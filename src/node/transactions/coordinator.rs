@@ -30,6 +30,7 @@ pub(crate) struct Coordinator {
     running: RwLock<()>,
     /// The decision of each id that is being sent, and the shards that have not confirmed it.
     sent: Mutex<HashMap<String, (EndTransaction, BTreeSet<u32>)>>,
+    pub(super) room: super::memory::Room,
     pub(super) requests: LastRequests,
     pub(super) closed: super::moves::Closed,
 }
@@ -139,7 +140,8 @@ pub(super) async fn change(
                 Some((row, _)) if row.is_decided() => Some(carry_out(node, id, row.clone()).await?),
                 other => other.as_ref().map(|(row, _)| row.clone()),
             };
-            // A backup may lack records of a transaction that was open, so that one must not commit.
+            // A backup may lack records of a transaction that was open, so that one must not commit. Its producer
+            // is fenced for good: a successor may have got the next epoch after the backup.
             let is_restored =
                 |row: &Row| row.phase() == Phase::Open && row.cluster != cluster(node);
             let (next, is_own) = match known {

@@ -1,6 +1,6 @@
 //! Names the transaction that the readers of a partition wait for.
 
-use super::{Partition, Row, requests::may_see, store};
+use super::{Partition, Row, owners::may_see, store};
 use crate::context::Context;
 
 /// The unfinished transactions, which are read when the first one is asked for.
@@ -17,7 +17,7 @@ impl Holders {
         let here = rows.iter().filter(|(_, row)| row.partitions.binary_search(&partition).is_ok());
         let oldest = here.min_by_key(|(_, row)| row.began_ms);
         oldest
-            .filter(|(_, row)| may_see(context, row))
+            .filter(|(id, row)| may_see(context, id, row))
             .map(|(id, _)| id.clone())
             .unwrap_or_default()
     }

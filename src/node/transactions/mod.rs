@@ -5,6 +5,7 @@
 //!
 //! - `row`: the state of an id, and how requests change it; pure. `store`: reads and writes rows.
 //! - `coordinator`: applies a change, and sends a decision to the shards. `requests`: what clients and operators ask.
+//! - `owners`: who may use an id. `memory`: removes idle ids beyond their limit.
 //! - `connections`: refuses a request that arrives after its repeat.
 //! - `batches`: checks records and offsets against the row, at the leader of their partition.
 //! - `holders`: names the transaction that the readers of a partition wait for.
@@ -15,7 +16,9 @@ mod batches;
 mod connections;
 mod coordinator;
 mod holders;
+mod memory;
 mod moves;
+mod owners;
 mod requests;
 mod row;
 mod store;
@@ -27,6 +30,7 @@ pub(crate) use coordinator::{Coordinator, end_here};
 pub use coordinator::{Pause, pause};
 pub(crate) use holders::Holders;
 pub(crate) use moves::Drain;
+pub(crate) use owners::release;
 pub use requests::{Producer, add_group, add_partitions, describe, end, init, list};
 pub(crate) use requests::{abort, unfinished};
 pub use row::{Partition, Phase, Refusal, Row};

@@ -6,6 +6,7 @@ use prkdb_types::{ErrorCode, shell};
 use super::{
     ClientConnection, Partition, Phase, Refusal, Row,
     coordinator::{change, cluster, confirm, new_producer, now_ms},
+    owners::{self, may_see},
     row::Epoch,
     store,
 };
@@ -38,17 +39,6 @@ impl Producer<'_> {
     }
 }
 
-/// Refuses a caller that is neither the owner of an id nor an admin.
-pub(super) fn check_owner(context: &Context, row: &Row) -> Result<(), Refusal> {
-    let is_own = row.owner.is_empty()
-        || context.principal().login().is_some_and(|login| *login.name == *row.owner);
-    if is_own || context.may(Action::Administer, Resource::Cluster) {
-        Ok(())
-    } else {
-        Err(Refusal::NotOwner)
-    }
-}
-
 /// Gives a producer the next epoch of its id, and aborts the open transaction of the one before.
 ///
 /// # Errors
@@ -67,11 +57,10 @@ pub async fn init(
     let (known, spare) =
         (Some(producer.epoch()).filter(|known| known.producer >= 0), new_producer()?);
     change(node, id, |row, term| {
-        let mut row = row.unwrap_or_else(|| Row::new(spare));
-        check_owner(context, &row)?;
-        if let Some(login) = context.principal().login().filter(|_| row.owner.is_empty()) {
-            row.owner = String::from(&*login.name);
+        if row.is_none() {
+            node.transactions.room.check(node)?;
         }
+        let row = owners::take(context, id, row.unwrap_or_else(|| Row::new(spare)))?;
         let next = row.clone().init(known, timeout_ms, spare)?;
         if next.current != row.current {
             node.transactions.requests.note((0, term), id, connection);
@@ -90,7 +79,7 @@ async fn change_own(
     let node = &context.node;
     let checked = |row: Option<Row>, term| {
         let row = row.ok_or(Refusal::UnknownProducer)?;
-        check_owner(context, &row)?;
+        owners::check(context, producer.id, &row)?;
         row.check_producer(producer.epoch())?;
         node.transactions.requests.admit((0, term), producer.id, producer.connection)?;
         step(row)
@@ -115,7 +104,7 @@ pub async fn add_partitions(
     .await
 }
 
-/// Adds the partition with a group's offsets to a producer's transaction.
+/// Adds the partition with a group's offsets to a producer's transaction, and returns the shard of that partition.
 ///
 /// # Errors
 /// A [`Refusal`].
@@ -123,7 +112,7 @@ pub async fn add_group(
     context: &Context,
     producer: Producer<'_>,
     group: &str,
-) -> Result<(), Refusal> {
+) -> Result<u32, Refusal> {
     let of_group = |failure| Refusal::Group(groups::classic::Refusal::Failed(failure));
     context
         .authorise(Action::Commit, Resource::Group(group))
@@ -131,9 +120,9 @@ pub async fn add_group(
         .map_err(of_group)?;
     catalog::ensure_internal(&context.node, groups::COLLECTION, groups::settings()).await?;
     let route = context.node.route(groups::COLLECTION)?;
-    let partition =
-        Partition { collection: route.collection.id, number: route.of(group.as_bytes())?.number };
-    add_partitions(context, producer, &[partition]).await
+    let place = route.of(group.as_bytes())?;
+    let partition = Partition { collection: route.collection.id, number: place.number };
+    add_partitions(context, producer, &[partition]).await.map(|()| place.shard)
 }
 
 /// Commits or aborts a producer's transaction, and returns when readers see the outcome.
@@ -145,11 +134,15 @@ pub async fn end(
     producer: Producer<'_>,
     is_commit: bool,
 ) -> Result<(), Refusal> {
-    change_own(context, producer, |row| row.end(is_commit)).await
-}
-
-pub(super) fn may_see(context: &Context, row: &Row) -> bool {
-    check_owner(context, row).is_ok() || context.may(Action::Monitor, Resource::Cluster)
+    let ended = change_own(context, producer, |row| row.end(is_commit)).await;
+    // After a timeout, clients abort before they ask for the next epoch, and take "fenced" for a successor.
+    if ended == Err(Refusal::Fenced) && !is_commit {
+        let stored = store::read(&context.node, producer.id)?;
+        if stored.is_some_and(|(row, _)| row.is_aborted_for(producer.epoch())) {
+            return Ok(());
+        }
+    }
+    ended
 }
 
 /// Returns the row of an id, if there is one.
@@ -160,7 +153,7 @@ pub async fn describe(context: &Context, id: &str) -> Result<Option<Row>, Refusa
     let node = &context.node;
     confirm(node, node.check_leads(0)?).await?;
     match store::read(node, id)? {
-        Some((row, _)) if !may_see(context, &row) => Err(Refusal::NotOwner),
+        Some((row, _)) if !may_see(context, id, &row) => Err(Refusal::NotAllowed),
         found => Ok(found.map(|(row, _)| node.transactions.shown(id, row))),
     }
 }
@@ -170,18 +163,21 @@ pub async fn describe(context: &Context, id: &str) -> Result<Option<Row>, Refusa
 ///
 /// # Errors
 /// [`ErrorCode::NoLeader`].
-pub async fn list(context: &Context) -> Result<Vec<(String, Row, i64)>, Failure> {
+pub async fn list(
+    context: &Context,
+    only_unfinished: bool,
+) -> Result<Vec<(String, Row, i64)>, Failure> {
     let node = &context.node;
     node.catch_up_catalog().await?;
     if node.leader_elsewhere(0).is_some() {
         return Ok(Vec::new());
     }
-    let (rows, now_ms) = (store::all(node, false)?.into_iter(), now_ms(node)?);
+    let (rows, now_ms) = (store::all(node, only_unfinished)?.into_iter(), now_ms(node)?);
     let aged = |(id, row): (String, Row)| {
         let (age_ms, row) = (now_ms - row.began_ms, node.transactions.shown(&id, row));
         (id, row, age_ms)
     };
-    Ok(rows.filter(|(_, row)| may_see(context, row)).map(aged).collect())
+    Ok(rows.filter(|(id, row)| may_see(context, id, row)).map(aged).collect())
 }
 
 fn shown(node: &Node, id: String, row: Row, now_ms: i64) -> Option<v1::OpenTransaction> {

@@ -22,8 +22,8 @@ pub enum Refusal {
     UnknownProducer,
     /// The request does not fit the state of the transaction.
     InvalidState,
-    /// The id belongs to another user.
-    NotOwner,
+    /// The caller may not use the id.
+    NotAllowed,
     /// The timeout is not between a millisecond and an hour.
     InvalidTimeout,
     /// The limit with this name is reached.
@@ -82,13 +82,13 @@ pub struct Epoch {
 /// The row of a transactional id.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Row {
-    /// The user who initialised it first; empty if there were no users.
+    /// The user who may use it without a role for its name; empty for none.
     #[prost(string, tag = "1")]
     pub owner: String,
     /// The only producer whose requests count.
     #[prost(message, required, tag = "2")]
     pub current: Epoch,
-    /// The producer that asked for the current epoch, and may ask again.
+    /// The producer that gets the current epoch when it asks: it has asked before, or its transaction has timed out.
     #[prost(message, optional, tag = "3")]
     previous: Option<Epoch>,
     #[prost(int32, tag = "4")]
@@ -116,6 +116,11 @@ impl Row {
     /// Returns the row of a new id.
     pub(super) fn new(producer: i64) -> Self {
         Self { current: Epoch { producer, epoch: -1 }, ..Self::default() }
+    }
+
+    /// Returns the row with another owner.
+    pub(super) fn owned_by(self, user: &str) -> Self {
+        Self { owner: user.to_owned(), ..self }
     }
 
     /// Returns whether the outcome is written, and the shards have to learn of it.
@@ -157,6 +162,19 @@ impl Row {
             Epoch { producer: spare, epoch: 0 }
         };
         Self { current, previous: None, ..self }
+    }
+
+    /// Aborts a transaction that has timed out. Its producer has no successor, so it may ask for the next epoch.
+    pub(super) fn timed_out(self, spare: i64) -> Self {
+        assert_eq!(self.phase(), Phase::Open, "only an open transaction times out");
+        Self { previous: Some(self.current), ..self.fenced(spare) }
+    }
+
+    /// Returns whether the last transaction is of this producer and was aborted, and the producer may go on.
+    pub(super) fn is_aborted_for(&self, of: Epoch) -> bool {
+        matches!(self.phase(), Phase::Aborting | Phase::Aborted)
+            && self.writer == of
+            && self.previous == Some(of)
     }
 
     /// Starts a producer. `known` is what it had before, if it goes on after an error.
@@ -260,6 +278,23 @@ mod tests {
         assert_eq!(next.clone().init(first, 1000, 8), Ok(next.clone()));
         let third = next.init(None, 1000, 8).unwrap().completed();
         assert_eq!(third.init(first, 1000, 8), Err(Refusal::Fenced));
+    }
+
+    #[test]
+    fn a_producer_goes_on_after_a_timeout_until_it_has_a_successor() {
+        for epoch in [0, EPOCH_MAX] {
+            let slow = Epoch { producer: 7, epoch };
+            let row = Row { current: slow, writer: slow, ..open() }.timed_out(8).completed();
+            assert_eq!(row.check_producer(slow), Err(Refusal::Fenced));
+            assert_eq!(row.clone().init(Some(slow), 1000, 9), Ok(row.clone()));
+            assert_eq!(row.clone().end(true), Err(Refusal::InvalidState));
+            assert!(row.is_aborted_for(slow));
+            let successor = row.init(None, 1000, 9).unwrap();
+            assert!(!successor.is_aborted_for(slow));
+            assert_eq!(successor.clone().init(Some(slow), 1000, 9), Err(Refusal::Fenced));
+            let late = successor.add(&[PARTITION], 60, 0).unwrap().timed_out(9).completed();
+            assert_eq!(late.init(Some(slow), 1000, 9), Err(Refusal::Fenced));
+        }
     }
 
     #[test]

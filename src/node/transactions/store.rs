@@ -6,23 +6,20 @@
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_storage::{
-    ShardSnapshot,
-    kv::tree::Leaf,
-    sequencer::{Attached, Basis, KeyChange, KeyVersion, Transaction, WriteRequest},
-};
+use prkdb_storage::sequencer::{Attached, Basis, KeyChange, KeyVersion, Transaction, WriteRequest};
 use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Isolation, headers::Ttl};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{Phase, Refusal, Row};
-use crate::{Node, catalog, outcome::Failure, rows};
+use crate::{
+    Node, catalog,
+    outcome::Failure,
+    rows::{self, RowChanges},
+};
 
 /// The internal collection of the rows.
 pub(crate) const COLLECTION: &str = "__transactions";
-
-/// The number of ids that a cluster remembers (`transactional-ids`).
-const IDS_MAX: usize = 100_000;
 
 /// How long an id without a transaction is remembered.
 const IDLE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -56,22 +53,15 @@ pub(super) fn read(node: &Node, id: &str) -> Result<Option<(Row, u64)>, Failure>
     found.map(|found| Ok((decode(found.value)?, found.version))).transpose()
 }
 
-/// Returns the ids that have a key of one kind, each with the leaf of that key.
-fn ids(
-    snapshot: &ShardSnapshot,
-    collection: u32,
-    kind: u8,
-) -> impl Iterator<Item = (Vec<u8>, Leaf)> {
-    let keys = snapshot.range(collection, Bound::Included(&[kind]), Bound::Excluded(&[kind + 1]));
-    keys.map(|(mut key, leaf)| (key.split_off(1), leaf))
-}
-
 /// Returns the rows of all ids, or of those with an unfinished transaction.
 pub(super) fn all(node: &Node, only_unfinished: bool) -> Result<Vec<(String, Row)>, Failure> {
     let Some(route) = rows::route(node, COLLECTION)? else { return Ok(Vec::new()) };
     let (snapshot, collection) = (node.shard(0)?.shard.snapshot(), route.collection.id);
     let (mut values, mut found) = (snapshot.values(), Vec::new());
-    for (id, _) in ids(&snapshot, collection, if only_unfinished { UNFINISHED } else { ROW }) {
+    let kind = if only_unfinished { UNFINISHED } else { ROW };
+    let keys = snapshot.range(collection, Bound::Included(&[kind]), Bound::Excluded(&[kind + 1]));
+    for (mut id, _) in keys {
+        id.remove(0);
         let Some(leaf) = snapshot.leaf(collection, &key(ROW, &id)) else { continue };
         let value = values.read(leaf).map_err(|error| Failure::from(&error))?.value;
         found.push((String::from_utf8_lossy(&id).into_owned(), decode(value)?));
@@ -79,20 +69,33 @@ pub(super) fn all(node: &Node, only_unfinished: bool) -> Result<Vec<(String, Row
     Ok(found)
 }
 
-/// Returns the key and the version of the row that must go before an id is added: the longest idle one.
-fn surplus(
-    snapshot: &ShardSnapshot,
-    collection: u32,
+/// Removes the ids that have been idle longest, and returns their number.
+///
+/// # Errors
+/// [`ErrorCode::VersionMismatch`] if one of them was used meanwhile: then none is removed.
+pub(super) async fn remove_idle(
+    node: &Node,
     ids_max: usize,
-) -> Result<Option<(Bytes, u64)>, Refusal> {
-    if ids(snapshot, collection, ROW).count() < ids_max {
-        return Ok(None);
+    deadline: Instant,
+) -> Result<usize, Failure> {
+    let Some(route) = rows::route(node, COLLECTION)? else { return Ok(0) };
+    let (handle, collection) = (node.shard(0)?, route.collection.id);
+    // Only idle rows expire, all after the same time. The keys of other collections may be listed before them.
+    let others = handle.shard.stats().keys.saturating_sub(handle.shard.keys(collection));
+    let keys_max = ids_max + usize::try_from(others).unwrap_or(0);
+    let due = handle.shard.expired(i64::MAX, keys_max, usize::MAX).into_iter();
+    let idle = due.filter(|due| due.collection == collection).flat_map(|due| due.keys);
+    let mut changes = RowChanges::default();
+    for (key, version) in idle.take(ids_max) {
+        assert_eq!(key.first(), Some(&ROW), "the key of an unfinished transaction does not expire");
+        changes.expected.push((key.clone(), Some(version)));
+        changes.values.push((key, None));
     }
-    let unfinished: BTreeMap<_, _> = ids(snapshot, collection, UNFINISHED).collect();
-    let idle = ids(snapshot, collection, ROW).filter(|(id, _)| !unfinished.contains_key(id));
-    let (id, leaf) =
-        idle.min_by_key(|(_, leaf)| leaf.version).ok_or(Refusal::Limit("transactional-ids"))?;
-    Ok(Some((key(ROW, &id), leaf.version)))
+    let count = changes.values.len();
+    if count > 0 {
+        changes.write(node, COLLECTION, "", deadline).await?;
+    }
+    Ok(count)
 }
 
 /// Replaces the row of an id, in one term of the metadata shard.
@@ -108,21 +111,13 @@ pub(super) async fn write(
     let route = node.route(COLLECTION)?;
     let (partition, collection) = (route.place(0)?.partition, route.collection.id);
     let change = |key, value, ttl| KeyChange { partition, collection, key, value, ttl };
-    let version = |key, version| KeyVersion { partition, collection, key, version };
     let (own, is_unfinished) = (key(ROW, id.as_bytes()), row.is_unfinished());
-    let mut versions = vec![version(own.clone(), before.map(|(_, version)| *version))];
+    let version = before.map(|(_, version)| *version);
+    let versions = vec![KeyVersion { partition, collection, key: own.clone(), version }];
     let ttl = (!is_unfinished).then_some(Ttl::Ms(IDLE_MS));
     let mut changes = vec![change(own, Some(row.encode_to_vec().into()), ttl)];
     if is_unfinished != before.is_some_and(|(row, _)| row.is_unfinished()) {
         changes.push(change(key(UNFINISHED, id.as_bytes()), is_unfinished.then(Bytes::new), None));
-    }
-    let shard = Arc::clone(&node.shard(0)?.shard);
-    if before.is_none()
-        && shard.keys(collection) >= IDS_MAX as u64
-        && let Some((key, known)) = surplus(&shard.snapshot(), collection, IDS_MAX)?
-    {
-        versions.push(version(key.clone(), Some(known)));
-        changes.push(change(key, None, None));
     }
     // Retention waits at an open transaction, so a full disk must take the row that ends it.
     let frees_space =
@@ -140,38 +135,4 @@ pub(super) async fn write(
     node.write_in(0, Some(term), WriteRequest::Transaction(Arc::new(transaction)), Some(deadline))
         .await?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::{testing::Running, transactions::Partition};
-
-    #[test]
-    fn the_longest_idle_id_makes_room_and_an_open_one_never_does() {
-        let dir = tempfile::tempdir().unwrap();
-        let running = Running::start(dir.path());
-        let node = &running.node;
-        running.runtime.block_on(async {
-            prepare(node).await.unwrap();
-            let collection = node.route(COLLECTION).unwrap().collection.id;
-            let within = (node.check_leads(0).unwrap(), Instant::now() + Duration::from_mins(2));
-            let idle = Row::new(1).init(None, 3_600_000, 2).unwrap();
-            let cluster = crate::transactions::coordinator::cluster(node);
-            let open =
-                idle.clone().add(&[Partition::default()], node.clock().wall_ms(), cluster).unwrap();
-            let surplus =
-                |ids_max| surplus(&node.shard(0).unwrap().shard.snapshot(), collection, ids_max);
-            write(node, ("open", None), &open, within).await.unwrap();
-            assert_eq!(surplus(1), Err(Refusal::Limit("transactional-ids")));
-            for id in ["older", "newer"] {
-                write(node, (id, None), &idle, within).await.unwrap();
-            }
-            assert_eq!(surplus(4), Ok(None));
-            assert_eq!(surplus(3).unwrap().unwrap().0, key(ROW, b"older"));
-        });
-        running.stop();
-    }
 }

@@ -11,7 +11,7 @@ use tracing::{debug, info, warn};
 use super::{
     Phase, Refusal, Row,
     coordinator::{change, cluster, end_in, new_producer, now_ms},
-    store,
+    memory, store,
 };
 use crate::{Node, outcome::Failure};
 
@@ -45,7 +45,16 @@ pub(crate) async fn keep(node: Arc<Node>, stop: CancellationToken) {
             tokio::time::sleep(INTERVAL).await;
         }
     };
-    stop.run_until_cancelled(async { tokio::join!(coordinating, leading) }).await;
+    let forgetting = async {
+        let (bytes_max, mut warned) = (node.config().transactional_id_memory, None);
+        loop {
+            if let Err(failure) = memory::make_room(&node, bytes_max, &mut warned).await {
+                debug!(%failure, "cannot remove idle transactional ids; will retry");
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(async { tokio::join!(coordinating, leading, forgetting) }).await;
 }
 
 /// Aborts the transactions that have timed out or were restored, and completes those that are decided.
@@ -70,7 +79,7 @@ async fn finish_due(node: &Node) -> Result<(), Failure> {
                     timeout_ms = row.timeout_ms,
                     "a transaction has timed out, and is aborted"
                 );
-                Ok(row.fenced(new_producer()?))
+                Ok(row.timed_out(new_producer()?))
             }
             row => Ok(row),
         };

@@ -63,6 +63,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.election_timeout, args.election_timeout);
     set(&mut config.shutdown_timeout, args.shutdown_timeout);
     set(&mut config.index_memory, args.index_memory);
+    set(&mut config.transactional_id_memory, args.transactional_id_memory);
     set(&mut config.scrub_every, args.scrub_every);
     set(&mut config.scrub_rate, args.scrub_rate);
     set(&mut config.move_rate, args.move_rate);

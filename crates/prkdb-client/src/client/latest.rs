@@ -213,6 +213,14 @@ impl Latest<'_> {
         self.0.shared.call(attempts, message, call).await.map(drop)
     }
 
+    /// Removes the owner of a transactional id of Kafka clients.
+    pub async fn release_transactional_id(self, id: &str) -> Result<(), ClientError> {
+        let attempts = self.0.attempts("release transactional id", Effect::Repeatable);
+        let message = wire::ReleaseTransactionalIdRequest { id: id.to_owned() };
+        let call = |link: Arc<Link>, request| async move { link.txn().release(request).await };
+        self.0.shared.call(attempts, message, call).await.map(drop)
+    }
+
     /// As [`Client::make_movable`].
     pub async fn make_movable(self, name: &str) -> Result<wire::AlterCollectionReply, ClientError> {
         let message = wire::AlterCollectionRequest {
