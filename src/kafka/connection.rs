@@ -34,6 +34,7 @@ use super::{
     pattern::LastPattern,
     requests::{Pending, Request},
     sequences::OpenSequences,
+    stalls::Stalls,
 };
 
 /// Requests of a connection that are read and not answered (`kafka-requests`).
@@ -64,6 +65,7 @@ pub(super) struct Session {
     pub(super) commits: OpenCommits,
     pub(super) pattern: LastPattern,
     pub(super) accepted: ClientConnection,
+    pub(super) stalls: Stalls,
     /// Cancelled when no more requests are read. Requests then stop waiting for records or members.
     pub(super) closing: CancellationToken,
 }
@@ -88,6 +90,7 @@ impl Session {
             commits: OpenCommits::default(),
             pattern: LastPattern::default(),
             accepted: ClientConnection::accepted(),
+            stalls: Stalls::default(),
             closing,
         }
     }

@@ -4,7 +4,8 @@
 //! - `requests`: the one table of supported requests. `shape`, `shapes`: the check of a request before it is decoded.
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
 //! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `polled`, `commits`,
-//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `transactions`.
+//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `quorum`, `transactions`.
+//! - `stalls`: wakes a producer that waits for a former coordinator.
 //!
 //! Does not know: gRPC, consensus, terminals.
 
@@ -38,12 +39,14 @@ mod operations;
 mod pattern;
 mod polled;
 mod produce;
+mod quorum;
 mod records;
 mod requests;
 mod sequences;
 mod settings;
 mod shape;
 mod shapes;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod topics;

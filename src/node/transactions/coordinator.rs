@@ -30,6 +30,7 @@ pub(crate) struct Coordinator {
     running: RwLock<()>,
     /// By transactional id.
     sent: Mutex<HashMap<String, Sent>>,
+    pub(super) room: super::memory::Room,
     pub(super) requests: LastRequests,
 }
 
@@ -150,7 +151,8 @@ pub(super) async fn change(
                 }
                 other => other.as_ref().map(|(row, _)| row.clone()),
             };
-            // A backup may lack records of a transaction that was open, so that one must not commit.
+            // A backup may lack records of a transaction that was open, so that one must not commit. Its producer
+            // is fenced for good: a successor may have got the next epoch after the backup.
             let is_restored =
                 |row: &Row| row.phase() == Phase::Open && row.cluster != cluster(node);
             let (next, is_own) = match known {
