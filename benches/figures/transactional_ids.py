@@ -77,9 +77,12 @@ def job_with(binary: str, ids: int) -> Iterator[Job]:
     with tempfile.TemporaryDirectory() as home, Node(binary, home, f"--kafka={kafka}") as node, contextlib.ExitStack() as stack:
         tasks = [stack.enter_context(socket.create_connection((host, int(port)), TIME_LIMIT_SECONDS)) for _ in range(TASKS)]
         job = Job(node, tasks)
-        # The first id creates the collection of the ids.
-        tasks[0].sendall(init_request("first"))
-        job.answers[0].read(24)
+        # The first id creates the collection of the ids, and may have to be repeated meanwhile.
+        for _ in range(TIME_LIMIT_SECONDS):
+            tasks[0].sendall(init_request("first"))
+            if job.answers[0].read(24)[12:14] == bytes(2):
+                break
+            time.sleep(1)
         job.take(ids, AHEAD)
         yield job
 

@@ -48,7 +48,7 @@ pub fn kafka_write_of(
     bytes: Bytes,
 ) -> Result<WriteRequest, Failure> {
     let request = checked(node, route, place, |rules| {
-        CheckedBatch::check_kafka(bytes, for_kafka(route, rules).as_ref())
+        CheckedBatch::check_kafka(bytes, for_kafka(route, &rules).as_ref())
     });
     request.map_err(|failure| with_kafka_hint(route, failure))
 }
@@ -63,7 +63,7 @@ pub fn refused_kafka_records(
     count_max: usize,
 ) -> Vec<(usize, Failure)> {
     let refused = with_rules(node, route, number, |rules| {
-        for_kafka(route, rules)?.refused_records(bytes, count_max)
+        for_kafka(route, &rules)?.refused_records(bytes, count_max)
     });
     let failure =
         |(number, error): (usize, InputError)| (number, with_kafka_hint(route, error.into()));
@@ -71,11 +71,11 @@ pub fn refused_kafka_records(
 }
 
 /// Returns the rules for the batches of Kafka clients; `None` if the collection takes any record.
-fn for_kafka<'a>(route: &Route, rules: KeyRules<'a>) -> Option<KeyRules<'a>> {
+fn for_kafka<'a>(route: &Route, rules: &KeyRules<'a>) -> Option<KeyRules<'a>> {
     let is_compacted = route.is_compacted();
     let keyless = if is_compacted { Keyless::Refused } else { Keyless::Allowed };
     // Kafka clients limit a batch by its bytes.
-    let rules = KeyRules { records_max: u32::MAX, keyless, ..rules };
+    let rules = KeyRules { records_max: u32::MAX, keyless, ..*rules };
     (route.is_keyed() || is_compacted).then_some(rules)
 }
 

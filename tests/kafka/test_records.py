@@ -38,7 +38,9 @@ def test_a_key_stays_in_the_partition_that_its_producer_chose(node):
 
 def test_a_collection_takes_any_partition_after_it_was_told_to(node):
     records = [{"key": f"k{number}", "value": "v", "partition": 0} for number in range(20)]
-    assert {error.code() for error in node.produce("default", records)} == {KafkaError.INVALID_RECORD}
+    codes = [error.code() for error in node.produce("default", records, {"linger.ms": 60_000})]
+    # Some keys belong to this partition, and are refused with their batch.
+    assert (len(codes), set(codes)) == (20, {KafkaError.INVALID_RECORD, KafkaError._INVALID_DIFFERENT_RECORD})
     node.prkdb("collection alter default --partitioner client")
     assert '"client"' in node.prkdb("collection describe default -o json")
     assert not node.produce("default", [*records, {"key": "", "value": "an event"}])
