@@ -35,7 +35,7 @@ use crate::{Node, cluster::LEVEL_OF_PROPERTIES, outcome::Failure};
 
 /// The level that adds compaction without a key index or with a retention, and what else Kafka's applications store.
 pub(crate) const LEVEL_OF_KAFKA_APPLICATIONS: u32 = 2;
-/// The level that adds what large Kafka jobs store: transactions that move, many ids, and the epochs of large groups.
+/// The level that adds what large Kafka jobs store: transactions that move, and the epochs of large groups.
 pub(crate) const LEVEL_OF_KAFKA_JOBS: u32 = 4;
 
 /// A change of one collection.
