@@ -27,7 +27,7 @@ use tokio::{
 use super::{
     call::{Call, int32, message},
     errors::{Closed, Code, Error, Result},
-    sequences::First,
+    sequences::Numbered,
     settings,
     transactions::refused,
 };
@@ -42,14 +42,16 @@ const RECORD_ERRORS_MAX: usize = 10_000;
 struct UnderWay {
     place: PartitionPlace,
     answered: oneshot::Receiver<Result<Written, Failure>>,
-    first: Option<First>,
     /// The time that its records got, with `LogAppendTime`.
     append_time_ms: Option<i64>,
 }
 
+/// The answer for a partition, and the batch that it waits for.
+type Answering = (PartitionProduceResponse, Option<Numbered>, Result<UnderWay>);
+
 /// A request whose batches are with their shards.
 pub(super) struct Submitted {
-    topics: Vec<(TopicProduceResponse, Vec<(PartitionProduceResponse, Result<UnderWay>)>)>,
+    topics: Vec<(TopicProduceResponse, Vec<Answering>)>,
     deadline: Instant,
 }
 
@@ -71,10 +73,11 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for partition in topic.partition_data {
             let batch = partition.records.unwrap_or_default();
-            let first =
+            let numbered =
                 call.session.sequences.open((&topic.name, topic.topic_id, partition.index), &batch);
+            let is_first = numbered.as_ref().is_some_and(|numbered| numbered.is_first);
             let submitted = async {
-                submit_batch(call, &route.clone()?, partition.index, (&batch, id), first).await
+                submit_batch(call, &route.clone()?, partition.index, (&batch, id), is_first).await
             };
             let submitted = submitted.await;
             let mut answer = PartitionProduceResponse::default().with_index(partition.index);
@@ -85,7 +88,7 @@ pub(super) async fn submit(call: &Call, request: ProduceRequest) -> Submitted {
                     record_errors(call, route, partition.index, batch, errors_left);
                 errors_left -= answer.record_errors.len();
             }
-            partitions.push((answer, submitted));
+            partitions.push((answer, numbered, submitted));
         }
         let response =
             TopicProduceResponse::default().with_name(topic.name).with_topic_id(topic.topic_id);
@@ -118,7 +121,7 @@ async fn submit_batch(
     route: &Arc<Route>,
     index: i32,
     (batch, transactional_id): (&Bytes, &str),
-    first: Option<First>,
+    is_first: bool,
 ) -> Result<UnderWay> {
     let node = call.node();
     let place = call.led(route, index, -1)?;
@@ -137,7 +140,7 @@ async fn submit_batch(
     }
     let (mut request, mut append_time_ms) = (request?, None);
     if let WriteRequest::Batch { partition, collection, mut batch } = request {
-        if first.is_some() {
+        if is_first {
             batch = batch.with_any_first_sequence();
         }
         if settings::has_append_time(route) {
@@ -165,7 +168,7 @@ async fn submit_batch(
         reply: Box::new(move |result| drop((answer.send(result), permit))),
     };
     node.submit(place.shard, write);
-    Ok(UnderWay { place, answered, first, append_time_ms })
+    Ok(UnderWay { place, answered, append_time_ms })
 }
 
 impl Submitted {
@@ -173,10 +176,10 @@ impl Submitted {
     pub(super) async fn finish(self, call: &Call) -> ProduceResponse {
         let mut response = ProduceResponse::default();
         for (mut topic, partitions) in self.topics {
-            for (response, submitted) in partitions {
+            for (response, numbered, submitted) in partitions {
                 let (mut log_start, mut append_time) = (-1, None);
                 let written = async {
-                    let UnderWay { place, answered, first, append_time_ms } = submitted?;
+                    let UnderWay { place, answered, append_time_ms } = submitted?;
                     let answer =
                         timeout_at(self.deadline, answered).await.ok().and_then(Result::ok);
                     let bounds =
@@ -184,15 +187,15 @@ impl Submitted {
                     log_start = bounds.log_start.cast_signed();
                     let written = answer
                         .ok_or_else(|| Failure::unknown("the batch may or may not be stored"))??;
-                    if let Some(first) = &first {
-                        call.session.sequences.close(first);
-                    }
                     let is_repeat = written.kind == WrittenKind::Duplicate;
                     append_time = append_time_ms
                         .map(|own| if is_repeat { written.append_time_ms } else { own });
                     Ok(written)
                 };
-                let written: Result<Written> = written.await;
+                let mut written: Result<Written> = written.await;
+                if let Some(numbered) = &numbered {
+                    written = call.session.sequences.close(numbered, written);
+                }
                 topic.partition_responses.push(
                     response
                         .with_error_code(call.code(&written))

@@ -5,7 +5,7 @@ import struct
 
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
-from nodes import PATIENCE
+from nodes import PATIENCE, until
 
 
 def request(key, version, number, body):
@@ -16,6 +16,11 @@ def batch(producer, epoch, sequence, time=1):
     builder = DefaultRecordBatchBuilder(2, 0, False, producer, epoch, sequence, 1 << 20)
     builder.append(0, time, None, b"value", [])
     return bytes(builder.build())
+
+
+def produce(number, data):
+    head = struct.pack(">hhiih1sii", -1, -1, 60_000, 1, 1, b"t", 1, 0)
+    return request(0, 3, number, head + len(data).to_bytes(4) + data)
 
 
 def exchange(node, data):
@@ -45,11 +50,36 @@ def test_batches_of_a_connection_are_judged_and_answered_in_order(node):
         (batch(8, 0, 3), 0, 103),  # A producer that the partition does not know starts anywhere.
         (batch(8, 0, 4), 0, 104),
     ]
-    head = struct.pack(">hhiih1sii", -1, -1, 60_000, 1, 1, b"t", 1, 0)
-    sent = b"".join(request(0, 3, number, head + len(data).to_bytes(4) + data) for number, (data, *_) in enumerate(cases))
+    sent = b"".join(produce(number, data) for number, (data, *_) in enumerate(cases))
     answers = [struct.unpack_from(">i15xhq", answer) for answer in exchange(node, sent)]
     assert answers == [(number, error, offset) for number, (_, error, offset) in enumerate(cases)]
     assert len(node.rows("consume t --exit-at-end")) == 105
+
+
+def test_a_batch_behind_a_failed_one_is_told_to_try_again_and_not_that_it_leaves_a_gap(start):
+    """After a gap, librdkafka takes a new epoch, and stores the batches that a former leader did not answer a second time."""
+    not_leader, gap = 6, 45
+    cluster = start(3, "--shards=1")
+    cluster.create("t")
+    cluster.prkdb("leader transfer --to 1")
+    with socket.create_connection(tuple(cluster.kafka[1].split(":")), PATIENCE) as connection:
+        stream = connection.makefile("rb")
+
+        def send(producer, sequence):
+            connection.sendall(produce(0, batch(producer, 0, sequence)))
+            return struct.unpack_from(">19xh", stream.read(int.from_bytes(stream.read(4))))[0]
+
+        until("node 1 leads", lambda: send(7, 0) == 0)
+        cluster.prkdb("leader transfer --to 2")
+        until("node 1 follows", lambda: send(7, 0) == not_leader)
+        assert send(7, 1) == not_leader
+        cluster.prkdb("leader transfer --to 1")
+        until("node 1 leads again", lambda: send(8, 0) == 0)
+        assert [send(7, 2), send(7, 3)] == [not_leader, not_leader]
+        # A client that has given up the failed batch must learn of the gap.
+        assert send(7, 2) == gap
+        assert [send(7, 1), send(7, 2), send(7, 3), send(7, 5)] == [0, 0, 0, gap]
+    assert len(cluster.rows("consume t --exit-at-end")) == 5
 
 
 def test_consecutive_commits_share_a_write_and_keep_their_order(node):
