@@ -12,8 +12,6 @@ HEARTBEAT, COMMIT = 68, 8
 # The error codes after which a client asks again, and those after which it joins again.
 NO_COORDINATOR = {14, 15, 16}
 NO_MEMBER = {25, 110}
-# The interval of heartbeats is shorter while a member's partitions move.
-SETTLED_INTERVAL_MS = 2000
 
 
 def varint(number: int) -> bytes:
@@ -89,7 +87,8 @@ class Member:
             topic = answer.read(16)
             self.owned[topic] = [answer.number(4) for _ in range(answer.count())]
             answer.read(1)
-        self.is_settled = self.epoch > 0 and interval_ms == SETTLED_INTERVAL_MS
+        # The interval is whole seconds, except while the member's partitions move.
+        self.is_settled = self.epoch > 0 and interval_ms % 1000 == 0
         return self.is_settled
 
     def leave(self) -> None:

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use kafka_protocol::messages::{
@@ -21,6 +22,7 @@ use prkdb_node::{
     security::{Action, Resource},
 };
 use prkdb_types::{CollectionName, ErrorCode};
+use tokio::time::Instant;
 
 use super::{
     access::operations,
@@ -32,6 +34,15 @@ use super::{
 /// The interval of heartbeats in milliseconds, and that while partitions move.
 const INTERVAL_MS: i32 = 2000;
 const MOVING_INTERVAL_MS: i32 = 250;
+/// What a slow answer may add to the interval. The sum stays far below the session timeout.
+const SLOW_SECONDS_MAX: u64 = 8;
+
+/// Returns the interval for a member whose heartbeat `took` this long to answer. librdkafka gives up on a heartbeat after
+/// one interval and connects again, so with slower answers it would never get its partitions, or commit.
+fn interval_ms(is_settled: bool, took: Duration) -> i32 {
+    let usual = if is_settled { INTERVAL_MS } else { MOVING_INTERVAL_MS };
+    usual + 1000 * int32(took.saturating_mul(4).as_secs().min(SLOW_SECONDS_MAX))
+}
 
 fn invalid(message: impl Into<String>) -> Error {
     Error::Kafka(Code::InvalidRequest, message.into())
@@ -162,6 +173,7 @@ pub(super) async fn heartbeat(
     call: &Call,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
+    let began = Instant::now();
     let answered = async {
         let heartbeat = heartbeat_of(call, &request)?;
         let subscribed = |member: &Polled| subscribed(call, member);
@@ -186,11 +198,7 @@ pub(super) async fn heartbeat(
     response
         .with_member_id(Some(member.into()))
         .with_member_epoch(answer.epoch)
-        .with_heartbeat_interval_ms(if answer.is_settled {
-            INTERVAL_MS
-        } else {
-            MOVING_INTERVAL_MS
-        })
+        .with_heartbeat_interval_ms(interval_ms(answer.is_settled, began.elapsed()))
         .with_assignment((answer.epoch > 0).then_some(assignment))
 }
 
@@ -282,4 +290,21 @@ fn member(call: &Call, id: &str, member: &Member) -> described::Member {
         .with_subscribed_topic_names(names.map(|name| text(name).into()).collect())
         .with_subscribed_topic_regex((!polled.pattern.is_empty()).then(|| text(&polled.pattern)))
         .with_member_type(HAS_THIS_PROTOCOL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_interval_leaves_time_for_an_answer_as_slow_as_the_last() {
+        for (is_settled, usual) in [(false, MOVING_INTERVAL_MS), (true, INTERVAL_MS)] {
+            let interval =
+                |ms: i32| interval_ms(is_settled, Duration::from_millis(ms.cast_unsigned().into()));
+            assert_eq!(interval(100), usual);
+            assert!((0..8000).all(|ms| interval(ms) > ms));
+            assert!((250..4000).all(|ms| interval(ms) > 2 * ms));
+            assert!(interval(i32::MAX) <= 10_000);
+        }
+    }
 }
