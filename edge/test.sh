@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the crates of this workspace. Starts PostgreSQL, PgBouncer, MariaDB and a node, and fails if one is missing.
 #
-#   edge/test.sh [PRKDB-BINARY [PART...]]     PART: lints, guide, storages, sqlite, postgres, pgbouncer, mysql; default: all
+#   edge/test.sh [PRKDB-BINARY [PART...]]     PART: lints, build, guide, storages, sqlite, postgres, pgbouncer, mysql; default: all
 #
 # PRKDB_KILLS sets how often programs and servers are killed.
 set -euo pipefail
@@ -39,6 +39,7 @@ for part in "${parts[@]}"; do
       cargo fmt --check
       cargo clippy "${all[@]}" --all-targets -- --deny warnings
       ;;
+    build) cargo test "${all[@]}" --no-run ;;
     guide) cargo test "${all[@]}" --doc ;;
     storages) cargo test "${all[@]}" --test storages ;;
     pgbouncer)
