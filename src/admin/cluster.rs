@@ -1,7 +1,7 @@
 //! The service `Members`: the nodes of the cluster, and its leaders.
 
 use prkdb_node::{
-    Node, Removal, Voters,
+    Added, Node, Removal, Retirement, Voters,
     context::{Admission, Context},
     metrics::Method,
     outcome::Failure,
@@ -35,8 +35,11 @@ fn list(node: &Node) -> Result<Vec<v1::ClusterMember>, Failure> {
     let replicas = metadata.replicas().into_iter().map(|replica| {
         // A replica that was alone when it was registered has no address: it is this node.
         let is_leader = replica.member.node_id == 0 || replica.member.node_id == node.node_id();
+        let id = if is_leader { node.node_id() } else { replica.member.node_id };
         v1::ClusterMember {
-            node: if is_leader { node.node_id() } else { replica.member.node_id },
+            node: id,
+            rack: node.cluster().rack_of(id).unwrap_or_default(),
+            is_leaving: node.cluster().is_leaving(id),
             address: if is_leader { node.advertised().to_owned() } else { replica.member.address },
             is_voter: replica.is_voter,
             is_leader,
@@ -81,10 +84,11 @@ impl Members for MembersService {
         let added = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             let dry_run = request.get_ref().dry_run;
-            let added = context.node.cluster().add_member(request.into_inner()).await?;
-            let (node, voters, is_changed) = added;
+            let adding = Box::pin(context.node.cluster().add_member(request.into_inner()));
+            let (node, voters, added) = adding.await?;
+            let (is_changed, is_kept) = (added != Added::Known, added == Added::Kept);
             note_member(&context, node, dry_run);
-            Ok(v1::AddMemberReply { node, is_changed, voters: Some(to_message(voters)) })
+            Ok(v1::AddMemberReply { node, is_changed, is_kept, voters: Some(to_message(voters)) })
         };
         context.answer(Method::AddMember, added).await
     }
@@ -113,9 +117,9 @@ impl Members for MembersService {
         let removed = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             note_member(&context, node, dry_run);
-            let (voters, is_pending) =
+            let Retirement { voters, is_pending, warnings } =
                 Box::pin(context.node.cluster().retire_member(node, dry_run)).await?;
-            Ok(v1::RemoveMemberReply { voters: Some(to_message(voters)), is_pending })
+            Ok(v1::RemoveMemberReply { voters: Some(to_message(voters)), is_pending, warnings })
         };
         context.answer(Method::RemoveMember, removed).await
     }

@@ -11,8 +11,8 @@ pub(super) async fn start(
 ) -> Result<v1::StartReplicationReply, Failure> {
     let v1::StartReplicationRequest { target, dry_run } = asks;
     let asks = v1::AddMemberRequest { address: target, node: 0, is_standby: true, dry_run };
-    let (node, _, is_changed) = node.cluster().add_member(asks).await?;
-    Ok(v1::StartReplicationReply { node, is_changed })
+    let (node, _, added) = Box::pin(node.cluster().add_member(asks)).await?;
+    Ok(v1::StartReplicationReply { node, is_changed: added == prkdb_node::Added::New })
 }
 
 /// Removes the standby with this address or id.

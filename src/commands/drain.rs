@@ -23,7 +23,7 @@ pub struct Args {
 /// Runs `drain`.
 ///
 /// # Errors
-/// 3 if the node is no member, 4 if it does not answer, 7 if no other node can lead.
+/// 3 if the node is no member, 4 if it does not answer, 7 if a shard needs it or no other node can lead.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     let Args { node, undo } = args;

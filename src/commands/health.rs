@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, Health, wire};
+use prkdb_client::{Client, ClientError, ClientOptions, Endpoint, Get, wire};
 use prkdb_documents::{
     failure::{Failure, Result, Stop},
     values,
@@ -36,7 +36,7 @@ pub struct Args {
     /// Check only that the process answers
     #[arg(long, conflicts_with = "ready")]
     live: bool,
-    /// Check that the node serves, with a linearizable read (default)
+    /// Check that the node serves a linearizable read, and has caught up since its start (default)
     #[arg(long)]
     ready: bool,
     /// Ask this node: HOST:PORT
@@ -120,9 +120,8 @@ async fn ask(
     args: &Args,
 ) -> std::result::Result<Answer, ClientError> {
     let probe = Client::connect(options.clone().for_probes()).await?;
-    if probe.health("").await? == Health::NotServing && args.live {
-        return Ok(Answer::No("the process is stopping".to_owned()));
-    }
+    probe.health("").await?;
+    // A node that starts answers "not serving", and must not be killed for it.
     if args.live {
         return Ok(Answer::Yes);
     }
@@ -140,6 +139,9 @@ async fn ask(
         {
             Ok(Answer::Unexplained)
         }
+        Ok(Answer::Yes) if probe.latest().is_catching_up().await? => Ok(Answer::No(
+            "the node is catching up with its shards: do not stop another one".to_owned(),
+        )),
         answer => answer,
     }
 }

@@ -24,6 +24,9 @@ use crate::{
 /// Interval at which `--wait` checks the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Further nodes only follow the shards that every node has.
+const VOTERS_MAX: usize = 5;
+
 const MEMBER_EXAMPLES: &str = "\
 Examples:
   prkdb member list
@@ -38,6 +41,8 @@ const MEMBERS: Listing = Listing {
         Column::new("ADDRESS", "address", Kind::Text),
         Column::new("ROLE", "role", Kind::Text),
         Column::new("LAG", "lag", Kind::Number),
+        Column::new("RACK", "rack", Kind::Text),
+        Column::new("STATE", "state", Kind::Text),
     ],
     empty: "(no nodes)",
 };
@@ -54,7 +59,7 @@ pub struct Args {
 enum Command {
     /// List the nodes of the cluster
     List(ListArgs),
-    /// Add a node that was started with --standby, with a vote
+    /// Add a node that was started with --standby, with a vote; or keep one that is leaving
     Add(AddArgs),
     /// Give a standby a vote
     Promote(PromoteArgs),
@@ -199,10 +204,12 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     let AddArgs { node: (node, address), wait, dry_run } = args;
     let client = session.client().await?;
     let asks = AddMemberRequest { address: address.clone(), node, is_standby: false, dry_run };
-    let added = session.writing(client.add_member(asks)).await;
+    let added = session.writing(client.latest().add_member(asks)).await;
     let added = added.map_err(|error| session::failure(&error))?;
     let node = added.node;
-    let text = if added.is_changed {
+    let text = if added.is_kept {
+        format!("node {node} ({address}) stays: its removal is cancelled")
+    } else if added.is_changed {
         format!("node {node} ({address}) joins: it votes once it has everything")
     } else {
         format!("node {node} ({address}) is a member")
@@ -223,6 +230,7 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
     }
     let removed = session.writing(client.latest().remove_member(node, dry_run)).await;
     let removed = removed.map_err(|error| session::failure(&error))?;
+    removed.warnings.iter().for_each(|warning| session.stderr.warning(warning));
     if let Some(limit) = wait.filter(|_| !dry_run) {
         let missing = |list: &ListShardsReply| {
             let has = |shard: &&v1::ClusterShard| shard.replicas.iter().any(|it| it.node == node);
@@ -291,7 +299,12 @@ async fn votes(client: &Client, node: u64) {
             replicas == 0 || it.shard == 0 || it.replicas.iter().any(|own| own.node == node)
         });
         let has = shards.iter().map(|shard| {
-            let own = shard.replicas.iter().find(|own| own.node == node && own.is_voter)?;
+            let is_full = shard.replicas.iter().filter(|it| it.is_voter).count() >= VOTERS_MAX;
+            let may_follow = is_full && (replicas == 0 || shard.shard == 0);
+            let own = shard
+                .replicas
+                .iter()
+                .find(|own| own.node == node && (own.is_voter || may_follow))?;
             Some(shard.committed.saturating_sub(own.lag?))
         });
         if let Some(has) = has.collect::<Option<Vec<u64>>>().filter(|has| !has.is_empty()) {
@@ -318,7 +331,8 @@ pub(super) fn lags(shards: Vec<ClusterShard>) -> BTreeMap<u64, Option<u64>> {
 async fn list(session: &mut Session) -> Result {
     session.output.begin(MEMBERS)?;
     let client = session.client().await?;
-    let members = client.list_members().await.map_err(|error| session::failure(&error))?;
+    let members =
+        client.latest().list_members().await.map_err(|error| session::failure(&error))?.members;
     let lags = lags(client.list_shards().await.map_err(|error| session::failure(&error))?);
     let rows = members.into_iter().map(|member| {
         let role = match (member.is_leader, member.is_voter) {
@@ -332,6 +346,8 @@ async fn list(session: &mut Session) -> Result {
             Cell::Text(member.address),
             Cell::from(role),
             lags.get(&member.node).copied().flatten().map_or(Cell::Absent, Cell::Number),
+            if member.rack.is_empty() { Cell::Absent } else { Cell::Text(member.rack) },
+            Cell::from(if member.is_leaving { "leaving" } else { "active" }),
         ]
     });
     session.output.list(MEMBERS, rows.collect(), &session.stderr)

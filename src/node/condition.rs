@@ -7,21 +7,26 @@ use super::{
 
 /// Returns why the node is not ready; `None` if it takes reads and writes.
 pub fn not_ready(node: &Node) -> Option<String> {
+    not_ready_for_reads(node)
+        .or_else(|| node.shards().local().find_map(|handle| lacks_room(&handle)))
+}
+
+/// As [`not_ready`], but a full disk is no reason.
+pub(crate) fn not_ready_for_reads(node: &Node) -> Option<String> {
     match node.phase() {
         Phase::Replaying => {
             let reason = node.awaited();
             Some(if reason.is_empty() { "replaying log".to_owned() } else { reason })
         }
         Phase::Stopping => Some("stopping".to_owned()),
+        Phase::Serving if !*node.has_caught_up.borrow() => Some(node.awaited()),
+        // A shard that is on some nodes only must not take all nodes out of a load balancer.
         Phase::Serving => {
-            // A shard that is on some nodes only must not take all nodes out of a load balancer.
-            let unserved =
-                node.shards().numbers_everywhere().find_map(|number| match node.shard(number) {
-                    Err(failure) => Some(failure.message.into_owned()),
-                    Ok(_) if node.leader_of_shard(number).is_some() => None,
-                    Ok(_) => Some(format!("shard {number} has no leader")),
-                });
-            unserved.or_else(|| node.shards().local().find_map(|handle| lacks_room(&handle)))
+            node.shards().numbers_everywhere().find_map(|number| match node.shard(number) {
+                Err(failure) => Some(failure.message.into_owned()),
+                Ok(_) if node.leader_of_shard(number).is_some() => None,
+                Ok(_) => Some(format!("shard {number} has no leader")),
+            })
         }
     }
 }

@@ -59,7 +59,9 @@ mod threads;
 pub mod transactions;
 pub mod watch;
 
-pub use cluster::{Best, Cluster, Quorum, QuorumMember, Removal, Survey, Voters};
+pub use cluster::{
+    Added, Best, Cluster, Quorum, QuorumMember, Removal, Retirement, Survey, Voters,
+};
 pub use config::Config;
 pub use core::Node;
 pub use error::NodeError;

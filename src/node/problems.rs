@@ -52,6 +52,7 @@ pub const PROBLEMS: &[Problem] = &[
     },
     degraded("repairing", "Wait: the node [rebuilds a replica](../guide/repair.md). `prkdb status` names the cause."),
     degraded("under_replicated", "Start the node that is down. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
+    degraded("rack_majority", "The loss of one rack would stop a shard: [spread the votes](../guide/grow.md#racks) over three racks."),
     degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck): `prkdb status` says why, and what helps."),
     degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
     degraded("disk_low", "Less than 10 % of the disk is free: free space."),
@@ -227,6 +228,12 @@ fn report_layout(
 ) {
     use v1::Severity::{Critical, Degraded};
     let (cluster, layout) = (node.cluster(), node.shards().layout().unwrap_or_default());
+    if node.check_leads(0).is_ok() {
+        for message in cluster.rack_risks() {
+            let hint = "with nodes in three racks: prkdb rebalance --replicas 3";
+            report(Degraded, "rack_majority", None, message, hint);
+        }
+    }
     for (shard, row) in &layout.rows {
         let mut report = |severity, code, message, hint: &str| {
             report(severity, code, Some(*shard), message, hint);

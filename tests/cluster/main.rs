@@ -50,6 +50,7 @@ mod restores;
 mod security;
 mod shell;
 mod snapshots;
+mod spare;
 mod splits;
 mod start;
 mod transactions;

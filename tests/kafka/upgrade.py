@@ -36,6 +36,7 @@ def test_a_stored_topic_opens_whole_and_follows_the_new_rules(start, monkeypatch
 
 
 def test_new_settings_wait_for_the_last_node(start, monkeypatch):
+    """Needs the release of level 1: later ones know the setting."""
     monkeypatch.setattr(nodes, "PRKDB", OLD)
     cluster = start(3)
     both = {"cleanup.policy": "compact,delete"}

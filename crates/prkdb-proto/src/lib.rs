@@ -45,6 +45,9 @@ pub const DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptor_set.bin");
 /// The service of the gRPC health protocol by which a secured node reports that it takes reads and writes.
 pub const READINESS_SERVICE: &str = "prkdb.ready";
 
+/// The name in the health service that serves once a node has caught up in all its shards after its start.
+pub const CAUGHT_UP_SERVICE: &str = "prkdb.caught-up";
+
 /// Metadata of a call of `Admin/Metadata` whose caller is about to write. It changes only the words of a refusal.
 pub const FOR_WRITE_HEADER: &str = "prkdb-for-write";
 

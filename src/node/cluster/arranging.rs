@@ -136,7 +136,7 @@ impl Cluster<'_> {
             Seen {
                 id: replica.id,
                 node,
-                rack: self.introduction_of(node).map(|said| said.rack.clone()).unwrap_or_default(),
+                rack: self.rack_of(node).unwrap_or_default(),
                 is_voter: replica.is_voter,
                 is_standby: members
                     .iter()

@@ -15,6 +15,7 @@ use super::{
     Cluster,
     admission::{VOTERS_MAX, node_of},
     leaders::leave,
+    spare::Absence,
 };
 use crate::{
     outcome::Failure,
@@ -43,11 +44,24 @@ pub struct Voters {
     pub after: Vec<u64>,
 }
 
+/// What a request to add a node has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Added {
+    /// The node joins.
+    New,
+    /// It was a member already.
+    Known,
+    /// It was leaving, and stays.
+    Kept,
+}
+
 /// Why a node is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
     /// The node leaves permanently.
     ForGood,
+    /// The node leaves permanently, now that its replicas have moved. An operator may have cancelled that.
+    AfterMoves,
     /// The node is a standby, and leaves.
     OfStandby,
     /// The node has lost its data, and will rejoin with an empty directory.
@@ -68,15 +82,19 @@ impl<'a> Cluster<'a> {
         Ok(own)
     }
 
-    /// Waits for the lock that allows one membership change at a time. Unless this is a dry run, this node then leads
-    /// all shards.
-    async fn begin_change(self, is_dry_run: bool) -> Result<MutexGuard<'a, ()>, Failure> {
+    /// Waits for the lock that allows one membership change at a time.
+    pub(super) async fn take_turn(self) -> Result<MutexGuard<'a, ()>, Failure> {
         self.node.check_leads(0)?;
         // The leader's own membership changes also take the lock, but only briefly.
-        let turn = timeout(TURN_TIME_MAX, self.member_changes.lock()).await.map_err(|_| {
+        timeout(TURN_TIME_MAX, self.member_changes.lock()).await.map_err(|_| {
             refused("another change of the nodes is in progress".to_owned())
                 .with_hint("prkdb member list")
-        })?;
+        })
+    }
+
+    /// As [`Cluster::take_turn`]. Unless this is a dry run, this node then leads all shards.
+    async fn begin_change(self, is_dry_run: bool) -> Result<MutexGuard<'a, ()>, Failure> {
+        let turn = self.take_turn().await?;
         if !is_dry_run {
             self.lead_all().await?;
         }
@@ -101,31 +119,19 @@ impl<'a> Cluster<'a> {
         from.is_some_and(|from| from.replica == replica.id)
     }
 
-    /// Refuses to remove a node if too few of the others answer.
-    pub(super) async fn check_rest(self, node_id: u64) -> Result<Voters, Failure> {
+    /// Refuses to remove a node that a shard needs.
+    pub(super) async fn check_rest(
+        self,
+        node_id: u64,
+        absence: Absence,
+    ) -> Result<Voters, Failure> {
         let before = self.voters()?;
         let mut after = before.clone();
         after.retain(|voter| *voter != node_id);
         if after.is_empty() {
             return Err(refused(format!("node {node_id} is the only one that votes")));
         }
-        if after.len() < before.len() {
-            let replicas = self.node.shard(0)?.replicas();
-            let rest = replicas
-                .iter()
-                .filter(|replica| replica.is_voter && node_of(self.node, replica) != node_id);
-            let answered = futures_util::future::join_all(rest.map(|one| self.answers(one))).await;
-            let reached = answered.into_iter().filter(|answers| *answers).count();
-            if reached <= after.len() / 2 {
-                let message = format!(
-                    "without node {node_id}, {reached} of {} nodes that vote can be reached: that is no majority",
-                    after.len()
-                );
-                return Err(
-                    refused(message).with_hint("start the nodes that are down: prkdb status")
-                );
-            }
-        }
+        self.check_spare(node_id, absence).await?;
         Ok(Voters { before, after })
     }
 
@@ -157,7 +163,11 @@ impl<'a> Cluster<'a> {
                 }
             }
         }
-        let voters = self.check_rest(node_id).await?;
+        if removal == Removal::AfterMoves && !self.is_leaving(node_id) {
+            return Err(refused(format!("the removal of node {node_id} is cancelled")));
+        }
+        let absence = if removal == Removal::ToComeBack { Absence::Loss } else { Absence::Removal };
+        let voters = self.check_rest(node_id, absence).await?;
         if is_dry_run {
             return Ok(voters);
         }
@@ -187,14 +197,14 @@ impl<'a> Cluster<'a> {
         Ok(voters)
     }
 
-    /// Adds a waiting node. Returns its id, the voters, and whether it is new.
+    /// Adds a waiting node, or keeps one that is leaving. Returns its id and the voters.
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`]; [`ErrorCode::MemberRefused`] for a node that does not answer, or belongs to a cluster.
     pub async fn add_member(
         self,
         asks: v1::AddMemberRequest,
-    ) -> Result<(u64, Voters, bool), Failure> {
+    ) -> Result<(u64, Voters, Added), Failure> {
         let turn = self.begin_change(asks.dry_run).await?;
         let v1::AddMemberRequest { address, node, is_standby, dry_run } = asks;
         let met = self.introduce(&address).await;
@@ -207,21 +217,20 @@ impl<'a> Cluster<'a> {
         let from = from.from.unwrap_or_default();
         let voters = self.voters()?;
         let mut after = voters.clone();
+        let is_member = from.replica != 0 && from.cluster_id == self.node.cluster_id().as_slice();
+        if is_member && !is_standby && self.is_leaving(from.node_id) {
+            drop(turn);
+            if !dry_run {
+                self.cancel_removal(from.node_id).await?;
+            }
+            return Ok((from.node_id, Voters { before: voters, after }, Added::Kept));
+        }
         if from.address == self.node.advertised() {
             return Err(refused(format!("{address} is node {} itself, which leads", from.node_id)));
         }
-        if from.replica != 0 && from.cluster_id == self.node.cluster_id().as_slice() {
-            let known = self.replicas_of(from.node_id)?;
-            let is_same = known.iter().all(|replica| replica.member.is_standby) == is_standby;
-            if is_same {
-                return Ok((from.node_id, Voters { before: voters, after }, false));
-            }
-            let (is, hint) = if is_standby {
-                ("a member that votes", String::new())
-            } else {
-                ("a standby", format!("prkdb member promote {}", from.node_id))
-            };
-            return Err(refused(format!("node {} is {is}", from.node_id)).with_hint(hint));
+        if is_member {
+            self.check_role(from.node_id, is_standby)?;
+            return Ok((from.node_id, Voters { before: voters, after }, Added::Known));
         }
         // This may be a retry after another leader invited the node.
         let joins = from.cluster_id == self.node.cluster_id().as_slice();
@@ -252,14 +261,28 @@ impl<'a> Cluster<'a> {
         }
         let voters = Voters { before: voters, after };
         if dry_run {
-            return Ok((node_id, voters, true));
+            return Ok((node_id, voters, Added::New));
         }
         drop(turn);
         if !joins {
             self.call_in(&address, node_id, is_standby).await?;
         }
         self.await_replica(&address, node_id).await?;
-        Ok((node_id, voters, true))
+        Ok((node_id, voters, Added::New))
+    }
+
+    /// Refuses to add a standby as a voter, or a voter as a standby.
+    fn check_role(self, node_id: u64, is_standby: bool) -> Result<(), Failure> {
+        if self.replicas_of(node_id)?.iter().all(|replica| replica.member.is_standby) == is_standby
+        {
+            return Ok(());
+        }
+        let (is, hint) = if is_standby {
+            ("a member that votes", String::new())
+        } else {
+            ("a standby", format!("prkdb member promote {node_id}"))
+        };
+        Err(refused(format!("node {node_id} is {is}")).with_hint(hint))
     }
 
     /// Invites a node to join.

@@ -13,7 +13,7 @@ use tracing::{debug, info};
 
 use super::{
     addresses::find_replica,
-    admission::{Candidate, VOTERS_MAX},
+    admission::{Candidate, VOTERS_MAX, node_of},
 };
 use crate::{
     Node,
@@ -105,6 +105,13 @@ fn of_node(replicas: &[Replica], node_id: u64) -> Option<&Replica> {
     replicas.iter().find(|replica| replica.member.node_id == node_id)
 }
 
+/// Returns whether the metadata shard has a node, by a change that is committed.
+fn is_member(node: &Node, node_id: u64) -> bool {
+    node.shard(0).is_ok_and(|metadata| {
+        of_node(&metadata.replicas(), node_id).is_some() && metadata.group.is_membership_applied()
+    })
+}
+
 /// Returns the candidates that lack their final role in some shard.
 fn missing(node: &Node) -> Vec<Candidate> {
     let term = node.shard(0).map_or(0, |metadata| metadata.current_term());
@@ -177,6 +184,8 @@ async fn take_in(
     new.retain(|id, member| {
         of_node(&replicas, member.node_id).is_none() && replicas.iter().all(|it| it.id != *id)
     });
+    // A node that a data shard names, and the metadata shard does not, would take that for its removal.
+    new.retain(|_, member| handle.number == 0 || is_member(node, member.node_id));
     if !new.is_empty() {
         let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
         info!(shard = handle.number, ?nodes, "replicas are added");
@@ -194,12 +203,20 @@ async fn take_in(
         info!(shard = handle.number, replicas = ?moved, "replicas have another address");
         return handle.group.rename(moved).await;
     }
-    let voters = replicas.iter().filter(|replica| replica.is_voter).count();
+    let voters = replicas.iter().filter(|replica| replica.is_voter);
+    let voters: BTreeSet<u64> = voters.map(|replica| node_of(node, replica)).collect();
+    let mut nodes = caught_up.clone();
+    nodes.retain(|id| {
+        of_node(&replicas, *id).is_some_and(|it| !it.is_voter && !it.member.is_standby)
+    });
+    // While every node has every shard, all shards must choose alike.
+    if node.shards().is_placed() {
+        nodes = node.cluster().racks().next_voter(&voters, &nodes).into_iter().collect();
+    }
     let ready: BTreeSet<u64> = replicas
         .iter()
-        .filter(|replica| !replica.is_voter && !replica.member.is_standby)
-        .filter(|replica| caught_up.contains(&replica.member.node_id))
-        .take(VOTERS_MAX.saturating_sub(voters))
+        .filter(|replica| nodes.contains(&replica.member.node_id))
+        .take(VOTERS_MAX.saturating_sub(voters.len()))
         .map(|replica| replica.id)
         .collect();
     if ready.is_empty() || (bug!(VoteInOneShard) && handle.number != 0) {

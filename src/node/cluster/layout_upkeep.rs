@@ -42,6 +42,11 @@ pub(crate) async fn keep_layout(node: Arc<Node>, stop: CancellationToken) {
 
 async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result<(), Failure> {
     let cluster = node.cluster();
+    if !dead.is_empty()
+        && let Err(failure) = cluster.replace_dead_voter(dead, &cluster.picture(layout)).await
+    {
+        debug!(%failure, "cannot pass the vote of a dead node on; will retry");
+    }
     if cluster.next_layout(layout, dead).is_some() {
         let turn = cluster.layout_turn().await?;
         let layout = node.shards().layout().unwrap_or_default();
@@ -62,7 +67,7 @@ async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result
     }
     for leaving in &layout.leaving {
         if layout.rows.values().all(|row| !row.nodes.contains(leaving)) {
-            cluster.remove_member(*leaving, Removal::ForGood, false).await?;
+            cluster.remove_member(*leaving, Removal::AfterMoves, false).await?;
             info!(node = leaving, "a node is removed: its replicas have moved");
         }
     }
@@ -96,10 +101,10 @@ async fn spread(node: &Arc<Node>, layout: &Layout) -> Result<(), Failure> {
 }
 
 impl Cluster<'_> {
-    /// Returns the nodes with replicas that have been down for longer than `--replace-after`.
+    /// Returns the voters of any shard that have been down for longer than `--replace-after`.
     fn dead_nodes(self, layout: &Layout, down_since: &mut BTreeMap<u64, Instant>) -> BTreeSet<u64> {
-        let nodes: BTreeSet<u64> =
-            layout.rows.values().flat_map(|row| &row.nodes).copied().collect();
+        let mut nodes = self.node.voters_of_shard(0);
+        nodes.extend(layout.rows.values().flat_map(|row| &row.nodes));
         let down = nodes.into_iter().filter(|node| !self.is_up(*node));
         let since = |node| (node, down_since.get(&node).copied().unwrap_or_else(Instant::now));
         *down_since = down.map(since).collect();

@@ -14,7 +14,7 @@ use tracing::{debug, info};
 
 use super::{
     Cluster, bootstrap::ask_peers_for_time, changes::refused, intake::has_missing, let_lead,
-    reports::Fitness,
+    reports::Fitness, spare::Absence,
 };
 use crate::{Node, catalog::Turn, outcome::Failure, raft::Replica, shards::ShardHandle};
 
@@ -222,11 +222,13 @@ impl Cluster<'_> {
     /// Gives up all leaderships, until the drain is undone or the node restarts.
     ///
     /// # Errors
-    /// [`ErrorCode::MemberRefused`] if no other node takes over: this one keeps leading.
+    /// [`ErrorCode::MemberRefused`] if a shard would have no majority while this node is stopped, or if no other node
+    /// takes over: this one keeps leading.
     pub async fn drain(self) -> Result<(), Failure> {
         if self.node.shard(0)?.group.is_alone() {
             return Err(refused("no other node can lead".to_owned()));
         }
+        self.check_spare(self.node.node_id(), Absence::Stop).await?;
         self.node.shards().local().for_each(|handle| handle.group.set_drained(true));
         leave(self.node).await;
         let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The level of this release.
-pub(super) const LEVEL: u32 = 4;
+pub(super) const LEVEL: u32 = 5;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.
@@ -32,6 +32,8 @@ pub(super) const LEVEL_OF_LEADERS: u32 = 1;
 pub(super) const LEVEL_OF_REPAIRS: u32 = 2;
 /// The level that lets a shard be on some nodes only.
 pub(super) const LEVEL_OF_ROWS: u32 = 2;
+/// The level that lets a voter of the metadata shard pass its vote on, and stay a member.
+pub(super) const LEVEL_OF_VOTES: u32 = 5;
 
 /// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
 const CLUSTER_ROW: u32 = 0;

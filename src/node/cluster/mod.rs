@@ -8,7 +8,7 @@
 //!
 //! Once an operator has stored a layout (`placing`, by `plan`), each data shard is on some nodes only. Nodes start and delete
 //! their replicas (`moving`), each shard's leader changes its own members (`arranging`), and the leader of the metadata shard
-//! replaces dead nodes (`layout_upkeep`).
+//! replaces dead nodes (`layout_upkeep`) and spreads its own votes (`voting`). No command takes a node that a shard needs (`spare`).
 //!
 //! Does not know: the requests of clients.
 
@@ -36,19 +36,22 @@ mod repair;
 mod replacing;
 mod reports;
 mod shard_list;
+mod spare;
 mod survey;
+mod voting;
 
 pub(super) use addresses::keep_addresses;
 pub(super) use admission::VOTERS_MAX;
 pub(super) use balance::let_lead;
 pub(super) use bootstrap::{Role, check_peers, meet};
-pub use changes::{Removal, Voters};
+pub use changes::{Added, Removal, Voters};
 pub(super) use ends::check_directory;
 pub(super) use intake::admit_candidates;
 pub(super) use joining::stay_member;
 pub(super) use layout_upkeep::keep_layout;
 pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
+pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
 pub(super) use repair::{Repair, keep_replicas_sound};
 pub(super) use reports::announce_changes;

@@ -11,6 +11,7 @@ use super::{
     changes::refused,
     levels::LEVEL_OF_ROWS,
     plan::{Host, Movable, Part, PartitionMove, Picture, Placed, ReplicaMove},
+    spare::Absence,
 };
 use crate::{
     catalog::Turn,
@@ -19,6 +20,17 @@ use crate::{
     layout::{Founder, Layout, Row},
     outcome::Failure,
 };
+
+/// The removal of a node.
+#[derive(Debug)]
+pub struct Retirement {
+    /// The voters of the metadata shard.
+    pub voters: Voters,
+    /// Its replicas have to move first.
+    pub is_pending: bool,
+    /// What the operator should know about the racks afterwards.
+    pub warnings: Vec<String>,
+}
 
 fn listed(nodes: &BTreeSet<u64>) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
@@ -178,6 +190,7 @@ impl<'a> Cluster<'a> {
         if !asks.dry_run {
             self.store_layout(turn, layout, &after).await?;
         }
+        self.spread_votes(&after, asks.dry_run, reply).await?;
         let led = after.shards.into_iter().filter(|(_, placed)| placed.leader != 0);
         Ok(led.map(|(shard, placed)| (shard, placed.leader)).collect())
     }
@@ -268,8 +281,7 @@ impl<'a> Cluster<'a> {
         self.store_layout(&turn, Layout::clone(&layout), &picture).await.map(|()| true)
     }
 
-    /// Removes a node for good. Returns the voters of the metadata shard, and whether its replicas have to move first:
-    /// the leader of the metadata shard then removes it by itself.
+    /// Removes a node for good. If its replicas have to move first, the leader of the metadata shard removes it later.
     ///
     /// # Errors
     /// As [`Cluster::remove_member`].
@@ -277,11 +289,14 @@ impl<'a> Cluster<'a> {
         self,
         node_id: u64,
         is_dry_run: bool,
-    ) -> Result<(Voters, bool), Failure> {
+    ) -> Result<Retirement, Failure> {
         self.node.check_leads(0)?;
         let is_standby = self.replicas_of(node_id)?.iter().all(|it| it.member.is_standby);
         if is_standby || !self.node.shards().is_placed() {
-            return Ok((self.remove_member(node_id, Removal::ForGood, is_dry_run).await?, false));
+            let voters = self.remove_member(node_id, Removal::ForGood, is_dry_run).await?;
+            let warnings =
+                if is_standby { Vec::new() } else { self.warnings_without(node_id, None) };
+            return Ok(Retirement { voters, is_pending: false, warnings });
         }
         let turn =
             if is_dry_run { Turn::take(self.node).await? } else { self.layout_turn().await? };
@@ -299,11 +314,50 @@ impl<'a> Cluster<'a> {
             );
             return Err(refused(message).with_hint("add a node, or: prkdb rebalance --replicas N"));
         }
-        let voters = self.check_rest(node_id).await?;
+        let voters = self.check_rest(node_id, Absence::Removal).await?;
         if !is_dry_run {
             self.store_layout(&turn, layout, &after).await?;
         }
-        Ok((voters, true))
+        let warnings = self.warnings_without(node_id, Some(&after));
+        Ok(Retirement { voters, is_pending: true, warnings })
+    }
+
+    /// Returns the warnings about racks once a node has left, and another has got its vote in the metadata shard.
+    fn warnings_without(self, node_id: u64, after: Option<&Picture>) -> Vec<String> {
+        let mut voters = self.node.voters_of_shard(0);
+        if voters.remove(&node_id) {
+            let hosts = after.into_iter().flat_map(|after| after.hosts.keys().copied());
+            voters.extend(self.racks().next_voter(&voters, &hosts.collect()));
+        }
+        self.rack_warnings(&voters, after)
+    }
+
+    /// Returns whether a node is removed as soon as its replicas have moved.
+    pub fn is_leaving(self, node_id: u64) -> bool {
+        self.node.shards().layout().is_some_and(|layout| layout.leaving.contains(&node_id))
+    }
+
+    /// Lets a node that is leaving stay, with the replicas that have not moved yet.
+    pub(super) async fn cancel_removal(self, node_id: u64) -> Result<(), Failure> {
+        let turn = self.layout_turn().await?;
+        // The removal itself holds this lock.
+        let _alone = self.take_turn().await?;
+        self.replicas_of(node_id)?;
+        let mut layout = Layout::clone(&self.node.shards().layout().unwrap_or_default());
+        layout.leaving.remove(&node_id);
+        self.refresh_reports().await;
+        let mut picture = self.picture(&layout);
+        for (shard, placed) in &mut picture.shards {
+            let voters = self.node.voters_of_shard(*shard);
+            let arriving = placed.nodes.difference(&voters).next().copied();
+            if let Some(arriving) = arriving.filter(|_| voters.contains(&node_id))
+                && placed.nodes.insert(node_id)
+            {
+                placed.nodes.remove(&arriving);
+                placed.leader = if placed.leader == arriving { node_id } else { placed.leader };
+            }
+        }
+        self.store_layout(&turn, layout, &picture).await
     }
 
     /// Returns a picture in which other nodes have the replicas of some nodes. All other replicas stay, also on nodes
@@ -316,8 +370,7 @@ impl<'a> Cluster<'a> {
             .filter(|it| !gone.contains(it));
         for node in staying {
             // Without room it gets no further replica.
-            let rack =
-                self.introduction_of(*node).map(|said| said.rack.clone()).unwrap_or_default();
+            let rack = self.rack_of(*node).unwrap_or_default();
             picture.hosts.entry(*node).or_insert(Host { rack, can_lead: true, free: 0, total: 0 });
         }
         picture.evacuated()

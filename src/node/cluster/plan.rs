@@ -6,12 +6,16 @@
 
 mod leaders;
 mod partitions;
+mod racks;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::partitions::{Movable, Part, PartitionMove};
+pub(super) use self::{
+    partitions::{Movable, Part, PartitionMove},
+    racks::Racks,
+};
 
 /// A disk should not be fuller than this.
 const DISK_PERCENT_MAX: u64 = 85;

@@ -77,7 +77,9 @@ impl Cluster<'_> {
         let wanted = row.map_or(voters.clone().count(), |row| row.nodes.len());
         if row.is_some_and(|row| row.founder.is_some()) {
             "moving"
-        } else if view.leader == 0 || voters.filter(|it| self.is_up(it.node)).count() < wanted {
+        } else if view.leader == 0 {
+            "unavailable"
+        } else if voters.filter(|it| self.is_up(it.node)).count() < wanted {
             "under_replicated"
         } else if view.replicas.iter().any(|it| self.is_repairing(it.node, view.shard)) {
             "repairing"

@@ -50,7 +50,23 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// Returns whether a replica of a node has a log of its own.
+pub(super) fn has_log(node: &v1::Introduction, replica: &v1::ReplicaReport) -> bool {
+    !replica.is_filling && (node.level < LEVEL_OF_LOG_ENDS || replica.last_index > 0)
+}
+
 impl Survey<'_> {
+    /// Returns the answer of a node.
+    pub(super) fn of(&self, node: u64) -> Option<&v1::Introduction> {
+        self.nodes.iter().find(|answer| answer.node_id == node)
+    }
+
+    /// Returns a shard that is on some nodes only, as its leader knows it.
+    pub(super) fn led(&self, shard: u32) -> Option<&v1::ClusterShard> {
+        let claims = self.nodes.iter().flat_map(|node| &node.led);
+        claims.filter(|led| led.shard == shard).max_by_key(|led| led.term)
+    }
+
     /// Returns the number of shards, with shard 0.
     pub fn shards(&self) -> u32 {
         let reported = self.nodes.iter().map(|node| node.data_shards + 1);
@@ -71,8 +87,7 @@ impl Survey<'_> {
     fn best_by<R: Ord>(&self, shard: u32, rank: impl Fn(&v1::ReplicaReport) -> R) -> Best {
         let replicas = self.nodes.iter().filter_map(|node| {
             let serving = node.replicas.iter().find(|replica| replica.shard == shard)?;
-            let is_empty = node.level >= LEVEL_OF_LOG_ENDS && serving.last_index == 0;
-            (!serving.is_filling && !is_empty).then(|| (node, rank(serving)))
+            has_log(node, serving).then(|| (node, rank(serving)))
         });
         // Of equal ones, the last is taken.
         match replicas.max_by(|one, other| one.1.cmp(&other.1)) {

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::Stream;
 use prkdb_proto::{
-    DESCRIPTOR_SET, READINESS_SERVICE,
+    CAUGHT_UP_SERVICE, DESCRIPTOR_SET, READINESS_SERVICE,
     v1::{
         kv_server::KvServer, peer_server::PeerServer, stream_server::StreamServer,
         txn_server::TxnServer, watch_server::WatchServer,
@@ -169,8 +169,11 @@ async fn report_health(
     mut health: tonic_health::server::HealthReporter,
     stop: CancellationToken,
 ) {
-    let mut phases = node.phases();
+    let (mut phases, mut caught_up) = (node.phases(), node.has_caught_up.subscribe());
     loop {
+        let has_caught_up = *caught_up.borrow_and_update();
+        let status = if has_caught_up { ServingStatus::Serving } else { ServingStatus::NotServing };
+        health.set_service_status(CAUGHT_UP_SERVICE, status).await;
         let status = match *phases.borrow_and_update() {
             Phase::Serving => ServingStatus::Serving,
             Phase::Replaying | Phase::Stopping => ServingStatus::NotServing,
@@ -180,12 +183,13 @@ async fn report_health(
         }
         tokio::select! {
             changed = phases.changed() => if changed.is_err() { break },
+            _changed = caught_up.changed() => {}
             () = report_readiness(&node, &health) => {}
             () = stop.cancelled() => break,
         }
     }
     // Notify watchers and end their streams, which would keep the node from stopping.
-    for service in SERVICES.into_iter().chain([READINESS_SERVICE]) {
+    for service in SERVICES.into_iter().chain([READINESS_SERVICE, CAUGHT_UP_SERVICE]) {
         health.set_service_status(service, ServingStatus::NotServing).await;
         health.clear_service_status(service).await;
     }

@@ -13,7 +13,7 @@ use hyper::{
 
 use crate::{
     Node, VERSION,
-    condition::not_ready,
+    condition::{not_ready, not_ready_for_reads},
     context::Admission,
     outcome::Failure,
     security::{Action, Credential, Origin, Resource, Users},
@@ -69,10 +69,16 @@ async fn probe(
     }
     match request.uri().path() {
         "/livez" => text(StatusCode::OK, "live\n".to_owned()),
-        "/readyz" => match not_ready(node) {
-            None => text(StatusCode::OK, "ready\n".to_owned()),
-            Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
-        },
+        "/readyz" => {
+            let mut parameters = request.uri().query().unwrap_or_default().split('&');
+            let ignores_disk = parameters.any(|parameter| parameter == "exclude=disk");
+            match if ignores_disk { not_ready_for_reads(node) } else { not_ready(node) } {
+                None => text(StatusCode::OK, "ready\n".to_owned()),
+                Some(reason) => {
+                    text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n"))
+                }
+            }
+        }
         "/metrics" => {
             if let Err(failure) = admit_monitor(node, origin, request).await {
                 return refusal(&failure);

@@ -1,13 +1,18 @@
 //! Decides when a starting node can serve, and reports the reason while it cannot.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use prkdb_types::command::PartitionPlace;
 
-use crate::{Node, cluster, problems, raft::Replica, shards::ShardHandle};
+use crate::{Node, cluster, core::Phase, problems, raft::Replica, shards::ShardHandle};
 
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
+
+/// Pause between two questions to the other nodes.
+const SURVEY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a start waits for its data shards. Then the node serves, although it is not ready.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Waits until the shards that are on every node have leaders, this node votes in them and has applied the committed
 /// entries, and a new cluster has all of its nodes. The other shards serve one by one.
@@ -27,6 +32,29 @@ pub(super) async fn serves(node: &Node) {
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
+
+/// Notes when this node has caught up in the shards that are on some nodes only: then the next node may stop.
+///
+/// It waits for that only briefly. A copy can take hours, and the node may lead other shards meanwhile.
+pub(super) async fn catches_up(node: &Arc<Node>) {
+    let node = Arc::clone(node);
+    let mut lacking: BTreeSet<u32> =
+        node.shards().numbers().filter(|it| node.shards().has_row(*it)).collect();
+    if !lacking.is_empty() {
+        node.waits("catching up with its data shards".to_owned());
+    }
+    let waiting = tokio::spawn(async move {
+        while !lacking.is_empty() && node.phase() != Phase::Stopping {
+            node.cluster().keep_lacking(&mut lacking).await;
+            if let Some(shard) = lacking.first() {
+                node.waits(format!("catching up with shard {shard}"));
+                tokio::time::sleep(SURVEY_PAUSE).await;
+            }
+        }
+        node.has_caught_up.send_replace(lacking.is_empty());
+    });
+    let _goes_on = tokio::time::timeout(CATCH_UP_TIME_MAX, waiting).await;
 }
 
 /// Names a member whose cluster key does not fit to this node's.

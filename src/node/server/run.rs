@@ -237,6 +237,7 @@ pub(crate) async fn boot(
     let booted = boot::start(node, &directory, opened, begins, consensus, fatal).await?;
     tokio::spawn(catalog::keep(Arc::clone(node)));
     readiness::serves(node).await;
+    readiness::catches_up(node).await;
     if is_restored
         && let Err(failure) = Box::pin(crate::groups::restored::lower_offsets(node)).await
     {

@@ -51,6 +51,25 @@ impl Latest<'_> {
             .await
     }
 
+    /// As [`Client::list_members`].
+    pub async fn list_members(self) -> Result<wire::ListMembersReply, ClientError> {
+        let attempts = self.0.attempts("list members", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.members().list_members(request).await };
+        self.0.shared.call(attempts, wire::ListMembersRequest {}, call).await
+    }
+
+    /// As [`Client::add_member`].
+    pub async fn add_member(
+        self,
+        asks: wire::AddMemberRequest,
+    ) -> Result<wire::AddMemberReply, ClientError> {
+        let attempts = self.0.attempts("add member", Effect::Repeatable);
+        let call =
+            |link: Arc<Link>, request| async move { link.members().add_member(request).await };
+        self.0.shared.call(attempts, asks, call).await
+    }
+
     /// As [`Client::remove_member`].
     pub async fn remove_member(
         self,
@@ -359,6 +378,11 @@ impl Latest<'_> {
     pub async fn readiness(self) -> Result<Option<bool>, ClientError> {
         let status = self.0.serving_status(prkdb_proto::READINESS_SERVICE).await?;
         Ok(status.map(|status| status == Health::Serving))
+    }
+
+    /// Returns whether the node is still catching up in its shards after its start. An older node never says so.
+    pub async fn is_catching_up(self) -> Result<bool, ClientError> {
+        Ok(self.0.serving_status(prkdb_proto::CAUGHT_UP_SERVICE).await? == Some(Health::NotServing))
     }
 
     /// As [`Client::status`].

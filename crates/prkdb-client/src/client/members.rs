@@ -13,11 +13,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn list_members(&self) -> Result<Vec<wire::ClusterMember>, ClientError> {
-        let attempts = self.attempts("list members", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().list_members(request).await };
-        let message = wire::ListMembersRequest {};
-        Ok(self.shared.call(attempts, message, call).await?.members)
+        Ok(self.latest().list_members().await?.members.iter().map(pinned).collect())
     }
 
     /// Adds a node that waits for a cluster.
@@ -28,10 +24,7 @@ impl Client {
         &self,
         message: wire::AddMemberRequest,
     ) -> Result<wire::AddMemberReply, ClientError> {
-        let attempts = self.attempts("add member", Effect::Repeatable);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().add_member(request).await };
-        self.shared.call(attempts, message, call).await
+        Ok(pinned(&self.latest().add_member(message).await?))
     }
 
     /// Gives a vote to a node that only follows. With `dry_run`, only checks. Returns the voters before and after.

@@ -4898,6 +4898,39 @@ pub mod txn_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListMembersReply {
+    #[prost(message, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<ClusterMember>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterMember {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_voter: bool,
+    #[prost(bool, tag = "4")]
+    pub is_leader: bool,
+    #[prost(uint64, optional, tag = "5")]
+    pub lag: ::core::option::Option<u64>,
+    #[prost(bool, tag = "6")]
+    pub is_standby: bool,
+    #[prost(uint64, optional, tag = "7")]
+    pub silent_ms: ::core::option::Option<u64>,
+    #[prost(bool, tag = "8")]
+    pub is_getting_snapshot: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddMemberReply {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(bool, tag = "2")]
+    pub is_changed: bool,
+    #[prost(message, optional, tag = "3")]
+    pub voters: ::core::option::Option<crate::v1::Voters>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveMemberReply {
     #[prost(message, optional, tag = "1")]
@@ -5032,7 +5065,7 @@ pub mod members_client {
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::ListMembersRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ListMembersReply>,
+            tonic::Response<super::ListMembersReply>,
             tonic::Status,
         > {
             self.inner
@@ -5055,10 +5088,7 @@ pub mod members_client {
         pub async fn add_member(
             &mut self,
             request: impl tonic::IntoRequest<crate::v1::AddMemberRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::AddMemberReply>,
-            tonic::Status,
-        > {
+        ) -> std::result::Result<tonic::Response<super::AddMemberReply>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -5233,16 +5263,13 @@ pub mod members_server {
             &self,
             request: tonic::Request<crate::v1::ListMembersRequest>,
         ) -> std::result::Result<
-            tonic::Response<crate::v1::ListMembersReply>,
+            tonic::Response<super::ListMembersReply>,
             tonic::Status,
         >;
         async fn add_member(
             &self,
             request: tonic::Request<crate::v1::AddMemberRequest>,
-        ) -> std::result::Result<
-            tonic::Response<crate::v1::AddMemberReply>,
-            tonic::Status,
-        >;
+        ) -> std::result::Result<tonic::Response<super::AddMemberReply>, tonic::Status>;
         async fn promote_member(
             &self,
             request: tonic::Request<crate::v1::PromoteMemberRequest>,
@@ -5363,7 +5390,7 @@ pub mod members_server {
                         T: Members,
                     > tonic::server::UnaryService<crate::v1::ListMembersRequest>
                     for ListMembersSvc<T> {
-                        type Response = crate::v1::ListMembersReply;
+                        type Response = super::ListMembersReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
@@ -5408,7 +5435,7 @@ pub mod members_server {
                         T: Members,
                     > tonic::server::UnaryService<crate::v1::AddMemberRequest>
                     for AddMemberSvc<T> {
-                        type Response = crate::v1::AddMemberReply;
+                        type Response = super::AddMemberReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,

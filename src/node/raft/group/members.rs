@@ -10,7 +10,7 @@ use openraft_rt::Instant as _;
 
 use super::Group;
 use crate::raft::{
-    membership::{Member, membership_from_bytes},
+    membership::{Member, membership_from_bytes, passes_vote_to_another_node},
     transfer::Transfer,
 };
 
@@ -97,12 +97,16 @@ impl Group {
     }
 
     /// Finishes a change of voters that an earlier leader began. Replicas that lose their vote are
-    /// removed.
+    /// removed, unless the change was [`Group::pass_vote_and_follow`].
     ///
     /// # Errors
     /// As [`Group::add_learners`].
     pub(crate) async fn finish_change(&self) -> Result<(), String> {
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false).await
+        let retain = self.options.shard == 0 && {
+            let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+            passes_vote_to_another_node(metrics.membership_config.membership())
+        };
+        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), retain).await
     }
 
     /// Returns whether replicas have come or gone since the shard began.

@@ -64,6 +64,18 @@ impl Group {
         }
     }
 
+    /// As [`Group::pass_vote`] in the metadata shard, but the old voter stays as a learner.
+    ///
+    /// # Errors
+    /// As [`Group::add_learners`].
+    pub(crate) async fn pass_vote_and_follow(&self, old: &Replica, new: u64) -> Result<(), String> {
+        assert!(
+            self.options.shard == 0 && old.is_voter,
+            "the next leader keeps only such a replica"
+        );
+        self.change(self.swap(&[old], new), true).await
+    }
+
     /// Takes the next step in replacing the replicas of the node `from` by `new`. An id of 0 changes nothing, and only
     /// asks whether the work could begin.
     ///

@@ -1,0 +1,227 @@
+//! Whether the cluster can spare a node: every shard in which it votes is asked. Readiness, `drain` and the `member`
+//! commands all ask here.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use prkdb_proto::v1;
+use tokio::time::{Instant, sleep};
+
+use super::{Cluster, Survey, changes::refused, survey::has_log};
+use crate::outcome::Failure;
+
+/// A voter that lacks more committed entries than this would hold up the writes of its shard.
+const BEHIND_ENTRIES_MAX: u64 = 1000;
+/// How long a voter that is not known to be down may take to answer, and the pause between two questions.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How a node is going to be missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Absence {
+    /// It stops for a while, and stays a member.
+    Stop,
+    /// It leaves, after other nodes have got its data shards.
+    Removal,
+    /// Its replicas are given up at once.
+    Loss,
+}
+
+/// Why a voter does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Silent,
+    Empty,
+    Behind,
+}
+
+/// The nodes that vote in one shard.
+#[derive(Debug)]
+struct Votes {
+    shard: u32,
+    /// The shard is on some nodes only, so a removal from the cluster does not change its voters at once.
+    is_placed: bool,
+    voters: BTreeMap<u64, Option<Fault>>,
+}
+
+impl Votes {
+    /// Returns why the shard cannot do without a node.
+    fn objection(&self, node: u64, absence: Absence) -> Option<String> {
+        let all = self.voters.len();
+        // One or two voters never survive a stop: that is no news to the operator.
+        if !self.voters.contains_key(&node) || (absence == Absence::Stop && all < 3) {
+            return None;
+        }
+        // A node that leaves takes part in the move of its replica.
+        let moves = self.is_placed && absence == Absence::Removal;
+        let counted = self.voters.iter().filter(|(voter, _)| moves || **voter != node);
+        let faults = counted.clone().filter_map(|(voter, fault)| {
+            let words = match (*fault)? {
+                Fault::Silent => "does not answer",
+                Fault::Empty => "has not rebuilt its replica",
+                Fault::Behind if absence == Absence::Stop => "is far behind",
+                Fault::Behind => return None,
+            };
+            Some(format!("; node {voter} {words}"))
+        });
+        let faults: Vec<String> = faults.collect();
+        let working = counted.count() - faults.len();
+        let of = if self.is_placed || absence == Absence::Stop { all } else { all - 1 };
+        let (shard, faults) = (self.shard, faults.concat());
+        let what = if moves {
+            format!("shard {shard} cannot move from node {node}:")
+        } else {
+            format!("shard {shard} needs node {node}: without it,")
+        };
+        (working <= of / 2).then(|| {
+            format!("{what} {working} of {of} nodes that vote can be reached, which is no majority{faults}")
+        })
+    }
+
+    fn has(&self, node: u64, fault: Fault) -> bool {
+        self.voters.get(&node) == Some(&Some(fault))
+    }
+}
+
+/// Returns what is wrong with a voter, by the answer of its node. An id of 0 stands for any replica.
+fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64) -> Option<Fault> {
+    let Some(node) = answer else { return Some(Fault::Silent) };
+    if node.replicas.is_empty() {
+        // Before level 2, all replicas of a node have one id.
+        return (node.replica != id).then_some(Fault::Empty);
+    }
+    let mut own = node.replicas.iter().filter(|replica| replica.shard == view.shard);
+    match own.find(|own| own.replica == id || (id == 0 && has_log(node, own))) {
+        None => Some(Fault::Empty),
+        // Older releases report no index.
+        Some(own) => (own.last_index > 0 && own.last_index + BEHIND_ENTRIES_MAX < view.committed)
+            .then_some(Fault::Behind),
+    }
+}
+
+impl Cluster<'_> {
+    /// Returns the voters of a shard; `None` for a new shard, which has no partitions yet.
+    fn votes(self, survey: &Survey<'_>, shard: u32) -> Option<Votes> {
+        let layout = self.node.shards().layout();
+        let row = layout.as_ref().and_then(|layout| layout.rows.get(&shard));
+        if row.is_some_and(|row| row.founder.is_some()) {
+            return None;
+        }
+        // A replica that is being filled knows the members of long ago.
+        let own = self.node.shards().get(shard).filter(|it| !self.repairs.is_filling(it));
+        let view = survey.led(shard).cloned().or_else(|| Some(self.view_of(own.as_ref()?)));
+        let view = view.or_else(|| {
+            let voter =
+                |node: &u64| v1::ShardReplica { node: *node, is_voter: true, ..Default::default() };
+            let replicas = row?.nodes.iter().map(voter).collect();
+            Some(v1::ClusterShard { shard, replicas, ..Default::default() })
+        })?;
+        let voters = view.replicas.iter().filter(|replica| replica.is_voter);
+        let voters = voters.map(|it| (it.node, fault_of(survey.of(it.node), &view, it.replica)));
+        Some(Votes { shard, is_placed: row.is_some(), voters: voters.collect() })
+    }
+
+    /// Refuses if some shard would have no majority without a node.
+    pub(super) async fn check_spare(self, node: u64, absence: Absence) -> Result<(), Failure> {
+        let until = Instant::now() + ANSWER_TIME_MAX;
+        loop {
+            let survey = self.survey().await;
+            let mut shards = self.node.shards().numbers().filter_map(|it| self.votes(&survey, it));
+            let Some((objection, votes)) =
+                shards.find_map(|votes| Some((votes.objection(node, absence)?, votes)))
+            else {
+                return Ok(());
+            };
+            // A busy node may miss one question.
+            let may_answer = |voter: &u64| votes.has(*voter, Fault::Silent) && self.is_up(*voter);
+            if Instant::now() >= until || !votes.voters.keys().any(may_answer) {
+                let hint = "start the nodes that are down, and wait for repairs: prkdb status";
+                return Err(refused(objection).with_hint(hint));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Keeps those of some shards that count on this node, and in which it could not stand in for another voter yet.
+    pub(crate) async fn keep_lacking(self, shards: &mut BTreeSet<u32>) {
+        let (survey, own) = (self.survey().await, self.node.node_id());
+        for shard in shards.clone() {
+            let lacks = match self.votes(&survey, shard) {
+                Some(votes) if !votes.voters.contains_key(&own) => false,
+                Some(votes) if survey.led(shard).is_some() => {
+                    votes.has(own, Fault::Empty) || !self.has_applied_all(shard).await
+                }
+                // The others will elect a leader. If they cannot, waiting only takes one more node out of service.
+                Some(votes) => {
+                    votes.has(own, Fault::Empty) && votes.objection(own, Absence::Loss).is_none()
+                }
+                None => false,
+            };
+            if !lacks {
+                shards.remove(&shard);
+            }
+        }
+    }
+
+    /// Returns whether this node votes in a shard, and has applied what is committed there.
+    async fn has_applied_all(self, shard: u32) -> bool {
+        let Some(handle) = self.node.shards().get(shard) else { return false };
+        handle.group.has_vote() && handle.group.read_barrier().await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Absence::*, Fault::*, *};
+
+    /// Returns whether a shard does without node 1, for a stop, a removal and a loss.
+    fn spares(is_placed: bool, faults: &[Option<Fault>]) -> [bool; 3] {
+        let votes =
+            Votes { shard: 1, is_placed, voters: (1..).zip(faults.iter().copied()).collect() };
+        assert_eq!(votes.objection(9, Loss), None, "node 9 has no vote");
+        [Stop, Removal, Loss].map(|absence| votes.objection(1, absence).is_none())
+    }
+
+    #[test]
+    fn a_node_is_spared_only_if_a_majority_works_without_it() {
+        for is_placed in [false, true] {
+            assert_eq!(spares(is_placed, &[Some(Silent), None, None]), [true; 3]);
+            assert_eq!(spares(is_placed, &[None, Some(Behind), None]), [false, true, true]);
+            assert_eq!(spares(is_placed, &[Some(Silent), Some(Silent), None]), [false; 3]);
+            assert_eq!(spares(is_placed, &[None, Some(Empty), None, None, None]), [true; 3]);
+        }
+        assert_eq!(spares(false, &[None, Some(Empty), None]), [false; 3]);
+        assert_eq!(
+            spares(true, &[None, Some(Empty), None]),
+            [false, true, false],
+            "it moves first"
+        );
+        assert_eq!(spares(false, &[None, Some(Silent), None, None]), [false, true, true]);
+        assert_eq!(spares(true, &[None]), [true, true, false], "its only replica");
+        assert_eq!(spares(true, &[Some(Silent), None]), [true, false, false]);
+    }
+
+    #[test]
+    fn a_voter_counts_only_with_the_replica_that_has_the_vote() {
+        let view = v1::ClusterShard { shard: 1, committed: 5000, ..Default::default() };
+        let fault = |(replica, last_index, is_filling), id| {
+            let report = v1::ReplicaReport {
+                shard: 1,
+                replica,
+                last_index,
+                is_filling,
+                ..Default::default()
+            };
+            let node = v1::Introduction { level: 3, replicas: vec![report], ..Default::default() };
+            fault_of(Some(&node), &view, id)
+        };
+        assert_eq!(fault((7, 4990, false), 7), None);
+        assert_eq!(fault((7, 10, false), 7), Some(Behind));
+        assert_eq!(fault((8, 5000, true), 7), Some(Empty));
+        assert_eq!(fault((8, 5000, true), 8), None, "the new replica has got the vote");
+        assert_eq!(fault((8, 5000, true), 0), Some(Empty));
+        assert_eq!(fault_of(None, &view, 7), Some(Silent));
+    }
+}

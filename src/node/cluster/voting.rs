@@ -1,0 +1,141 @@
+//! The leader of the metadata shard passes its votes to other nodes, so that no rack and no dead node has too many.
+//!
+//! Every node has that shard, so only the vote moves: the old voter stays a member, and follows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prkdb_proto::v1;
+use tokio::time::timeout;
+use tracing::info;
+
+use super::{
+    Cluster, VOTERS_MAX,
+    admission::node_of,
+    changes::refused,
+    levels::LEVEL_OF_VOTES,
+    plan::{Picture, Racks},
+    replacing::STEP_TIME_MAX,
+};
+use crate::{VERSION, outcome::Failure, raft::Replica};
+
+impl Cluster<'_> {
+    /// Returns the racks of the members that can vote.
+    pub(super) fn racks(self) -> Racks {
+        let members = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();
+        let nodes =
+            members.iter().filter(|it| !it.member.is_standby).map(|it| node_of(self.node, it));
+        Racks(nodes.filter_map(|node| Some((node, self.rack_of(node)?))).collect())
+    }
+
+    /// Returns a warning for each rack whose loss would stop a shard now.
+    pub(crate) fn rack_risks(self) -> Vec<String> {
+        let voters = |shard| (shard, self.node.voters_of_shard(shard));
+        self.racks().risks(&self.node.shards().numbers().map(voters).collect())
+    }
+
+    /// Returns the warnings about a plan, in which `voters` vote in the metadata shard. Without a picture they vote in
+    /// every shard.
+    pub(super) fn rack_warnings(
+        self,
+        voters: &BTreeSet<u64>,
+        after: Option<&Picture>,
+    ) -> Vec<String> {
+        let data = self.node.shards().numbers().map(|shard| (shard, voters.clone()));
+        let mut shards: BTreeMap<u32, BTreeSet<u64>> = data.collect();
+        let placed = after.into_iter().flat_map(|after| &after.shards);
+        shards.extend(placed.map(|(shard, placed)| (*shard, placed.nodes.clone())));
+        let mut racks = self.racks();
+        racks.0.retain(|node, _| {
+            shards.values().any(|voters| voters.contains(node))
+                || after.is_some_and(|after| after.hosts.contains_key(node))
+        });
+        [racks.risks(&shards), racks.bottlenecks(&shards)].concat()
+    }
+
+    /// Plans the votes of the metadata shard for the hosts of a picture, and passes them on unless this is a dry run.
+    pub(super) async fn spread_votes(
+        self,
+        after: &Picture,
+        is_dry_run: bool,
+        reply: &mut v1::RebalanceReply,
+    ) -> Result<(), Failure> {
+        let mut voters = self.node.voters_of_shard(0);
+        // With fewer voters, every other node is about to get a vote.
+        let hosts = after.hosts.keys().copied().filter(|_| voters.len() >= VOTERS_MAX).collect();
+        let mut moves = self.racks().spread(&mut voters, &hosts, self.node.node_id());
+        if !moves.is_empty() && !self.has_level(LEVEL_OF_VOTES) {
+            reply.warnings.push(format!(
+                "the votes of shard 0 move only with version {VERSION} on every node"
+            ));
+            (moves, voters) = (Vec::new(), self.node.voters_of_shard(0));
+        }
+        for (from, to) in moves {
+            if !is_dry_run {
+                self.pass_vote(from, to).await?;
+            }
+            let reason = if hosts.contains(&from) {
+                format!("rack '{}' has too many votes", self.rack_of(from).unwrap_or_default())
+            } else {
+                format!("node {from} is gone")
+            };
+            reply.steps.push(v1::PlanStep {
+                what: "vote".to_owned(),
+                from,
+                to,
+                reason,
+                ..Default::default()
+            });
+        }
+        reply.warnings.extend(self.rack_warnings(&voters, Some(after)));
+        Ok(())
+    }
+
+    /// Passes the vote of one dead node to a host of a picture, if one has none.
+    pub(super) async fn replace_dead_voter(
+        self,
+        dead: &BTreeSet<u64>,
+        now: &Picture,
+    ) -> Result<(), Failure> {
+        let mut voters = self.node.voters_of_shard(0);
+        let from = voters.intersection(dead).next().copied();
+        let may_pass = voters.len() >= VOTERS_MAX && self.has_level(LEVEL_OF_VOTES);
+        let Some(from) = from.filter(|_| may_pass) else { return Ok(()) };
+        voters.remove(&from);
+        match self.racks().next_voter(&voters, &now.hosts.keys().copied().collect()) {
+            Some(to) => self.pass_vote(from, to).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn pass_vote(self, from: u64, to: u64) -> Result<(), Failure> {
+        assert!(self.has_level(LEVEL_OF_VOTES), "an older leader would remove the old voter");
+        let _turn = self.take_turn().await?;
+        let group = &self.node.shard(0)?.group;
+        let passing = async {
+            let _alone = group.begin_change().await?;
+            let replicas = group.replicas();
+            // A node with two replicas is being repaired.
+            let only = |node: u64, is_voter: bool| {
+                let own: Vec<&Replica> =
+                    replicas.iter().filter(|it| it.member.node_id == node).collect();
+                match own[..] {
+                    [one] if one.is_voter == is_voter && !one.member.is_standby => Ok(one),
+                    _ => Err(format!("the replicas of node {node} are changing")),
+                }
+            };
+            let (old, new) = (only(from, true)?, only(to, false)?);
+            if !self.is_up(to) || !group.catches_up(new).await {
+                return Err(format!("node {to} has not caught up"));
+            }
+            info!(from, to, "a vote of shard 0 is passed on");
+            group.pass_vote_and_follow(old, new.id).await
+        };
+        let passed = timeout(STEP_TIME_MAX, passing).await;
+        passed.unwrap_or_else(|_| Err("no majority answered".to_owned())).map_err(|reason| {
+            refused(format!(
+                "node {to} may not have got the vote of node {from} in shard 0: {reason}"
+            ))
+            .with_hint("try again: prkdb rebalance")
+        })
+    }
+}
