@@ -17,6 +17,7 @@ tests:
               summary: bad does not answer
               description: Start the node, or check the network and its http address.
               runbook: prkdb status
+              guide: docs/guide/runbooks.md#a-node-is-down
 
   - interval: 1m
     input_series:
@@ -33,6 +34,7 @@ tests:
               summary: bad reports damaged, and requests fail
               description: Do what the status says for this reason. Without a majority, start the nodes that are down.
               runbook: prkdb status
+              guide: docs/guide/runbooks.md#runbooks
 
   - interval: 1m
     input_series:
@@ -49,6 +51,7 @@ tests:
               summary: bad reports drained
               description: Do what the status says for this reason, before a second fault stops the cluster.
               runbook: prkdb status
+              guide: docs/guide/runbooks.md#runbooks
 
   - interval: 1m
     input_series:
@@ -69,6 +72,7 @@ tests:
               summary: More than 1 % of the writes to bad fail
               description: Find the code that rises. Free space for disk_full, and start the nodes that are down for no_leader.
               runbook: prkdb metrics --match rpc_requests --watch
+              guide: docs/guide/runbooks.md#writes-fail
 
   - interval: 1m
     input_series:
@@ -89,6 +93,7 @@ tests:
               summary: The disk of bad will be full within 24 hours
               description: Shorten the retention of the largest collections, or enlarge the disk.
               runbook: prkdb collection list
+              guide: docs/guide/runbooks.md#a-disk-is-full
 
   - interval: 1m
     input_series:
@@ -113,6 +118,7 @@ tests:
               summary: More than 1 % of the syncs of bad take over 100 ms
               description: Move other work off the disk, or use a faster one.
               runbook: prkdb doctor
+              guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
   - interval: 1m
     input_series:
@@ -129,6 +135,7 @@ tests:
               summary: A shard of bad had more than 3 elections in 15 minutes
               description: Look for lost packets, slow syncs and restarts, or raise serve --election-timeout.
               runbook: prkdb shard list
+              guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
   - interval: 1m
     input_series:
@@ -145,6 +152,7 @@ tests:
               summary: Node 3 of bad does not catch up in shard 1
               description: Check the disk and the network of that node.
               runbook: prkdb member list
+              guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
   - interval: 1m
     input_series:
@@ -161,6 +169,7 @@ tests:
               summary: Group billing of bad is over 10 minutes behind, and falls further
               description: Start the consumers of the group, or add members.
               runbook: prkdb consumer lag
+              guide: docs/guide/runbooks.md#a-group-lags
 
   - interval: 1m
     input_series:
@@ -177,6 +186,7 @@ tests:
               summary: bad restarted more than twice in 30 minutes
               description: Read why it ended in its log, and look for kills for lack of memory.
               runbook: prkdb doctor
+              guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
   - interval: 1m
     input_series:
@@ -197,6 +207,7 @@ tests:
               summary: bad uses more than 80 % of its file descriptors
               description: Raise LimitNOFILE, or close idle connections.
               runbook: prkdb metrics --match 'fds|connections|segment_count'
+              guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
   - interval: 1h
     input_series:
@@ -227,11 +238,13 @@ tests:
               summary: prkdb-bad has no complete backup of the last 26 hours
               description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
               runbook: prkdb backup rotate
+              guide: docs/guide/runbooks.md#there-is-no-recent-backup
           - exp_labels: {job: prkdb-never, severity: warning}
             exp_annotations:
               summary: prkdb-never has no complete backup of the last 26 hours
               description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
               runbook: prkdb backup rotate
+              guide: docs/guide/runbooks.md#there-is-no-recent-backup
 
   - interval: 1m
     input_series:
@@ -248,6 +261,7 @@ tests:
               summary: The file certificate of bad expires within 14 days
               description: Renew the certificate, and reload the node.
               runbook: prkdb status
+              guide: docs/guide/runbooks.md#certificates-and-access
 
   - name: every way to write counts
     interval: 1m
@@ -330,6 +344,7 @@ tests:
               summary: "bad has rebuilt a replica in the last 24 hours: damaged_record"
               description: Nothing is lost. Check the disk of the node, and replace it if this happens again.
               runbook: prkdb doctor
+              guide: docs/guide/runbooks.md#a-disk-is-lost-or-damaged
 
   - interval: 1m
     input_series:
@@ -346,3 +361,4 @@ tests:
               summary: "A Kafka transaction of prkdb has been open for more than 15 minutes"
               description: Readers of its partitions wait for it. Check its producer, or abort it with prkdb transaction abort.
               runbook: prkdb transaction list
+              guide: docs/guide/runbooks.md#a-group-lags

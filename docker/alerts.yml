@@ -1,4 +1,5 @@
-# Rules for Prometheus 2.42 and later. The description of an alert says what to do, and its runbook is the command to begin with.
+# Rules for Prometheus 2.42 and later. The description of an alert says what to do, its runbook is the command to begin with,
+# and its guide is the section of the manual.
 # An alert about the cluster has no label `instance`, so that it keeps firing when another node leads.
 groups:
   - name: prkdb-records
@@ -32,6 +33,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: Start the node, or check the network and its http address.
           runbook: prkdb status
+          guide: docs/guide/runbooks.md#a-node-is-down
 
       - alert: PrkdbCritical
         expr: |
@@ -43,6 +45,7 @@ groups:
           summary: "{{ or $labels.instance $labels.job }} reports {{ $labels.code }}, and requests fail"
           description: Do what the status says for this reason. Without a majority, start the nodes that are down.
           runbook: prkdb status
+          guide: docs/guide/runbooks.md#runbooks
 
       - alert: PrkdbDegraded
         expr: |
@@ -54,6 +57,7 @@ groups:
           summary: "{{ or $labels.instance $labels.job }} reports {{ $labels.code }}"
           description: Do what the status says for this reason, before a second fault stops the cluster.
           runbook: prkdb status
+          guide: docs/guide/runbooks.md#runbooks
 
       - alert: PrkdbWritesFail
         expr: |
@@ -65,6 +69,7 @@ groups:
           summary: "More than 1 % of the writes to {{ $labels.job }} fail"
           description: Find the code that rises. Free space for disk_full, and start the nodes that are down for no_leader.
           runbook: prkdb metrics --match rpc_requests --watch
+          guide: docs/guide/runbooks.md#writes-fail
 
       - alert: PrkdbDiskFills
         expr: |
@@ -76,6 +81,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} will be full within 24 hours"
           description: Shorten the retention of the largest collections, or enlarge the disk.
           runbook: prkdb collection list
+          guide: docs/guide/runbooks.md#a-disk-is-full
 
       - alert: PrkdbSyncSlow
         expr: histogram_quantile(0.99, rate(prkdb_fsync_seconds_bucket[5m])) > 0.1
@@ -85,6 +91,7 @@ groups:
           summary: "More than 1 % of the syncs of {{ $labels.instance }} take over 100 ms"
           description: Move other work off the disk, or use a faster one.
           runbook: prkdb doctor
+          guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
       - alert: PrkdbElections
         expr: max by (job) (prkdb_term - min_over_time(prkdb_term[15m])) > 3
@@ -93,6 +100,7 @@ groups:
           summary: "A shard of {{ $labels.job }} had more than 3 elections in 15 minutes"
           description: Look for lost packets, slow syncs and restarts, or raise serve --election-timeout.
           runbook: prkdb shard list
+          guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
       - alert: PrkdbReplicaBehind
         expr: prkdb:replica_lag > 100000 and delta(prkdb:replica_lag[5m]) >= 0
@@ -102,6 +110,7 @@ groups:
           summary: "Node {{ $labels.node }} of {{ $labels.job }} does not catch up in shard {{ $labels.shard }}"
           description: Check the disk and the network of that node.
           runbook: prkdb member list
+          guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
       - alert: PrkdbGroupBehind
         expr: prkdb:group_lag_seconds > 600 and delta(prkdb:group_lag_seconds[5m]) > 0
@@ -111,6 +120,7 @@ groups:
           summary: "Group {{ $labels.group }} of {{ $labels.job }} is over 10 minutes behind, and falls further"
           description: Start the consumers of the group, or add members.
           runbook: prkdb consumer lag
+          guide: docs/guide/runbooks.md#a-group-lags
 
       - alert: PrkdbRestarts
         expr: changes(process_start_time_seconds{job=~"prkdb.*"}[30m]) > 2
@@ -119,6 +129,7 @@ groups:
           summary: "{{ $labels.instance }} restarted more than twice in 30 minutes"
           description: Read why it ended in its log, and look for kills for lack of memory.
           runbook: prkdb doctor
+          guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
       - alert: PrkdbFilesRunOut
         expr: process_open_fds{job=~"prkdb.*"} / process_max_fds > 0.8
@@ -128,6 +139,7 @@ groups:
           summary: "{{ $labels.instance }} uses more than 80 % of its file descriptors"
           description: Raise LimitNOFILE, or close idle connections.
           runbook: prkdb metrics --match 'fds|connections|segment_count'
+          guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
       # A cluster that was never backed up counts from the start of its oldest node.
       - alert: PrkdbBackupOld
@@ -139,6 +151,7 @@ groups:
           summary: "{{ $labels.job }} has no complete backup of the last 26 hours"
           description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
           runbook: prkdb backup rotate
+          guide: docs/guide/runbooks.md#there-is-no-recent-backup
 
       - alert: PrkdbCertificateExpires
         expr: (prkdb_certificate_expiry_timestamp_seconds - time()) / 86400 < 14
@@ -147,6 +160,7 @@ groups:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
           description: Renew the certificate, and reload the node.
           runbook: prkdb status
+          guide: docs/guide/runbooks.md#certificates-and-access
 
       - alert: PrkdbReplicaRepaired
         expr: sum by (job, instance, cause) (increase(prkdb_repairs_total[1d])) > 0
@@ -155,6 +169,7 @@ groups:
           summary: "{{ $labels.instance }} has rebuilt a replica in the last 24 hours: {{ $labels.cause }}"
           description: Nothing is lost. Check the disk of the node, and replace it if this happens again.
           runbook: prkdb doctor
+          guide: docs/guide/runbooks.md#a-disk-is-lost-or-damaged
 
       - alert: PrkdbTransactionOld
         expr: max by (job) (prkdb_oldest_transaction_seconds) > 900
@@ -163,3 +178,4 @@ groups:
           summary: "A Kafka transaction of {{ $labels.job }} has been open for more than 15 minutes"
           description: Readers of its partitions wait for it. Check its producer, or abort it with prkdb transaction abort.
           runbook: prkdb transaction list
+          guide: docs/guide/runbooks.md#a-group-lags

@@ -168,3 +168,30 @@ pub(crate) fn metrics_page() -> String {
     }
     text
 }
+
+const RUNBOOKS: &str = include_str!("../../docs/guide/runbooks.md");
+
+#[test]
+fn each_reason_of_status_has_one_section_in_the_runbooks() {
+    let lists = RUNBOOKS.lines().filter_map(|line| line.strip_prefix("Reasons: "));
+    let mut listed: Vec<&str> = lists.flat_map(|list| list.split('`').skip(1).step_by(2)).collect();
+    let mut known: Vec<&str> = PROBLEMS.iter().map(|problem| problem.code).collect();
+    listed.sort_unstable();
+    known.sort_unstable();
+    assert_eq!(listed, known);
+}
+
+#[test]
+fn each_alert_links_to_a_section_of_the_runbooks() {
+    let headings = RUNBOOKS.lines().filter(|line| line.starts_with('#'));
+    let anchor = |line: &str| {
+        line.trim_start_matches(['#', ' ']).to_lowercase().replace(',', "").replace(' ', "-")
+    };
+    let anchors: Vec<String> = headings.map(anchor).collect();
+    for alert in include_str!("../../docker/alerts.yml").split("- alert: ").skip(1) {
+        let link = alert
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("guide: docs/guide/runbooks.md#"));
+        assert!(anchors.iter().any(|anchor| Some(anchor.as_str()) == link), "{alert}");
+    }
+}
