@@ -120,7 +120,13 @@ impl Work {
     /// Trims partitions that exceed their retention.
     fn retain(&mut self) {
         let now_ms = self.now_ms();
-        for past_retention in self.engine.shard.past_retention(now_ms) {
+        let mut due = self.engine.shard.past_retention(now_ms);
+        for request in self.engine.shard.trim_together(&mut due, self.engine.clock.wall_ms()) {
+            if let Err(error) = self.engine.write(request) {
+                debug!(%error, "cannot trim partitions; will retry");
+            }
+        }
+        for past_retention in due {
             let place = (past_retention.partition, past_retention.collection);
             let is_stopped = || self.is_stopped_within(Duration::ZERO);
             if let Err(error) =

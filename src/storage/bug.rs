@@ -59,6 +59,10 @@ pub enum Bug {
     LagIgnored,
     /// Compaction removes a tombstone while a value that it deletes is still there.
     TombstoneBeforeValue,
+    /// Cleaning removes an old tombstone of a key index while an earlier segment has a value that it deletes.
+    TombstoneBeforeReplaced,
+    /// A start forgets which segments have replaced values.
+    StartForgetsReplaced,
     /// Cleaning does not update the positions in the key index.
     CleanForgetsKeys,
     /// Replaced segments are removed before a checkpoint commits the cleaning.

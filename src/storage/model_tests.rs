@@ -5,6 +5,7 @@ mod engine;
 mod held;
 mod reshape;
 mod retention;
+mod space;
 mod transactions;
 mod trims;
 mod ttl;

@@ -19,7 +19,7 @@ use crate::{
 
 /// Interval of checks for partitions beyond their retention.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Partitions that are trimmed together, so that their writes share a sync.
+/// Partitions with keys that are trimmed at the same time, so that their writes share a sync.
 const PARTITIONS_AT_ONCE: usize = 32;
 
 /// Trims a shard until `stop`.
@@ -35,8 +35,17 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
         }
         // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
         let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
-        let trims = stream::iter(handle.shard.past_retention(now_ms))
-            .for_each_concurrent(PARTITIONS_AT_ONCE, |past| retain(&node, &handle, past));
+        let mut due = handle.shard.past_retention(now_ms);
+        let together = handle.shard.trim_together(&mut due, node.clock().wall_ms());
+        let trims = async {
+            for request in together {
+                if let Err(failure) = node.write(handle.number, request, None).await {
+                    debug!(shard = handle.number, %failure, "cannot trim partitions; will retry");
+                }
+            }
+            let one = |past| retain(&node, &handle, past);
+            stream::iter(due).for_each_concurrent(PARTITIONS_AT_ONCE, one).await;
+        };
         tokio::select! {
             () = stop.cancelled() => return,
             () = trims => {}

@@ -180,6 +180,7 @@ fn load_file(
     }
     let (Some(state), Some(mut streams)) = (state, streams) else { return Err(Fault::Damaged) };
     streams.follow(&state);
+    streams.divide_usage(state.catalog());
     if state.applied() != Some(resume.applied) {
         return Err(Fault::Damaged);
     }

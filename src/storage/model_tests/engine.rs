@@ -22,7 +22,9 @@ use crate::{
     sequencer::{Condition, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 
-const DIR: &str = "/shard";
+pub(super) const DIR: &str = "/shard";
+pub(super) const SEGMENT_BYTES: u64 = 12 << 10;
+pub(super) const TOMBSTONE_GRACE_MS: u64 = 200;
 pub(super) const COLLECTION: u32 = 1;
 pub(super) const PARTITIONS: u32 = 3;
 
@@ -44,14 +46,21 @@ pub(super) struct Engine {
     /// The times of the entries that were committed.
     pub(super) commits: Vec<i64>,
     pub(super) cleanings: usize,
+    /// The growth of the log after which a checkpoint is due.
+    checkpoint_bytes: u64,
 }
 
 impl Engine {
     pub(super) fn without_partitions() -> Self {
+        Self::with_checkpoints(u64::MAX)
+    }
+
+    /// Returns a shard without partitions, whose checkpoints are due after so many bytes of log.
+    pub(super) fn with_checkpoints(checkpoint_bytes: u64) -> Self {
         let disk = SimDisk::new();
         disk.create_dir(Path::new(DIR)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        Self::open(disk, 1)
+        Self::open(disk, 1, checkpoint_bytes)
     }
 
     pub(super) fn new() -> Self {
@@ -75,16 +84,16 @@ impl Engine {
         engine
     }
 
-    pub(super) fn open(disk: SimDisk, term: u64) -> Self {
+    pub(super) fn open(disk: SimDisk, term: u64, checkpoint_bytes: u64) -> Self {
         let options = ShardOptions {
             shard: 1,
             cluster_id: [1; 16],
             segment_bytes_first: 6 << 10,
-            segment_bytes_max: 12 << 10,
+            segment_bytes_max: SEGMENT_BYTES,
             tail_cache_bytes: 4 << 10,
             producer_bytes_max: 1 << 20,
-            checkpoint_bytes: u64::MAX,
-            tombstone_grace_ms: 200,
+            checkpoint_bytes,
+            tombstone_grace_ms: TOMBSTONE_GRACE_MS,
         };
         let rng = &mut SeededRng::new(7);
         let (shard, _) =
@@ -101,6 +110,7 @@ impl Engine {
             now_ms: 5,
             commits: Vec::new(),
             cleanings: 0,
+            checkpoint_bytes,
         };
         for index in applied + 1..=last {
             engine.apply(index);
@@ -205,8 +215,8 @@ impl Engine {
     pub(super) fn restart(self) -> Self {
         self.shard.mark_synced();
         self.drive();
-        let engine = Self::open(self.disk.clone(), self.term + 1);
-        Self { now_ms: self.now_ms, commits: self.commits, cleanings: self.cleanings, ..engine }
+        let disk = self.disk.clone();
+        self.start_on(disk)
     }
 
     pub(super) fn crash(self) -> Self {
@@ -216,7 +226,7 @@ impl Engine {
 
     /// Starts again on what a crash has left.
     pub(super) fn start_on(self, disk: SimDisk) -> Self {
-        let engine = Self::open(disk, self.term + 1);
+        let engine = Self::open(disk, self.term + 1, self.checkpoint_bytes);
         Self { now_ms: self.now_ms, commits: self.commits, cleanings: self.cleanings, ..engine }
     }
 

@@ -148,10 +148,16 @@ impl WriteRequest {
 
     /// Removes the oldest records of a partition.
     pub fn trim(partition: u32, point: TrimPoint, timestamp_ms: i64) -> Self {
-        let TrimPoint { log_start, bytes } = point;
-        let change = Some(ShardChange::Trim(Trim { partition, log_start, bytes }));
-        let commands = vec![ShardCommand { id: partition.into(), version: 0, change }];
-        Self::Control { commands, timestamp_ms }
+        Self::trims(&[(partition, point)], timestamp_ms)
+    }
+
+    /// Removes the oldest records of several partitions, or of none if one of them is refused.
+    pub(crate) fn trims(points: &[(u32, TrimPoint)], timestamp_ms: i64) -> Self {
+        let command = |&(partition, TrimPoint { log_start, bytes }): &(u32, TrimPoint)| {
+            let change = Some(ShardChange::Trim(Trim { partition, log_start, bytes }));
+            ShardCommand { id: partition.into(), version: 0, change }
+        };
+        Self::Control { commands: points.iter().map(command).collect(), timestamp_ms }
     }
 }
 

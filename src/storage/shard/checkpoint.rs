@@ -21,6 +21,10 @@ use crate::{
     stream::StreamIndex,
 };
 
+/// Cleanings get a checkpoint of their own when it frees this many times its size. The same garbage may have caused
+/// another checkpoint before it was cleaned, and the two together must not outweigh it.
+const FREED_PER_BYTE: u64 = 2;
+
 /// The state of a shard's checkpoints.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
@@ -44,6 +48,12 @@ pub(super) struct Checkpoints {
     pub(super) is_cleaned: bool,
     /// Segments that cleanings have replaced, and that the current manifest still names.
     pub(super) retired: Vec<Arc<Segment>>,
+    /// Whether the disk had little room when the cleaner last found such segments.
+    pub(super) is_short_of_room: bool,
+    /// Whether the cleaner has nothing to do, and the log is still larger than its bound.
+    pub(super) is_beyond_bound: bool,
+    /// The segment with which the cleaner continues to weigh segments.
+    pub(super) next_weighed: u64,
     /// Segments that no manifest names any more, kept for reads in progress.
     pub(super) gone: Vec<Arc<Segment>>,
     /// The removed segments that were already in that state at the last check.
@@ -69,6 +79,20 @@ impl Checkpoints {
     /// Returns whether a snapshot of another replica is prepared, and will replace the shard's state.
     pub(super) fn is_installing(&self) -> bool {
         self.installing.strong_count() > 0
+    }
+
+    pub(super) fn retired_bytes(&self) -> u64 {
+        self.retired.iter().filter_map(|segment| segment.sealed_len()).sum()
+    }
+
+    /// Returns whether a checkpoint must free the space of finished cleanings before another begins.
+    pub(super) fn must_commit(&self) -> bool {
+        let enough = match (self.is_short_of_room, self.is_beyond_bound) {
+            (true, _) => 0,
+            (false, true) => self.bytes.min(self.every_bytes),
+            (false, false) => self.bytes.saturating_mul(FREED_PER_BYTE),
+        };
+        !self.retired.is_empty() && self.retired_bytes() >= enough
     }
 
     /// Returns the number of the next manifest. No number is used twice: after a failed commit the manifest on disk may
@@ -126,11 +150,9 @@ impl Shard {
         let grown_bytes = self.log().grown_bytes();
         let due = known.every_bytes.max(known.bytes);
         let is_due = grown_bytes.saturating_sub(known.grown_bytes) >= due;
-        let (retired, replaced) = self.garbage(&known);
-        let garbage_bytes = retired + replaced;
-        // A checkpoint pays off if it frees at least its own size.
-        let gives_back = (retired > 0 && retired >= known.bytes.min(known.every_bytes))
-            || replaced >= known.bytes.max(known.every_bytes / 4);
+        let uncovered = self.uncovered_garbage(&known);
+        let garbage_bytes = known.retired_bytes() + uncovered;
+        let gives_back = known.must_commit() || uncovered >= known.bytes.max(known.every_bytes / 4);
         let is_worth_it = (gives_back || self.segments.met.is_in_checkpoint())
             && known.may_try_again(grown_bytes, garbage_bytes);
         if !is_due && !is_worth_it {
@@ -144,21 +166,15 @@ impl Shard {
         job
     }
 
-    /// Returns how many bytes a checkpoint frees: those of replaced segments, whose files can then be removed, and
-    /// those of segments after the last checkpoint, which can then be cleaned.
-    fn garbage(&self, known: &Checkpoints) -> (u64, u64) {
-        let retired: u64 = known.retired.iter().filter_map(|segment| segment.sealed_len()).sum();
-        let log = self.log();
-        let last = known.applied.and_then(|applied| log.segment_of(applied.index));
-        drop(log);
-        let sealed = self.segments.sealed_before(u64::MAX);
+    /// Returns the bytes of garbage in the segments after the last checkpoint, which only the next one lets be cleaned.
+    fn uncovered_garbage(&self, known: &Checkpoints) -> u64 {
+        let last = known.applied.and_then(|applied| self.log().segment_of(applied.index));
+        let sealed = self.entry_bytes_before(u64::MAX);
         let above =
             sealed.iter().skip_while(|(number, _)| last.is_some_and(|last| *number != last));
         let stream = self.stream();
-        let replaced = above.filter_map(|(number, bytes)| {
-            stream.usage_of(*number).map(|usage| usage.garbage_bytes(*bytes, false))
-        });
-        (retired, replaced.sum())
+        let finished = above.filter(|(number, _)| stream.is_finished(*number));
+        finished.map(|(number, bytes)| stream.garbage_of(*number, *bytes).bytes).sum()
     }
 
     /// Returns work on a checkpoint, whether one is due or not; `None` if the last one has everything that is applied
@@ -240,7 +256,7 @@ impl Shard {
         known.grown_bytes = finished.grown_bytes;
         known.failed_at = Some(finished.grown_bytes);
         if let Ok(CheckpointDone::Written { bytes }) = result {
-            known.failed_at = None;
+            (known.failed_at, known.is_beyond_bound) = (None, false);
             self.segments.met.set_in_checkpoint(false);
             known.bytes = *bytes;
             known.applied = Some(finished.applied);

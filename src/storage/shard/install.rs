@@ -197,7 +197,7 @@ impl Shard {
         Ok(manifest)
     }
 
-    fn home(&self) -> Home {
+    pub(super) fn home(&self) -> Home {
         let log = self.log();
         let (disk, dir, log_id) = log.home();
         let dir = dir.to_path_buf();

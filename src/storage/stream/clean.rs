@@ -2,11 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{index::StreamIndex, marks::Marks, sidecar::SegmentTracks, track::Track, usage::Usage};
+use super::{
+    index::StreamIndex,
+    marks::Marks,
+    sidecar::SegmentTracks,
+    track::Track,
+    usage::{Garbage, Usage},
+};
 use crate::kv::{
     catalog::Catalog,
     role::Phase,
-    state::{Effects, RetentionSet},
+    state::{Effects, Replaced, RetentionSet},
 };
 
 /// The result of cleaning neighbouring segments.
@@ -18,21 +24,20 @@ pub(crate) struct Replacement {
     pub(crate) number: Option<u64>,
     /// Where its frames are.
     pub(crate) tracks: BTreeMap<u32, Track>,
-    pub(crate) usage: Usage,
 }
 
 impl StreamIndex {
     /// Applies the effects of writes on earlier records.
     pub(crate) fn take_effects(&mut self, effects: Effects) {
-        for (segment, records) in effects.replaced {
+        for ((segment, partition), replaced) in effects.replaced {
             // A replaced segment has no usage: the cleaning has counted its records.
             if let Some(usage) = self.usage.get_mut(&segment.into()) {
-                usage.kill(records);
+                usage.replace(partition, replaced);
             }
         }
-        for (segment, records) in effects.tombstones {
+        for ((segment, partition), records) in effects.tombstones {
             if let Some(usage) = self.usage.get_mut(&segment.into()) {
-                usage.tombstones += records;
+                usage.add_tombstones(partition, records);
             }
         }
         for (segment, records) in effects.uncounted {
@@ -75,7 +80,7 @@ impl StreamIndex {
         let Some(partition) = self.partitions.get(&number) else { return };
         for (segment, records) in partition.records_before(u64::MAX) {
             if let Some(usage) = self.usage.get_mut(&segment) {
-                usage.kill(records);
+                usage.replace(number, Replaced::since(0, records));
             }
         }
     }
@@ -85,14 +90,14 @@ impl StreamIndex {
         self.visibility.trim(number, log_start);
         let Some(partition) = self.partitions.get_mut(&number) else { return };
         let end = partition.bounds.high_watermark;
-        for (segment, records) in partition.records_before(log_start) {
+        let reached = partition.segments.partition_point(|(_, first)| *first <= log_start);
+        for (segment, records) in partition.records_before(log_start).into_iter().take(reached) {
             if let Some(usage) = self.usage.get_mut(&segment) {
                 usage.kill(records);
+                usage.changes += 1;
             }
         }
-        let gone = partition.segments.iter().skip(1).take_while(|(_, first)| *first <= log_start);
-        let gone = gone.count();
-        partition.segments.drain(..gone);
+        partition.segments.drain(..reached.saturating_sub(1));
         if log_start >= end {
             partition.segments.clear();
         }
@@ -118,11 +123,24 @@ impl StreamIndex {
         self.partitions.get(&partition).map_or(0, |partition| partition.cleaned_end)
     }
 
-    /// Returns how much of a segment is needed; `None` for one that has no sidecar yet, or that apply is
-    /// in.
-    pub(crate) fn usage_of(&self, segment: u64) -> Option<Usage> {
-        let is_finished = segment != self.current && !self.waiting.contains(&segment);
-        is_finished.then(|| self.usage.get(&segment).copied().unwrap_or_default())
+    /// Returns whether apply has left a segment, and its sidecar is written.
+    pub(crate) fn is_finished(&self, segment: u64) -> bool {
+        segment != self.current && !self.waiting.contains(&segment)
+    }
+
+    /// Returns the counts of a segment; `None` if it has no records.
+    pub(crate) fn usage_of(&self, segment: u64) -> Option<&Usage> {
+        self.usage.get(&segment)
+    }
+
+    pub(crate) fn usage_mut(&mut self, segment: u64) -> Option<&mut Usage> {
+        self.usage.get_mut(&segment)
+    }
+
+    /// Returns the garbage of a finished segment whose entries have so many bytes.
+    pub(crate) fn garbage_of(&self, segment: u64, bytes: u64) -> Garbage {
+        let all = Garbage { bytes, ..Garbage::default() };
+        self.usage.get(&segment).map_or(all, |usage| usage.garbage(bytes))
     }
 
     /// Starts counting the garbage of a history segment before it replaces its sources.
@@ -133,7 +151,7 @@ impl StreamIndex {
     /// Replaces the cleaned segments with their history segment, or with nothing.
     pub(crate) fn replace(&mut self, replacement: Replacement, catalog: &Catalog) {
         let mut cleaned = Vec::new();
-        let Replacement { run, number, tracks, mut usage } = replacement;
+        let Replacement { run, number, tracks } = replacement;
         for (partition_number, partition) in &mut self.partitions {
             for segment in &run {
                 partition.sizes.remove(segment);
@@ -162,11 +180,6 @@ impl StreamIndex {
         if let Some(number) = number {
             self.finished.insert(number, Arc::new(SegmentTracks::Memory(tracks)));
             self.waiting.push_back(number);
-            // Records that were replaced since the key index was pointed at the new segment.
-            if let Some(counted) = self.usage.get(&number) {
-                usage.kill(counted.superseded);
-            }
-            self.usage.insert(number, usage);
         }
         for (partition, offsets) in cleaned {
             // A move asks its source which transactions were aborted.
@@ -188,18 +201,17 @@ mod tests {
     fn what_is_replaced_while_keys_are_pointed_elsewhere_is_counted() {
         let mut index = StreamIndex::new(Arc::new(SimDisk::new()), Path::new("/"), 1);
         let number = 1 << 31;
-        let usage = Usage { records: 10, ..Usage::default() };
+        let mut usage = Usage::default();
+        usage.records = 10;
         index.expect(number, usage);
-        let replaced = BTreeMap::from([(1 << 31, 3), (7, 1)]);
-        let effects = Effects { replaced, ..Effects::default() };
-        index.take_effects(effects);
-        let usage = Usage { superseded: 2, ..usage };
+        let replaced = [((1 << 31, 1), Replaced::since(9, 3)), ((7, 1), Replaced::since(9, 1))];
+        index.take_effects(Effects { replaced: replaced.into(), ..Effects::default() });
         let number = Some(number);
         index.replace(
-            Replacement { run: vec![1], number, tracks: BTreeMap::new(), usage },
+            Replacement { run: vec![1], number, tracks: BTreeMap::new() },
             &Catalog::default(),
         );
-        assert_eq!(index.usage[&(1 << 31)].superseded, 5);
+        assert_eq!(index.garbage_of(1 << 31, 100).bytes, 30);
         assert!(!index.usage.contains_key(&7));
     }
 }

@@ -17,6 +17,7 @@ use super::{
     rate::Rate,
     sidecar::{self, SegmentTracks, SidecarDone, SidecarJob},
     sizes::{Measured, counts_towards_size},
+    tombstones::Spared,
     track::{FrameRef, RUN_FRAMES, Track},
     usage::Usage,
 };
@@ -59,6 +60,8 @@ pub(crate) struct StreamIndex {
     pub(super) damaged: Cell<Option<u64>>,
     /// How much of each segment is still needed.
     pub(super) usage: BTreeMap<u64, Usage>,
+    /// By partition, the tombstones that stay although their values are removed.
+    pub(super) spared: BTreeMap<u32, Vec<Spared>>,
     /// The offsets of open and aborted transactions.
     pub(crate) visibility: Visibility,
 }
@@ -121,6 +124,7 @@ impl StreamIndex {
             has_failed: false,
             damaged: Cell::new(None),
             usage: BTreeMap::new(),
+            spared: BTreeMap::new(),
             visibility: Visibility::default(),
         }
     }

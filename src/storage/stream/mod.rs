@@ -8,7 +8,8 @@
 //! - `track`: the frames of one partition in one segment, packed.
 //! - `sidecar`: the file. `guarded`: its checksums while it is in use.
 //! - `index`: all segments of a shard, and which of them a partition is in.
-//! - `marks`: append times of a partition. `usage`: how much of a segment is still needed.
+//! - `marks`: append times of a partition. `usage`: how much of a segment is still needed. `weigh`: the same in bytes.
+//! - `tombstones`: when those of a key index may be removed.
 //! - `obsolete`: the records that compaction removes. `sizes`: the bytes of a partition, for compaction and retention.
 //! - `rate`: how many records a partition gets in a second.
 //! - `clean`: updates all of these after a cleaning.
@@ -23,14 +24,17 @@ mod obsolete;
 mod rate;
 mod sidecar;
 mod sizes;
+mod tombstones;
 mod track;
 mod transactions;
 mod usage;
+mod weigh;
 
 pub(super) use clean::Replacement;
 pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
 pub(super) use obsolete::{BySegment, Findings, Pass};
 pub use sidecar::{SidecarDone, SidecarJob};
+pub(super) use tombstones::Tombstones;
 pub(super) use track::{FrameRef, Track};
-pub(super) use usage::Usage;
+pub(super) use usage::{Amount, Garbage, Usage};

@@ -171,14 +171,14 @@ impl StreamIndex {
         else {
             return;
         };
-        for (segment, before) in &marking.obsolete {
+        for segment in marking.obsolete.keys() {
             if let Some(usage) = self.usage.get_mut(segment) {
-                usage.obsolete = usage.obsolete.saturating_sub(before.count);
+                usage.change_part(partition, |part| part.marked = 0);
             }
         }
         for (segment, obsolete) in &now {
             if let Some(usage) = self.usage.get_mut(segment) {
-                usage.obsolete += obsolete.count;
+                usage.change_part(partition, |part| part.marked = obsolete.count);
             }
         }
         marking.obsolete = now;

@@ -67,6 +67,17 @@ impl SegmentTracks {
         }
     }
 
+    /// Returns the partitions that have a track.
+    pub(super) fn partitions(&self) -> Vec<u32> {
+        match self {
+            Self::Memory(tracks) => tracks.keys().copied().collect(),
+            Self::Mapped(file) => {
+                let rows = rows(file).and_then(|rows| file.verified(rows)).unwrap_or_default();
+                rows.chunks(ROW_BYTES).map(|row| u32::from_le_bytes(array_at(row, 0))).collect()
+            }
+        }
+    }
+
     pub(super) fn is_damaged(&self) -> bool {
         matches!(self, Self::Mapped(file) if file.is_damaged())
     }
@@ -208,12 +219,16 @@ fn encode(tracks: &BTreeMap<u32, Track>, log_id: u64, number: u64) -> io::Result
     Ok(out.freeze())
 }
 
+/// Returns the rows, which are not verified yet.
+fn rows(guard: &Guarded) -> Option<&[u8]> {
+    let header = guard.verified(guard.bytes.get(..HEADER_BYTES)?)?;
+    let count = usize::try_from(u32::from_le_bytes(array_at(header, 24))).ok()?;
+    guard.bytes.get(HEADER_BYTES..HEADER_BYTES + count.checked_mul(ROW_BYTES)?)
+}
+
 /// Finds the row of a partition.
 fn mapped_view(guard: &Guarded, partition: u32) -> Option<View<'_>> {
-    let file = &*guard.bytes;
-    let header = guard.verified(file.get(..HEADER_BYTES)?)?;
-    let rows = usize::try_from(u32::from_le_bytes(array_at(header, 24))).ok()?;
-    let rows = file.get(HEADER_BYTES..HEADER_BYTES + rows.checked_mul(ROW_BYTES)?)?;
+    let (file, rows) = (&*guard.bytes, rows(guard)?);
     let row = |number: usize| rows.get(number * ROW_BYTES..(number + 1) * ROW_BYTES);
     let (mut low, mut high) = (0, rows.len() / ROW_BYTES);
     while low < high {

@@ -3,7 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::index::StreamIndex;
-use crate::kv::{role::Phase, state::State, transactions::ALL_OFFSETS};
+use crate::kv::{
+    role::Phase,
+    state::{Replaced, State},
+    transactions::ALL_OFFSETS,
+};
 
 impl StreamIndex {
     /// Lets readers see only the committed records of a state's transactions.
@@ -28,6 +32,9 @@ impl StreamIndex {
         for (segment, records) in counts {
             if let Some(usage) = self.usage.get_mut(&segment) {
                 usage.kill(records);
+                usage.changes += 1;
+                // A reader of uncommitted records sees aborted values, and so needs their tombstones.
+                usage.replace(partition, Replaced::since(from, 0));
             }
         }
     }

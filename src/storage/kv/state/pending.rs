@@ -85,10 +85,15 @@ impl Pending {
         })
     }
 
-    fn note_replaced(&mut self, records: &[Record], mut effects: Option<&mut Effects>) {
+    fn note_replaced(
+        &mut self,
+        records: &[Record],
+        successor: (u32, u64),
+        mut effects: Option<&mut Effects>,
+    ) {
         for Record { leaf, .. } in records {
             if let Some(effects) = &mut effects {
-                *effects.replaced.entry(leaf.segment).or_default() += 1;
+                effects.replace(leaf, successor, 0);
             }
             if let Some(replaced) = &mut self.replaced {
                 replaced.push(leaf.version);
@@ -101,6 +106,7 @@ impl Pending {
         &mut self,
         key: &[u8],
         before: Option<Leaf>,
+        successor: (u32, u64),
         effects: Option<&mut Effects>,
     ) {
         if let Some(replaced) = &mut self.replaced {
@@ -108,7 +114,7 @@ impl Pending {
         }
         if !self.by_key.is_empty() {
             let earlier = self.take(key, |records| Some(0..records.len()));
-            self.note_replaced(&earlier, effects);
+            self.note_replaced(&earlier, successor, effects);
         }
     }
 
@@ -182,13 +188,17 @@ impl Index {
             let Some(key) = record.key.filter(|key| is_indexed(key)) else { continue };
             let Some(expires_ms) = lifetime.of(&record) else {
                 if let Some(effects) = &mut effects {
-                    *effects.replaced.entry(place.segment).or_default() += 1;
+                    effects.skip(place.segment, partition, record.offset);
                 }
                 continue;
             };
             let (key, LogPosition { segment, position }) = (Bytes::copy_from_slice(key), place);
             let earlier = self.pending.take_own(&key, (partition, producer), false);
-            self.pending.note_replaced(&earlier, effects.as_deref_mut());
+            self.pending.note_replaced(
+                &earlier,
+                (partition, record.offset),
+                effects.as_deref_mut(),
+            );
             if earlier.is_empty() {
                 // The clone counts a reference.
                 keys.push(key.clone());
@@ -216,9 +226,9 @@ impl Index {
         if !is_tombstone {
             self.due.insert(key, leaf.expires_ms);
         } else if let Some(effects) = &mut effects {
-            *effects.tombstones.entry(leaf.segment).or_default() += 1;
+            effects.add_tombstone(leaf.segment, leaf.partition);
         }
-        self.pending.note_replaced(&earlier, effects);
+        self.pending.note_replaced(&earlier, (leaf.partition, leaf.version), effects);
         is_tombstone
     }
 }

@@ -1,35 +1,78 @@
 //! Which segments are cleaned next.
 
-use crate::stream::Usage;
+use crate::stream::{Amount, Garbage, Tombstones};
 
-/// A segment is worth cleaning if this share of its records is garbage.
+/// A segment is worth cleaning if this share of its bytes is garbage, or if compaction removes this share of its records.
 const GARBAGE_PERCENT: u64 = 40;
 /// A smaller share of marked records is enough. Their partition shares its segments with others that may keep everything,
 /// and its readers would otherwise read its whole history.
 const MARKED_PERCENT: u64 = 5;
+/// Segments are cleaned to make way for tombstones whose size is this share of what must be copied.
+const DELAYED_PERCENT: u64 = 5;
+/// A segment waits for a retention only while that has this share of it still to remove.
+const EXPIRING_PERCENT: u64 = 3;
 /// This many full segments are cleaned at once, at most.
 const RUN_SEGMENTS_MAX: u64 = 8;
 /// The most bytes that are cleaned at once: all of them may be live, and positions in a segment have 32 bits.
 const RUN_BYTES_MAX: u64 = 2 << 30;
 
 /// The figures of a segment that cleaning uses.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Candidate {
     pub(super) number: u64,
+    /// The bytes of its entries.
     pub(super) bytes: u64,
-    pub(super) garbage: u64,
-    pub(super) records: u64,
     pub(super) garbage_bytes: u64,
-    /// The segment has records that were replaced or trimmed.
-    pub(super) has_superseded: bool,
+    pub(super) records: u64,
+    /// The number of records that compaction removes, with the weight of the marked ones.
+    pub(super) compacted: u64,
+    /// Bytes that a retention removes next.
+    pub(super) expiring_bytes: u64,
     /// Its live records could not be copied, or an open transaction holds it.
     pub(super) is_unreadable: bool,
+    /// It waits for its retention.
+    pub(super) is_postponed: bool,
 }
 
 impl Candidate {
-    fn is_worth_it(&self) -> bool {
-        let is_garbage = self.garbage * 100 >= self.records * GARBAGE_PERCENT;
-        !self.is_unreadable && (self.records == 0 || is_garbage)
+    pub(super) fn new(number: u64, (records, bytes): (u64, u64), garbage: Garbage) -> Self {
+        let marked = garbage.marked.saturating_mul(GARBAGE_PERCENT / MARKED_PERCENT);
+        Self {
+            number,
+            bytes,
+            garbage_bytes: garbage.bytes,
+            records,
+            compacted: garbage.compacted.max(marked),
+            expiring_bytes: garbage.expiring_bytes,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the figures with some tombstones as garbage.
+    pub(super) fn without(self, tombstones: Amount) -> Self {
+        let garbage_bytes = self.bytes.min(self.garbage_bytes + tombstones.bytes);
+        Self { garbage_bytes, compacted: self.compacted + tombstones.records, ..self }
+    }
+
+    fn is_available(&self) -> bool {
+        !self.is_unreadable && !self.is_postponed
+    }
+
+    fn is_compacted_enough(&self) -> bool {
+        self.compacted > 0 && self.compacted.saturating_mul(100) >= self.records * GARBAGE_PERCENT
+    }
+
+    pub(super) fn is_worth_it(&self) -> bool {
+        let is_garbage = self.garbage_bytes * 100 >= self.bytes * GARBAGE_PERCENT;
+        self.is_available() && (is_garbage || self.is_compacted_enough())
+    }
+
+    /// Returns whether most of what a cleaning would copy is about to be removed.
+    fn expires_soon(&self) -> bool {
+        self.is_worth_it()
+            && !self.is_compacted_enough()
+            && self.expiring_bytes * 2 > self.left_bytes()
+            && self.expiring_bytes * 100 >= self.bytes * EXPIRING_PERCENT
     }
 
     fn left_bytes(&self) -> u64 {
@@ -37,9 +80,32 @@ impl Candidate {
     }
 }
 
-/// Returns the number of garbage records that the marked records of a segment count as.
-pub(super) fn weight_of_marked(usage: Usage) -> u64 {
-    usage.obsolete.saturating_mul(GARBAGE_PERCENT / MARKED_PERCENT).min(usage.records)
+/// Postpones the segments whose rest expires soon. A retention may stand still, so their garbage is limited to one
+/// segment and a third of the live bytes. The other segments have up to two thirds, so the log stays below twice these.
+pub(super) fn postpone(
+    candidates: &mut [Candidate],
+    bytes_max: u64,
+    is_short_of_room: impl FnOnce() -> bool,
+) {
+    let live: u64 = candidates.iter().map(Candidate::left_bytes).sum();
+    let mut allowed = bytes_max + live / 3;
+    let mut expiring: Vec<_> = candidates.iter_mut().filter(|it| it.expires_soon()).collect();
+    if expiring.is_empty() || is_short_of_room() {
+        return;
+    }
+    expiring.sort_by_key(|it| it.garbage_bytes);
+    for candidate in expiring {
+        let Some(rest) = allowed.checked_sub(candidate.garbage_bytes) else { return };
+        (allowed, candidate.is_postponed) = (rest, true);
+    }
+}
+
+/// Chooses the first segment with values that delay old tombstones, if there are enough of these.
+pub(super) fn make_way(candidates: &[Candidate], tombstones: &Tombstones) -> Option<u64> {
+    let delaying = || candidates.iter().filter(|it| tombstones.delaying.contains(&it.number));
+    let copied: u64 = delaying().map(Candidate::left_bytes).sum();
+    let pays_off = tombstones.delayed_bytes * 100 >= copied * DELAYED_PERCENT;
+    delaying().find(|it| pays_off && it.is_available()).map(|it| it.number)
 }
 
 /// Estimates the free space that cleaning a run needs: for its live records, with a margin.
@@ -49,15 +115,15 @@ pub(super) fn needed_bytes(candidates: &[Candidate], run: &[u64]) -> u64 {
     left + left / 4 + (1 << 20)
 }
 
-/// Chooses the segment with the most garbage records, and its neighbours that are also worth cleaning or small. Their
+/// Chooses the segment with the most garbage, and its neighbours that are also worth cleaning or small. Their
 /// live records must fit into one segment, and their total size is limited, since a stop waits for the cleaning.
 pub(super) fn choose(candidates: &[Candidate], bytes_max: u64) -> Option<Vec<u64>> {
     let (best, _) = candidates
         .iter()
         .enumerate()
         .filter(|(_, it)| it.is_worth_it())
-        .max_by_key(|(_, it)| (it.garbage, it.bytes))?;
-    let is_small = |it: &Candidate| !it.is_unreadable && it.left_bytes() < bytes_max / 8;
+        .max_by_key(|(_, it)| it.garbage_bytes)?;
+    let is_small = |it: &Candidate| it.is_available() && it.left_bytes() < bytes_max / 8;
     let is_good = |it: &Candidate| it.is_worth_it() || is_small(it);
     let chosen = candidates.get(best)?;
     let (mut left, mut read) = (chosen.left_bytes(), chosen.bytes);
@@ -89,8 +155,19 @@ mod tests {
 
     fn candidate(number: u64, records: u64, garbage: u64) -> Candidate {
         let (bytes, garbage_bytes) = (records * 10, garbage * 10);
-        let (has_superseded, is_unreadable) = (garbage > 0, false);
-        Candidate { number, bytes, garbage, records, garbage_bytes, has_superseded, is_unreadable }
+        Candidate { number, bytes, garbage_bytes, records, ..Candidate::default() }
+    }
+
+    #[test]
+    fn segments_wait_for_their_retention_only_within_the_bound_of_the_log() {
+        let postponed = |count: u64, is_short_of_room: bool| {
+            let expiring = |number| Candidate { expiring_bytes: 100, ..candidate(number, 100, 90) };
+            let mut all: Vec<Candidate> = (1..=count).map(expiring).collect();
+            postpone(&mut all, 1000, || is_short_of_room);
+            all.iter().filter(|it| it.is_postponed).count()
+        };
+        assert_eq!((postponed(1, false), postponed(1, true)), (1, 0));
+        assert_eq!((postponed(10, false), postponed(30, false)), (1, 2));
     }
 
     #[test]

@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_types::{DecompressLimit, RecordView, batch::Retained};
+use prkdb_types::{
+    DecompressLimit, RecordView, ShardCommand,
+    batch::Retained,
+    command::{CollectionProperties, PreferredLeader, ShardChange},
+};
 
 use super::Shard;
 use crate::{
@@ -21,7 +25,7 @@ use crate::{
         LogPosition,
         entry::{Entry, Frame, Payload, Write, batch_positions},
     },
-    stream::BySegment,
+    stream::{BySegment, StreamIndex, Usage},
 };
 
 /// The shard as it was when a cleaning began. Garbage never becomes live again.
@@ -44,6 +48,10 @@ struct Hosted {
     log_start: u64,
     /// The key index says which of its records are obsolete.
     is_compacted: bool,
+    /// Its end for readers, if it is compacted in any way.
+    compacted_end: Option<u64>,
+    /// Tombstones from this offset on may delete values that stay.
+    tombstones_needed_from: u64,
     /// A split or a move needs its tombstones.
     keeps_tombstones: bool,
 }
@@ -82,15 +90,6 @@ impl LatestReader<'_> {
     }
 }
 
-/// The live part of an entry.
-#[derive(Debug, Default)]
-pub(super) struct Remaining {
-    /// `None`: nothing.
-    pub(super) entry: Option<Entry>,
-    /// The number of kept tombstones that a later cleaning may remove.
-    pub(super) tombstones: u64,
-}
-
 impl Shard {
     /// Returns the segments that open transactions keep from being cleaned.
     pub(super) fn held_segments(&self) -> BTreeSet<u64> {
@@ -103,7 +102,7 @@ impl Shard {
     pub(super) fn cleaning_view(
         &self,
         run: &[u64],
-        tombstones_go: bool,
+        makes_way: bool,
     ) -> Option<(CleaningView, BTreeMap<u32, Root>)> {
         let state = self.state();
         let rules = self.marked_partitions(&state)?;
@@ -113,7 +112,8 @@ impl Shard {
         }
         stream.follow_rules(&rules);
         let marked = rules.into_keys().map(|partition| (partition, stream.obsolete(partition)));
-        Some(CleaningView::of(&state, marked.collect(), self.tombstone_grace_ms, tombstones_go))
+        let grace_ms = self.tombstone_grace_ms;
+        Some(CleaningView::of((&state, &stream), marked.collect(), grace_ms, (run, makes_way)))
     }
 }
 
@@ -123,21 +123,30 @@ impl CleaningView {
         self.partitions.get(&partition).map_or(0, |hosted| hosted.log_start)
     }
 
+    /// Returns where a compacted partition ended: whatever replaces a record later is not before that offset.
+    pub(super) fn compacted_end(&self, partition: u32) -> Option<u64> {
+        self.partitions.get(&partition)?.compacted_end
+    }
+
     /// Returns the view of a state, and its key indexes.
     fn of(
-        state: &State,
+        (state, stream): (&State, &StreamIndex),
         marked: BTreeMap<u32, BySegment>,
         grace_ms: u64,
-        tombstones_go: bool,
+        (run, makes_way): (&[u64], bool),
     ) -> (Self, BTreeMap<u32, Root>) {
         let roots = state.roots();
         let catalog = state.catalog();
         let hosted = catalog.partitions.values().map(|put| {
             let stats = state.partition(put.partition);
+            let is_compacted = put.compact && !marked.contains_key(&put.partition);
+            let needed_from = || stream.tombstones_needed_from(put.partition, run, makes_way);
             let hosted = Hosted {
                 collection: put.collection,
                 log_start: stats.map_or(0, |stats| stats.log_start),
-                is_compacted: put.compact && !marked.contains_key(&put.partition),
+                is_compacted,
+                compacted_end: put.compact.then(|| stream.bounds(put.partition).high_watermark),
+                tombstones_needed_from: if is_compacted { needed_from() } else { 0 },
                 keeps_tombstones: catalog.phase(put.partition) != Phase::Serving,
             };
             (put.partition, hosted)
@@ -148,7 +157,7 @@ impl CleaningView {
             partitions: hosted.collect(),
             marked,
             aborted: state.transactions().visibility.aborted(),
-            tombstones_before_ms: (tombstones_go && !keeps_tombstones(catalog)).then_some(cut_ms),
+            tombstones_before_ms: (!keeps_tombstones(catalog)).then_some(cut_ms),
         };
         (view, roots)
     }
@@ -182,34 +191,38 @@ impl CleaningView {
         Latest(places)
     }
 
-    /// Returns the live part of the entry at a position.
+    /// Returns the live part of the entry at a position, if it has any, and counts the tombstones in that part.
     pub(super) fn left_of(
         &self,
         entry: &Entry,
         place: LogPosition,
         latest: &mut LatestReader<'_>,
-    ) -> Result<Remaining, StorageError> {
-        let Payload::Normal(write) = &entry.payload else { return Ok(Remaining::default()) };
+        usage: &mut Usage,
+    ) -> Result<Option<Entry>, StorageError> {
+        let Payload::Normal(write) = &entry.payload else { return Ok(None) };
         if entry.is_void {
-            return Ok(Remaining::default());
+            return Ok(None);
         }
-        let (mut frames, mut tombstones) = (Vec::new(), 0);
+        let mut frames = Vec::new();
         for (frame, position) in write.frames.iter().zip(batch_positions(write)) {
             let place = LogPosition { position: place.position + position, ..place };
+            let mut tombstones = 0;
             let left = self.left_of_frame(write, frame, place, (latest, &mut tombstones));
             let left = left.map_err(|error| StorageError::Apply {
                 index: entry.id.index,
                 reason: error.to_string(),
             })?;
             frames.extend(left);
+            if tombstones > 0 {
+                usage.add_tombstones(frame.partition, tombstones);
+            }
         }
         if frames.is_empty() {
-            return Ok(Remaining::default());
+            return Ok(None);
         }
         let write = Write { frames, ..Write::clone(write) };
         // The clone shares the batches.
-        let entry = Entry { payload: Payload::Normal(Arc::new(write)), ..entry.clone() };
-        Ok(Remaining { entry: Some(entry), tombstones })
+        Ok(Some(Entry { payload: Payload::Normal(Arc::new(write)), ..entry.clone() }))
     }
 
     fn left_of_frame(
@@ -220,8 +233,7 @@ impl CleaningView {
         (latest, tombstones): (&mut LatestReader<'_>, &mut u64),
     ) -> Result<Option<Frame>, prkdb_types::BatchError> {
         if frame.partition == CONTROL_PARTITION {
-            // The checkpoint has the effects of the records of transactions.
-            return Ok(transaction_record(frame).is_none().then(|| frame.clone()));
+            return Ok(changes_catalog(frame)?.then(|| frame.clone()));
         }
         let aborted = self
             .aborted
@@ -253,8 +265,9 @@ impl CleaningView {
                 return true;
             }
             if record.value.is_none() {
-                *tombstones += u64::from(!are_old);
-                return !are_old && !bug!(CleanForgetsTombstones);
+                let stays = !are_old || record.offset >= hosted.tombstones_needed_from;
+                *tombstones += u64::from(stays);
+                return stays && !bug!(CleanForgetsTombstones);
             }
             bug!(CleanKeepsReplaced) || latest.contains((place.segment, place.position, start))
         };
@@ -262,8 +275,24 @@ impl CleaningView {
     }
 }
 
-/// Returns whether a split or a move needs tombstones that the key index would let go. Segments count the tombstones of
-/// all partitions together, so all are kept meanwhile.
+/// Returns whether a metadata frame changes the catalogue. The checkpoint has the effects of all metadata records, but
+/// `prkdb wal` reads the names of partitions from the log.
+fn changes_catalog(frame: &Frame) -> Result<bool, prkdb_types::BatchError> {
+    if transaction_record(frame).is_some() {
+        return Ok(false);
+    }
+    let is_trim = |value: &[u8]| {
+        // Later kinds of records look like a trim to older releases.
+        let change = ShardCommand::parse_record(value).ok().and_then(|command| command.change);
+        matches!(change, Some(ShardChange::Trim(_)))
+            && PreferredLeader::parse_record(value).is_none()
+            && CollectionProperties::parse_record(value).is_none()
+    };
+    let records = frame.batch.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX))?;
+    Ok(!records.iter().all(|record| record.is_ok_and(|it| it.value.is_some_and(is_trim))))
+}
+
+/// Returns whether a split or a move needs tombstones that the key index would let go. All are kept meanwhile.
 pub(super) fn keeps_tombstones(catalog: &Catalog) -> bool {
     catalog.reshaping().any(|(put, _)| put.compact && put.key_index)
 }

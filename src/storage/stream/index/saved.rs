@@ -160,6 +160,9 @@ impl StreamIndex {
             return self.renew_current(tracks);
         }
         self.finished.insert(segment, Arc::new(SegmentTracks::Memory(tracks)));
+        if let Some(usage) = self.usage.get_mut(&segment) {
+            usage.changes += 1;
+        }
         self.waiting.push_back(segment);
     }
 

@@ -1,0 +1,183 @@
+//! Decides on the next cleaning, from the figures of the segments.
+
+use std::{collections::BTreeSet, sync::atomic::Ordering};
+
+use super::{
+    CleanJob, CleanStep, Shard, Source,
+    choose::{Candidate, choose, make_way, needed_bytes, postpone},
+    remaining::keeps_tombstones,
+};
+use crate::{
+    log::segment::SEGMENT_HEADER_BYTES,
+    stream::{StreamIndex, Tombstones},
+};
+
+/// The number of batches after which one look for work weighs no further segment.
+const WEIGHED_AT_ONCE: u64 = 1_000_000;
+/// The disk is short of room if less is free than so many segments and so many checkpoints take.
+const ROOM_FOR: u64 = 4;
+/// The sealed segments may have twice the live bytes and so many segments more. Two further ones are not sealed yet.
+const SPARE_SEGMENTS: u64 = 2;
+
+impl Shard {
+    /// Protects the entries from this index on: their segments are not cleaned. With 0, none is.
+    pub fn keep_from(&self, index: u64) {
+        self.keep_from.store(index, Ordering::Release);
+    }
+
+    /// Returns the next step of cleaning; `None` if none pays off.
+    pub fn next_cleaning(&self) -> Option<CleanStep> {
+        let step = self.plan_cleaning();
+        let mut known = self.checkpoints();
+        known.is_beyond_bound = step.is_none()
+            && !known.retired.is_empty()
+            && self.is_beyond_bound(known.retired_bytes());
+        step
+    }
+
+    /// Returns whether the log is larger than its live data allow, with the files that wait for a checkpoint.
+    fn is_beyond_bound(&self, retired_bytes: u64) -> bool {
+        let (sealed, stream) = (self.entry_bytes_before(u64::MAX), self.stream());
+        let finished = sealed.iter().filter(|(number, _)| stream.is_finished(*number));
+        let garbage: u64 =
+            finished.map(|(number, bytes)| stream.garbage_of(*number, *bytes).bytes).sum();
+        let live = sealed.iter().map(|(_, bytes)| bytes).sum::<u64>() - garbage;
+        garbage + retired_bytes > live + SPARE_SEGMENTS * self.segment_bytes_max
+    }
+
+    fn plan_cleaning(&self) -> Option<CleanStep> {
+        let has_retired = !self.checkpoints().retired.is_empty();
+        let is_short_of_room = has_retired && self.lacks_room_to_wait();
+        let installs = {
+            let mut known = self.checkpoints();
+            known.is_short_of_room = is_short_of_room;
+            if known.must_commit() || known.is_installing() {
+                return None;
+            }
+            known.installs
+        };
+        self.follow_rules()?;
+        self.weigh();
+        let (mut candidates, tombstones) = self.candidates()?;
+        postpone(&mut candidates, self.segment_bytes_max, || self.lacks_room_to_wait());
+        let (run, makes_way) = match choose(&candidates, self.segment_bytes_max) {
+            Some(run) => (run, false),
+            None => (vec![make_way(&candidates, &tombstones)?], true),
+        };
+        let log = self.log();
+        if let Some(number) = run.iter().rev().find(|number| !log.is_retired(**number)) {
+            let purged = log.state().purged.map(|mark| mark.index);
+            // If the purge mark is there already, wait for the next checkpoint.
+            let up_to = log.last_of(*number).filter(|last| purged < Some(last.index));
+            return up_to.map(CleanStep::Purge);
+        }
+        let source = |number: &u64| {
+            let segment = self.segments.get(*number)?;
+            Some(Source { segment, stretches: log.stretches_in(*number) })
+        };
+        let sources: Option<Vec<Source>> = run.iter().map(source).collect();
+        drop(log);
+        let (view, roots) = self.cleaning_view(&run, makes_way)?;
+        Some(CleanStep::Clean(CleanJob {
+            latest: view.latest_in(roots, &run),
+            home: self.home(),
+            number: self.next_history.fetch_add(1, Ordering::Relaxed),
+            installs,
+            sources: sources?,
+            view,
+            makes_way,
+            garbage_bytes: candidates.iter().map(|candidate| candidate.garbage_bytes).sum(),
+            needed_bytes: needed_bytes(&candidates, &run),
+        }))
+    }
+
+    /// Returns whether space must be freed now, even if that takes more writes.
+    fn lacks_room_to_wait(&self) -> bool {
+        let bytes = self.checkpoints().bytes.saturating_add(self.segment_bytes_max);
+        let home = self.home();
+        let free = home.disk.space(&home.dir).map_or(0, |space| space.free);
+        free < bytes.saturating_mul(ROOM_FOR) || self.disk_is_full()
+    }
+
+    /// Returns the sealed segments before one, each with the bytes of its entries.
+    pub(in crate::shard) fn entry_bytes_before(&self, number: u64) -> Vec<(u64, u64)> {
+        let mut sealed = self.segments.sealed_before(number);
+        for (_, bytes) in &mut sealed {
+            *bytes = bytes.saturating_sub(SEGMENT_HEADER_BYTES as u64);
+        }
+        sealed
+    }
+
+    /// Weighs the segments that have changed, as far as the limit allows. The next call continues after them.
+    fn weigh(&self) {
+        let mut changed = self.entry_bytes_before(u64::MAX);
+        let stream = self.stream();
+        changed.retain(|(number, _)| stream.needs_weighing(*number));
+        drop(stream);
+        let first = self.checkpoints().next_weighed;
+        changed.sort_unstable_by_key(|(number, _)| number.wrapping_sub(first));
+        let mut batches = 0;
+        for (number, bytes) in changed {
+            if batches >= WEIGHED_AT_ONCE {
+                self.checkpoints().next_weighed = number;
+                return;
+            }
+            let Some(work) = self.stream().weighing(number, bytes) else { continue };
+            let weighed = work.run();
+            self.stream().weighed(&work, &weighed);
+            batches += weighed.batches;
+        }
+    }
+
+    /// Returns the segments that may be cleaned, in the order of the log, and the state of their tombstones.
+    fn candidates(&self) -> Option<(Vec<Candidate>, Tombstones)> {
+        let (applied, _) = self.last_checkpoint()?;
+        let keep_from = self.keep_from.load(Ordering::Acquire);
+        if keep_from == 0 {
+            return None;
+        }
+        let (resume, kept) = {
+            let log = self.log();
+            (log.segment_of(applied.index)?, log.segment_of(keep_from))
+        };
+        let mut unreadable = self.checkpoints().unreadable.clone();
+        unreadable.append(&mut self.held_segments());
+        let now_ms = self.log_time_ms();
+        let tombstones_go = !keeps_tombstones(&self.catalog());
+        let mut stream = self.stream();
+        stream.age_spared(now_ms, self.tombstone_grace_ms);
+        let (mut candidates, mut old) = (Vec::new(), BTreeSet::new());
+        for (number, bytes) in self.entry_bytes_before(resume) {
+            if Some(number) == kept || !stream.is_finished(number) {
+                break;
+            }
+            let (candidate, last_ms) = candidate(&stream, number, bytes, &unreadable);
+            let is_old = last_ms.saturating_add_unsigned(self.tombstone_grace_ms) <= now_ms;
+            let tombstones = (tombstones_go && is_old).then(|| stream.tombstones_of(number));
+            if tombstones.is_some_and(|it| it.records > 0 && candidate.without(it).is_worth_it()) {
+                old.insert(number);
+            }
+            candidates.push(candidate);
+        }
+        let tombstones = stream.tombstones_in(&old);
+        for candidate in &mut candidates {
+            if let Some(free) = tombstones.free.get(&candidate.number) {
+                *candidate = candidate.without(*free);
+            }
+        }
+        Some((candidates, tombstones))
+    }
+}
+
+/// Returns the figures of a segment without its tombstones, and when its last record was appended.
+fn candidate(
+    stream: &StreamIndex,
+    number: u64,
+    bytes: u64,
+    unreadable: &BTreeSet<u64>,
+) -> (Candidate, i64) {
+    let is_unreadable = unreadable.contains(&number);
+    let (records, last_ms) = stream.usage_of(number).map_or((0, 0), |it| (it.records, it.last_ms));
+    let garbage = stream.garbage_of(number, bytes);
+    (Candidate { is_unreadable, ..Candidate::new(number, (records, bytes), garbage) }, last_ms)
+}
