@@ -300,12 +300,21 @@ impl Segments {
 
     /// Adds a segment after all others; only the writer does.
     pub fn insert(&self, segment: &Arc<Segment>) {
-        self.adopt(segment);
+        self.insert_all(std::slice::from_ref(segment));
+    }
+
+    /// Adds segments after all others. Each call copies the list of segments.
+    pub(super) fn insert_all(&self, segments: &[Arc<Segment>]) {
+        for segment in segments {
+            self.adopt(segment);
+        }
         self.known.rcu(|now| {
             let mut next = Known::clone(now);
-            next.by_number.insert(segment.number, Arc::clone(segment));
-            if !next.order.contains(&segment.number) {
-                next.order.push(segment.number);
+            for segment in segments {
+                let is_new = next.by_number.insert(segment.number, Arc::clone(segment)).is_none();
+                if is_new || !next.order.contains(&segment.number) {
+                    next.order.push(segment.number);
+                }
             }
             next
         });

@@ -56,7 +56,8 @@ impl State {
                     }
                     let collection = put.collection;
                     let empty = PartitionStats { collection, ..PartitionStats::default() };
-                    self.partitions.entry(put.partition).or_insert(empty);
+                    let stats = self.partitions.entry(put.partition).or_insert(empty);
+                    self.by_collection.insert((stats.collection, put.partition));
                     self.retentions.push(RetentionSet {
                         partition: put.partition,
                         has_retention: put.retention_ms > 0 || put.retention_bytes > 0,
@@ -77,8 +78,10 @@ impl State {
         self.abort_all(partition);
         let Some(gone) = self.partitions.remove(&partition) else { return };
         self.effects.removed.push(partition);
-        let is_used = self.partitions.values().any(|other| other.collection == gone.collection);
-        if !is_used && let Some(index) = self.indexes.remove(&gone.collection) {
+        self.by_collection.remove(&(gone.collection, partition));
+        if !self.shares_index(gone.collection, partition)
+            && let Some(index) = self.indexes.remove(&gone.collection)
+        {
             self.index_bytes -= index.bytes();
             self.roots.remove(&gone.collection);
         }

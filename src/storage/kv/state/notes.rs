@@ -77,8 +77,8 @@ impl State {
 
     /// Returns whether another partition uses the key index of a partition.
     pub(crate) fn shares_index(&self, collection: u32, partition: u32) -> bool {
-        let mut others = self.partitions.iter().filter(|(number, _)| **number != partition);
-        self.has_index(collection) && others.any(|(_, other)| other.collection == collection)
+        let mut hosted = self.by_collection.range((collection, 0)..=(collection, u32::MAX));
+        self.has_index(collection) && hosted.any(|(_, other)| *other != partition)
     }
 
     fn forget(&mut self, collection: u32, partition: u32, KeySpan { after, last }: &KeySpan) {

@@ -131,6 +131,7 @@ impl State {
                 return Err(Malformed);
             }
             state.partitions.insert(number, partition);
+            state.by_collection.insert((partition.collection, number));
         }
         for _ in 0..from.count()? {
             let (collection, count) = (from.narrow()?, from.number()?);

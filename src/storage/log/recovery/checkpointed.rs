@@ -9,15 +9,7 @@ use crate::{
     log::{header::Seed, resume::Resume, segment::any_file_name, segments::Segment},
 };
 
-impl Resume {
-    /// Returns how many bytes a segment before the checkpoint's uses; `None` for any other segment.
-    pub(super) fn checkpointed_len(&self, number: u64) -> Option<u64> {
-        let found = self.sealed.iter().find(|(sealed, _)| *sealed == number)?;
-        Some(found.1)
-    }
-}
-
-/// Returns such a segment.
+/// Returns a segment before the checkpoint's, which uses `len` bytes.
 pub(super) fn segment(found: &Found, log_id: u64, number: u64, len: u64) -> Segment {
     // The clone shares the file.
     let file = Arc::clone(&found.file);

@@ -43,7 +43,7 @@ pub(super) struct Scanned {
     /// Valid entries above the watermark.
     pub(super) above_watermark: Vec<Above>,
     /// Segments of the chain up to the one that holds the watermark.
-    pub(super) live: Vec<u64>,
+    pub(super) live: BTreeSet<u64>,
     /// The newest segment, if it has a page and nothing after it: the log can continue there.
     pub(super) page_only: Option<u64>,
     /// The last membership that was read.
@@ -179,17 +179,14 @@ impl Scan<'_> {
 
     /// Accepts the segments before the checkpoint's without reading them.
     fn spare(&mut self, resume: &Resume) {
+        let mut spared = Vec::with_capacity(resume.sealed.len());
         for (number, len) in &resume.sealed {
             if let Some(found) = self.survey.any(*number) {
-                self.segments.insert(&Arc::new(checkpointed::segment(
-                    found,
-                    self.log_id,
-                    *number,
-                    *len,
-                )));
+                spared.push(Arc::new(checkpointed::segment(found, self.log_id, *number, *len)));
                 self.ends.insert(*number, *len);
             }
         }
+        self.segments.insert_all(&spared);
     }
 
     fn settle_up_to_watermark(&mut self) {
@@ -269,7 +266,7 @@ impl Scan<'_> {
         let settled_at = chain.iter().position(|number| *number == self.settled.segment);
         let followed = settled_at.map_or(0, |at| at + 1);
         let spared = self.resume.map_or(&[][..], |resume| resume.sealed.as_slice());
-        let live: Vec<u64> = spared
+        let live: BTreeSet<u64> = spared
             .iter()
             .map(|(number, _)| *number)
             .chain(chain.iter().take(followed).copied())

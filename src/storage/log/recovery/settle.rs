@@ -33,7 +33,7 @@ pub(super) struct Found {
     /// Valid entries above the watermark.
     pub(super) above: Vec<Above>,
     /// Segments up to the one that holds the watermark.
-    pub(super) live: Vec<u64>,
+    pub(super) live: BTreeSet<u64>,
     /// The newest segment, if the log can continue in it.
     pub(super) page_only: Option<u64>,
     /// Vote and purge mark at the watermark.

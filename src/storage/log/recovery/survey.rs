@@ -1,7 +1,7 @@
 //! The files of a log's directory, and the content of their header pages.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -152,12 +152,12 @@ fn check_owner(
 impl Survey {
     /// Returns the files of segments that a cleaning has replaced, or left unfinished.
     pub(super) fn replaced(&self, resume: &Resume) -> Vec<PathBuf> {
-        let named = |number: &u64| resume.checkpointed_len(*number).is_some();
+        let named: BTreeSet<u64> = resume.sealed.iter().map(|(number, _)| *number).collect();
         let old = self
             .files
             .iter()
             .filter(|(number, found)| **number < resume.segment && found.page != Page::Zero);
-        let all = old.chain(&self.history).filter(|(number, _)| !named(number));
+        let all = old.chain(&self.history).filter(|(number, _)| !named.contains(number));
         all.map(|(_, found)| found.path.clone()).collect()
     }
 
