@@ -63,6 +63,10 @@ pub enum Bug {
     TombstoneBeforeReplaced,
     /// A start forgets which segments have replaced values.
     StartForgetsReplaced,
+    /// An old tombstone of a key index is removed as soon as the values that it deletes are.
+    TombstoneRightAfterValue,
+    /// A start forgets which tombstones wait for the readers of removed values.
+    StartForgetsSpared,
     /// Cleaning does not update the positions in the key index.
     CleanForgetsKeys,
     /// Replaced segments are removed before a checkpoint commits the cleaning.

@@ -267,6 +267,53 @@ fn a_tombstone_stays_while_its_value_does() {
     }
 }
 
+/// Removes a value whose tombstone is old, while a reader may be between the two.
+fn remove_value_of_old_tombstone(by_trim: bool, restarts: bool) {
+    let mut rig = Rig::new(&[compacted(), kept(), kept()]);
+    rig.write(1, 0..1, Some(10));
+    if by_trim {
+        rig.roll(2);
+    }
+    (0..2).for_each(|batch| rig.write(1, 100 * batch..100 * batch + 100, None));
+    // Nothing is cleaned until the tombstones are old.
+    rig.engine.shard.keep_from(0);
+    rig.roll(3);
+    rig.wait(2, 10 * TOMBSTONE_GRACE_MS);
+    assert!(rig.read(1).contains(&(0, true)));
+    if by_trim {
+        let point = rig.engine.shard.trim_point(1, 1).unwrap();
+        rig.engine.accept(&WriteRequest::trim(1, point, 0));
+        rig.engine.commit();
+    }
+    rig.drop_partition(3);
+    rig.engine.shard.keep_from(u64::MAX);
+    rig.engine.clean();
+    assert!(!rig.read(1).contains(&(0, true)));
+    if restarts {
+        rig = rig.restart();
+    }
+    rig.wait(2, 1);
+    rig.wait(2, TOMBSTONE_GRACE_MS - 2);
+    assert!(rig.read(1).contains(&(0, false)), "the reader misses the deletion");
+    rig.wait(2, 2);
+    assert_eq!(rig.tombstones(1), 0);
+}
+
+#[test]
+fn a_reader_between_a_value_and_its_old_tombstone_sees_the_deletion() {
+    for (planted, restarts) in
+        [(Bug::TombstoneRightAfterValue, false), (Bug::StartForgetsSpared, true)]
+    {
+        for by_trim in [false, true] {
+            remove_value_of_old_tombstone(by_trim, restarts);
+            let _planted = bug::plant(planted);
+            let result =
+                std::panic::catch_unwind(|| remove_value_of_old_tombstone(by_trim, restarts));
+            assert!(result.is_err(), "{planted:?}, by a trim: {by_trim}");
+        }
+    }
+}
+
 #[test]
 fn a_value_that_is_deleted_while_it_is_copied_keeps_its_tombstone() {
     for is_compacted_meanwhile in [false, true] {

@@ -88,9 +88,13 @@ impl StreamIndex {
     /// A partition begins at `log_start`.
     fn trim(&mut self, number: u32, log_start: u64) {
         self.visibility.trim(number, log_start);
-        let Some(partition) = self.partitions.get_mut(&number) else { return };
+        let Some(partition) = self.partitions.get(&number) else { return };
         let end = partition.bounds.high_watermark;
         let reached = partition.segments.partition_point(|(_, first)| *first <= log_start);
+        if log_start < end {
+            self.spare_trimmed(number, reached.saturating_sub(1));
+        }
+        let Some(partition) = self.partitions.get_mut(&number) else { return };
         for (segment, records) in partition.records_before(log_start).into_iter().take(reached) {
             if let Some(usage) = self.usage.get_mut(&segment) {
                 usage.kill(records);

@@ -19,7 +19,7 @@ pub(crate) struct Usage {
     pub(super) superseded: u64,
     /// The number of tombstones that compaction removes once they are old.
     pub(super) tombstones: u64,
-    /// When the last of them was appended.
+    /// No record was appended after this time.
     pub(crate) last_ms: i64,
     /// A cleaning has written the segment since the start, so its metadata records are those that cleaning keeps.
     pub(crate) is_cleaned: bool,
@@ -148,7 +148,9 @@ impl Usage {
         self.marked = self.marked - marked + part.marked;
     }
 
-    pub(super) fn save(&self, to: &mut Vec<u8>) {
+    /// Saves the totals. If tombstones are spared, the segment counts as written when their wait began: a later time
+    /// only delays compaction.
+    pub(super) fn save(&self, to: &mut Vec<u8>, spared_ms: Option<i64>) {
         // A start takes all records to have the same size, so large replaced ones count as several.
         let replaced = self.compacted.records.saturating_sub(self.marked);
         let not_cut = self.records.min(self.records.saturating_sub(self.superseded) + replaced);
@@ -157,7 +159,7 @@ impl Usage {
         to.put_number(self.records);
         to.put_number(self.superseded.saturating_add(by_size.saturating_sub(replaced)));
         to.put_number(self.tombstones);
-        to.put_signed(self.last_ms);
+        to.put_signed(spared_ms.map_or(self.last_ms, |ms| ms.max(self.last_ms)));
     }
 
     pub(super) fn load(from: &mut Take<'_>) -> Result<Self, Malformed> {

@@ -60,10 +60,8 @@ impl Shard {
         self.weigh();
         let (mut candidates, tombstones) = self.candidates()?;
         postpone(&mut candidates, self.segment_bytes_max, || self.lacks_room_to_wait());
-        let (run, makes_way) = match choose(&candidates, self.segment_bytes_max) {
-            Some(run) => (run, false),
-            None => (vec![make_way(&candidates, &tombstones)?], true),
-        };
+        let run = choose(&candidates, self.segment_bytes_max)
+            .or_else(|| Some(vec![make_way(&candidates, &tombstones)?]))?;
         let log = self.log();
         if let Some(number) = run.iter().rev().find(|number| !log.is_retired(**number)) {
             let purged = log.state().purged.map(|mark| mark.index);
@@ -77,7 +75,7 @@ impl Shard {
         };
         let sources: Option<Vec<Source>> = run.iter().map(source).collect();
         drop(log);
-        let (view, roots) = self.cleaning_view(&run, makes_way)?;
+        let (view, roots) = self.cleaning_view(&run)?;
         Some(CleanStep::Clean(CleanJob {
             latest: view.latest_in(roots, &run),
             home: self.home(),
@@ -85,7 +83,6 @@ impl Shard {
             installs,
             sources: sources?,
             view,
-            makes_way,
             garbage_bytes: candidates.iter().map(|candidate| candidate.garbage_bytes).sum(),
             needed_bytes: needed_bytes(&candidates, &run),
         }))

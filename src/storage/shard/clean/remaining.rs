@@ -50,7 +50,7 @@ struct Hosted {
     is_compacted: bool,
     /// Its end for readers, if it is compacted in any way.
     compacted_end: Option<u64>,
-    /// Tombstones from this offset on may delete values that stay.
+    /// Tombstones from this offset on may delete values that a reader has seen.
     tombstones_needed_from: u64,
     /// A split or a move needs its tombstones.
     keeps_tombstones: bool,
@@ -99,11 +99,7 @@ impl Shard {
 
     /// Returns the view for the cleaning of a run, and the key indexes; `None` while the rules of compaction are not
     /// known, or if a transaction has just come to hold the run.
-    pub(super) fn cleaning_view(
-        &self,
-        run: &[u64],
-        makes_way: bool,
-    ) -> Option<(CleaningView, BTreeMap<u32, Root>)> {
+    pub(super) fn cleaning_view(&self, run: &[u64]) -> Option<(CleaningView, BTreeMap<u32, Root>)> {
         let state = self.state();
         let rules = self.marked_partitions(&state)?;
         let mut stream = self.stream();
@@ -113,7 +109,7 @@ impl Shard {
         stream.follow_rules(&rules);
         let marked = rules.into_keys().map(|partition| (partition, stream.obsolete(partition)));
         let grace_ms = self.tombstone_grace_ms;
-        Some(CleaningView::of((&state, &stream), marked.collect(), grace_ms, (run, makes_way)))
+        Some(CleaningView::of((&state, &stream), marked.collect(), grace_ms, run))
     }
 }
 
@@ -133,14 +129,14 @@ impl CleaningView {
         (state, stream): (&State, &StreamIndex),
         marked: BTreeMap<u32, BySegment>,
         grace_ms: u64,
-        (run, makes_way): (&[u64], bool),
+        run: &[u64],
     ) -> (Self, BTreeMap<u32, Root>) {
         let roots = state.roots();
         let catalog = state.catalog();
         let hosted = catalog.partitions.values().map(|put| {
             let stats = state.partition(put.partition);
             let is_compacted = put.compact && !marked.contains_key(&put.partition);
-            let needed_from = || stream.tombstones_needed_from(put.partition, run, makes_way);
+            let needed_from = || stream.tombstones_needed_from(put.partition, run);
             let hosted = Hosted {
                 collection: put.collection,
                 log_start: stats.map_or(0, |stats| stats.log_start),

@@ -43,9 +43,10 @@ impl StreamIndex {
             }
         }
         to.put_number(self.usage.len() as u64);
+        let spared = self.spared_segments();
         for (segment, usage) in &self.usage {
             to.put_number(*segment);
-            usage.save(&mut to);
+            usage.save(&mut to, spared.get(segment).copied());
         }
         // Their sidecars may be of another history: they were not compared yet.
         to.put_number(self.waiting.len() as u64);
