@@ -51,6 +51,8 @@ struct Inner {
     faults: Faults,
     boundary: u64,
     recording: Option<Vec<Image>>,
+    /// The bytes that readers have asked to prefetch.
+    prefetched_bytes: u64,
 }
 
 impl Inner {
@@ -96,7 +98,7 @@ impl SimDisk {
     }
 
     fn from_state(state: State) -> Self {
-        let inner = Inner { state, faults: Faults::default(), boundary: 0, recording: None };
+        let inner = Inner { state, faults: Faults::default(), boundary: 0, recording: None, prefetched_bytes: 0 };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -107,6 +109,11 @@ impl SimDisk {
 
     fn file(&self, inode: state::Inode, access: Access) -> Arc<dyn DiskFile> {
         Arc::new(SimFile { disk: self.clone(), inode, access })
+    }
+
+    /// Returns how many bytes readers have asked to prefetch.
+    pub fn prefetched_bytes(&self) -> u64 {
+        self.lock().prefetched_bytes
     }
 
     // Images.

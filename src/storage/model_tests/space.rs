@@ -359,3 +359,20 @@ fn partitions_with_keys_are_not_trimmed_together_with_others() {
     );
     assert_eq!(due.iter().map(|past| past.partition).collect::<Vec<_>>(), [2]);
 }
+
+#[test]
+fn a_quiet_partition_is_prefetched_and_a_busy_one_is_left_to_the_kernel() {
+    for busy_batches in [2, 8] {
+        let mut rig = Rig::new(&[kept(), kept(), kept()]);
+        for _ in 0..20 {
+            rig.write(1, 0..1, Some(100));
+            (0..busy_batches).for_each(|_| rig.write(2, 0..1, Some(1500)));
+        }
+        rig.roll(3);
+        assert_eq!(rig.read(2).len(), 20 * busy_batches);
+        let busy = rig.engine.disk.prefetched_bytes();
+        assert!(busy < SEGMENT_BYTES, "{busy}");
+        assert_eq!(rig.read(1).len(), 20);
+        assert!(rig.engine.disk.prefetched_bytes() - busy >= 20 * 170);
+    }
+}

@@ -142,8 +142,14 @@ impl Shard {
             return Err(StorageError::Discontinuous { index: from, reason });
         }
         let segment = self.segment(&frames)?;
-        if ahead.segment == frames.segment && segment.is_sealed() {
-            announce(&segment, &ahead.frames);
+        if segment.is_sealed() {
+            // A page fault reads as much as the device's read-ahead, most of which belongs to other partitions.
+            if frames.is_sparse() || frames.is_alone(bytes_max) {
+                announce(&segment, &frames.frames);
+            }
+            if ahead.segment == frames.segment {
+                announce(&segment, &ahead.frames);
+            }
         }
         let mut sound = Parts::default();
         let read = self.read_frames(&segment, &frames.frames, &mut sound);
@@ -263,9 +269,15 @@ impl Frames {
         let bytes: u64 = self.frames.iter().map(|frame| u64::from(frame.bytes)).sum();
         span > 4 * bytes
     }
+
+    /// Returns whether there is one small frame, although a fetch had room for more.
+    fn is_alone(&self, bytes_max: usize) -> bool {
+        let limit = FETCH_GAP.min(u32::try_from(bytes_max / 2).unwrap_or(u32::MAX));
+        matches!(self.frames.as_slice(), [only] if only.bytes < limit)
+    }
 }
 
-/// Prefetches the frames that are read next: they are too far apart for the kernel's read-ahead.
+/// Prefetches frames by their length: they are too far apart for the kernel's read-ahead.
 fn announce(segment: &Segment, frames: &[FrameRef]) {
     let is_near = |one: &FrameRef, next: &FrameRef| {
         next.position.saturating_sub(one.position.saturating_add(one.bytes)) < FETCH_GAP

@@ -102,7 +102,9 @@ impl DiskFile for SimFile {
         self.sync()
     }
 
-    fn will_need(&self, _position: u64, _len: u64) {}
+    fn will_need(&self, _position: u64, len: u64) {
+        self.disk.lock().prefetched_bytes += len;
+    }
 
     fn map_source(&self) -> Option<&File> {
         None
