@@ -29,6 +29,8 @@ use super::{context::of_a_read, core::Node, outcome::Failure, shards::ShardHandl
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Maximum number of damaged places that are logged individually.
 const PLACES_LOGGED_MAX: usize = 1000;
+/// A scrub that takes less time always begins with the first segment.
+const SHORT_SCRUB: Duration = Duration::from_mins(10);
 
 /// Wakes the scrubber.
 #[derive(Default)]
@@ -147,10 +149,11 @@ fn run(node: &Node) {
     let mut logged = BTreeSet::new();
     // The first reading begins at once.
     let mut limit = (!every.is_zero()).then_some(Duration::ZERO);
+    let mut is_first = !every.is_zero();
     while signal.wait(limit) != Wake::Stop {
         let started = node.clock().monotonic();
         node.damage.is_met.store(false, Ordering::Release);
-        if read_all(node, &mut logged).is_err() {
+        if read_all(node, std::mem::take(&mut is_first), &mut logged).is_err() {
             return;
         }
         let pause = if every.is_zero() { PAUSE_MIN } else { every.min(PAUSE_MIN) };
@@ -166,15 +169,49 @@ fn run(node: &Node) {
     }
 }
 
-fn read_all(node: &Node, logged: &mut BTreeSet<String>) -> Result<(), Stopped> {
-    for handle in node.shards().local() {
-        read(node, &handle, logged)?;
+fn read_all(node: &Node, is_first: bool, logged: &mut BTreeSet<String>) -> Result<(), Stopped> {
+    let mut handles: Vec<_> = node.shards().local().collect();
+    let sizes: Vec<u64> = handles.iter().map(|handle| handle.shard.written_bytes()).collect();
+    let start = starting_place(&sizes, node.config().scrub_rate, node.clock().wall_ms());
+    if let Some((at, skipped_bytes)) = start.filter(|_| is_first)
+        && let Some(handle) = handles.get(at)
+    {
+        read(node, handle, skipped_bytes, logged)?;
+        // That shard comes again at the end: only a whole reading shows that it is sound.
+        handles.rotate_left(at + 1);
     }
-    Ok(())
+    handles.iter().try_for_each(|handle| read(node, handle, 0, logged))
 }
 
-/// Scrubs the log of a shard, and logs new damage.
-fn read(node: &Node, handle: &ShardHandle, logged: &mut BTreeSet<String>) -> Result<(), Stopped> {
+/// Returns the log and the byte in it at which the first scrub begins, given the sizes of the logs; `None` for the start.
+///
+/// The place goes round with the clock, no faster than a scrub reads. So a node that restarts continues at or before the
+/// place that it had reached, and needs no file for that. A round is a power of two long, so that it rarely changes.
+fn starting_place(sizes: &[u64], bytes_per_second: u64, wall_ms: i64) -> Option<(usize, u64)> {
+    let all: u64 = sizes.iter().sum();
+    let seconds = all.div_ceil(bytes_per_second.max(1));
+    if seconds < SHORT_SCRUB.as_secs() {
+        return None;
+    }
+    let round = seconds.checked_next_power_of_two()?;
+    let passed = (wall_ms / 1000).unsigned_abs() % round;
+    let mut place = u64::try_from(u128::from(all) * u128::from(passed) / u128::from(round)).ok()?;
+    for (at, size) in sizes.iter().enumerate() {
+        match place.checked_sub(*size) {
+            Some(rest) => place = rest,
+            None => return Some((at, place)),
+        }
+    }
+    None
+}
+
+/// Scrubs the log of a shard after its first `skipped_bytes`, and logs new damage.
+fn read(
+    node: &Node,
+    handle: &ShardHandle,
+    skipped_bytes: u64,
+    logged: &mut BTreeSet<String>,
+) -> Result<(), Stopped> {
     let shard = handle.number;
     let mut found = ShardDamage::default();
     let mut on_damage = |path: &Path, damaged: Damaged| {
@@ -204,13 +241,14 @@ fn read(node: &Node, handle: &ShardHandle, logged: &mut BTreeSet<String>) -> Res
             ControlFlow::Continue(())
         }
     };
-    let Some(read) = handle.shard.read_for_damage(&mut pace, &mut on_damage) else {
+    let Some(read) = handle.shard.read_for_damage_from(skipped_bytes, &mut pace, &mut on_damage)
+    else {
         // Otherwise a repair has replaced the replica.
         return if is_stopped { Err(Stopped) } else { Ok(()) };
     };
     debug!(shard, entries = read.entries, bytes = read.bytes, damaged = read.damaged, "log read");
     // Damage can be cleaned away. But a read may have met some that came after this reading had passed.
-    if found.places > 0 || !node.damage.is_met.load(Ordering::Acquire) {
+    if found.places > 0 || (skipped_bytes == 0 && !node.damage.is_met.load(Ordering::Acquire)) {
         handle.set_damage(found);
     }
     Ok(())
@@ -242,6 +280,22 @@ fn describe(node: &Node, handle: &ShardHandle, damaged: &Damaged) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_restarts_every_hour_reads_all_of_its_logs() {
+        let (sizes, rate) = ([1 << 20, 3 << 40, 0, 1 << 40], 16 << 20);
+        let all: u64 = sizes.iter().sum();
+        let place = |hour: i64| {
+            let (at, byte) = starting_place(&sizes, rate, (490_000 + hour) * 3_600_000).unwrap();
+            assert!(byte < sizes[at]);
+            sizes[..at].iter().sum::<u64>() + byte
+        };
+        let steps: Vec<u64> =
+            (0..146).map(|hour| (place(hour + 1) + all - place(hour)) % all).collect();
+        assert!(steps.iter().all(|step| *step <= rate * 3600), "a start skips unread bytes");
+        assert!(steps.iter().sum::<u64>() >= all, "a round takes more than twice a scrub");
+        assert_eq!(starting_place(&[1 << 30], rate, 1_234_567), None);
+    }
 
     #[test]
     fn a_rate_says_how_long_a_piece_takes() {

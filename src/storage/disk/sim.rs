@@ -98,7 +98,13 @@ impl SimDisk {
     }
 
     fn from_state(state: State) -> Self {
-        let inner = Inner { state, faults: Faults::default(), boundary: 0, recording: None, prefetched_bytes: 0 };
+        let inner = Inner {
+            state,
+            faults: Faults::default(),
+            boundary: 0,
+            recording: None,
+            prefetched_bytes: 0,
+        };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 

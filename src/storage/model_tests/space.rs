@@ -376,3 +376,17 @@ fn a_quiet_partition_is_prefetched_and_a_busy_one_is_left_to_the_kernel() {
         assert!(rig.engine.disk.prefetched_bytes() - busy >= 20 * 170);
     }
 }
+
+#[test]
+fn a_check_for_damage_can_begin_with_the_segment_of_any_byte() {
+    let mut rig = Rig::new(&[kept()]);
+    (0..4).for_each(|_| rig.roll(1));
+    let shard = &rig.engine.shard;
+    let all = shard.written_bytes();
+    for skipped in [0, 1, all / 2, all - 1] {
+        let mut pace = |_| std::ops::ControlFlow::Continue(());
+        let read = shard.read_for_damage_from(skipped, &mut pace, &mut |_, _| {}).unwrap();
+        let rest = all - skipped;
+        assert!((rest..rest + SEGMENT_BYTES).contains(&read.bytes), "{read:?} of {rest}");
+    }
+}

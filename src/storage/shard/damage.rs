@@ -70,8 +70,28 @@ impl Shard {
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
         on_damage: &mut dyn FnMut(&Path, Damaged),
     ) -> Option<LogRead> {
-        let (log_id, segments) = written(&self.log());
+        self.read_for_damage_from(0, pace, on_damage)
+    }
+
+    /// As [`Shard::read_for_damage`], without the segments that end within the first `skipped_bytes` of the log.
+    pub fn read_for_damage_from(
+        &self,
+        skipped_bytes: u64,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+        on_damage: &mut dyn FnMut(&Path, Damaged),
+    ) -> Option<LogRead> {
+        let (log_id, mut segments) = written(&self.log());
+        let mut end = 0;
+        segments.retain(|(_, bytes)| {
+            end += bytes;
+            end > skipped_bytes || skipped_bytes == 0
+        });
         read(log_id, segments, pace, on_damage)
+    }
+
+    /// Returns how many bytes [`Shard::read_for_damage`] reads.
+    pub fn written_bytes(&self) -> u64 {
+        self.segments.written().iter().map(|(_, bytes)| bytes).sum()
     }
 }
 
