@@ -2,7 +2,10 @@
 
 use std::{ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 
-use prkdb_storage::log::{PrepareMode, Prepared};
+use prkdb_storage::{
+    disk::is_out_of_files,
+    log::{PrepareMode, Prepared},
+};
 use tracing::debug;
 
 use super::{
@@ -49,6 +52,7 @@ pub(super) fn run(shared: &Shared) {
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
             let result = job.run_paced(mode, pace(shared, &mut rate));
             let reason = result.as_ref().err().map(ToString::to_string);
+            room.lacks_files = result.as_ref().is_err_and(is_out_of_files);
             let prepared = shared.shard.prepared(job, result);
             shared
                 .has_no_segment

@@ -9,6 +9,8 @@ use super::{sidecars, threads::Shared};
 #[derive(Debug, Default)]
 pub(super) struct Room {
     is_full: bool,
+    /// The last segment that was refused had no file descriptor, and not too little space.
+    pub(super) lacks_files: bool,
 }
 
 impl Room {
@@ -19,7 +21,9 @@ impl Room {
             return;
         }
         self.is_full = is_full;
-        if is_full {
+        if is_full && self.lacks_files {
+            error!(shard = number, "too many open files: shard {number} refuses writes");
+        } else if is_full {
             error!(shard = number, "the disk is full: shard {number} refuses writes");
         } else {
             info!(shard = number, "the disk has room again: shard {number} takes writes");

@@ -30,10 +30,10 @@ async fn a_node_that_may_open_no_more_files_refuses_writes_and_reads_on() {
     assert!(refusal.hint.contains("LimitNOFILE"), "{refusal:?}");
     let read = hasty.get(Get::new(COLLECTION, "first")).await.unwrap();
     assert_eq!(read.value.unwrap().value, "1");
-    wait_until_async("the log names the full disk", async || {
+    wait_until_async("the log names the open files", async || {
         // A file may have been closed since: then there is room for one more segment.
         let _refused = Box::pin(hasty.put(Put::new(COLLECTION, "more", value.clone()))).await;
-        server.has_logged("the disk is full: shard 1 refuses writes")
+        server.has_logged("too many open files: shard 1 refuses writes")
     })
     .await;
 
