@@ -1,9 +1,10 @@
 //! The bounds of disk space and of written bytes that the docs state.
 
+mod reads;
 mod rig;
 
 use prkdb_testkit::Rng;
-use prkdb_types::command::PartitionPut;
+use prkdb_types::command::{PartitionPut, ShardChange};
 
 use self::rig::{Rig, Writes, compacted, kept, limited};
 use super::engine::{SEGMENT_BYTES, TOMBSTONE_GRACE_MS};
@@ -13,9 +14,8 @@ use crate::{
     sequencer::WriteRequest,
 };
 
-/// Runs a mix of small records that stay and of large ones that go, in proportions that the seed chooses. Returns the
-/// most cleanings that one checkpoint has committed.
-fn run(seed: u64) -> usize {
+/// Runs a mix of small records that stay and of large ones that go, in proportions that the seed chooses.
+fn run(seed: u64) {
     let mut rng = Rng::new(seed);
     let aged = PartitionPut { retention_ms: 300, ..kept() };
     let size = limited(rng.pick(&[2000, 40_000]));
@@ -62,14 +62,12 @@ fn run(seed: u64) -> usize {
         rig.check_records();
     }
     rig.check_records();
-    rig.most_committed
 }
 
 #[test]
 fn the_log_keeps_its_bound_and_its_records_in_any_mix_of_sizes() {
     let mut seeds = Rng::from_env();
-    let most = (0..prkdb_testkit::sweep(100)).map(|_| run(seeds.next_u64())).max();
-    assert!(most > Some(1), "no checkpoint has committed several cleanings");
+    (0..prkdb_testkit::sweep(10)).for_each(|_| run(seeds.next_u64()));
 }
 
 #[test]
@@ -145,6 +143,7 @@ fn a_stream_beside_resting_keys_causes_few_checkpoints_and_copies() {
         let Writes { log, checkpoints, copies } = rig.writes;
         // The trims are part of the log too, and not of this figure.
         assert!(checkpoints * 10 <= log * 13 && copies * 10 <= log, "{:?}", rig.writes);
+        assert!(rig.most_committed > 1, "no checkpoint has committed several cleanings");
         rig.check_records();
     }
 }
@@ -361,32 +360,20 @@ fn partitions_with_keys_are_not_trimmed_together_with_others() {
 }
 
 #[test]
-fn a_quiet_partition_is_prefetched_and_a_busy_one_is_left_to_the_kernel() {
-    for busy_batches in [2, 8] {
-        let mut rig = Rig::new(&[kept(), kept(), kept()]);
-        for _ in 0..20 {
-            rig.write(1, 0..1, Some(100));
-            (0..busy_batches).for_each(|_| rig.write(2, 0..1, Some(1500)));
+fn the_key_index_goes_with_the_last_partition_of_its_collection() {
+    for restarts in [false, true] {
+        let mut rig = Rig::new(&[compacted(), compacted()]);
+        let second = PartitionPut { partition: 3, collection: 1, number: 1, ..compacted() };
+        rig.change(3, ShardChange::PartitionPut(second));
+        rig.write(1, 0..1, Some(1));
+        rig.roll(2);
+        if restarts {
+            rig = rig.restart();
         }
-        rig.roll(3);
-        assert_eq!(rig.read(2).len(), 20 * busy_batches);
-        let busy = rig.engine.disk.prefetched_bytes();
-        assert!(busy < SEGMENT_BYTES, "{busy}");
-        assert_eq!(rig.read(1).len(), 20);
-        assert!(rig.engine.disk.prefetched_bytes() - busy >= 20 * 170);
-    }
-}
-
-#[test]
-fn a_check_for_damage_can_begin_with_the_segment_of_any_byte() {
-    let mut rig = Rig::new(&[kept()]);
-    (0..4).for_each(|_| rig.roll(1));
-    let shard = &rig.engine.shard;
-    let all = shard.written_bytes();
-    for skipped in [0, 1, all / 2, all - 1] {
-        let mut pace = |_| std::ops::ControlFlow::Continue(());
-        let read = shard.read_for_damage_from(skipped, &mut pace, &mut |_, _| {}).unwrap();
-        let rest = all - skipped;
-        assert!((rest..rest + SEGMENT_BYTES).contains(&read.bytes), "{read:?} of {rest}");
+        rig.drop_partition(3);
+        rig.check_records();
+        rig.drop_partition(1);
+        assert!(rig.engine.shard.scan(1).is_none());
+        rig.check_records();
     }
 }

@@ -83,7 +83,7 @@ impl Rig {
         self.change(partition, ShardChange::PartitionDrop(PartitionDrop { partition }));
     }
 
-    fn change(&mut self, partition: u32, change: ShardChange) {
+    pub(super) fn change(&mut self, partition: u32, change: ShardChange) {
         let version = self.engine.commits.len() as u64 + 1;
         let commands = vec![ShardCommand { id: partition.into(), version, change: Some(change) }];
         self.engine.accept(&WriteRequest::Control { commands, timestamp_ms: 0 });
