@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prkdb_types::{DecompressLimit, batch::Batches};
 
 use super::{Fate, PARTITIONS, World};
-use crate::Shard;
+use crate::{Shard, model_tests::engine::TOMBSTONE_GRACE_MS};
 
 /// Reads to the end as a Kafka client does, which gets a batch in place of the last offsets if those have none.
 fn read_on(shard: &Shard, (partition, is_committed): (u32, bool), (next, epoch): &mut (u64, i32)) {
@@ -136,5 +136,12 @@ fn aborted_runs_become_one_when_compaction_has_emptied_the_offsets_between_them(
     let runs = |world: &World| world.engine.shard.aborted_runs(1);
     assert_eq!(runs(&world), 300);
     world.clean();
+    // The tombstones between the runs stay for their retention, which begins when the log's time has moved.
+    for ms in [1, TOMBSTONE_GRACE_MS] {
+        world.engine.now_ms += ms.cast_signed();
+        let (plain, _) = world.batch(PARTITIONS[0], None);
+        world.engine.accept(&plain);
+        world.clean();
+    }
     assert!(runs(&world) < 100, "{} runs are left for 30 keys", runs(&world));
 }
