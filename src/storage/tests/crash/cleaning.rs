@@ -111,69 +111,75 @@ fn a_snapshot_reads_what_was_cleaned_away_since() {
     assert_eq!(read(), before);
 }
 
-/// Tries to take a checkpoint between two steps of pointing keys at what a cleaning has written; returns how
-/// many were taken, and what is wrong with the disk then.
-fn checkpoint_beside(seed: u64, at_step: usize) -> (usize, Result<(), String>) {
+/// Returns the segment of each key's latest record.
+fn segments_of_keys(shard: &prkdb_storage::Shard) -> Vec<u32> {
+    let keys = shard.scan(COLLECTION).unwrap();
+    keys.range(Bound::Unbounded, Bound::Unbounded).map(|(_, leaf)| leaf.segment).collect()
+}
+
+/// Tries to take a checkpoint as soon as a key is pointed at what a cleaning has written; returns whether one was
+/// taken, and what is wrong with the disk then.
+fn checkpoint_beside(seed: u64) -> (bool, Result<(), String>) {
     let mut load = run_with(seed, 60, CHECKPOINT_BYTES);
     // The keys grow cold: what is cleaned has the latest record of some.
     load.go_on_without_keys(200);
-    let shard = &load.shard;
-    shard.mark_synced();
-    load.drive();
-    let job = shard.checkpoint_now().unwrap();
-    let (finished, result) = job.run();
-    shard.checkpointed(finished, &result);
-    let (job, done) = loop {
-        match shard.next_cleaning().unwrap() {
-            CleanStep::Purge(up_to) => {
-                shard.purge(up_to).unwrap();
-                load.drive();
-            }
-            CleanStep::Clean(job) => {
-                let done = job.run(&mut |_| {}).unwrap();
-                break (job, done);
-            }
-        }
-    };
-    // There is something that the checkpoint does not have, and enough for another one to be due.
     load.takes_checkpoints = false;
-    load.go_on_without_keys(load.models.len() + 60);
-    load.shard.mark_synced();
-    load.drive();
-    let (shard, mut taken, mut steps) = (&load.shard, 0, 0);
-    shard
-        .cleaned(job, done, &mut || {
-            steps += 1;
-            if steps == at_step
-                && let Some(job) = shard.next_checkpoint()
-            {
-                let (finished, result) = job.run();
-                shard.checkpointed(finished, &result);
-                taken += 1;
+    load.shard.keep_from(load.shard.applied().0.unwrap().index);
+    loop {
+        let shard = &load.shard;
+        shard.mark_synced();
+        load.drive();
+        while let Some(job) = shard.next_sidecar() {
+            let result = job.run();
+            shard.sidecar_done(&job, result);
+        }
+        let (finished, result) = shard.checkpoint_now().unwrap().run();
+        shard.checkpointed(finished, &result);
+        let (job, done) = loop {
+            match shard.next_cleaning().expect("no cleaning has copied a key") {
+                CleanStep::Purge(up_to) => {
+                    shard.purge(up_to).unwrap();
+                    load.drive();
+                }
+                CleanStep::Clean(job) => {
+                    let done = job.run(&mut |_| {}).unwrap();
+                    break (job, done);
+                }
             }
-        })
-        .unwrap();
-    assert!(steps >= at_step, "{steps} steps");
-    let count = load.models.len();
-    let opened = open_with(&load.disk.clone_image(), u64::MAX);
-    (taken, check_shard(&opened, &load, (count, count)))
+        };
+        // There is something that the checkpoint does not have, and enough for another one to be due.
+        load.go_on_without_keys(load.models.len() + 60);
+        load.shard.mark_synced();
+        load.drive();
+        let (shard, before, mut taken) = (&load.shard, segments_of_keys(&load.shard), None);
+        let mut between = || {
+            if taken.is_none() && segments_of_keys(shard) != before {
+                let finished = shard.next_checkpoint().map(|job| {
+                    let (finished, result) = job.run();
+                    shard.checkpointed(finished, &result);
+                });
+                taken = Some(finished.is_some());
+            }
+        };
+        shard.cleaned(job, done, &mut between).unwrap();
+        if let Some(taken) = taken {
+            let count = load.models.len();
+            let opened = open_with(&load.disk.clone_image(), u64::MAX);
+            return (taken, check_shard(&opened, &load, (count, count)));
+        }
+    }
 }
 
 #[test]
 fn no_checkpoint_is_taken_while_keys_are_pointed_elsewhere() {
     for seed in 1..=4 {
-        assert_eq!(checkpoint_beside(seed, 5), (0, Ok(())), "load {seed}");
+        assert_eq!(checkpoint_beside(seed), (false, Ok(())), "load {seed}");
     }
     let planted = bug::plant(Bug::CheckpointInRelocation);
-    // A key must have been pointed elsewhere by then.
-    let found = (1..=20).try_for_each(|step| {
-        let (taken, found) = checkpoint_beside(1, step);
-        assert_eq!(taken, 1);
-        found
-    });
+    let (is_taken, found) = checkpoint_beside(1);
     drop(planted);
     say(&format!("planted CheckpointInRelocation: {found:?}"));
-    assert!(found.is_err());
+    assert!(is_taken && found.is_err());
 }
 
 /// A load whose keys are written for the last time long before its end.
