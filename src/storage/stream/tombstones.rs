@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     index::StreamIndex,
-    usage::{Amount, Part, share},
+    usage::{Amount, Part, Usage, share},
 };
 use crate::{
     bug::bug,
@@ -86,7 +86,7 @@ impl StreamIndex {
     /// Examines the tombstones of segments that are old enough.
     pub(crate) fn tombstones_in(&self, old: &BTreeSet<u64>) -> Tombstones {
         let parts = old.iter().filter_map(|segment| self.usage.get(segment));
-        let parts = parts.flat_map(|usage| usage.parts()).filter(|(_, part)| part.tombstones > 0);
+        let parts = parts.flat_map(Usage::parts).filter(|(_, part)| part.tombstones > 0);
         let mut found = Tombstones::default();
         for number in parts.map(|(number, _)| *number).collect::<BTreeSet<_>>() {
             let Some(partition) = self.partitions.get(&number) else { continue };
