@@ -43,9 +43,10 @@ impl StreamIndex {
             }
         }
         to.put_number(self.usage.len() as u64);
+        let spared = self.spared_segments();
         for (segment, usage) in &self.usage {
             to.put_number(*segment);
-            usage.save(&mut to);
+            usage.save(&mut to, spared.get(segment).copied());
         }
         // Their sidecars may be of another history: they were not compared yet.
         to.put_number(self.waiting.len() as u64);
@@ -160,6 +161,9 @@ impl StreamIndex {
             return self.renew_current(tracks);
         }
         self.finished.insert(segment, Arc::new(SegmentTracks::Memory(tracks)));
+        if let Some(usage) = self.usage.get_mut(&segment) {
+            usage.changes += 1;
+        }
         self.waiting.push_back(segment);
     }
 
