@@ -10,11 +10,12 @@ use kafka_protocol::messages::{
     incremental_alter_configs_response,
 };
 use prkdb_node::security::{Action, Resource};
+use prkdb_types::topic::Values;
 
 use super::{
     call::{Call, distinct, message, text},
     errors::{Code, Error, Result},
-    settings::{self, Configs, Values, source},
+    settings::{self, Configs, source},
     topics,
 };
 

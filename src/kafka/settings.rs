@@ -5,86 +5,18 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use prkdb_node::{Node, router::Route};
-use prkdb_storage::kv::compaction::{DIRTY_RATIO, LAG_MS, TOMBSTONE_RETENTION_MS};
-use prkdb_types::{Cleanup, CollectionSettings, KeyIndex, Retention};
+use prkdb_types::{
+    Cleanup, CollectionSettings, KeyIndex, Retention,
+    topic::{
+        self, CLEANUP_POLICY, DIRTY_RATIO, FORMAT_VERSION, KEY_INDEX, KNOWN, LAG_MS,
+        MAX_MESSAGE_BYTES, RETENTION_BYTES, RETENTION_MS, TIMESTAMP_TYPE, TOMBSTONE_RETENTION_MS,
+        Values, items,
+    },
+};
 
 use super::errors::{Code, Error, Result};
 
 pub(super) type Configs = BTreeMap<String, String>;
-
-const CLEANUP_POLICY: &str = "cleanup.policy";
-const RETENTION_MS: &str = "retention.ms";
-const RETENTION_BYTES: &str = "retention.bytes";
-const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-/// PrkDB's own setting: whether a new topic gets a key index.
-const KEY_INDEX: &str = "prkdb.key.index";
-const TIMESTAMP_TYPE: &str = "message.timestamp.type";
-const FORMAT_VERSION: &str = "message.format.version";
-const NEVER: &str = "9223372036854775807";
-/// Length of a value.
-const VALUE_BYTES_MAX: usize = 255;
-
-/// The values that a setting takes.
-#[derive(Clone, Copy)]
-pub(super) enum Values {
-    /// Whole numbers from this one on.
-    From(i64),
-    Ratio,
-    OneOf(&'static [&'static str]),
-    /// A list of these words.
-    SomeOf(&'static [&'static str]),
-    List,
-}
-
-const FLAG: Values = Values::OneOf(&["true", "false"]);
-
-/// Name, values and default. [`effective`] fills in the empty defaults of numbers.
-const KNOWN: &[(&str, Values, &str)] = &[
-    (CLEANUP_POLICY, Values::SomeOf(&["delete", "compact"]), "delete"),
-    ("compression.gzip.level", Values::From(-1), "-1"),
-    ("compression.lz4.level", Values::From(1), "9"),
-    (
-        "compression.type",
-        Values::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        "producer",
-    ),
-    ("compression.zstd.level", Values::From(-131_072), "3"),
-    (TOMBSTONE_RETENTION_MS, Values::From(0), "86400000"),
-    ("errors.deadletterqueue.group.enable", FLAG, "false"),
-    ("file.delete.delay.ms", Values::From(0), "60000"),
-    ("flush.messages", Values::From(1), "1"),
-    ("flush.ms", Values::From(0), "0"),
-    ("follower.replication.throttled.replicas", Values::List, ""),
-    ("index.interval.bytes", Values::From(0), "4096"),
-    ("leader.replication.throttled.replicas", Values::List, ""),
-    ("local.retention.bytes", Values::From(-2), "-2"),
-    ("local.retention.ms", Values::From(-2), "-2"),
-    ("max.compaction.lag.ms", Values::From(1), NEVER),
-    (MAX_MESSAGE_BYTES, Values::From(0), ""),
-    ("message.downconversion.enable", FLAG, "false"),
-    (FORMAT_VERSION, Values::List, "3.0-IV1"),
-    ("message.timestamp.after.max.ms", Values::From(0), NEVER),
-    ("message.timestamp.before.max.ms", Values::From(0), NEVER),
-    ("message.timestamp.difference.max.ms", Values::From(0), NEVER),
-    (TIMESTAMP_TYPE, Values::OneOf(&["CreateTime", "LogAppendTime"]), "CreateTime"),
-    (DIRTY_RATIO, Values::Ratio, "0.4"),
-    (LAG_MS, Values::From(0), "0"),
-    ("min.insync.replicas", Values::From(1), ""),
-    ("preallocate", FLAG, "true"),
-    (KEY_INDEX, FLAG, "false"),
-    ("remote.copy.lag.bytes", Values::From(-1), "-1"),
-    ("remote.copy.lag.ms", Values::From(-1), "0"),
-    ("remote.log.copy.disable", FLAG, "false"),
-    ("remote.log.delete.on.disable", FLAG, "false"),
-    ("remote.storage.enable", Values::OneOf(&["false"]), "false"),
-    (RETENTION_BYTES, Values::From(-1), "-1"),
-    (RETENTION_MS, Values::From(-1), "-1"),
-    ("segment.bytes", Values::From(1), ""),
-    ("segment.index.bytes", Values::From(1), "10485760"),
-    ("segment.jitter.ms", Values::From(0), "0"),
-    ("segment.ms", Values::From(1), NEVER),
-    ("unclean.leader.election.enable", FLAG, "false"),
-];
 
 /// The settings that have an effect, and which.
 const EFFECTS: &[(&str, &str)] = &[
@@ -125,11 +57,7 @@ pub(super) fn invalid(message: String) -> Error {
 
 /// Returns the values of a setting, and its default.
 pub(super) fn known(name: &str) -> Result<(Values, &'static str)> {
-    let found = KNOWN
-        .iter()
-        .find(|(known, ..)| *known == name)
-        .map(|(_, values, default)| (*values, *default));
-    found.ok_or_else(|| invalid(format!("unknown topic setting '{name}'")))
+    topic::known(name).map_err(invalid)
 }
 
 /// Checks a setting and adds it; without a value, removes it.
@@ -141,29 +69,9 @@ pub(super) fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Res
         }
         return Ok(());
     };
-    let (values, _) = known(name)?;
-    let expected = match values {
-        _ if value.len() > VALUE_BYTES_MAX => format!("at most {VALUE_BYTES_MAX} bytes"),
-        Values::From(least) if !value.parse().is_ok_and(|number: i64| number >= least) => {
-            format!("a whole number of at least {least}")
-        }
-        Values::Ratio if !value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)) => {
-            "a number from 0 to 1".to_owned()
-        }
-        Values::OneOf(choices) if !choices.contains(&value) => choices.join(" or "),
-        Values::SomeOf(choices) if !items(value).all(|item| choices.contains(&item)) => {
-            format!("a list of {}", choices.join(" and "))
-        }
-        _ => {
-            configs.insert(name.to_owned(), value.to_owned());
-            return Ok(());
-        }
-    };
-    Err(invalid(format!("{name}: PrkDB takes {expected}, not '{value}'")))
-}
-
-fn items(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+    known(name)?.0.check(name, value).map_err(invalid)?;
+    configs.insert(name.to_owned(), value.to_owned());
+    Ok(())
 }
 
 fn has_policy(configs: &Configs, policy: &str) -> bool {
