@@ -26,7 +26,7 @@ impl Access for AccessService {
         request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersReply>, Status> {
         let context = self.0.of(&request);
-        let reply = users::list(&context);
+        let reply = users::list(&context, request.into_inner());
         context.answer_read(Method::ListUsers, reply).await
     }
 

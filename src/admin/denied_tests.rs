@@ -45,6 +45,7 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Collections/Create", &["manage collection"]),
     ("Collections/Describe", &["observe collection"]),
     ("Collections/Alter", &["manage collection"]),
+    ("Collections/Define", &["manage collection"]),
     ("Collections/Rename", &["manage collection"]),
     ("Collections/Split", &["manage collection"]),
     ("Collections/Move", &["administer cluster"]),

@@ -1,13 +1,16 @@
 //! Parses the settings of a collection.
 
-use prkdb_node::{catalog::range_layout, outcome::Failure};
+use prkdb_node::{
+    catalog::{Declaration, range_layout},
+    outcome::Failure,
+};
 use prkdb_proto::v1;
 use prkdb_storage::kv::{
-    compaction::{LAG_MS, Properties, TOMBSTONE_RETENTION_MS},
+    compaction::{CLIENT_PARTITIONER, LAG_MS, Properties, TOMBSTONE_RETENTION_MS},
     layout::Layout,
 };
 use prkdb_types::{
-    Cleanup, CollectionSettings, Durability, KeyIndex, Partitioner, Placement, Retention,
+    Cleanup, CollectionSettings, Durability, KeyIndex, Partitioner, Placement, Retention, topic,
 };
 
 use super::collections::invalid;
@@ -51,6 +54,27 @@ pub(super) fn parse_layout(
         asked.set_partitioner(v1::Partitioner::Kafka);
     }
     Ok((parse_settings(Some(asked))?, Layout { is_marked_movable, ..layout }))
+}
+
+/// Returns all that a request of `Define` asks for.
+pub(super) fn parse_declaration(
+    asked: v1::DefineCollectionRequest,
+) -> Result<Declaration, Failure> {
+    let wanted = asked.collection.unwrap_or_default();
+    let (settings, layout) = parse_layout(wanted.settings, wanted.ranges, wanted.movable)?;
+    let mut properties = parse_compaction(wanted.compaction);
+    for (name, value) in asked.kafka_settings {
+        topic::kafka_only(&name).and_then(|values| values.check(&name, &value)).map_err(invalid)?;
+        properties.insert(name, value);
+    }
+    if asked.client_partitioner {
+        if settings.key_index == KeyIndex::Off {
+            return Err(invalid("the partitioner client needs a key index"));
+        }
+        properties.insert(CLIENT_PARTITIONER.0.to_owned(), CLIENT_PARTITIONER.1.to_owned());
+    }
+    let replaces = (asked.version > 0).then_some((asked.id, asked.version));
+    Ok(Declaration { replaces, settings, layout, properties })
 }
 
 /// Returns the requested settings, with defaults for missing ones.

@@ -11,12 +11,11 @@ use prkdb_proto::v1;
 use prkdb_tls::{Fingerprint, Token};
 use prkdb_types::{
     ErrorCode,
-    role::{Role, user_name},
+    role::{ROLES_MAX, Role, user_name},
 };
 
 use super::collections::invalid;
 
-const ROLES_MAX: usize = 256;
 const TOKENS_MAX: usize = 256;
 const NOTE_BYTES_MAX: usize = 256;
 const PASSWORD_BYTES_MAX: usize = 1024;
@@ -161,8 +160,12 @@ pub(super) fn who_am_i(context: &Context) -> Result<v1::WhoAmIReply, Failure> {
     })
 }
 
-pub(super) async fn list(context: &Context) -> Result<v1::ListUsersReply, Failure> {
+pub(super) async fn list(
+    context: &Context,
+    request: v1::ListUsersRequest,
+) -> Result<v1::ListUsersReply, Failure> {
     admit(context, None)?;
+    Users::preview_level(&context.node, &request.check_roles).await?;
     let users = Users::latest(&context.node).await?;
     let users = users.by_name.entries().map(|(name, user)| describe(name, &user.row)).collect();
     Ok(v1::ListUsersReply { users })

@@ -1,6 +1,6 @@
 //! `prkdb collection`: creates, changes and lists collections.
 
-mod settings;
+pub(crate) mod settings;
 mod truncate;
 
 use std::ffi::OsString;
@@ -76,47 +76,47 @@ struct ListArgs {
 #[command(
     after_help = "Examples:\n  prkdb collection create flights --partitions 3\n  prkdb collection create events --no-index --retention 7d --if-not-exists\n  prkdb collection create accounts --cleanup compact\n  prkdb collection create users --partitioner range --split-keys g,p"
 )]
-struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Name: letters, digits, '.', '_' and '-', at most 249
-    name: String,
+    pub(crate) name: String,
     /// Number of partitions [default: 3]
     #[arg(long, value_name = "N")]
-    pub(super) partitions: Option<u32>,
+    pub(crate) partitions: Option<u32>,
     /// Partitioner: how a key is mapped to a partition [default: ring, above 1,024 partitions kafka]
     #[arg(long, value_enum)]
-    pub(super) partitioner: Option<MappingArg>,
+    pub(crate) partitioner: Option<MappingArg>,
     /// Keys at which further ranges begin, with --partitioner range [default: one range has all keys]
     #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
-    split_keys: Vec<OsString>,
+    pub(crate) split_keys: Vec<OsString>,
     /// Encoding of the split keys
     #[arg(long, value_enum, requires = "split_keys")]
-    key_encoding: Option<Encoding>,
+    pub(crate) key_encoding: Option<Encoding>,
     /// Let partitions move to other shards, which ends transactions over keys of different shards
     #[arg(long)]
-    movable: bool,
+    pub(crate) movable: bool,
     /// Place all partitions in one shard
     #[arg(long)]
-    pub(super) colocate: bool,
+    pub(crate) colocate: bool,
     /// Guarantee of an acknowledgement
     #[arg(long, value_enum, default_value = "sync")]
-    pub(super) durability: DurabilityArg,
+    pub(crate) durability: DurabilityArg,
     /// Cleanup policy for old records [default: keep; with --retention expire]
     #[arg(long, value_enum)]
-    pub(super) cleanup: Option<CleanupArg>,
+    pub(crate) cleanup: Option<CleanupArg>,
     /// Retention of each partition: an age such as 7d, or a size such as 10GiB; may be given twice for both
     #[arg(long, value_name = "DUR|SIZE", value_parser = retention)]
-    pub(super) retention: Vec<RetentionArg>,
+    pub(crate) retention: Vec<RetentionArg>,
     #[command(flatten)]
-    compaction: CompactionArgs,
+    pub(crate) compaction: CompactionArgs,
     /// Default time to live of values, such as 30s or 1h
     #[arg(long, value_name = "DUR", value_parser = ttl)]
-    pub(super) ttl: Option<Ttl>,
+    pub(crate) ttl: Option<Ttl>,
     /// Create no key index: for events, which are only read in order
     #[arg(long)]
-    pub(super) no_index: bool,
+    pub(crate) no_index: bool,
     /// Succeed if the collection exists, whatever its settings
     #[arg(long)]
-    if_not_exists: bool,
+    pub(crate) if_not_exists: bool,
 }
 
 #[derive(Debug, clap::Args)]

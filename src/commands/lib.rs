@@ -18,6 +18,7 @@
 )]
 
 pub mod access;
+pub mod apply;
 pub mod backup;
 pub mod batch_put;
 pub mod bench;
@@ -30,6 +31,7 @@ pub mod demo;
 pub mod dev;
 pub mod doctor;
 pub mod drain;
+pub mod export;
 pub mod fuzz;
 pub mod get;
 pub mod health;

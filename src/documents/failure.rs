@@ -107,6 +107,11 @@ impl Failure {
         Self::local("checkpoint_mismatch", 7, message)
     }
 
+    /// The cluster does not have the settings of a file.
+    pub fn differs(message: impl Into<String>) -> Self {
+        Self::local("differs", 7, message)
+    }
+
     /// A signal stopped the command; `exit` is its exit code.
     pub fn interrupted(exit: u8, message: impl Into<String>) -> Self {
         Self::local("interrupted", exit, message)

@@ -86,6 +86,8 @@ const CASES: &[Case] = &[
     case("collection rename", "c", "c d", 4),
     case("collection truncate", "c", "c --before 5 --yes", 4),
     case("collection drop", "", "c --confirm c", 4),
+    case("apply", "", "nofile", 13),
+    case("export", "extra", "", 4),
     case("status", "--fail-on nope", "", 4),
     case("auth", "", "--help", 0),
     case("auth init", "--nope", "nofile --renew", 13),

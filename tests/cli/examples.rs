@@ -19,6 +19,7 @@ fn prepare(node: &Node) {
         ("lines.log", "1\n2\n3\n4\n5\n6\n7\n8\n9\n10\n"),
         ("blob.bin", "\0\u{1}"),
         ("server.toml", "node_id = 1\n"),
+        ("shop.toml", "[collections.\"shop.orders\"]\npartitions = 6\n"),
         ("prior.csv", "flights,0,0\n"),
     ] {
         fs::write(node.home.dir.path().join(name), content).unwrap();

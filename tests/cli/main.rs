@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a speed goal needs the clock of the machine")]
 
 mod added;
+mod apply;
 mod backup;
 mod batch;
 mod broken;

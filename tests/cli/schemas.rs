@@ -49,6 +49,7 @@ fn documents_have_the_fields_they_always_had() {
     fs::write(dir.join("bad.txt"), "a,1\nbad\n").unwrap();
     fs::write(dir.join("e.jsonl"), "{\"key\":\"k\",\"value\":1,\"headers\":[[\"h\",\"v\"]]}\n")
         .unwrap();
+    fs::write(dir.join("c.toml"), "[collections.default]\nttl = \"1h\"\n").unwrap();
     fs::write(dir.join("bad.jsonl"), "{}\n").unwrap();
     fs::rename(used().dir.path().join("d"), dir.join("s")).unwrap();
     let mut text =
@@ -92,6 +93,8 @@ fn documents_have_the_fields_they_always_had() {
         ("collection rename c C", 0),
         ("collection truncate c --before 1 --yes", 0),
         ("collection drop c --confirm c --if-exists", 0),
+        ("apply c.toml --dry-run", 0),
+        ("export", 0),
         ("backup create b.backup", 7),
         ("backup rotate kept", 0),
         ("backup verify b.backup", 0),

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     SaslHandshakeRequest, TransactionalId,
 };
 use prkdb_client::{Delete, Put, Transport, wire};
+use prkdb_proto::v1;
 use prkdb_testkit::{wait_until, within_limit};
 
 use crate::{
@@ -51,6 +52,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Collections/Truncate", "", "collection truncate t --before latest --yes", "put -c t k later", RECORDS),
     ("Collections/Create", "", "collection create u", "collection drop u --confirm u", "collection list --columns name"),
     ("Collections/Alter", "collection create u", "collection alter u --ttl 1h", "collection alter u --ttl 2h", "collection describe u"),
+    ("Collections/Define", "", "@define", "collection drop d --confirm d", "collection list --columns name"),
     ("Collections/Rename", "", "collection rename u v", "collection rename v u", "collection list --columns name"),
     ("Collections/Drop", "", "collection drop u --confirm u", "collection create u", "collection list --columns name"),
     ("Collections/Split", "collection create r --partitioner range --colocate", "partition split r:0 --at m --yes", "collection drop r --confirm r;collection create r --partitioner range", "collection describe r --columns partition,from,to"),
@@ -207,6 +209,12 @@ impl Scene {
                 drop(client.put(Put::new("t", "k", "first")).await.unwrap())
             }
             "delete" => drop(client.delete(Delete::new("t", "k")).await.unwrap()),
+            "define" => {
+                let wanted = v1::CreateCollectionRequest { name: "d".into(), ..Default::default() };
+                let request =
+                    v1::DefineCollectionRequest { collection: Some(wanted), ..Default::default() };
+                client.latest().define(request).await.unwrap();
+            }
             "drain" => client.drain(false).await.unwrap(),
             "transaction" => {
                 let mut transaction = client.begin();

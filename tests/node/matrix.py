@@ -64,6 +64,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Collections/Create": ("own", "collection", ""),
     "Collections/Describe": ("see", "collection", "refused also where there is no such collection: names are not given away"),
     "Collections/Alter": ("own", "collection", ""),
+    "Collections/Define": ("own", "collection", "also for a dry run"),
     "Collections/Rename": ("own", "collection", "under both names"),
     "Collections/Split": ("own", "collection", ""),
     "Collections/Move": ("administer", "cluster", ""),

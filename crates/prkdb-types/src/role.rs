@@ -6,6 +6,8 @@ use std::{fmt, str::FromStr};
 const PATTERN_BYTES_MAX: usize = 256;
 /// Longest name of a user.
 const NAME_BYTES_MAX: usize = 64;
+/// Largest number of roles of a user (`user-roles`).
+pub const ROLES_MAX: usize = 256;
 
 /// A set of rights.
 #[derive(Clone, Debug, PartialEq, Eq)]

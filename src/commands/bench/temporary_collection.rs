@@ -145,6 +145,13 @@ mod tests {
             Err(Status::unimplemented("not here"))
         }
 
+        async fn define(
+            &self,
+            _: Request<v1::DefineCollectionRequest>,
+        ) -> std::result::Result<Response<v1::DefineCollectionReply>, Status> {
+            Err(Status::unimplemented("not here"))
+        }
+
         async fn split(
             &self,
             _: Request<v1::SplitPartitionRequest>,

@@ -20,7 +20,7 @@ use crate::support::input;
 ///
 /// # Errors
 /// 2.
-pub(super) fn check_retention(given: &[RetentionArg]) -> failure::Result {
+pub(crate) fn check_retention(given: &[RetentionArg]) -> failure::Result {
     let count = |is_it: fn(&RetentionArg) -> bool| given.iter().filter(|arg| is_it(arg)).count();
     let has_two = count(|arg| matches!(arg, RetentionArg::Age(_))) > 1
         || count(|arg| matches!(arg, RetentionArg::Size(_))) > 1;
@@ -31,12 +31,12 @@ pub(super) fn check_retention(given: &[RetentionArg]) -> failure::Result {
 }
 
 /// Parses an age, a size, or `none`.
-pub(super) fn retention_or_none(text: &str) -> Result<RetentionArg, String> {
+pub(crate) fn retention_or_none(text: &str) -> Result<RetentionArg, String> {
     if text == "none" { Ok(RetentionArg::None) } else { retention(text) }
 }
 
 /// Parses a time to live, or `none`.
-pub(super) fn ttl_or_none(text: &str) -> Result<Ttl, String> {
+pub(crate) fn ttl_or_none(text: &str) -> Result<Ttl, String> {
     if text == "none" { Ok(Ttl::Never) } else { ttl(text) }
 }
 
@@ -51,7 +51,7 @@ pub enum PartitionerArg {
 
 /// The partitioner of a new collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum MappingArg {
+pub(crate) enum MappingArg {
     /// Consistent hashing.
     Ring,
     /// Same as Kafka's default partitioner.
@@ -61,13 +61,13 @@ pub(super) enum MappingArg {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum DurabilityArg {
+pub(crate) enum DurabilityArg {
     /// The write is on the disks of a majority of nodes.
     Sync,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum CleanupArg {
+pub(crate) enum CleanupArg {
     /// Keep all records.
     Keep,
     /// Keep the latest record of each key in each partition, within --retention if that is given.
@@ -78,13 +78,13 @@ pub(super) enum CleanupArg {
 
 /// When compaction may remove records.
 #[derive(Debug, clap::Args)]
-pub(super) struct CompactionArgs {
+pub(crate) struct CompactionArgs {
     /// Age below which records are not compacted, such as 1h [default: 0]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
-    compaction_lag: Option<Duration>,
+    pub(crate) compaction_lag: Option<Duration>,
     /// Time for which compaction keeps a tombstone after removing the values that it deletes [default: 1d]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
-    tombstone_retention: Option<Duration>,
+    pub(crate) tombstone_retention: Option<Duration>,
 }
 
 impl CompactionArgs {
@@ -113,7 +113,7 @@ impl From<CleanupArg> for wire::Cleanup {
 ///
 /// # Errors
 /// 2 for options that contradict each other.
-pub(super) fn request(args: &CreateArgs) -> failure::Result<CreateCollectionRequest> {
+pub(crate) fn request(args: &CreateArgs) -> failure::Result<CreateCollectionRequest> {
     let has_ranges = args.partitioner == Some(MappingArg::Range);
     if has_ranges && (args.partitions.is_some() || args.no_index) {
         let failure = Failure::usage("--partitioner range excludes --partitions and --no-index");

@@ -226,7 +226,7 @@ pub fn parse_toml<T: for<'de> Deserialize<'de>>(
 }
 
 /// Returns line and column of a position, counted from 1.
-fn place(text: &str, position: usize) -> (usize, usize) {
+pub(crate) fn place(text: &str, position: usize) -> (usize, usize) {
     let before = text.get(..position).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;

@@ -37,7 +37,8 @@ pub struct Global {
     ///
     /// HOST, HOST:PORT, [V6]:PORT or http://... [default port: 9090]
     #[arg(short, long = "server", value_name = "ADDR", global = true, env = "PRKDB_SERVER",
-        value_delimiter = ',', action = ArgAction::Append, hide_env_values = true)]
+        value_delimiter = ',', action = ArgAction::Append, hide_env_values = true,
+        help = "Addresses of nodes; one is enough")]
     pub servers: Vec<String>,
     /// Connection profile of the configuration file
     #[arg(

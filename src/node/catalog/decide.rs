@@ -12,7 +12,7 @@ use prkdb_types::{
     KeyIndex, Placement, command::PartitionPlace,
 };
 
-use super::{Change, Definition, partitions::ShardChoice};
+use super::{Change, Definition, declaration, partitions::ShardChoice};
 use crate::{
     Node,
     cluster::LEVEL_OF_PROPERTIES,
@@ -55,12 +55,8 @@ pub(super) fn decide(
                 properties = Definition::of(&route).with_client_partitioner().properties;
             }
             properties.extend(set);
-            let settings =
-                altered(&known.settings, &properties, changes, cleanup).map_err(|error| {
-                    let failure =
-                        Failure::new(error.code(), format!("collection '{name}': {error}"));
-                    if error.hint().is_empty() { failure } else { failure.with_hint(error.hint()) }
-                })?;
+            let settings = altered(&known.settings, &properties, changes, cleanup)
+                .map_err(|error| not_altered(name, error))?;
             let properties =
                 (properties != route.properties).then(|| with_own(properties, Some(&route)));
             if settings == known.settings && properties.is_none() {
@@ -75,13 +71,11 @@ pub(super) fn decide(
                 (Some(known), Some(read)) if (known.id, known.version) == read => {
                     next_row(node, known, settings)?
                 }
-                _ => {
-                    let message = format!("collection '{name}' was changed meanwhile");
-                    return Err(Failure::new(ErrorCode::VersionMismatch, message));
-                }
+                _ => return Err(changed_meanwhile(name)),
             };
             Ok(Decision::Write(row, Some(with_own(properties, route.ok().as_deref()))))
         }
+        Change::Declare(wanted) => declaration::decide(node, name, route, wanted),
         Change::Rename(new_name) => {
             let route = route?;
             let row = next_row(node, &route.collection, route.collection.settings)?;
@@ -101,7 +95,16 @@ pub(super) fn decide(
     }
 }
 
-fn colocate(node: &Node, known: &CollectionEntry) -> Result<Decision, Failure> {
+pub(super) fn not_altered(name: &CollectionName, error: AlterError) -> Failure {
+    let failure = Failure::new(error.code(), format!("collection '{name}': {error}"));
+    if error.hint().is_empty() { failure } else { failure.with_hint(error.hint()) }
+}
+
+pub(super) fn changed_meanwhile(name: &CollectionName) -> Failure {
+    Failure::new(ErrorCode::VersionMismatch, format!("collection '{name}' was changed meanwhile"))
+}
+
+pub(super) fn colocate(node: &Node, known: &CollectionEntry) -> Result<Decision, Failure> {
     let layout = &known.layout;
     if layout.is_marked_movable || !layout.moves.is_empty() || !layout.leftovers.is_empty() {
         let message =
@@ -208,7 +211,7 @@ fn drop_row(
 }
 
 /// Adds the properties that the node itself keeps to those that users set.
-fn with_own(mut properties: Properties, before: Option<&Route>) -> Properties {
+pub(super) fn with_own(mut properties: Properties, before: Option<&Route>) -> Properties {
     if before.is_some_and(|route| compaction::has_own_times(&route.properties)) {
         properties.insert(STAYS_MARKED.0.to_owned(), STAYS_MARKED.1.to_owned());
     }
@@ -231,7 +234,7 @@ fn exists(name: &CollectionName) -> Failure {
 }
 
 /// Refuses the partitioner `client` for a collection that has a key index in several shards.
-fn check_one_shard(route: &Route) -> Result<(), Failure> {
+pub(super) fn check_one_shard(route: &Route) -> Result<(), Failure> {
     if route.shards().len() > 1 {
         let name = &route.collection.name;
         let message = format!(
@@ -248,7 +251,7 @@ pub(super) fn numbers_gone(gone: NumbersGone) -> Failure {
 }
 
 /// Returns the first row of a collection.
-fn new_row(
+pub(super) fn new_row(
     node: &Node,
     name: &CollectionName,
     settings: CollectionSettings,
@@ -270,7 +273,7 @@ fn new_row(
 }
 
 /// Returns the next version of a row, with a number and a shard for each added partition.
-fn next_row(
+pub(super) fn next_row(
     node: &Node,
     known: &CollectionEntry,
     settings: CollectionSettings,

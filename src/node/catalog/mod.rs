@@ -7,6 +7,7 @@
 //! `partitions` begins splits and moves, and `mover` takes them to their end.
 
 mod decide;
+mod declaration;
 mod definition;
 mod mover;
 mod partitions;
@@ -19,12 +20,13 @@ mod upkeep;
 use std::sync::Arc;
 
 pub use decide::altered;
+pub use declaration::Declaration;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
 pub(crate) use mover::{StuckJobs, finish_splits_and_moves, stuck};
 pub use partitions::{move_partition, range_layout, split_partition};
 use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
-use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings, KeyIndex};
+use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
 pub(crate) use shards::Confirmed;
 pub(crate) use shards::write_commands;
 pub(crate) use turn::Turn;
@@ -58,6 +60,8 @@ pub enum Change {
     },
     /// Sets all settings and properties, if the row is still the one that the caller has read.
     Define(Definition),
+    /// As `Define`, from a client: the node checks that the settings may follow those of the row.
+    Declare(Declaration),
     /// Keeps all partitions in the first data shard, where they must be already.
     Colocate,
     Rename(CollectionName),
@@ -97,18 +101,6 @@ pub async fn change(
         match decide::decide(&node, &name, change)? {
             Decision::Write(row, properties) => {
                 partitions::check_layout(&node, &row, properties.as_ref())?;
-                let CollectionSettings { cleanup, key_index, retention, .. } = row.settings;
-                if cleanup == Cleanup::Compact
-                    && (key_index == KeyIndex::Off || !retention.is_none())
-                {
-                    let what = "compaction with a retention, or without a key index,";
-                    Box::pin(node.cluster().require_level(
-                        &turn,
-                        LEVEL_OF_KAFKA_APPLICATIONS,
-                        what,
-                    ))
-                    .await?;
-                }
                 turn.write_change(&row, properties).await?;
                 Ok((row, true))
             }
@@ -124,6 +116,52 @@ pub async fn change(
     });
     let stopped = || Failure::unknown("the node stopped before the catalogue was changed");
     changing.await.unwrap_or_else(|_| Err(stopped()))
+}
+
+/// Decides a change as [`change`] does, and does not make it. Returns the row and the properties that the collection
+/// would have, and whether they are new.
+///
+/// # Errors
+/// [`prkdb_types::ErrorCode::NotLeader`] unless this node leads the metadata shard; the reason why the change would be
+/// refused.
+pub async fn preview(
+    node: &Arc<Node>,
+    name: &CollectionName,
+    change: Change,
+) -> Result<(CollectionEntry, Properties, bool), Failure> {
+    node.check_leads(0)?;
+    node.catch_up_catalog().await?;
+    let (row, properties, is_changed) = match decide::decide(node, name, change)? {
+        Decision::Write(row, properties) => {
+            partitions::check_layout(node, &row, properties.as_ref())?;
+            if let Some((level, what)) = turn::needed_level(&row, properties.as_ref()) {
+                preview_level(node, level, what).await?;
+            }
+            (row, properties, true)
+        }
+        Decision::Unchanged(row) => (row, None, false),
+        Decision::AlreadyDropped(_, not_found) => return Err(not_found),
+    };
+    let properties = properties.or_else(|| node.catalog().properties.get(&row.id).cloned());
+    Ok((row, properties.unwrap_or_default(), is_changed))
+}
+
+/// Refuses `what` in a dry run, if the change itself would be refused for the level of the cluster.
+///
+/// A single node keeps its level, so that it can still go back to an older release. A cluster whose members all have
+/// `level` gets it now, as it would from its leader a moment later.
+pub(crate) async fn preview_level(
+    node: &Arc<Node>,
+    level: u32,
+    what: &'static str,
+) -> Result<(), Failure> {
+    let own = [0, node.node_id()];
+    let is_single = node.shard(0)?.replicas().iter().all(|it| own.contains(&it.member.node_id));
+    if is_single || node.cluster().has_level(level) {
+        return Ok(());
+    }
+    node.check_leads(0)?;
+    require_level(node, level, what).await
 }
 
 /// Creates a collection; returns its row, and whether it is new.

@@ -11,12 +11,13 @@ use prkdb_storage::{
     sequencer::WriteRequest,
 };
 use prkdb_types::{
-    CollectionName, ErrorCode,
+    Cleanup, CollectionName, CollectionSettings, ErrorCode, KeyIndex,
     command::{CollectionProperties, PreferredLeader},
 };
 use tokio::{sync::MutexGuard, time::Instant};
 
 use super::{
+    LEVEL_OF_KAFKA_APPLICATIONS,
     partitions::{LEVEL_OF_ANNEXES, LEVEL_OF_LAYOUTS},
     shards,
 };
@@ -29,6 +30,27 @@ use crate::{
 
 /// How long one entry of a change may take.
 pub(super) const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Returns the level that the cluster needs to store a row with these properties, and the feature that needs it.
+pub(super) fn needed_level(
+    row: &CollectionEntry,
+    properties: Option<&BTreeMap<String, String>>,
+) -> Option<(u32, &'static str)> {
+    let CollectionSettings { cleanup, key_index, retention, .. } = row.settings;
+    // The highest level first.
+    if row.layout.ranges.iter().any(|range| range.has_annex) {
+        Some((LEVEL_OF_ANNEXES, "a split"))
+    } else if cleanup == Cleanup::Compact && (key_index == KeyIndex::Off || !retention.is_none()) {
+        Some((LEVEL_OF_KAFKA_APPLICATIONS, "compaction with a retention, or without a key index,"))
+    } else if row.layout != Layout::default() {
+        Some((LEVEL_OF_LAYOUTS, "a range, or a partition that moves,"))
+    } else if properties.is_some_and(|properties| !properties.is_empty()) {
+        // An older node would skip the properties, and lack them after its upgrade too.
+        Some((LEVEL_OF_PROPERTIES, "this setting"))
+    } else {
+        None
+    }
+}
 
 /// Holds the catalogue's lock. Its rows are written in one term of the metadata shard, or not at all: another leader
 /// may assign the same ids.
@@ -67,24 +89,12 @@ impl<'a> Turn<'a> {
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,
     ) -> Result<(), Failure> {
-        if row.layout.ranges.iter().any(|range| range.has_annex) {
-            Box::pin(self.node.cluster().require_level(self, LEVEL_OF_ANNEXES, "a split")).await?;
-        } else if row.layout != Layout::default() {
-            let what = "a range, or a partition that moves,";
-            Box::pin(self.node.cluster().require_level(self, LEVEL_OF_LAYOUTS, what)).await?;
+        if let Some((level, what)) = needed_level(row, properties.as_ref()) {
+            Box::pin(self.node.cluster().require_level(self, level, what)).await?;
         }
         let record = row.record();
         let mut records = vec![record.clone()];
         if let Some(properties) = properties {
-            if !properties.is_empty() {
-                // An older node would skip the properties, and lack them after its upgrade too.
-                Box::pin(self.node.cluster().require_level(
-                    self,
-                    LEVEL_OF_PROPERTIES,
-                    "this setting",
-                ))
-                .await?;
-            }
             records.push(CollectionProperties { collection: row.id, properties }.into_record());
         }
         self.write(records).await?;

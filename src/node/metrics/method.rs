@@ -123,6 +123,8 @@ methods! {
     DescribeCollection = "Collections/Describe";
     /// A change of a collection.
     AlterCollection = "Collections/Alter";
+    /// The creation or change of a collection with all its settings, or a dry run of it.
+    DefineCollection = "Collections/Define";
     /// Another name for a collection.
     RenameCollection = "Collections/Rename";
     /// The split of a range.

@@ -42,6 +42,15 @@ fn request(rpc: &str, on: &str) -> Vec<u8> {
                 vec![v1::commit_events_request::Events { collection, ..Default::default() }];
             v1::CommitEventsRequest { events, ..Default::default() }.encode_to_vec()
         }
+        "Collections/Define" => {
+            let wanted = v1::CreateCollectionRequest { name: collection, ..Default::default() };
+            v1::DefineCollectionRequest {
+                collection: Some(wanted),
+                dry_run: true,
+                ..Default::default()
+            }
+            .encode_to_vec()
+        }
         "Collections/Rename" => {
             v1::RenameCollectionRequest { name: "orders.a".into(), new_name: "orders.b".into() }
                 .encode_to_vec()

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Client, latest::pinned};
+use super::{
+    Client,
+    latest::{self, pinned},
+};
 use crate::{attempts::Effect, error::ClientError, link::Link, wire};
 
 impl Client {
@@ -24,7 +27,7 @@ impl Client {
         let attempts = self.attempts("list users", Effect::None);
         let call =
             |link: Arc<Link>, request| async move { link.access().list_users(request).await };
-        self.shared.call(attempts, wire::ListUsersRequest {}, call).await
+        self.shared.call(attempts, latest::wire::ListUsersRequest::default(), call).await
     }
 
     /// Creates a user and their first token.

@@ -132,6 +132,27 @@ impl Latest<'_> {
         Ok(reply)
     }
 
+    /// Creates a collection, or sets all its settings, unless it has changed since it was read.
+    pub async fn define(
+        self,
+        message: wire::DefineCollectionRequest,
+    ) -> Result<wire::Collection, ClientError> {
+        let effect = if message.dry_run { Effect::None } else { Effect::Repeatable };
+        let attempts = self.0.attempts("define collection", effect);
+        let call =
+            |link: Arc<Link>, request| async move { link.collections().define(request).await };
+        let reply = self.0.shared.call(attempts, message, call).await?;
+        reply.collection.ok_or_else(|| incomplete("a collection"))
+    }
+
+    /// Checks that every node of the cluster understands some roles.
+    pub async fn check_roles(self, check_roles: Vec<String>) -> Result<(), ClientError> {
+        let attempts = self.0.attempts("check roles", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().list_users(request).await };
+        self.0.shared.call(attempts, wire::ListUsersRequest { check_roles }, call).await.map(drop)
+    }
+
     /// As [`Client::describe_collection`].
     pub async fn describe_collection(
         self,

@@ -1546,6 +1546,31 @@ pub struct AlterCollectionReply {
     pub changed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DefineCollectionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<CreateCollectionRequest>,
+    #[prost(bool, tag = "2")]
+    pub client_partitioner: bool,
+    #[prost(map = "string, string", tag = "3")]
+    pub kafka_settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint32, tag = "4")]
+    pub id: u32,
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DefineCollectionReply {
+    #[prost(message, optional, tag = "1")]
+    pub collection: ::core::option::Option<Collection>,
+    #[prost(bool, tag = "2")]
+    pub changed: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RenameCollectionReply {
     #[prost(message, optional, tag = "1")]
     pub collection: ::core::option::Option<Collection>,
@@ -6946,6 +6971,8 @@ pub mod peer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUsersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListTokensReply {
     #[prost(message, repeated, tag = "1")]
@@ -7065,7 +7092,7 @@ pub mod access_client {
         }
         pub async fn list_users(
             &mut self,
-            request: impl tonic::IntoRequest<crate::v1::ListUsersRequest>,
+            request: impl tonic::IntoRequest<super::ListUsersRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::ListUsersReply>,
             tonic::Status,
@@ -7247,7 +7274,7 @@ pub mod access_server {
         ) -> std::result::Result<tonic::Response<crate::v1::WhoAmIReply>, tonic::Status>;
         async fn list_users(
             &self,
-            request: tonic::Request<crate::v1::ListUsersRequest>,
+            request: tonic::Request<super::ListUsersRequest>,
         ) -> std::result::Result<
             tonic::Response<crate::v1::ListUsersReply>,
             tonic::Status,
@@ -7414,9 +7441,7 @@ pub mod access_server {
                 "/prkdb.v1.Access/ListUsers" => {
                     #[allow(non_camel_case_types)]
                     struct ListUsersSvc<T: Access>(pub Arc<T>);
-                    impl<
-                        T: Access,
-                    > tonic::server::UnaryService<crate::v1::ListUsersRequest>
+                    impl<T: Access> tonic::server::UnaryService<super::ListUsersRequest>
                     for ListUsersSvc<T> {
                         type Response = crate::v1::ListUsersReply;
                         type Future = BoxFuture<
@@ -7425,7 +7450,7 @@ pub mod access_server {
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<crate::v1::ListUsersRequest>,
+                            request: tonic::Request<super::ListUsersRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {

@@ -89,6 +89,7 @@ fn with_partitions(collection: v1::Collection) -> v1::CollectionState {
 #[tonic::async_trait]
 impl collections_server::Collections for Fake {
     unimplemented_calls! {
+        define(v1::DefineCollectionRequest) -> v1::DefineCollectionReply;
         rename(v1::RenameCollectionRequest) -> v1::RenameCollectionReply;
         split(v1::SplitPartitionRequest) -> v1::SplitPartitionReply;
         r#move(v1::MovePartitionRequest) -> v1::MovePartitionReply;

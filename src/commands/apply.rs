@@ -1,0 +1,171 @@
+//! `prkdb apply`: gives collections and users the settings of a file.
+//!
+//! `file` has the text, `read` parses it, and `plan` compares it with the cluster. The command keeps no state: the node
+//! decides each change of a collection, first in a dry run.
+
+mod file;
+mod plan;
+pub(crate) mod read;
+mod risks;
+pub(crate) mod settings;
+
+use std::path::PathBuf;
+
+use prkdb_client::Client;
+use prkdb_documents::{
+    exit,
+    failure::{Failure, Result, Stop},
+};
+
+pub(crate) use self::file::File;
+use self::plan::{Request, Step};
+use crate::support::{
+    output::{Cell, Column, Kind, Listing},
+    runtime::block_on,
+    session::{self, Session},
+};
+
+const PLAN: Listing = Listing {
+    schema: "prkdb.apply/1",
+    columns: &[
+        Column::new("ACTION", "action", Kind::Text),
+        Column::new("KIND", "kind", Kind::Text),
+        Column::new("NAME", "name", Kind::Text),
+        Column::new("SETTING", "setting", Kind::Text),
+        Column::new("FROM", "from", Kind::Text),
+        Column::new("TO", "to", Kind::Text),
+    ],
+    empty: "(no changes)",
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  prkdb apply shop.toml --dry-run
+  prkdb apply shop.toml
+  prkdb export | prkdb apply - --check
+
+The file is TOML, as prkdb export prints it. A table [collections.\"NAME\"] takes the options of collection create, with _ for -, \
+and kafka = { \"SETTING\" = \"VALUE\" }. A table [users.NAME] takes roles, the whole list. \"none\" clears a setting.
+
+Collections, users and settings that the file does not name stay as they are. A change that removes data or rights, or cannot be \
+undone, asks first, or needs --yes.
+
+The whole file is checked before the first change: exit code 2 for a wrong file, 6 for a missing right, 7 for an impossible change, \
+9 without a confirmation. After a failure halfway the exit code is 8, and a second run finishes.";
+
+/// Arguments of `apply`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// File of settings, or - for standard input
+    file: PathBuf,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// As --dry-run, and exit with 7 if the plan has changes
+    #[arg(long)]
+    check: bool,
+}
+
+/// Runs `apply`.
+///
+/// # Errors
+/// 2 for a wrong file, 6 for a missing right, 7 for an impossible change, 8 after a failure halfway, 9 without a
+/// confirmation.
+pub fn run(session: &mut Session, args: &Args) -> Result {
+    session.output.begin(PLAN)?;
+    // Read before the signal handlers are installed, so that Ctrl-C ends a wait for standard input.
+    let file = File::open(&args.file)?;
+    let wanted = read::parse(&file)?;
+    block_on(session, async |session| {
+        let client = session.client().await?;
+        let steps = plan::make(session, &client, &file, &wanted).await?;
+        print(session, &steps)?;
+        if steps.is_empty() || (args.dry_run && !args.check) {
+            return Ok(());
+        }
+        if args.check {
+            let message = format!("{}: the cluster differs in {}", file.name(), counted(&steps));
+            return Err(Failure::differs(message).hint("apply the file without --check").into());
+        }
+        let question = format!("change {}", counted(&steps));
+        if steps.iter().any(|step| !step.risks.is_empty()) {
+            session.confirmation.destructive(&question)?;
+        } else {
+            session.confirmation.routine(&question)?;
+        }
+        carry_out(session, &client, &steps).await
+    })
+}
+
+fn print(session: &mut Session, steps: &[Step]) -> Result {
+    let cell = |text: &Option<String>| text.clone().map_or(Cell::Absent, Cell::Text);
+    let mut rows = Vec::new();
+    for step in steps {
+        let action = if step.is_new() { "create" } else { "alter" };
+        for change in &step.changes {
+            let names = [action, step.kind(), &step.name, &change.setting].map(Cell::from);
+            rows.push(names.into_iter().chain([cell(&change.from), cell(&change.to)]).collect());
+        }
+    }
+    match session.output.list(PLAN, rows, &session.stderr) {
+        // A reader that has ended, such as `head`, must not turn the command into a success without effect.
+        Ok(()) | Err(Stop::Quiet(exit::OK)) => {}
+        Err(stop) => return Err(stop),
+    }
+    for step in steps {
+        for risk in &step.risks {
+            session.stderr.warning(&format!("{} '{}': {risk}", step.kind(), step.name));
+        }
+    }
+    Ok(())
+}
+
+async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result {
+    let mut done = 0;
+    let mut ended = Ok(());
+    for step in steps {
+        // The time limit holds for each step: a file may have thousands.
+        let client = client.with_deadline(session.deadline());
+        let sent = async {
+            match step.request.clone() {
+                Request::Define(request) => client.latest().define(*request).await.map(drop),
+                Request::CreateUser(request) => client.create_user(request).await.map(drop),
+                Request::AlterUser(request) => client.alter_user(request).await.map(drop),
+            }
+        };
+        if let Err(error) = session.writing(sent).await {
+            let failure = session::failure(&error).context(format!("apply {}", step.name));
+            ended = Err(failure.hint("run the command again: it plans the remaining changes"));
+            break;
+        }
+        done += 1;
+    }
+    let done = steps.get(..done).unwrap_or(steps);
+    for step in done.iter().filter(|step| matches!(step.request, Request::CreateUser(_))) {
+        let name = &step.name;
+        session
+            .stderr
+            .notice(&format!("user {name} has no token yet: prkdb token create --user={name}"));
+    }
+    match ended {
+        Ok(()) => {
+            session.stderr.notice(&format!("changed {}", counted(steps)));
+            Ok(())
+        }
+        Err(failure) if done.is_empty() => Err(failure.into()),
+        Err(failure) => {
+            Err(failure.into_partial(format!("changed {} before", counted(done))).into())
+        }
+    }
+}
+
+/// Returns the objects of some steps in words, such as `2 collections and 1 user`.
+fn counted(steps: &[Step]) -> String {
+    let of = |kind| match steps.iter().filter(|step| step.kind() == kind).count() {
+        0 => None,
+        1 => Some(format!("1 {kind}")),
+        count => Some(format!("{count} {kind}s")),
+    };
+    ["collection", "user"].into_iter().filter_map(of).collect::<Vec<_>>().join(" and ")
+}
