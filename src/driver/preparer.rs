@@ -52,7 +52,7 @@ pub(super) fn run(shared: &Shared) {
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
             let result = job.run_paced(mode, pace(shared, &mut rate));
             let reason = result.as_ref().err().map(ToString::to_string);
-            room.lacks_files = result.as_ref().is_err_and(is_out_of_files);
+            room.lacks_files |= result.as_ref().is_err_and(is_out_of_files);
             let prepared = shared.shard.prepared(job, result);
             shared
                 .has_no_segment
@@ -84,7 +84,9 @@ pub(super) fn run(shared: &Shared) {
             let _later = shared.reserve.restore();
         }
         if is_on_reserve && retry.is_none() {
-            is_on_reserve = shared.reserve.restore().is_err();
+            let restored = shared.reserve.restore();
+            room.lacks_files |= restored.as_ref().is_err_and(is_out_of_files);
+            is_on_reserve = restored.is_err();
             shared.shard.on_reserve(is_on_reserve);
             retry = is_on_reserve.then_some(FULL_DISK_RETRY);
         }

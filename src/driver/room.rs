@@ -9,19 +9,19 @@ use super::{sidecars, threads::Shared};
 #[derive(Debug, Default)]
 pub(super) struct Room {
     is_full: bool,
-    /// The last segment that was refused had no file descriptor, and not too little space.
+    /// Since the last check, a segment or the reserve has lacked a file descriptor.
     pub(super) lacks_files: bool,
 }
 
 impl Room {
     /// Checks the state again.
     pub(super) fn check(&mut self, number: u32, shard: &Shard) {
-        let is_full = shard.disk_is_full();
+        let (is_full, lacks_files) = (shard.disk_is_full(), std::mem::take(&mut self.lacks_files));
         if is_full == self.is_full {
             return;
         }
         self.is_full = is_full;
-        if is_full && self.lacks_files {
+        if is_full && lacks_files {
             error!(shard = number, "too many open files: shard {number} refuses writes");
         } else if is_full {
             error!(shard = number, "the disk is full: shard {number} refuses writes");
