@@ -2,7 +2,7 @@
 
 import threading
 
-from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from nodes import PATIENCE, Cluster, run, until
 from test_transactions import producer
 
@@ -35,6 +35,13 @@ def test_tools_see_racks_and_the_quorum_and_a_producer_outlasts_an_absent_coordi
     def racks():
         return {node.id: node.rack for node in cluster.admin.describe_cluster().result(PATIENCE).nodes}
 
+    def brokers_of_writer():
+        """librdkafka asks one node, which may be the killed one, and waits for it until the timeout."""
+        try:
+            return set(writer.list_topics(timeout=2).brokers)
+        except KafkaException as error:
+            assert error.args[0].code() in (KafkaError._TIMED_OUT, KafkaError._TRANSPORT)
+
     def transaction():
         writer.begin_transaction()
         writer.send_offsets_to_transaction([TopicPartition("t", 0, 0)], reader.consumer_group_metadata(), PATIENCE)
@@ -48,7 +55,7 @@ def test_tools_see_racks_and_the_quorum_and_a_producer_outlasts_an_absent_coordi
     cluster.consumers.append(reader)
     transaction()
     cluster.kill(1)
-    until("the coordinator leaves the metadata", lambda: len(writer.list_topics(timeout=PATIENCE).brokers) == 2)
+    until("the coordinator leaves the metadata", lambda: brokers_of_writer() == {2, 3})
     # A blocked call ignores its timeout.
     threading.Thread(target=transaction, daemon=True).start()
     table = run("kafka-metadata-quorum", "--bootstrap-server", cluster.kafka[2], "describe", "--replication")
