@@ -13,6 +13,7 @@ export PRKDB_CHECK_SPEED=${PRKDB_CHECK_SPEED:-1}
 
 all="leader_killed follower_killed all_killed two_of_five_killed leader_frozen leader_cut_off leader_cut_one_way disk_full"
 [ $# -gt 0 ] || set -- $all
+config=(${PRKDB_CARGO_CONFIG:+--config "$PRKDB_CARGO_CONFIG"})
 disk=
 trap '[ -z "$disk" ] || { umount "$disk" && rm -rf "$disk" "$disk.value"; }' EXIT
 for scenario; do
@@ -26,7 +27,7 @@ for scenario; do
     more=(--ignored)
   fi
   log=$(mktemp)
-  if cargo test --locked --workspace --test cluster -- --exact "chaos::$scenario" --nocapture "${more[@]}" >"$log" 2>&1 &&
+  if cargo "${config[@]}" test --locked --workspace --test cluster -- --exact "chaos::$scenario" --nocapture "${more[@]}" >"$log" 2>&1 &&
     grep -q '^test result: ok. 1 passed' "$log"; then
     grep -a 'calls succeeded' "$log" || echo "$scenario: passed"
     rm "$log"
