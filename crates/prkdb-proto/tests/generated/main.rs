@@ -25,6 +25,7 @@ const FILES: &[&str] = &[
     "prkdb/v1/watch.proto",
     "prkdb/v1/members.proto",
     "prkdb/v1/peer.proto",
+    "prkdb/v1/quotas.proto",
     "prkdb/v1/access.proto",
 ];
 
