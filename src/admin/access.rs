@@ -1,6 +1,6 @@
-//! The gRPC service for users and tokens.
+//! The gRPC service for users, tokens, quotas and clients.
 
-use prkdb_node::{context::Admission, metrics::Method};
+use prkdb_node::{context::Admission, metrics::Method, quotas};
 use prkdb_proto::v1::{self, access_server::Access};
 use tonic::{Request, Response, Status};
 
@@ -82,5 +82,32 @@ impl Access for AccessService {
         let context = self.0.of(&request);
         let reply = Box::pin(users::revoke_token(&context, request.into_inner()));
         context.answer(Method::RevokeToken, reply).await
+    }
+
+    async fn set_quota(
+        &self,
+        request: Request<v1::SetQuotaRequest>,
+    ) -> Result<Response<v1::SetQuotaReply>, Status> {
+        let context = self.0.of(&request);
+        let reply = Box::pin(quotas::set(&context, request.into_inner()));
+        context.answer(Method::SetQuota, reply).await
+    }
+
+    async fn list_quotas(
+        &self,
+        request: Request<v1::ListQuotasRequest>,
+    ) -> Result<Response<v1::ListQuotasReply>, Status> {
+        let context = self.0.of(&request);
+        let reply = Box::pin(quotas::list_quotas(&context, request.into_inner()));
+        context.answer_read(Method::ListQuotas, reply).await
+    }
+
+    async fn list_clients(
+        &self,
+        request: Request<v1::ListClientsRequest>,
+    ) -> Result<Response<v1::ListClientsReply>, Status> {
+        let context = self.0.of(&request);
+        let reply = Box::pin(quotas::list_clients(&context));
+        context.answer_read(Method::ListClients, reply).await
     }
 }

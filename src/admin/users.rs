@@ -48,11 +48,6 @@ fn own_end_ms(context: &Context) -> Option<i64> {
     expires_ms.filter(|_| !context.may(Action::Administer, Resource::Cluster))
 }
 
-fn not_found(name: &str) -> Failure {
-    Failure::new(ErrorCode::UserNotFound, format!("user '{name}' does not exist"))
-        .with_hint("prkdb user list")
-}
-
 /// Changes the row of a user who must exist.
 async fn edit<T>(
     context: &Context,
@@ -60,7 +55,8 @@ async fn edit<T>(
     edit: impl Fn(&mut UserRow) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     user_name(name).map_err(invalid)?;
-    let edit = move |row: &mut Option<UserRow>| edit(row.as_mut().ok_or_else(|| not_found(name))?);
+    let edit =
+        move |row: &mut Option<UserRow>| edit(row.as_mut().ok_or_else(|| Users::not_found(name))?);
     Users::change(&context.node, name, context.deadline, edit).await
 }
 
@@ -241,7 +237,7 @@ pub(super) async fn remove(
 ) -> Result<v1::DropUserReply, Failure> {
     admit(context, None)?;
     context.changes(format_args!("user '{name}'"));
-    let remove = |row: &mut Option<UserRow>| row.take().ok_or_else(|| not_found(&name));
+    let remove = |row: &mut Option<UserRow>| row.take().ok_or_else(|| Users::not_found(&name));
     Users::change(&context.node, &name, context.deadline, remove).await?;
     Ok(v1::DropUserReply {})
 }
@@ -258,7 +254,7 @@ pub(super) async fn list_tokens(
     admit(context, only)?;
     let users = Users::latest(&context.node).await?;
     if let Some(name) = only.filter(|name| users.by_name.get(*name).is_none()) {
-        return Err(not_found(name));
+        return Err(Users::not_found(name));
     }
     let listed = users.by_name.entries().filter(|(name, _)| only.is_none_or(|only| only == *name));
     let (mut reply, keys) = (v1::ListTokensReply::default(), context.node.security().keys());

@@ -9,7 +9,7 @@ use prkdb_documents::{
 
 use crate::{
     support::{config::nearest, session::Session},
-    tree::cli,
+    tree::{cli, cli_for_help},
 };
 
 const EXAMPLES: &str = "\
@@ -47,7 +47,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 }
 
 fn command_help(session: &mut Session, words: &[&str]) -> Result {
-    let mut root = cli();
+    let mut root = cli_for_help();
     root.build();
     let mut command = &mut root;
     for word in words {

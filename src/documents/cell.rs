@@ -88,6 +88,8 @@ pub enum Cell {
     Flag(bool),
     /// Bytes of memory or disk.
     Size(u64),
+    /// Bytes per second, in a column of sizes.
+    Rate(u64),
     /// Milliseconds.
     Duration(u64),
     /// Milliseconds since 1970.
@@ -180,8 +182,11 @@ impl Cell {
             (Self::Bytes(bytes), _) if bytes.is_empty() => "-".to_owned(),
             (Self::Bytes(bytes), _) => escape_bytes(bytes),
             (Self::Size(bytes), UnitStyle::Readable) => readable_size(*bytes),
+            (Self::Rate(bytes), UnitStyle::Readable) => readable_size(*bytes) + "/s",
             (Self::Duration(ms), UnitStyle::Readable) => readable_duration(*ms),
-            (Self::Number(n) | Self::Size(n) | Self::Duration(n), _) => n.to_string(),
+            (Self::Number(n) | Self::Size(n) | Self::Rate(n) | Self::Duration(n), _) => {
+                n.to_string()
+            }
             (Self::Signed(n), _) => n.to_string(),
             (Self::Float(value), _) => value.to_string(),
             (Self::Flag(is_set), _) => is_set.to_string(),
@@ -226,7 +231,7 @@ impl Cell {
     fn json(&self, time: TimeStyle) -> Value {
         match self {
             Self::Text(text) => Value::from(text.as_str()),
-            Self::Number(n) | Self::Size(n) | Self::Duration(n) => Value::from(*n),
+            Self::Number(n) | Self::Size(n) | Self::Rate(n) | Self::Duration(n) => Value::from(*n),
             Self::Signed(n) => Value::from(*n),
             Self::Float(value) => Value::from(*value),
             Self::Flag(is_set) => Value::from(*is_set),

@@ -66,7 +66,7 @@ impl Clients {
         let connect = async || {
             let credentials =
                 keys.map(|keys| Credentials::forwarded(keys.connector.clone(), caller.forwarded()));
-            let options = ClientOptions::at(&self.grpc.to_string())?;
+            let options = ClientOptions::at(&self.grpc.to_string())?.for_http_api();
             let options = options.with_credentials(credentials).with_window(WINDOW_BYTES);
             let client = Client::connect(options.clone()).await.map_err(not_connected)?;
             Result::Ok(Arc::new(Connected { client, options, writers: Writers::default() }))

@@ -19,6 +19,7 @@ mod clients;
 mod cluster;
 mod collections;
 mod conditions;
+mod connected;
 mod events;
 mod files;
 mod groups;
@@ -29,6 +30,7 @@ mod keys;
 mod limits;
 mod page;
 mod query;
+mod rates;
 mod records;
 mod reply;
 mod routes;
@@ -38,12 +40,13 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 pub use guard::Settings;
 use hyper::{
     Request, StatusCode,
-    body::Incoming,
-    header::{ALLOW, AUTHORIZATION},
+    body::{Body as _, Incoming},
+    header::{ALLOW, AUTHORIZATION, USER_AGENT},
 };
 use prkdb_documents::failure::Failure;
 use prkdb_node::{
     HttpApi, HttpResponse, Node, Port,
+    quotas::Client,
     security::{Credential, Origin, Users},
 };
 use prkdb_types::ErrorCode;
@@ -56,6 +59,7 @@ use self::{
     identity::CollectionId,
     limits::{CALL_TIME_MAX, Limits},
     query::Query,
+    rates::Metered,
     reply::{Error, Result},
     routes::{Found, Route},
 };
@@ -152,12 +156,24 @@ impl Api {
         parts: &[String],
         request: Request<Incoming>,
     ) -> Result {
-        let _place = self.limits.call()?;
+        let place = self.limits.call()?;
         let (head, body) = request.into_parts();
         let credential = Credential::of_header(head.headers.get(AUTHORIZATION));
         let name = format!("{} {}", route.method, route.path);
         let caller = Users::identify(&self.node, origin, credential, &name).await?;
+        let client = Client::of_http(&self.node, &caller);
+        client.set_name(head.headers.get(USER_AGENT).map_or(&[], |name| name.as_bytes()));
+        let metered = Metered::of(&self.node, client, route, body.size_hint().lower());
+        // A request that waits for its rate leaves its place to those of other users.
+        let place = metered.as_ref().is_none_or(|it| !it.has_rate()).then_some(place);
+        if let Some(metered) = &metered {
+            metered.take_turn().await?;
+        }
+        let _place = place.map_or_else(|| self.limits.call(), Ok)?;
         let (body, _room) = self.limits.read(&head.headers, body).await?;
+        if let Some(metered) = &metered {
+            metered.charge_body(body.len());
+        }
         body::check(&head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
         let call = Call {
@@ -171,11 +187,15 @@ impl Api {
             headers: head.headers,
             body,
         };
-        if route.path.contains("{collection}") {
-            self.call_on_collection(route, call).await
+        let response = if route.path.contains("{collection}") {
+            self.call_on_collection(route, call).await?
         } else {
-            (route.handler)(call).await
-        }
+            (route.handler)(call).await?
+        };
+        Ok(match metered {
+            Some(metered) => metered.charge_answer(response),
+            None => response,
+        })
     }
 
     /// Checks the id of the collection if the request has one, and adds it to the answer.

@@ -2,6 +2,7 @@
 
 use hyper::header::HeaderName;
 use prkdb_documents::Listing;
+use prkdb_node::quotas;
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -22,6 +23,7 @@ pub(super) struct Page<'a> {
     head: String,
     has_lines: bool,
     left: usize,
+    bytes_max: usize,
     text: Vec<u8>,
     /// Pages of records and keys reserve their memory before they are read.
     room: Option<OwnedSemaphorePermit>,
@@ -34,6 +36,7 @@ impl<'a> Page<'a> {
             head: format!("{{\"schema\":\"{}\",", listing.schema),
             has_lines: call.prefers_json_lines(),
             left: call.query.limit()?,
+            bytes_max: ANSWER_BYTES_MAX,
             text: Vec::new(),
             room: None,
         })
@@ -42,6 +45,8 @@ impl<'a> Page<'a> {
     /// Waits until the node has memory for a whole page.
     pub(super) async fn reserve(&mut self) -> Result<()> {
         self.room = Some(self.call.api.limits.page().await?);
+        let Call { api, caller, .. } = self.call;
+        self.bytes_max = quotas::answer_bytes(&api.node, &caller.principal, ANSWER_BYTES_MAX);
         Ok(())
     }
 
@@ -88,7 +93,7 @@ impl<'a> Page<'a> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.left == 0 || self.text.len() >= ANSWER_BYTES_MAX
+        self.left == 0 || self.text.len() >= self.bytes_max
     }
 
     /// Answers with one document, or with one for each row. `next` is also a header, since rows have no place for it.

@@ -4,7 +4,9 @@ use std::pin::Pin;
 
 use hyper::Method;
 
-use super::{Call, Result, append, cluster, collections, files, groups, history, keys, records};
+use super::{
+    Call, Result, append, cluster, collections, connected, files, groups, history, keys, records,
+};
 
 pub(super) struct Route {
     pub(super) method: &'static str,
@@ -31,6 +33,7 @@ const ROUTES: &[Route] = routes! {
     GET "/v1/session" "" cluster::who_am_i;
     POST "/v1/session" "" cluster::sign_in;
     DELETE "/v1/session" "" cluster::sign_out;
+    GET "/v1/clients" "" connected::list;
     GET "/v1/collections" "search limit after" collections::list;
     GET "/v1/collections/{collection}" "" collections::describe;
     PUT "/v1/collections/{collection}" "" collections::create;

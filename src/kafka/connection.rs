@@ -12,10 +12,12 @@ use std::{
 };
 
 use bytes::{BufMut as _, Bytes};
+use kafka_protocol::messages::ApiKey;
 use prkdb_node::{
     Node,
     context::{Admission, Context},
     limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
+    quotas::{Direction, Protocol, REQUEST_BYTES_MIN},
     security::{Action, Caller, Origin, Resource},
     transactions::ClientConnection,
 };
@@ -102,10 +104,21 @@ impl Session {
     /// Returns the context of a request. The connection ends if its credential was revoked or has expired.
     pub(super) async fn admit(&self, call: &str) -> Result<Context, Closed> {
         let node = &self.admission.node;
-        let context = self.context(self.login.caller(node, call).await?);
+        let caller = self.login.caller(node, call).await?;
+        self.place.clients().enter(node, &caller, Protocol::Kafka);
+        let context = self.context(caller);
         let context = if node.security().keys().is_some() { context.named(call) } else { context };
         context.permits(Action::Observe, Resource::Cluster)?;
         Ok(context)
+    }
+
+    /// Waits until the caller has no debt, and charges a `Produce` request that is still in the socket.
+    async fn take_turn(&self, bytes: usize) -> Result<(), Closed> {
+        let node = &self.admission.node;
+        let caller = self.login.caller(node, "Kafka/Produce").await?;
+        let client = self.place.clients().enter(node, &caller, Protocol::Kafka);
+        let sizes = (bytes.max(REQUEST_BYTES_MIN), 0);
+        Ok(client.wait_and_charge(node, Direction::Write, sizes, None).await?)
     }
 
     fn must_log_in(&self) -> bool {
@@ -207,10 +220,20 @@ async fn read_frame(
             _ => format!("a request of {size} bytes, limit {limit} (kafka-request-bytes)"),
         }));
     }
+    let mut key = [0; 2];
+    let key = key.get_mut(..size.min(2)).unwrap_or_default();
+    within(patience.min(REQUEST_TIME_MAX), input.read_exact(key)).await?;
+    // A bare frame of a login has no key.
+    if *key == (ApiKey::Produce as i16).to_be_bytes()
+        && !matches!(*session.login.state(), State::Handshaken { .. })
+    {
+        session.take_turn(size).await?;
+    }
     let held =
         session.wait_for_room(|| node.limits().hold(Some(&session.place), length.into())).await;
     // A buffer of its own: the log's cache keeps slices of it.
     let mut buffer = Vec::with_capacity(size).limit(size);
+    buffer.put_slice(key);
     let filling = async {
         while buffer.has_remaining_mut() {
             if input.read_buf(&mut buffer).await? == 0 {

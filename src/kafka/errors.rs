@@ -147,6 +147,7 @@ fn code_of(code: ErrorCode, role: Role) -> Code {
         (E::ProducerFenced, _) => Code::InvalidProducerEpoch,
         (E::UnknownProducer, _) => Code::UnknownProducerId,
         (E::DiskFull | E::IndexMemory | E::Corrupt, _) => Code::KafkaStorageError,
+        (E::QuotaExceeded, _) => Code::PolicyViolation,
         (E::GroupNotFound, _) => Code::GroupIdNotFound,
         (E::GroupActive, _) => Code::NonEmptyGroup,
         // The table of errors is open to additions: their kind decides.

@@ -7,21 +7,26 @@ use prkdb_node::{
     append_notifier::{Listener, Subscriber},
     limits::REQUEST_TIME_MAX,
     outcome::Failure,
+    quotas::{Direction, REQUEST_BYTES_MIN},
     router::Route,
     scrub,
     security::Action,
 };
 use prkdb_types::{ErrorCode, command::PartitionPlace};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     call::{Call, Confirmed},
     errors::{Code, Result},
     fetch_response::{FetchResponse, PartitionData, TopicData, commit_marker, empty_batch},
+    quotas::throttle_time_ms,
 };
 
 /// Bytes of batches in one answer (`kafka-fetch-bytes`).
 const FETCH_BYTES_MAX: usize = 50 << 20;
+/// A fetch that has waited this long for its user's rate is answered without records. Clients give up on a request
+/// after 30 s, and some send their heartbeats behind it.
+const THROTTLE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The isolation level `read_committed`.
 pub(super) const READ_COMMITTED: i8 = 1;
@@ -42,21 +47,35 @@ struct Budget {
     bytes_max: usize,
     /// A partition has failed, or has more than fits: waiting would not help.
     is_final: bool,
+    /// The user's rate allows no records yet.
+    is_throttled: bool,
+}
+
+/// Waits until the caller has no debt; returns false if that takes too long.
+async fn take_turn(call: &Call) -> bool {
+    let Some(client) = call.context.client() else { return true };
+    // No deadline, which would refuse at once: librdkafka does not pause for `throttle_time_ms`.
+    let waiting =
+        client.wait_and_charge(call.node(), Direction::Read, (REQUEST_BYTES_MIN, 0), None);
+    matches!(timeout(THROTTLE_TIME_MAX, waiting).await, Ok(Ok(())))
 }
 
 pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     if request.session_id != 0 && request.session_epoch > 0 {
         return FetchResponse {
+            throttle_time_ms: 0,
             error_code: Code::FetchSessionIdNotFound.code(),
             topics: Vec::new(),
         };
     }
     let wait = Duration::from_millis(size(request.max_wait_ms) as u64).min(REQUEST_TIME_MAX);
     let deadline = Instant::now() + wait;
+    let is_throttled = !take_turn(call).await;
     let mut budget = Budget {
         bytes: 0,
-        bytes_max: size(request.max_bytes).min(FETCH_BYTES_MAX),
-        is_final: false,
+        bytes_max: call.context.answer_bytes(size(request.max_bytes).min(FETCH_BYTES_MAX)),
+        is_final: is_throttled,
+        is_throttled,
     };
     let mut topics: Vec<TopicData> = request.topics.iter().map(TopicData::new).collect();
     let (mut cursors, mut confirmed) = (Vec::new(), Confirmed::default());
@@ -98,7 +117,14 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
             grown.for_each(|cursor| cursor.read(call, &mut budget));
         }
     }
-    FetchResponse { error_code: 0, topics }
+    if let Some(client) = call.context.client() {
+        client.charge_answer(budget.bytes);
+    }
+    FetchResponse {
+        throttle_time_ms: throttle_time_ms(call, Direction::Read),
+        error_code: 0,
+        topics,
+    }
 }
 
 fn size(number: i32) -> usize {
@@ -181,7 +207,7 @@ impl Cursor<'_> {
                 self.data.batches.extend(epoch.map(|epoch| filler(from - 1, epoch)));
                 return Ok(false);
             }
-            if from >= end || (room == 0 && budget.bytes > 0) {
+            if from >= end || budget.is_throttled || (room == 0 && budget.bytes > 0) {
                 return Ok(from >= end);
             }
             let fetched = if self.is_committed {

@@ -16,6 +16,7 @@ use super::{
 const FLEXIBLE: i16 = 12;
 
 pub(super) struct FetchResponse {
+    pub(super) throttle_time_ms: i32,
     pub(super) error_code: i16,
     pub(super) topics: Vec<TopicData>,
 }
@@ -48,7 +49,7 @@ impl TopicData {
 
 impl Body for FetchResponse {
     fn write(self, version: i16, frame: &mut Frame) -> Result<(), Closed> {
-        frame.tail.put_i32(0); // Throttle time.
+        frame.tail.put_i32(self.throttle_time_ms);
         if version >= 7 {
             frame.tail.put_i16(self.error_code);
             frame.tail.put_i32(0); // Session id.

@@ -4,7 +4,7 @@
 //! - `requests`: the one table of supported requests. `shape`, `shapes`: the check of a request before it is decoded.
 //! - `call`, `errors`: what every handler works with, and Kafka's error codes.
 //! - One file of handlers for each subject: `metadata`, `produce`, `fetch`, `list_offsets`, `members`, `polled`, `commits`,
-//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `quorum`, `transactions`.
+//!   `groups`, `topics`, `configs`, `records`, `access`, `operations`, `quorum`, `quotas`, `transactions`.
 //! - `stalls`: wakes a producer that waits for a former coordinator.
 //!
 //! Does not know: gRPC, consensus, terminals.
@@ -40,6 +40,7 @@ mod pattern;
 mod polled;
 mod produce;
 mod quorum;
+mod quotas;
 mod records;
 mod requests;
 mod sequences;

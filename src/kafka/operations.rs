@@ -1,14 +1,11 @@
-//! Elections, reassignments and quotas. PrkDB has none of Kafka's kind, so their lists are empty, and a change is
+//! Elections and reassignments. PrkDB has none of Kafka's kind, so their lists are empty, and a change is
 //! refused with the command that comes nearest.
 
 use std::future::ready;
 
 use kafka_protocol::messages::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, AlterPartitionReassignmentsRequest,
-    AlterPartitionReassignmentsResponse, DescribeClientQuotasRequest, DescribeClientQuotasResponse,
-    ElectLeadersRequest, ElectLeadersResponse, ListPartitionReassignmentsRequest,
-    ListPartitionReassignmentsResponse,
-    alter_client_quotas_response::{EntityData, EntryData},
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
+    ElectLeadersResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
     elect_leaders_response::{PartitionResult, ReplicaElectionResult},
 };
 
@@ -59,38 +56,4 @@ pub(super) fn reassignments(
     _: ListPartitionReassignmentsRequest,
 ) -> impl Future<Output = ListPartitionReassignmentsResponse> {
     ready(ListPartitionReassignmentsResponse::default().with_error_message(None))
-}
-
-pub(super) fn quotas(
-    _: &Call,
-    _: DescribeClientQuotasRequest,
-) -> impl Future<Output = DescribeClientQuotasResponse> {
-    ready(
-        DescribeClientQuotasResponse::default()
-            .with_error_message(None)
-            .with_entries(Some(Vec::new())),
-    )
-}
-
-pub(super) fn set_quotas(
-    call: &Call,
-    request: AlterClientQuotasRequest,
-) -> impl Future<Output = AlterClientQuotasResponse> {
-    let refused = use_command(
-        "PrkDB has no quotas: it serves its clients in turn, within the limits of the node",
-        "serve --help",
-    );
-    let entries = request.entries.into_iter().map(|entry| {
-        let entity = entry.entity.into_iter();
-        let entity = entity.map(|one| {
-            EntityData::default()
-                .with_entity_type(one.entity_type)
-                .with_entity_name(one.entity_name)
-        });
-        EntryData::default()
-            .with_error_code(call.code(&refused))
-            .with_error_message(message(&refused))
-            .with_entity(entity.collect())
-    });
-    ready(AlterClientQuotasResponse::default().with_entries(entries.collect()))
 }

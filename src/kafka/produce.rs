@@ -13,6 +13,7 @@ use prkdb_node::{
     core::Submission,
     limits::{REQUEST_TIME_MAX, names, size_and_limit},
     outcome::{Failure, Written, WrittenKind},
+    quotas::Direction,
     router::Route,
     security::Action,
     transactions::pending_batch,
@@ -27,6 +28,7 @@ use tokio::{
 use super::{
     call::{Call, int32, message},
     errors::{Closed, Code, Error, Result},
+    quotas::throttle_time_ms,
     sequences::Numbered,
     settings,
     transactions::refused,
@@ -165,6 +167,7 @@ async fn submit_batch(
         term: None,
         deadline: None,
         may_arrive_again: false,
+        refusal: None,
         reply: Box::new(move |result| drop((answer.send(result), permit))),
     };
     node.submit(place.shard, write);
@@ -209,7 +212,7 @@ impl Submitted {
             }
             response.responses.push(topic);
         }
-        response
+        response.with_throttle_time_ms(throttle_time_ms(call, Direction::Write))
     }
 }
 

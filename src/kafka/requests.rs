@@ -25,8 +25,8 @@ use super::{
     errors::{Closed, Code, Role},
     fetch,
     frame::{Body as _, Frame},
-    groups, list_offsets, login, members, metadata, operations, polled, produce, quorum, records,
-    settings,
+    groups, list_offsets, login, members, metadata, operations, polled, produce, quorum, quotas,
+    records, settings,
     shape::{Field, Walk},
     shapes, topics, transactions,
 };
@@ -108,8 +108,8 @@ requests! {
     AlterPartitionReassignments(AlterPartitionReassignmentsRequest) 0..=1, REASSIGN, Any, KafkaAdmin => operations::reassign;
     ListPartitionReassignments(ListPartitionReassignmentsRequest) 0..=0, REASSIGNMENTS, Any, KafkaAdmin => operations::reassignments;
     OffsetDelete(OffsetDeleteRequest) 0..=0, OFFSET_DELETE, Coordinator, KafkaAdmin => commits::delete;
-    DescribeClientQuotas(DescribeClientQuotasRequest) 0..=1, QUOTAS, Any, KafkaAdmin => operations::quotas;
-    AlterClientQuotas(AlterClientQuotasRequest) 0..=1, SET_QUOTAS, Any, KafkaAdmin => operations::set_quotas;
+    DescribeClientQuotas(DescribeClientQuotasRequest) 0..=1, QUOTAS, Any, KafkaAdmin => quotas::describe;
+    AlterClientQuotas(AlterClientQuotasRequest) 0..=1, SET_QUOTAS, Any, KafkaAdmin => quotas::alter;
     DescribeUserScramCredentials(DescribeUserScramCredentialsRequest) 0..=0, SCRAM_USERS, Any, KafkaAdmin => access::describe_passwords;
     AlterUserScramCredentials(AlterUserScramCredentialsRequest) 0..=0, SET_SCRAM_USERS, Any, KafkaAdmin => access::alter_passwords;
     DescribeQuorum(DescribeQuorumRequest) 0..=2, DESCRIBE_QUORUM, Any, KafkaAdmin => quorum::describe;
@@ -201,6 +201,9 @@ impl Request {
             failure: OnceLock::new(),
             catalog_is_current: OnceCell::new(),
         };
+        if let Some(client) = call.context.client().filter(|_| !is_login) {
+            client.set_name(call.client_id.as_bytes());
+        }
         let began = call.context.now();
         let count = move |call: &Call| {
             call.context.count(api.method, began, call.failure.get());

@@ -24,6 +24,7 @@ use crate::{
     metrics::Method,
     outcome::{Failure, Outcome},
     proposer::queue::Flow,
+    quotas::Client,
     repeats::Attempt,
     router::Route,
     security::{self, Action, Caller, Policy, Principal, Resource},
@@ -50,6 +51,8 @@ pub struct Context {
     /// `None` on a node without a cluster key.
     audited: Option<Arc<Audited>>,
     connection: Option<Connection>,
+    /// Who is charged for the request; `None` if a node has sent it.
+    client: Option<Arc<Client>>,
     /// Which attempt of which request this is, if the client says so.
     pub(crate) attempt: Option<Attempt>,
     /// Set if another node asks for one shard's part of the answer.
@@ -91,10 +94,12 @@ impl Admission {
         connection: Option<Connection>,
         timeout: Option<Duration>,
     ) -> Context {
+        let caller = caller.into();
         Context {
             node: Arc::clone(&self.node),
             policy: Arc::clone(&self.policy),
-            caller: caller.into(),
+            client: connection.as_ref().and_then(|it| it.clients().get(&caller.principal)),
+            caller,
             audited: None,
             connection,
             attempt: None,
@@ -168,6 +173,11 @@ impl Context {
     /// Returns the caller and its address.
     pub fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// Returns the client that is charged for the request; `None` if a node has sent it.
+    pub fn client(&self) -> Option<&Arc<Client>> {
+        self.client.as_ref()
     }
 
     /// Returns the caller's identity.

@@ -41,6 +41,7 @@ pub mod outcome;
 mod placement;
 pub mod problems;
 mod proposer;
+pub mod quotas;
 mod raft;
 pub mod read;
 mod repeats;

@@ -15,7 +15,7 @@ use std::{
 
 use prkdb_types::ErrorCode;
 
-use super::{config::Config, outcome::Failure, proposer::queue::Flow};
+use super::{config::Config, outcome::Failure, proposer::queue::Flow, quotas::ConnectionClients};
 
 /// Maximum number of streams of one connection at once: 256 callers of single calls fit beside
 /// streams. Their memory is bounded by the bytes in flight, not by their number.
@@ -72,8 +72,12 @@ pub mod names {
     pub const KAFKA_MEMBER_BYTES: &str = "kafka-member-bytes";
     /// Memory of the transactional ids of Kafka clients.
     pub const TRANSACTIONAL_ID_MEMORY: &str = "transactional-id-memory";
+    /// The rate of a user, if a request would wait for it beyond its deadline.
+    pub const USER_RATE: &str = "user-rate";
+    /// Memory of the requests that wait for a user's rate.
+    pub const USER_WAITING_BYTES: &str = "user-waiting-bytes";
     /// All of them.
-    pub const ALL: [&str; 16] = [
+    pub const ALL: [&str; 18] = [
         CONNECTIONS,
         NODE_BYTES,
         CONNECTION_BYTES,
@@ -90,6 +94,8 @@ pub mod names {
         KAFKA_GROUP_MEMBERS,
         KAFKA_MEMBER_BYTES,
         TRANSACTIONAL_ID_MEMORY,
+        USER_RATE,
+        USER_WAITING_BYTES,
     ];
 }
 
@@ -160,6 +166,7 @@ struct Admitted {
     /// Its slot among clients or among nodes.
     place: Mutex<Taken>,
     is_peer: AtomicBool,
+    clients: ConnectionClients,
 }
 
 /// Bytes of an admitted request; given back on drop.
@@ -187,12 +194,18 @@ impl Connection {
             from,
             place: Mutex::new(place),
             is_peer: AtomicBool::new(false),
+            clients: ConnectionClients::default(),
         }))
     }
 
     /// Returns the flow of its single calls.
     pub fn flow(&self) -> Flow {
         self.0.flow
+    }
+
+    /// Returns its entries in the list of clients.
+    pub fn clients(&self) -> &ConnectionClients {
+        &self.0.clients
     }
 
     /// Returns whether the connection exceeds the limit, and so only gets an error.

@@ -91,6 +91,25 @@ impl Node {
         holder.map(Some).ok_or_else(|| self.lacks(shard))
     }
 
+    /// Returns all other members of the cluster, for a question to each of them.
+    pub(crate) fn other_nodes(&self) -> Vec<Leader> {
+        let replicas = self.shards().get(0).map(|metadata| metadata.replicas()).unwrap_or_default();
+        let others =
+            replicas.into_iter().filter(|it| ![0, self.node_id()].contains(&it.member.node_id));
+        let mut others: Vec<_> = others
+            .map(|it| Leader {
+                node_id: it.member.node_id,
+                address: self.connections().address(&it.member),
+                advertised: it.member.address,
+                replica: it.id,
+            })
+            .collect();
+        // A node has two replicas while one replaces the other.
+        others.sort_by_key(|it| it.node_id);
+        others.dedup_by_key(|it| it.node_id);
+        others
+    }
+
     /// Returns the nodes that have a replica of a shard.
     pub fn nodes_of_shard(&self, shard: u32) -> BTreeSet<u64> {
         self.replicas_of_shard(shard).into_iter().map(|(node, _)| node).collect()

@@ -209,6 +209,7 @@ fn a_small_write_does_not_wait_behind_the_backlog_of_another_flow() {
                     term: None,
                     deadline: None,
                     may_arrive_again: false,
+                    refusal: None,
                     reply,
                 },
             );

@@ -82,9 +82,17 @@ fn here(example: &str, node: &Node) -> String {
 
 /// Whether an example starts nodes of its own, or needs a secured one: there are tests for those.
 fn is_tested_elsewhere(example: &str) -> bool {
-    ["prkdb demo", "prkdb dev", "prkdb auth ca", "prkdb user", "prkdb token", "prkdb profile"]
-        .iter()
-        .any(|command| example.starts_with(command))
+    [
+        "prkdb demo",
+        "prkdb dev",
+        "prkdb auth ca",
+        "prkdb user",
+        "prkdb token",
+        "prkdb quota set",
+        "prkdb profile",
+    ]
+    .iter()
+    .any(|command| example.starts_with(command))
 }
 
 /// The code that an example ends with here.

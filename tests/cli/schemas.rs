@@ -95,6 +95,7 @@ fn documents_have_the_fields_they_always_had() {
         ("collection drop c --confirm c --if-exists", 0),
         ("apply c.toml --dry-run", 0),
         ("export", 0),
+        ("client list", 0),
         ("backup create b.backup", 7),
         ("backup rotate kept", 0),
         ("backup verify b.backup", 0),

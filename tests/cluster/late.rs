@@ -65,6 +65,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Access/DropUser", "", "user drop ann --yes", "user create ann --role monitor --no-token", "user list"),
     ("Access/CreateToken", "", "token create --user ann", "", "token list"),
     ("Access/RevokeToken", "", "@revoke", "token create --user ann", "token list"),
+    ("Access/SetQuota", "", "quota set --user ann --write-rate 1MiB", "quota set --user ann --write-rate 2MiB", "quota list --columns user,write-rate"),
 ];
 
 /// The second node waits for a cluster after `@standby`.
@@ -90,6 +91,7 @@ const READS: &[&str] = &[
     "Collections/Describe", "Groups/ListGroups", "Groups/DescribeGroups", "Groups/FetchOffsets", "Groups/ListResets",
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
+    "Access/ListQuotas", "Access/ListClients",
 ];
 
 #[test]

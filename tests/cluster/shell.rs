@@ -27,7 +27,7 @@ impl Cluster {
     pub(crate) fn line(&self, node: usize, line: &str) -> Command {
         let mut command = self.client(node, &["--timeout", "100s"]);
         command.args(line.split(' ')).current_dir(self.home());
-        if line.starts_with("user ") || line.starts_with("token ") {
+        if ["user ", "token ", "quota "].iter().any(|command| line.starts_with(command)) {
             command.env("PRKDB_CLUSTER_KEY", "cluster.key");
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

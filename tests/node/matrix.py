@@ -128,6 +128,9 @@ RULES = {  # service/method: (needs, on what, note)
     "Access/ListTokens": ("administer", "cluster", "everybody may list, make and revoke their own tokens"),
     "Access/CreateToken": ("administer", "cluster", "as ListTokens; never with more rights than its user has"),
     "Access/RevokeToken": ("administer", "cluster", "as ListTokens"),
+    "Access/SetQuota": ("administer", "cluster", ""),
+    "Access/ListQuotas": ("list", "quotas", "a user sees their own rates, and the spaces of their collections"),
+    "Access/ListClients": ("list", "clients", "a user sees their own clients"),
 }
 # Served, but not declared in proto/.
 OTHERS = {

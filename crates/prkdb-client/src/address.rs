@@ -39,6 +39,8 @@ pub struct Endpoint {
     pub(crate) window_bytes: Option<u32>,
     /// Connections are greeted with a health check, which needs no credentials.
     pub(crate) is_probed: bool,
+    /// The HTTP API of a node connects, in the name of one of its callers.
+    pub(crate) is_for_http_api: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +81,7 @@ impl Endpoint {
             credentials: None,
             window_bytes: None,
             is_probed: false,
+            is_for_http_api: false,
         })
     }
 
@@ -169,6 +172,7 @@ impl Default for Endpoint {
             credentials: None,
             window_bytes: None,
             is_probed: false,
+            is_for_http_api: false,
         }
     }
 }

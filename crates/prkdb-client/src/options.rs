@@ -90,6 +90,14 @@ impl ClientOptions {
         self
     }
 
+    /// Marks the calls as those of a node's HTTP API. Set `servers` first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_http_api(mut self) -> Self {
+        self.servers.iter_mut().for_each(|server| server.is_for_http_api = true);
+        self
+    }
+
     /// Returns the same settings for a client that only checks health. A secured node has nothing to refuse it.
     #[doc(hidden)]
     #[must_use]
@@ -109,6 +117,7 @@ impl ClientOptions {
         let named = self.servers.iter().find(|named| *named == server).unwrap_or(server);
         let mut named = named.clone();
         named.window_bytes = self.servers.iter().find_map(|server| server.window_bytes);
+        named.is_for_http_api = self.servers.iter().any(|server| server.is_for_http_api);
         named.with_credentials(self.servers.iter().find_map(Endpoint::credentials).cloned())
     }
 

@@ -60,6 +60,10 @@ pub const ATTEMPT_HEADER: &str = "prkdb-attempt";
 /// call that names another one with `identity_mismatch`. A call without it is served by any cluster.
 pub const CLUSTER_HEADER: &str = "prkdb-cluster";
 
+/// The user agent with which the HTTP API of a node calls its own cluster. The list of clients leaves such calls out.
+#[doc(hidden)]
+pub const HTTP_API_AGENT: &str = "prkdb-http-api";
+
 /// Returns the value of [`CLUSTER_HEADER`]; `None` for the id of a node that has no cluster yet.
 pub fn cluster_header(id: &[u8]) -> Option<tonic::codegen::http::HeaderValue> {
     let id = u128::from_be_bytes(id.try_into().ok()?);

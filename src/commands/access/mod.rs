@@ -1,8 +1,10 @@
-//! Commands for security: `auth`, `user`, `token` and `profile`, and the credentials of all other commands.
+//! Commands for security: `auth`, `user`, `token`, `quota`, `client` and `profile`, and the credentials of all other commands.
 
 pub mod auth;
+pub mod client;
 pub mod credentials;
 mod files;
 pub mod profile;
+pub mod quota;
 pub mod token;
 pub mod user;

@@ -39,6 +39,7 @@ async fn put(node: &Node, route: &Arc<Route>) -> Result<(), ErrorCode> {
             term: None,
             deadline: None,
             may_arrive_again: false,
+            refusal: None,
             reply,
         },
     );

@@ -34,6 +34,8 @@ pub struct Submission {
     /// Whether the network may deliver another attempt of it later. An answer without a record then uses up its
     /// sequence.
     pub may_arrive_again: bool,
+    /// The answer if it would append something. [`Node::submit`] sets it for a space quota that is used up.
+    pub refusal: Option<Box<prkdb_storage::sequencer::Refusal>>,
     /// The callback for the answer.
     pub reply: Reply,
 }
@@ -46,7 +48,10 @@ impl fmt::Debug for Submission {
 
 impl Node {
     /// Hands a write to a shard. Never blocks; the reply is called once, or dropped if the outcome is unknown.
-    pub fn submit(&self, shard: u32, write: Submission) {
+    pub fn submit(&self, shard: u32, mut write: Submission) {
+        if self.quotas().has_full_space() {
+            write = crate::quotas::refuse_if_full(self, write);
+        }
         let refuse = match (self.phase(), self.shard(shard)) {
             (Phase::Stopping, _) => Failure::new(ErrorCode::Stopping, "the node is stopping"),
             (_, Err(failure)) => failure,
@@ -108,6 +113,7 @@ impl Node {
                 term,
                 deadline,
                 may_arrive_again: false,
+                refusal: None,
                 reply,
             },
         );

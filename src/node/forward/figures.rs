@@ -3,7 +3,11 @@
 //! Of a shard elsewhere, the node remembers the last answer. Like a follower's own figures, these may be old unless the
 //! caller has caught up first.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
@@ -26,6 +30,8 @@ use crate::{
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 /// One request reads at most about so many bytes to count the records of compacted partitions.
 pub(crate) const COUNTED_BYTES_MAX: usize = 64 << 20;
+/// Steps in which one request measures the stored bytes of a partition. The next request goes on from there.
+const MEASURE_STEPS_MAX: usize = 100;
 /// Enough of a batch for its header.
 const HEADER_BYTES: usize = 64;
 
@@ -71,8 +77,14 @@ pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<Figures
     }
     let mut items = Vec::with_capacity(asks.items.len());
     let mut bytes_left = COUNTED_BYTES_MAX;
+    let stored = if asks.with_stored_bytes {
+        measure(&handle.shard, asks.items.iter().map(|it| it.partition).collect()).await
+    } else {
+        BTreeMap::new()
+    };
     for asked in &asks.items {
         let mut item = own_item(&handle, asked.partition);
+        item.stored_bytes = stored.get(&asked.partition).copied();
         if !asks.is_stale {
             let place = PartitionPlace { partition: asked.partition, number: 0, shard: asks.shard };
             let found =
@@ -91,6 +103,40 @@ pub(crate) async fn answer(node: &Node, asks: &FiguresRequest) -> Result<Figures
         items,
         keys: asks.collections.iter().map(|id| handle.shard.keys(*id)).collect(),
     })
+}
+
+/// Measures partitions on a thread that may block: after a start, that reads all their sidecars.
+async fn measure(shard: &Arc<Shard>, partitions: Vec<u32>) -> BTreeMap<u32, u64> {
+    let shard = Arc::clone(shard);
+    let measured = tokio::task::spawn_blocking(move || {
+        let bytes = |it| (0..MEASURE_STEPS_MAX).find_map(|_| shard.stored_bytes(it));
+        partitions.into_iter().filter_map(|it| Some((it, bytes(it)?))).collect()
+    });
+    measured.await.unwrap_or_default()
+}
+
+/// Returns the bytes that partitions of a shard have in one replica's log. Those that cannot be measured now are missing.
+pub(crate) async fn stored_bytes(
+    node: &Node,
+    shard: u32,
+    partitions: Vec<u32>,
+) -> BTreeMap<u32, u64> {
+    if let Some(handle) = node.shards().get(shard) {
+        return measure(&handle.shard, partitions).await;
+    }
+    let Ok(Some(holder)) = node.holder_elsewhere(shard) else { return BTreeMap::new() };
+    let item =
+        |partition: &u32| figures_request::Item { partition: *partition, ..Default::default() };
+    let items = partitions.iter().map(item).collect();
+    let asks = FiguresRequest {
+        shard,
+        items,
+        is_stale: true,
+        with_stored_bytes: true,
+        ..Default::default()
+    };
+    let found = partitions.into_iter().zip(ask(node, &holder, asks).await.unwrap_or_default());
+    found.filter_map(|(partition, item)| Some((partition, item.stored_bytes?))).collect()
 }
 
 /// Asks another node, and remembers the answer.

@@ -193,4 +193,10 @@ methods! {
     CreateToken = "Access/CreateToken";
     /// The revocation of a token.
     RevokeToken = "Access/RevokeToken";
+    /// A change of a quota.
+    SetQuota = "Access/SetQuota";
+    /// The list of quotas.
+    ListQuotas = "Access/ListQuotas";
+    /// The list of clients.
+    ListClients = "Access/ListClients";
 }

@@ -21,6 +21,8 @@ pub const LIMIT_REMEDIES: &[[&str; 3]] = &[
     [names::KAFKA_GROUP_MEMBERS, "Kafka consumers in one group", "split the group"],
     [names::KAFKA_MEMBER_BYTES, "size of a Kafka consumer's subscription or assignment", "subscribe to fewer topics"],
     [names::TRANSACTIONAL_ID_MEMORY, "memory of Kafka's transactional ids; idle ones are removed early", "raise `serve --transactional-id-memory`"],
+    [names::USER_RATE, "a user's rate, for a request that cannot wait long enough", "find the user with `prkdb client list`; allow more time, or raise the rate with `prkdb quota set`"],
+    [names::USER_WAITING_BYTES, "bytes of requests that wait for a user's rate", "send fewer requests at once"],
 ];
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use crate::{
     COMMIT, Node, VERSION,
     condition::not_ready,
     last_backup,
+    quotas::Quotas,
     shards::{Cause, ShardHandle},
 };
 
@@ -56,6 +57,7 @@ fn repair_samples(scrape: &Scrape<'_>) -> Samples {
 
 const SHARD: Labels = &["shard"];
 const COLLECTION: Labels = &["collection"];
+const USER: Labels = &["user", "direction"];
 
 #[rustfmt::skip]
 const TABLE: &[(Description, Read)] = &[
@@ -84,6 +86,15 @@ const TABLE: &[(Description, Read)] = &[
         |it| labelled(it.lags.by_collection.iter().map(|(names, records)| (names.each_ref(), *records)))),
     gauge("prkdb_group_lag_seconds", &["group"], "Age of the oldest unread batch of a group, by its first timestamp",
         |it| labelled(it.lags.by_group.iter().map(|(group, lag)| ([group], lag.age)))),
+
+    counter("prkdb_user_bytes", USER, "Bytes that a user has written or read at this node, as rates count them",
+        |it| labelled(it.node.quotas().totals().into_iter().map(|(names, (bytes, _))| (names, bytes)))),
+    counter("prkdb_user_throttled_seconds", USER, "Time that the requests of a user have waited for a rate, added up",
+        |it| labelled(it.node.quotas().totals().into_iter().map(|(names, (_, waited))| (names, waited)))),
+    gauge("prkdb_space_quota_bytes", &["collections"], "Limit of a space quota, at the leader of shard 0",
+        |it| labelled(Quotas::spaces(it.node).into_iter().map(|(pattern, _, limit)| ([pattern], limit)))),
+    gauge("prkdb_space_used_bytes", &["collections"], "Bytes that count towards a space quota, at the leader of shard 0",
+        |it| labelled(Quotas::spaces(it.node).into_iter().map(|(pattern, used, _)| ([pattern], used)))),
 
     gauge("prkdb_oldest_transaction_seconds", &[], "Age of the oldest open Kafka transaction, at its coordinator; 0 without one", |it| single(crate::transactions::oldest_age(it.node))),
     gauge("prkdb_term", SHARD, "Term of a shard: each election raises it", |it| it.by_shard(ShardHandle::current_term)),

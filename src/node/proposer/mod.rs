@@ -259,6 +259,7 @@ impl Proposer {
         }
         let time = self.log_time.now();
         self.clock_skew_ms.store(time.clock_offset_ms, Ordering::Relaxed);
+        term.sequencer.refuse_appends(write.refusal.clone());
         let verdict = if write.may_arrive_again {
             self.shard.decide_repeatable(&mut term.sequencer, &write.request, time.ms)
         } else {

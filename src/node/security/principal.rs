@@ -189,6 +189,11 @@ impl Origin {
         self.certificate.is_some()
     }
 
+    /// Returns whether it has shown the certificate of a node.
+    pub(crate) fn is_node(&self) -> bool {
+        matches!(self.certificate, Some((Holder::Node, _)))
+    }
+
     /// Returns whether the connection is protected from eavesdropping on the network.
     pub(super) fn is_private(&self) -> bool {
         self.is_encrypted || self.address.is_loopback()

@@ -1,6 +1,7 @@
 //! Users as rows of the internal collection `__access`, in the metadata shard.
 //!
-//! One row has a user with their roles, tokens and password, so each change is a single write.
+//! One row has a user with their roles, tokens and password, so each change is a single write. The rows of quotas
+//! are read here too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use prkdb_storage::{Shard, ShardSnapshot, kv::paged::PagedMap};
-use prkdb_types::{Cleanup, CollectionSettings, DecompressLimit, batch::Batches, role::Role};
+use prkdb_types::{
+    Cleanup, CollectionSettings, DecompressLimit, ErrorCode, batch::Batches, role::Role,
+};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -19,6 +22,7 @@ use crate::{
     Node,
     catalog::{self, Turn},
     outcome::Failure,
+    quotas::{self, Quotas},
     rows::{Attempts, RowChanges},
 };
 
@@ -90,6 +94,7 @@ pub struct Users {
     pub by_name: PagedMap<String, Arc<User>>,
     /// The name of each token's user, by the token's id.
     pub by_token: PagedMap<String, Arc<str>>,
+    pub(crate) quotas: quotas::Rows,
 }
 
 /// How far the users were read.
@@ -118,10 +123,11 @@ fn changed_keys(shard: &Shard, partition: u32, (from, to): (u64, u64)) -> Option
 }
 
 impl Users {
-    /// Reads the rows of some keys again. Returns whether a user has changed.
+    /// Reads the rows of some keys again. Returns whether a user or a quota has changed.
     fn update(&mut self, snapshot: &ShardSnapshot, collection: u32, keys: &[Vec<u8>]) -> bool {
         let (mut values, mut has_changed) = (snapshot.values(), false);
         for key in keys {
+            has_changed |= self.quotas.update(snapshot, collection, key);
             let Some(name) = key.strip_prefix(USER_PREFIX.as_bytes()) else { continue };
             let (name, leaf) =
                 (String::from_utf8_lossy(name).into_owned(), snapshot.leaf(collection, key));
@@ -187,12 +193,14 @@ impl Users {
             let stored = snapshot.range(collection, Bound::Unbounded, Bound::Unbounded);
             let known =
                 users.by_name.keys().map(|name| format!("{USER_PREFIX}{name}").into_bytes());
+            let known = known.chain(users.quotas.keys());
             let all: BTreeSet<_> = stored.map(|(key, _)| key).chain(known).collect();
             all.into_iter().collect()
         });
         *read = Some(ReadUpTo { revision, next: Some((partition, end)) });
         if users.update(&snapshot, collection, &keys) {
             security.users.store(Arc::new(users));
+            Quotas::follow_rows(node);
             security.rights_changed.send_replace(());
         }
         Ok(security.users.load_full())
@@ -201,7 +209,7 @@ impl Users {
     /// Refuses roles that some node of the cluster would not understand.
     ///
     /// # Errors
-    /// A node runs an older release, or does not answer; [`prkdb_types::ErrorCode::NotLeader`].
+    /// A node runs an older release, or does not answer; [`ErrorCode::NotLeader`].
     pub async fn check_level(node: &Node, roles: &[String]) -> Result<(), Failure> {
         let Some((level, what)) = needed_level(roles) else { return Ok(()) };
         let turn = Turn::take(node).await?;
@@ -220,28 +228,44 @@ impl Users {
     /// Returns the users with every change that was acknowledged.
     ///
     /// # Errors
-    /// [`prkdb_types::ErrorCode::NoLeader`].
+    /// [`ErrorCode::NoLeader`].
     pub async fn latest(node: &Node) -> Result<Arc<Self>, Failure> {
         node.shard(0)?.read_barrier().await?;
         Self::refresh(node)
     }
 
+    /// Creates the collection of the rows. Also finishes a creation that another request has begun.
+    pub(crate) async fn create_collection(node: &Arc<Node>) -> Result<(), Failure> {
+        let settings = CollectionSettings {
+            cleanup: Cleanup::Compact,
+            ..CollectionSettings::with_partitions(1)
+        };
+        catalog::create(node, catalog::parse_name(COLLECTION)?, settings).await.map(drop)
+    }
+
+    /// Returns the error for a user who does not exist.
+    pub fn not_found(name: &str) -> Failure {
+        Failure::new(ErrorCode::UserNotFound, format!("user '{name}' does not exist"))
+            .with_hint("prkdb user list")
+    }
+
+    /// Returns the key and the version of a user's row, as the condition of a write.
+    pub(crate) fn condition_on(&self, name: &str) -> Result<(Bytes, Option<u64>), Failure> {
+        let user = self.by_name.get(name).ok_or_else(|| Self::not_found(name))?;
+        Ok((format!("{USER_PREFIX}{name}").into(), Some(user.version)))
+    }
+
     /// Changes a user's row, and returns the result of `edit`. A row of `None` means that the user does not exist.
     ///
     /// # Errors
-    /// The errors of `edit` and of the write; [`prkdb_types::ErrorCode::NotLeader`].
+    /// The errors of `edit` and of the write; [`ErrorCode::NotLeader`].
     pub async fn change<T>(
         node: &Arc<Node>,
         name: &str,
         deadline: Instant,
         edit: impl Fn(&mut Option<UserRow>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let settings = CollectionSettings {
-            cleanup: Cleanup::Compact,
-            ..CollectionSettings::with_partitions(1)
-        };
-        // Also finishes a creation that another request has begun.
-        catalog::create(node, catalog::parse_name(COLLECTION)?, settings).await?;
+        Self::create_collection(node).await?;
         let mut attempts = Attempts::default();
         loop {
             let users = Self::latest(node).await?;
@@ -252,10 +276,16 @@ impl Users {
                 return Ok(result);
             }
             let key = Bytes::from(format!("{USER_PREFIX}{name}"));
-            let changes = RowChanges {
+            let mut changes = RowChanges {
                 expected: vec![(key.clone(), before.map(|user| user.version))],
-                values: vec![(key, row.map(|row| row.encode_to_vec().into()))],
+                values: vec![(key, row.as_ref().map(|row| row.encode_to_vec().into()))],
             };
+            // A later user of this name must not inherit the rates.
+            if row.is_none() {
+                let version = users.quotas.rate_version(name);
+                changes.expected.push((quotas::rate_key(name), version));
+                changes.values.extend(version.map(|_| (quotas::rate_key(name), None)));
+            }
             if attempts.is_applied(changes.write(node, COLLECTION, name, deadline).await)? {
                 return Self::refresh(node).map(|_| result);
             }

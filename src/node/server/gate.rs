@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
-use prkdb_proto::{CLUSTER_HEADER, cluster_header};
+use prkdb_proto::{CLUSTER_HEADER, HTTP_API_AGENT, cluster_header};
 use prkdb_types::ErrorCode;
 use tonic::{
     Code, Status,
@@ -25,6 +25,7 @@ use crate::{
     Node,
     limits::{Connection as Admitted, HeldBytes, names},
     outcome::{Failure, Outcome},
+    quotas::Protocol,
     security::{Action, Credential, Origin, Policy as _, Principal, Resource, Users},
     service::{AnswerBytes, Identified, to_status},
 };
@@ -134,6 +135,17 @@ async fn let_in(node: &Node, head: &mut http::request::Parts) -> Result<Admitted
         security
             .authorise(&caller.principal, Action::Replicate, Resource::Cluster)
             .inspect_err(|failure| security.audit(&caller, call, "the cluster", Some(failure)))?;
+    }
+    // The calls of a node, also those in the name of its own callers, were charged where they arrived.
+    if !is_for_nodes && !origin.is_node() && connection.clients().get(&caller.principal).is_none() {
+        let agent = head.headers.get(http::header::USER_AGENT).map_or(&[][..], |it| it.as_bytes());
+        // Without a cluster key a node has no certificate. Nobody has a rate then, so its word is enough.
+        let is_of_node = caller.principal == Principal::Anonymous
+            && (agent.starts_with(HTTP_API_AGENT.as_bytes())
+                || header.is_some_and(|it| it.as_bytes().starts_with(b"Forwarded")));
+        if !is_of_node {
+            connection.clients().enter(node, &caller, Protocol::Grpc).set_name(agent);
+        }
     }
     if security.keys().is_some() {
         head.extensions.insert(Identified { caller, call: call.to_owned() });

@@ -149,6 +149,7 @@ async fn live(
     let node = Arc::new(Node::new(config, advertised, clock, started));
     node.security().load(Some(node.config().security.clone()))?;
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
+    let _quotas = AbortOnDropHandle::new(tokio::spawn(crate::quotas::keep(Arc::clone(&node))));
     let _history =
         AbortOnDropHandle::new(tokio::spawn(crate::metrics::History::keep(Arc::clone(&node))));
     let asked = signals.dump.take();

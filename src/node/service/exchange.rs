@@ -5,6 +5,7 @@
 //! read, and HTTP/2 flow control makes the client wait. When the node stops, the stream ends with that as its reason,
 //! after the replies to everything that was read.
 
+mod queues;
 mod reads;
 
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -16,16 +17,19 @@ use prost::Message as _;
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Status, Streaming};
 
+use queues::Queues;
 use reads::{Read, Reads};
 
 use super::{
     convert::{ReplyShape, Routed, write_reply},
     kv::{self, Replies, stopping},
+    rates::cost,
     split_repeats::Change,
     status::{to_detail, to_status},
 };
@@ -36,6 +40,7 @@ use crate::{
     metrics::Method,
     outcome::{Failure, Reply},
     proposer::queue::Flow,
+    quotas::Direction,
 };
 
 /// Operations of one stream in flight at once.
@@ -86,6 +91,7 @@ async fn share(bytes: &Arc<Semaphore>, size: usize) -> Option<OwnedSemaphorePerm
 }
 
 /// Reads one stream.
+#[derive(Clone)]
 struct Reader {
     context: Arc<Context>,
     flow: Flow,
@@ -100,6 +106,7 @@ impl Reader {
         let replies = self.replies.clone();
         // Outside the loop, so that they do not register a waiter for each request.
         let (mut closed, mut stopped) = (pin!(replies.closed()), pin!(stop.cancelled()));
+        let mut queues = None;
         loop {
             let Ok(place) = Arc::clone(&self.places).acquire_owned().await else { return };
             let request = tokio::select! {
@@ -112,7 +119,7 @@ impl Reader {
             };
             // The client has sent its last request, or has disconnected; pending replies are still sent.
             let Ok(Some(request)) = request else { return };
-            self.begin(request, place).await;
+            self.begin(request, place, &mut queues).await;
         }
     }
 
@@ -124,7 +131,12 @@ impl Reader {
         }
     }
 
-    async fn begin(&self, request: v1::ExchangeRequest, place: OwnedSemaphorePermit) {
+    async fn begin(
+        &self,
+        request: v1::ExchangeRequest,
+        place: OwnedSemaphorePermit,
+        queues: &mut Option<Queues>,
+    ) {
         let size = request.encoded_len();
         let responder = Responder {
             id: request.id,
@@ -135,6 +147,28 @@ impl Reader {
             place: Some(place),
             share: share(&self.bytes, size).await,
         };
+        if let Some(client) = self.context.client() {
+            let direction = match responder.method {
+                Method::ExchangeGet | Method::ExchangeMultiGet => Direction::Read,
+                _ => Direction::Write,
+            };
+            // The queues stay when the quota ends, so that no write overtakes one that waits.
+            if queues.is_some() || client.has_rate(direction) {
+                let queues = queues.get_or_insert_with(|| Queues::start(self));
+                return queues.push(&self.context, direction, request, responder);
+            }
+            client.charge(direction, cost(direction, size));
+        }
+        self.carry_out((request, size), responder, None).await;
+    }
+
+    /// Carries out an operation of `size` bytes. One that has waited brings its deadline.
+    async fn carry_out(
+        &self,
+        (request, size): (v1::ExchangeRequest, usize),
+        responder: Responder,
+        deadline: Option<Instant>,
+    ) {
         let change = match request.operation {
             Some(exchange_request::Operation::Put(put)) => Change::Put(put),
             Some(exchange_request::Operation::Delete(delete)) => Change::Delete(delete),
@@ -149,9 +183,7 @@ impl Reader {
                 return responder.send(Err(Failure::new(ErrorCode::InvalidArgument, message)));
             }
         };
-        let timeout = u64::from(request.timeout_ms);
-        let timeout = (timeout > 0).then(|| Duration::from_millis(timeout));
-        let deadline = deadline_after(timeout);
+        let deadline = deadline.unwrap_or_else(|| deadline_of(request.timeout_ms));
         let context = &self.context;
         if let Some(answer) = change.earlier_answer(context).await.transpose() {
             return responder.send(answer.map(exchange_reply::Result::Write));
@@ -179,6 +211,7 @@ impl Reader {
                     term: None,
                     deadline,
                     may_arrive_again,
+                    refusal: None,
                     reply,
                 };
                 context.node.submit(to, write);
@@ -186,6 +219,10 @@ impl Reader {
             Err(failure) => responder.send(Err(failure)),
         }
     }
+}
+
+fn deadline_of(timeout_ms: u32) -> Instant {
+    deadline_after((timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.into())))
 }
 
 fn method_of(operation: Option<&exchange_request::Operation>) -> Method {

@@ -28,6 +28,7 @@ use crate::{
     limits::HeldBytes,
     metrics::Method,
     outcome::{Failure, Reply, Written},
+    quotas::Direction,
     router::Route,
     security::{Action, Resource},
 };
@@ -93,8 +94,17 @@ pub(super) async fn submit(
         let _gone = answer.send(result);
     });
     let deadline = Some(context.deadline);
-    let write =
-        Submission { request, routes, from: flow, bytes, term, deadline, may_arrive_again, reply };
+    let write = Submission {
+        request,
+        routes,
+        from: flow,
+        bytes,
+        term,
+        deadline,
+        may_arrive_again,
+        refusal: None,
+        reply,
+    };
     context.node.submit(shard, write);
     match tokio::time::timeout_at(context.deadline, answered).await {
         Ok(Ok(result)) => result,
@@ -263,6 +273,7 @@ impl Kv for KvService {
         request: Request<v1::PutRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Put, Direction::Write, request.get_ref()).await?;
         // PrkDB's own clients name the partition, and go to its leader by themselves.
         if let v1::PutRequest { collection, key, partition: None, .. } = request.get_ref()
             && let Some(leader) = keys::leader(&context, &request, (collection, key)).await
@@ -279,6 +290,7 @@ impl Kv for KvService {
         request: Request<v1::GetRequest>,
     ) -> Result<Response<v1::GetReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Get, Direction::Read, request.get_ref()).await?;
         let read = async {
             let request = request.into_inner();
             context.authorise(Action::Read, Resource::Collection(&request.collection))?;
@@ -296,7 +308,7 @@ impl Kv for KvService {
             let route = wait_to_read(&context, &request.collection, key, consistency).await?;
             get(&context, &route, &request.key)
         };
-        context.answer_read(Method::Get, read).await
+        context.answer_read(Method::Get, read).await.inspect(|answer| context.charge_answer(answer))
     }
 
     async fn delete(
@@ -304,6 +316,7 @@ impl Kv for KvService {
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Delete, Direction::Write, request.get_ref()).await?;
         if let v1::DeleteRequest { collection, key, partition: None, .. } = request.get_ref()
             && let Some(leader) = keys::leader(&context, &request, (collection, key)).await
         {
@@ -319,6 +332,7 @@ impl Kv for KvService {
         request: Request<v1::ExpireRequest>,
     ) -> Result<Response<v1::ExpireReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Expire, Direction::Write, request.get_ref()).await?;
         let v1::ExpireRequest { collection, key, .. } = request.get_ref();
         if let Some(leader) = keys::leader(&context, &request, (collection, key)).await {
             return keys::write(&context, &leader, request, async |mut kv, it| kv.expire(it).await)
@@ -337,6 +351,7 @@ impl Kv for KvService {
         request: Request<v1::MultiGetRequest>,
     ) -> Result<Response<v1::MultiGetReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::MultiGet, Direction::Read, request.get_ref()).await?;
         let read = async {
             let request = request.into_inner();
             let bytes = request.encoded_len();
@@ -350,7 +365,10 @@ impl Kv for KvService {
                 wait_to_read(&context, &request.collection, &request.keys, consistency).await?;
             multi_get(&context, &route, &request)
         };
-        context.answer_read(Method::MultiGet, read).await
+        context
+            .answer_read(Method::MultiGet, read)
+            .await
+            .inspect(|answer| context.charge_answer(answer))
     }
 
     type ExchangeStream = Replies<v1::ExchangeReply>;
@@ -396,11 +414,12 @@ impl Kv for KvService {
         request: Request<v1::ScanRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Scan, Direction::Read, request.get_ref()).await?;
         let opened = async {
             let stop = self.stop.clone();
             let stream = scan::serve(&context, request.into_inner(), stop).await?;
             context.check_deadline()?;
-            Ok(stream)
+            Ok(context.at_read_rate(stream))
         };
         context.open_read(Method::Scan, opened).await
     }

@@ -12,6 +12,7 @@ mod kv;
 mod paced;
 mod peer;
 pub(crate) mod produce;
+mod rates;
 mod scan;
 mod split_repeats;
 mod status;

@@ -29,6 +29,7 @@ use crate::{
     metrics::Method,
     outcome::{Failure, Outcome, Reply, Written, WrittenKind},
     proposer::queue::Flow,
+    quotas::Direction,
     reshape::ShardPins,
     router::Route,
     security::Action,
@@ -143,6 +144,7 @@ impl Reader {
                 }
                 Ok(None) | Err(_) => return Ok(()),
             };
+            self.context.take_turn(Direction::Write, batch.batch.len(), None).await?;
             let bytes = batch.batch.len().clamp(1, limits::STREAM_CREDIT_BYTES);
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             let (Ok(place), Ok(share)) = (
@@ -215,6 +217,7 @@ impl Reader {
                     deadline: None,
                     // A batch has no condition, so a refusal depends only on its content.
                     may_arrive_again: false,
+                    refusal: None,
                     reply: responder.into_reply(held),
                 };
                 context.node.submit(shard, write);

@@ -47,6 +47,7 @@ struct Scan {
     parts: Vec<Part>,
     order: Order,
     keys_only: bool,
+    page_bytes: usize,
     left: u64,
     found: u64,
     revisions: Vec<v1::scan_reply::ShardRevision>,
@@ -153,6 +154,7 @@ pub(super) async fn serve_here(
         parts,
         order,
         keys_only: request.keys_only,
+        page_bytes: context.answer_bytes(PAGE_BYTES),
         left: limit,
         found: 0,
         revisions,
@@ -202,7 +204,7 @@ impl Scan {
     fn page(&mut self) -> Result<v1::ScanReply, Failure> {
         let mut rows = VecDeque::with_capacity(64);
         let mut bytes = 0;
-        while rows.len() < PAGE_ROWS && bytes < PAGE_BYTES && self.left > 0 {
+        while rows.len() < PAGE_ROWS && bytes < self.page_bytes && self.left > 0 {
             let Some(part) = self.next_part().and_then(|at| self.parts.get_mut(at)) else { break };
             let Some((key, leaf)) = part.next.take() else { break };
             part.advance(self.order);

@@ -24,6 +24,7 @@ use crate::{
 use crate::{
     metrics::Method,
     outcome::Failure,
+    quotas::Direction,
     read::{Piece, Position, Reader},
     router::Route,
     security::{Action, Resource},
@@ -256,7 +257,7 @@ impl Fetch {
                 Some(end) => (end.bytes_max - self.bytes).min(REPLY_BYTES),
                 None => REPLY_BYTES,
             };
-            let room = usize::try_from(room).unwrap_or(usize::MAX);
+            let room = self.context.answer_bytes(usize::try_from(room).unwrap_or(usize::MAX));
             if let Some(Piece { number, fetched }) = self.reader.next(room) {
                 return match fetched {
                     Ok(fetched) => Ok(Some(self.reply(number, fetched))),
@@ -372,10 +373,12 @@ impl Stream for StreamService {
         request: Request<v1::FetchRequest>,
     ) -> Result<Response<Self::FetchStream>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Fetch, Direction::Read, request.get_ref()).await?;
         let opened = async {
             context.check_deadline()?;
             // The clone counts references.
-            self.open(context.clone(), request.into_inner()).await
+            let replies = self.open(context.clone(), request.into_inner()).await?;
+            Ok(context.at_read_rate(replies))
         };
         context.open_read(Method::Fetch, opened).await
     }

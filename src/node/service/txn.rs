@@ -3,16 +3,17 @@
 //! - `snapshots`: those that are kept, for how long and how many.
 //! - `commit`: from a message to a request of the sequencer.
 //! - `events`: commits with events and offsets.
+//! - `page`: a page of a range.
 //!
 //! A transaction covers one shard: any access to another shard is refused, and nothing is applied.
 
 mod commit;
 mod events;
+mod page;
 mod snapshots;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use prkdb_proto::v1::{self, txn_server::Txn};
 use prkdb_types::{ErrorCode, batch::check_key};
 use prost::Message as _;
@@ -30,18 +31,12 @@ use crate::{
 use crate::{
     metrics::Method,
     outcome::{Failure, WrittenKind},
-    router::Route,
+    quotas::Direction,
     security::{Action, Resource},
 };
 
 /// Maximum number of keys of one read.
 const KEYS_MAX: usize = 4096;
-/// A page that has this many bytes is sent.
-const PAGE_BYTES: usize = 768 << 10;
-/// A page has at most this many rows.
-const PAGE_ROWS: usize = 1000;
-/// Maximum size of a row besides its key and value.
-const ROW_OVERHEAD_BYTES: usize = 48;
 
 /// The service.
 #[derive(Debug)]
@@ -143,7 +138,7 @@ impl TxnService {
                 Some(leaf) => Some(values.read(leaf).map_err(|error| Failure::from(&error))?),
                 None => None,
             };
-            bytes += found.as_ref().map_or(0, |found| found.value.len()) + ROW_OVERHEAD_BYTES;
+            bytes += found.as_ref().map_or(0, |found| found.value.len()) + page::ROW_OVERHEAD_BYTES;
             // A single value is treated like a get: it may have been written under a higher limit.
             if bytes > max_message && request.keys.len() > 1 {
                 let message = format!("the values are more than {max_message} bytes (max-message)");
@@ -169,11 +164,7 @@ impl TxnService {
         let places = commit::places_in(&route, &commit::bounds(request.range.as_ref()));
         places.iter().try_for_each(|place| check_shard(&kept, place.shard))?;
         context.node.check_served(&route, kept.shard, places.into_iter())?;
-        let limit = match usize::try_from(request.limit).unwrap_or(usize::MAX) {
-            0 => PAGE_ROWS,
-            limit => limit.min(PAGE_ROWS),
-        };
-        page(&kept, &route, request, limit)
+        page::read(context, &kept, &route, request)
     }
 
     async fn commit_now(
@@ -254,28 +245,6 @@ fn check_shard(kept: &Kept, shard: u32) -> Result<(), Failure> {
     if kept.shard == shard { Ok(()) } else { Err(commit::cross_shard(kept.shard, shard)) }
 }
 
-fn page(
-    kept: &Kept,
-    route: &Route,
-    request: &v1::ScanTxnRequest,
-    limit: usize,
-) -> Result<v1::ScanTxnReply, Failure> {
-    let (from, to) = commit::bounds(request.range.as_ref());
-    let (from, to) = (from.as_ref().map(Bytes::as_ref), to.as_ref().map(Bytes::as_ref));
-    let mut rest = kept.snapshot.range(route.collection.id, from, to);
-    let mut values = kept.snapshot.values();
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    while rows.len() < limit && bytes < PAGE_BYTES {
-        let next = if request.reverse { rest.next_back() } else { rest.next() };
-        let Some((key, leaf)) = next else { break };
-        let value = values.read(leaf).map_err(|error| Failure::from(&error))?.value;
-        bytes += key.len() + value.len() + ROW_OVERHEAD_BYTES;
-        rows.push(v1::scan_txn_reply::Row { key: key.into(), value });
-    }
-    let more = if request.reverse { rest.next_back() } else { rest.next() };
-    Ok(v1::ScanTxnReply { rows, more: more.is_some() })
-}
-
 #[prkdb_macros::service]
 impl Txn for TxnService {
     async fn begin(
@@ -283,6 +252,7 @@ impl Txn for TxnService {
         request: Request<v1::BeginTxnRequest>,
     ) -> Result<Response<v1::BeginTxnReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::BeginTxn, Direction::Read, request.get_ref()).await?;
         if let Some(leader) = self.leader_elsewhere(&context, &request).await {
             return self.remote.begin(&context, leader, context.forwarded(request)).await;
         }
@@ -298,6 +268,7 @@ impl Txn for TxnService {
         request: Request<v1::ReadTxnRequest>,
     ) -> Result<Response<v1::ReadTxnReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::ReadTxn, Direction::Read, request.get_ref()).await?;
         let asked = request.get_ref();
         let right = (Action::Read, Resource::Collection(&asked.collection));
         if let Some(keeper) = self.keeper(&context, right, asked.snapshot)? {
@@ -305,7 +276,8 @@ impl Txn for TxnService {
             return transactions::read(&context.node, &keeper, async |mut client| {
                 client.read(request).await
             })
-            .await;
+            .await
+            .inspect(|answer| context.charge_answer(answer));
         }
         let read = async {
             let request = request.into_inner();
@@ -314,7 +286,10 @@ impl Txn for TxnService {
             let _held = context.hold(request.encoded_len())?;
             self.read_now(&context, &request)
         };
-        context.answer_read(Method::ReadTxn, read).await
+        context
+            .answer_read(Method::ReadTxn, read)
+            .await
+            .inspect(|answer| context.charge_answer(answer))
     }
 
     async fn scan(
@@ -322,6 +297,7 @@ impl Txn for TxnService {
         request: Request<v1::ScanTxnRequest>,
     ) -> Result<Response<v1::ScanTxnReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::ScanTxn, Direction::Read, request.get_ref()).await?;
         let asked = request.get_ref();
         let right = (Action::Read, Resource::Collection(&asked.collection));
         if let Some(keeper) = self.keeper(&context, right, asked.snapshot)? {
@@ -329,7 +305,8 @@ impl Txn for TxnService {
             return transactions::read(&context.node, &keeper, async |mut client| {
                 client.scan(request).await
             })
-            .await;
+            .await
+            .inspect(|answer| context.charge_answer(answer));
         }
         let read = async {
             let request = request.into_inner();
@@ -337,7 +314,10 @@ impl Txn for TxnService {
             context.check_deadline()?;
             self.scan_now(&context, &request)
         };
-        context.answer_read(Method::ScanTxn, read).await
+        context
+            .answer_read(Method::ScanTxn, read)
+            .await
+            .inspect(|answer| context.charge_answer(answer))
     }
 
     async fn commit(
@@ -345,6 +325,7 @@ impl Txn for TxnService {
         request: Request<v1::CommitTxnRequest>,
     ) -> Result<Response<v1::CommitTxnReply>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::CommitTxn, Direction::Write, request.get_ref()).await?;
         let right = (Action::Observe, Resource::Cluster);
         if let Some(keeper) = self.keeper(&context, right, request.get_ref().snapshot)? {
             permit_keys(&context, request.get_ref()).map_err(|failure| to_status(&failure))?;
@@ -366,6 +347,9 @@ impl Txn for TxnService {
         mut request: Request<v1::CommitEventsRequest>,
     ) -> Result<Response<v1::CommitTxnReply>, Status> {
         let context = self.admission.of(&request);
+        if events::has_records(request.get_ref()) {
+            context.begin(Method::CommitEvents, Direction::Write, request.get_ref()).await?;
+        }
         let keys = request.get_mut().transaction.get_or_insert_default();
         if let Some(keeper) =
             self.keeper(&context, (Action::Observe, Resource::Cluster), keys.snapshot)?

@@ -19,6 +19,7 @@ use crate::{
 };
 use crate::{
     metrics::Method,
+    quotas::Direction,
     security::Action,
     watch::{Event, EventKind, Page, Start, WatchOptions, Watcher},
 };
@@ -46,13 +47,16 @@ impl Watch for WatchService {
         request: Request<v1::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let context = self.admission.of(&request);
+        context.begin(Method::Watch, Direction::Read, request.get_ref()).await?;
         let opened = async {
             let (request, stop) = (request.into_inner(), self.stop.child_token());
             let route = context.current_route(Action::Read, &request.collection).await?;
-            if context.must_gather(&route, route.shards().into_iter())? {
-                return Box::pin(gathered::watch::serve(&context, route, request, stop)).await;
-            }
-            watch_here(&context, route, request, stop).await
+            let replies = if context.must_gather(&route, route.shards().into_iter())? {
+                Box::pin(gathered::watch::serve(&context, route, request, stop)).await?
+            } else {
+                watch_here(&context, route, request, stop).await?
+            };
+            Ok(context.at_read_rate(replies))
         };
         context.open_read(Method::Watch, opened).await
     }

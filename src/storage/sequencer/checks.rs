@@ -20,6 +20,12 @@ impl Sequencer {
         self.limits.index_bytes_max = bytes_max;
     }
 
+    /// Sets the answer to the next writes, if they would append something. A repeat still gets its first answer.
+    #[inline]
+    pub fn refuse_appends(&mut self, refusal: Option<Box<Refusal>>) {
+        self.append_refusal = refusal;
+    }
+
     pub(super) fn target(&self, state: &State, partition: u32) -> Result<Target, Verdict> {
         if !state.catalog().phase(partition).is_served() {
             return Err(super::reshape::moving());
@@ -174,6 +180,10 @@ impl Sequencer {
 
     /// Refuses a write that fits into no entry, and asks for another entry where this one is too full.
     pub(super) fn check_room(&self, bytes: u64, what: &str) -> Result<(), Verdict> {
+        if let Some(refusal) = &self.append_refusal {
+            let answer = Answer::Refused(Refusal::clone(refusal));
+            return Err(Verdict::Answered { rests_on: None, answer });
+        }
         let overhead = (ENTRY_HEADER_BYTES + WRITE_PREFIX_BYTES) as u64;
         let limit = self.limits.entry_bytes_max;
         if overhead + bytes > limit {

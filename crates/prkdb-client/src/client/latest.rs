@@ -379,6 +379,33 @@ impl Latest<'_> {
         self.0.shared.call(attempts, wire::ListTokensRequest { user }, call).await
     }
 
+    /// Sets or removes the rates of a user, or the space of some collections.
+    pub async fn set_quota(
+        self,
+        message: wire::SetQuotaRequest,
+    ) -> Result<wire::SetQuotaReply, ClientError> {
+        let effect = if message.dry_run { Effect::None } else { Effect::Repeatable };
+        let attempts = self.0.attempts("set quota", effect);
+        let call = |link: Arc<Link>, request| async move { link.access().set_quota(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+
+    /// Lists the quotas that the caller may see.
+    pub async fn list_quotas(self, with_use: bool) -> Result<wire::ListQuotasReply, ClientError> {
+        let attempts = self.0.attempts("list quotas", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().list_quotas(request).await };
+        self.0.shared.call(attempts, wire::ListQuotasRequest { with_use }, call).await
+    }
+
+    /// Lists the clients of all nodes that the caller may see.
+    pub async fn list_clients(self) -> Result<wire::ListClientsReply, ClientError> {
+        let attempts = self.0.attempts("list clients", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.access().list_clients(request).await };
+        self.0.shared.call(attempts, wire::ListClientsRequest {}, call).await
+    }
+
     /// Returns the rates and latencies of the server that are younger than an age.
     pub async fn history(self, age_max_ms: u64) -> Result<Vec<wire::HistoryPoint>, ClientError> {
         let attempts = self.0.attempts("history", Effect::None);

@@ -335,7 +335,7 @@ fn rank(cell: &Cell) -> (u8, u64) {
     match cell {
         Cell::Absent => (0, 0),
         Cell::Flag(is_set) => (1, u64::from(*is_set)),
-        Cell::Number(n) | Cell::Size(n) | Cell::Duration(n) => (2, *n),
+        Cell::Number(n) | Cell::Size(n) | Cell::Rate(n) | Cell::Duration(n) => (2, *n),
         Cell::Numbers(ids) => (3, ids.len() as u64),
         Cell::List(texts) => (3, u64::try_from(texts.len()).unwrap_or(u64::MAX)),
         Cell::Text(_) | Cell::Bytes(_) | Cell::Signed(_) | Cell::Float(_) | Cell::Time(_) => (4, 0),

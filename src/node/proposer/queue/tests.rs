@@ -21,6 +21,7 @@ fn write(flow: Flow, bytes: u64, number: i64) -> Submission {
         term: None,
         deadline: None,
         may_arrive_again: false,
+        refusal: None,
         reply: Box::new(|_| {}),
     }
 }

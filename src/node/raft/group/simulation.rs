@@ -263,6 +263,7 @@ impl Replica {
         let write = Submission {
             routes: Vec::new(),
             may_arrive_again: request.producer().is_some(),
+            refusal: None,
             request,
             from: Flow::Node,
             bytes: 0,

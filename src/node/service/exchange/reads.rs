@@ -137,7 +137,11 @@ impl Reads {
         // The request is finished; its share of memory passes to the reply.
         responder.share = None;
         if let Ok(result) = &read {
-            responder.share = share(&self.bytes, result.encoded_len()).await;
+            let bytes = result.encoded_len();
+            if let Some(client) = self.context.client() {
+                client.charge_answer(bytes);
+            }
+            responder.share = share(&self.bytes, bytes).await;
         }
         responder.send(read.map_err(|failure| self.context.node.read_failed(failure)));
     }

@@ -33,6 +33,7 @@ struct Merge {
     parts: Vec<Rows>,
     is_reverse: bool,
     is_counted_only: bool,
+    page_bytes: usize,
     limit: u64,
     found: u64,
 }
@@ -63,6 +64,7 @@ pub(in crate::service) async fn serve(
         parts: try_join_all(parts).await?,
         is_reverse: request.reverse,
         is_counted_only: request.count_only,
+        page_bytes: context.answer_bytes(PAGE_BYTES),
         limit: if request.limit == 0 { u64::MAX } else { request.limit },
         found: 0,
     };
@@ -83,7 +85,7 @@ impl Rows {
 impl Merge {
     async fn page(&mut self) -> Result<v1::ScanReply, Status> {
         let (mut page, mut bytes) = (v1::ScanReply::default(), 0);
-        while page.rows.len() < PAGE_ROWS && bytes < PAGE_BYTES {
+        while page.rows.len() < PAGE_ROWS && bytes < self.page_bytes {
             for part in &mut self.parts {
                 while part.needs_page() {
                     let cut = || Status::unavailable("the scan of a shard has ended early");

@@ -41,6 +41,12 @@ pub(super) fn permit(context: &Context, request: &v1::CommitEventsRequest) -> Re
     Ok(())
 }
 
+/// Returns whether a commit has keys or events. One with offsets alone never waits for a rate.
+pub(super) fn has_records(request: &v1::CommitEventsRequest) -> bool {
+    let mut parts = request.transaction.iter().flat_map(|keys| &keys.parts);
+    !request.events.is_empty() || parts.any(|part| !part.changes.is_empty())
+}
+
 /// Appends the keys, the events and the offsets as one entry. `bytes` is the size of the request.
 pub(super) async fn commit(
     context: &Context,

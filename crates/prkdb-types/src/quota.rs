@@ -1,0 +1,68 @@
+//! The names that quotas apply to, as the command line and the node read them.
+
+use crate::{CollectionName, role::user_name};
+
+/// In place of a user's name: each user without a rate of their own.
+pub const EACH_USER: &str = "*";
+
+/// Checks the user of a rate, which may be [`EACH_USER`], and returns it.
+///
+/// # Errors
+/// The rule for names.
+pub fn rate_user(name: &str) -> Result<String, String> {
+    if name == EACH_USER { Ok(name.to_owned()) } else { user_name(name) }
+}
+
+/// Checks the pattern of a space quota. Returns it in lower case, since the case of a collection's name does not count.
+///
+/// # Errors
+/// No collection of a user can match it.
+pub fn space_pattern(pattern: &str) -> Result<String, String> {
+    let example = pattern.strip_suffix('*').map_or(pattern.to_owned(), |start| format!("{start}x"));
+    if CollectionName::parse(&example).is_ok_and(|name| !name.is_system()) {
+        return Ok(pattern.to_ascii_lowercase());
+    }
+    let pattern = pattern.escape_debug();
+    Err(format!(
+        "the pattern '{pattern}' is neither a collection's name, nor its beginning and '*'"
+    ))
+}
+
+/// Returns whether a collection belongs to the space quota with this pattern.
+pub fn is_in_space(pattern: &str, collection: &CollectionName) -> bool {
+    let name = collection.as_str();
+    let (wanted, found) = match pattern.strip_suffix('*') {
+        Some(start) => (start, name.get(..start.len()).unwrap_or(name)),
+        None => (pattern, name),
+    };
+    found.eq_ignore_ascii_case(wanted) && !collection.is_system()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_that_no_collection_matches_is_refused() {
+        for pattern in ["", "*.eu", "a*b", "**", "a,b", "a b*", "__groups", "ads.*\n"] {
+            space_pattern(pattern).unwrap_err();
+        }
+        assert_eq!(space_pattern("Ads.*").unwrap(), "ads.*");
+        assert_eq!(space_pattern("*").unwrap(), "*");
+    }
+
+    #[test]
+    fn a_space_has_names_in_any_case_and_no_internal_collection() {
+        for (pattern, name, is_in) in [
+            ("ads.*", "ADS.clicks", true),
+            ("ads.*", "ads", false),
+            ("ads", "ads.clicks", false),
+            ("ads", "Ads", true),
+            ("*", "x", true),
+            ("*", "__groups", false),
+        ] {
+            let name = CollectionName::parse(name).unwrap();
+            assert_eq!(is_in_space(pattern, &name), is_in, "{pattern} {name}");
+        }
+    }
+}

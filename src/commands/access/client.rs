@@ -1,0 +1,61 @@
+//! `prkdb client`: lists who is connected.
+
+use prkdb_documents::{
+    failure::{Failure, Result},
+    quotas::{CLIENTS, client_row},
+};
+
+use crate::support::session::{self, Session};
+
+const EXAMPLES: &str = "\
+Examples:
+  prkdb client list
+  prkdb client list --sort in:desc --limit 10
+
+IN and OUT are the bytes of keys and records per second, over the last 5 to 10 seconds. THROTTLED is how long requests have \
+waited for a rate. Without the role monitor, you see only your own clients.";
+
+/// The columns that are printed unless --columns names others.
+const USUAL_COLUMNS: usize = 9;
+
+/// Arguments of `client`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  prkdb client list", arg_required_else_help = true)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the clients of all nodes, with the bytes that they write and read
+    #[command(after_help = EXAMPLES)]
+    List,
+}
+
+/// Runs `client`.
+///
+/// # Errors
+/// 8 if a node does not answer.
+pub async fn run(session: &mut Session, args: Args) -> Result {
+    let Command::List = args.command;
+    session.output.begin(CLIENTS)?;
+    let client = session.client().await?;
+    let listed = client.latest().list_clients().await.map_err(|error| session::failure(&error))?;
+    let rows = listed.clients.into_iter().map(client_row).collect();
+    let shown =
+        if session.output.options.format.is_json() { CLIENTS.columns.len() } else { USUAL_COLUMNS };
+    session.output.list_first(CLIENTS, shown, rows, &session.stderr)?;
+    check_answered(&listed.silent_nodes, "clients")
+}
+
+/// Fails with exit code 8 if a list lacks the part of some nodes.
+pub(super) fn check_answered(silent_nodes: &[u64], lacking: &str) -> Result {
+    let ids = silent_nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    let message = match silent_nodes {
+        [] => return Ok(()),
+        [_] => format!("the list lacks the {lacking} of node {ids}, which did not answer"),
+        _ => format!("the list lacks the {lacking} of nodes {ids}, which did not answer"),
+    };
+    Err(Failure::partial(message).hint("prkdb status").into())
+}

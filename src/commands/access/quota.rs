@@ -1,0 +1,156 @@
+//! `prkdb quota`: sets and lists the rates of users, and the space of collections.
+
+use clap::ArgGroup;
+use prkdb_client::latest::wire;
+use prkdb_documents::{
+    cell::readable_size,
+    failure::Result,
+    quotas::{QUOTAS, rate_row, space_row},
+    values,
+};
+use prkdb_types::quota::{rate_user, space_pattern};
+
+use super::client::check_answered;
+use crate::support::{
+    output::Object,
+    session::{self, Session},
+};
+
+const SET_EXAMPLES: &str = "\
+Examples:
+  prkdb quota set --user '*' --write-rate 10MiB --read-rate 50MiB
+  prkdb quota set --user '*' --read-rate none
+  prkdb quota set --collections 'ads.*' --space 200GiB
+
+A rate delays requests. It counts on each node, over gRPC, HTTP and Kafka together. A space refuses writes with quota_exceeded \
+once the collections have that size, counted for one replica.";
+
+const LIST_EXAMPLES: &str = "\
+Examples:
+  prkdb quota list
+
+WRITING and READING are the present use, on the node where it is highest. Without the role monitor, you see only the quotas \
+that apply to you.";
+
+/// Arguments of `quota`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb quota set --user '*' --write-rate 10MiB\n  prkdb quota list",
+    arg_required_else_help = true
+)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Set or remove the rates of a user, or the space of collections
+    #[command(after_help = SET_EXAMPLES)]
+    Set(SetArgs),
+    /// List the quotas, with their present use
+    #[command(after_help = LIST_EXAMPLES)]
+    List,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    group(ArgGroup::new("subject").args(["user", "collections"]).required(true)),
+    group(ArgGroup::new("rates").args(["write_rate", "read_rate"]).multiple(true))
+)]
+struct SetArgs {
+    /// Name of the user, or '*' for each user without a rate of their own
+    #[arg(long, value_name = "NAME", value_parser = rate_user, requires = "rates")]
+    user: Option<String>,
+    /// Bytes per second that the user may write on each node, or none
+    #[arg(long, value_name = "SIZE", value_parser = rate, conflicts_with = "collections")]
+    write_rate: Option<u64>,
+    /// Bytes per second that the user may read on each node, or none
+    #[arg(long, value_name = "SIZE", value_parser = rate, conflicts_with = "collections")]
+    read_rate: Option<u64>,
+    /// Name of a collection, or its beginning and '*'
+    #[arg(long, value_name = "PATTERN", value_parser = space_pattern, requires = "space")]
+    collections: Option<String>,
+    /// Size that the collections may have together, or none
+    #[arg(long, value_name = "SIZE", value_parser = size, conflicts_with = "user")]
+    space: Option<u64>,
+}
+
+/// Parses the limit of a space. `none` is 0, as in the protocol.
+pub(crate) fn size(text: &str) -> std::result::Result<u64, String> {
+    // A size with a unit is read as a float, which rounds the largest ones.
+    let exact = text.strip_suffix('B').and_then(|bytes| bytes.parse().ok());
+    match text {
+        "none" => Ok(0),
+        _ => match exact.map_or_else(|| values::size(text), Ok)? {
+            0 => Err("a quota has at least 1 byte; none removes it".to_owned()),
+            bytes => Ok(bytes),
+        },
+    }
+}
+
+/// As [`size`], with or without `/s`.
+pub(crate) fn rate(text: &str) -> std::result::Result<u64, String> {
+    size(text.strip_suffix("/s").unwrap_or(text))
+}
+
+/// Runs `quota`.
+///
+/// # Errors
+/// 3 if the user does not exist, 6 unless an admin sets a quota, 8 if a list lacks the use of a node.
+pub async fn run(session: &mut Session, args: Args) -> Result {
+    match args.command {
+        Command::Set(args) => set(session, args).await,
+        Command::List => list(session).await,
+    }
+}
+
+async fn set(session: &mut Session, args: SetArgs) -> Result {
+    session.output.refuse_special_formats()?;
+    let request = wire::SetQuotaRequest {
+        user: args.user.unwrap_or_default(),
+        write_rate_bytes: args.write_rate,
+        read_rate_bytes: args.read_rate,
+        collections: args.collections.unwrap_or_default(),
+        space_bytes: args.space,
+        dry_run: false,
+    };
+    let client = session.client().await?;
+    let set = session.writing(client.latest().set_quota(request)).await;
+    let wire::SetQuotaReply { changed, rates, space } =
+        set.map_err(|error| session::failure(&error))?;
+    let text =
+        |bytes: Option<u64>, unit| bytes.map_or("none".to_owned(), |it| readable_size(it) + unit);
+    let mut document = Object::document("prkdb.quota-set/1");
+    let said = if let Some(wire::SpaceQuota { collections, space_bytes, is_exceeded, .. }) = space {
+        if is_exceeded {
+            let warning = format!("'{collections}' has used this space up: writes are refused");
+            session.stderr.warning(&warning);
+        }
+        let bytes = Some(space_bytes).filter(|bytes| *bytes > 0);
+        document.add("collections", collections.as_str()).add("space_bytes", bytes);
+        format!("collections {collections}: space {}", text(bytes, ""))
+    } else {
+        let wire::RateQuota { user, write_rate_bytes: write, read_rate_bytes: read, .. } =
+            rates.unwrap_or_default();
+        document.add("user", user.as_str());
+        document.add("write_rate_bytes", write).add("read_rate_bytes", read);
+        format!("user {user}: write rate {}, read rate {}", text(write, "/s"), text(read, "/s"))
+    };
+    if session.output.options.format.is_json() {
+        document.add("changed", changed);
+        return session.output.document(&document);
+    }
+    session.output.confirmation(&said)
+}
+
+async fn list(session: &mut Session) -> Result {
+    session.output.begin(QUOTAS)?;
+    let client = session.client().await?;
+    let listed = client.latest().list_quotas(true).await;
+    let listed = listed.map_err(|error| session::failure(&error))?;
+    let rows = listed.rates.into_iter().map(rate_row);
+    let rows = rows.chain(listed.spaces.into_iter().map(space_row)).collect();
+    session.output.list(QUOTAS, rows, &session.stderr)?;
+    check_answered(&listed.silent_nodes, "use")
+}

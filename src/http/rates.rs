@@ -1,0 +1,98 @@
+//! How requests for keys and records wait for their user's rate, and are charged.
+//!
+//! The calls that the API then makes come from a node, and are not charged again.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::StreamExt as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper::body::Body as _;
+use prkdb_node::{
+    HttpResponse, Node,
+    quotas::{Client, Direction, REQUEST_BYTES_MIN},
+};
+use tokio::time::Instant;
+
+use super::{Result, routes::Route};
+
+/// How long a request waits for its user's rate: half of the time of a call.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A request that waits has no body in memory, but keeps one of few connections. It counts as this many bytes, so that
+/// 64 fill the queue of a user.
+const WAITING_BYTES: usize = 1 << 20;
+
+/// A request for keys or records.
+pub(super) struct Metered {
+    node: Arc<Node>,
+    client: Arc<Client>,
+    direction: Direction,
+    /// What it costs before its body is read.
+    announced: usize,
+}
+
+impl Metered {
+    /// Returns `None` for a route that moves no keys or records. `length` is what the request announces.
+    pub(super) fn of(
+        node: &Arc<Node>,
+        client: Arc<Client>,
+        route: &Route,
+        length: u64,
+    ) -> Option<Self> {
+        let rest = route.path.strip_prefix("/v1/collections/{collection}/")?;
+        let direction = if route.method == "GET" { Direction::Read } else { Direction::Write };
+        // A larger body is refused.
+        let length = usize::try_from(length).ok().filter(|it| *it <= node.config().max_message);
+        let announced = length.filter(|_| direction == Direction::Write).unwrap_or(0);
+        let (node, announced) = (Arc::clone(node), announced.max(REQUEST_BYTES_MIN));
+        (rest.starts_with("keys") || rest == "records").then_some(Self {
+            node,
+            client,
+            direction,
+            announced,
+        })
+    }
+
+    pub(super) fn has_rate(&self) -> bool {
+        self.client.has_rate(self.direction)
+    }
+
+    /// Waits until the caller has no debt, and charges what the request announces.
+    pub(super) async fn take_turn(&self) -> Result<()> {
+        let (sizes, deadline) = ((self.announced, WAITING_BYTES), Some(Instant::now() + WAIT_MAX));
+        Ok(self.client.wait_and_charge(&self.node, self.direction, sizes, deadline).await?)
+    }
+
+    /// Charges the part of a body that was not announced.
+    pub(super) fn charge_body(&self, bytes: usize) {
+        if self.direction == Direction::Write {
+            self.client.charge(Direction::Write, bytes.saturating_sub(self.announced));
+        }
+    }
+
+    /// Charges the answer to a read. A stream of events is held back while the caller has a debt.
+    pub(super) fn charge_answer(self, response: HttpResponse) -> HttpResponse {
+        if self.direction == Direction::Write {
+            return response;
+        }
+        if let Some(bytes) = response.body().size_hint().exact() {
+            self.client.charge_answer(usize::try_from(bytes).unwrap_or(usize::MAX));
+            return response;
+        }
+        let metered = Arc::new(self);
+        response.map(|body| {
+            let frames = BodyStream::new(body).then(move |frame| {
+                let metered = Arc::clone(&metered);
+                async move {
+                    let data = frame.as_ref().ok().and_then(|frame| frame.data_ref());
+                    let (Self { node, client, .. }, bytes) =
+                        (&*metered, data.map_or(0, bytes::Bytes::len));
+                    // It fails only when the node stops, which ends the stream too.
+                    let _stops =
+                        client.wait_and_charge(node, Direction::Read, (bytes, 0), None).await;
+                    frame
+                }
+            });
+            StreamBody::new(frames).boxed_unsync()
+        })
+    }
+}
