@@ -1,10 +1,11 @@
-//! `prkdb apply`: gives collections and users the settings of a file.
+//! `prkdb apply`: gives collections, users and quotas the settings of a file.
 //!
 //! `file` has the text, `read` parses it, and `plan` compares it with the cluster. The command keeps no state: the node
 //! decides each change of a collection, first in a dry run.
 
 mod file;
 mod plan;
+pub(crate) mod quotas;
 pub(crate) mod read;
 mod risks;
 pub(crate) mod settings;
@@ -45,7 +46,8 @@ Examples:
   prkdb export | prkdb apply - --check
 
 The file is TOML, as prkdb export prints it. A table [collections.\"NAME\"] takes the options of collection create, with _ for -, \
-and kafka = { \"SETTING\" = \"VALUE\" }. A table [users.NAME] takes roles, the whole list. \"none\" clears a setting.
+and kafka = { \"SETTING\" = \"VALUE\" }. A table [users.NAME] takes roles, the whole list, write_rate and read_rate. [space] takes \
+\"PATTERN\" = \"SIZE\". \"none\" clears a setting.
 
 Collections, users and settings that the file does not name stay as they are. A change that removes data or rights, or cannot be \
 undone, asks first, or needs --yes.
@@ -132,6 +134,7 @@ async fn carry_out(session: &Session, client: &Client, steps: &[Step]) -> Result
                 Request::Define(request) => client.latest().define(*request).await.map(drop),
                 Request::CreateUser(request) => client.create_user(request).await.map(drop),
                 Request::AlterUser(request) => client.alter_user(request).await.map(drop),
+                Request::SetQuota(request) => client.latest().set_quota(request).await.map(drop),
             }
         };
         if let Err(error) = session.writing(sent).await {
@@ -167,5 +170,9 @@ fn counted(steps: &[Step]) -> String {
         1 => Some(format!("1 {kind}")),
         count => Some(format!("{count} {kind}s")),
     };
-    ["collection", "user"].into_iter().filter_map(of).collect::<Vec<_>>().join(" and ")
+    let all: Vec<_> = ["collection", "user", "quota"].into_iter().filter_map(of).collect();
+    match all.as_slice() {
+        [first, second, third] => format!("{first}, {second} and {third}"),
+        _ => all.join(" and "),
+    }
 }

@@ -1,12 +1,17 @@
-//! `prkdb export`: prints collections and users as the file that `apply` reads.
+//! `prkdb export`: prints collections, users and quotas as the file that `apply` reads.
 
-use prkdb_client::{Client, wire};
+use std::collections::BTreeMap;
+
+use prkdb_client::{Client, latest::wire};
 use prkdb_documents::failure::Result;
-use prkdb_types::role::Role;
+use prkdb_types::{quota::EACH_USER, role::Role};
 use serde_json::Value;
 
 use crate::{
-    apply::settings::{self, Settings},
+    apply::{
+        quotas::limit_text,
+        settings::{self, Settings},
+    },
     support::{
         output::{Object, one_line},
         session::{self, Session},
@@ -18,8 +23,8 @@ Examples:
   prkdb export > cluster.toml
   prkdb export --defaults
 
-The output is TOML, sorted by name, and prkdb apply reads it. It has the collections that the caller may see, and for an admin the \
-users with their roles. It has no records, tokens or passwords: prkdb backup saves those.";
+The output is TOML, sorted by name, and prkdb apply reads it. It has the collections and space quotas that the caller may see, and for \
+an admin the users with their roles and rates. It has no records, tokens or passwords: prkdb backup saves those.";
 
 /// Arguments of `export`.
 #[derive(Debug, clap::Args)]
@@ -49,13 +54,19 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         let entries = Settings::of(&collection).entries(args.defaults);
         collections.push((collection.name, entries));
     }
-    let parts = [("collections", collections), ("users", users(session, &client).await?)];
+    let quotas = client.latest().list_quotas(false).await;
+    let quotas = quotas.map_err(|error| session::failure(&error))?;
+    let users = users(session, &client, quotas.rates, args.defaults).await?;
+    let parts = [("collections", collections), ("users", users)];
+    let space = |it: wire::SpaceQuota| (it.collections, limit_text(Some(it.space_bytes)));
+    let spaces: Vec<_> = quotas.spaces.into_iter().map(space).collect();
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.export/1");
         for (part, tables) in parts {
             let object = |(name, entries): Table| (name, Value::from_iter(entries));
             document.add(part, tables.into_iter().map(object).collect::<Value>());
         }
+        document.add("space", Value::from_iter(spaces));
         return session.output.document(&document);
     }
     let mut lines = Vec::new();
@@ -65,11 +76,20 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
             lines.extend(entries.iter().map(|(key, value)| format!("{key} = {}", toml(value))));
         }
     }
+    if !spaces.is_empty() {
+        lines.extend([String::new(), "[space]".to_owned()]);
+        lines.extend(spaces.iter().map(|(name, size)| format!("{} = {}", key(name), quoted(size))));
+    }
     lines.iter().skip(1).try_for_each(|line| session.output.line(line))
 }
 
 /// Returns the users, if the cluster has some and the caller may list them.
-async fn users(session: &Session, client: &Client) -> Result<Vec<Table>> {
+async fn users(
+    session: &Session,
+    client: &Client,
+    rates: Vec<wire::RateQuota>,
+    with_defaults: bool,
+) -> Result<Vec<Table>> {
     // Asks first, because a refused call would stand in the audit log.
     let caller = client.who_am_i().await.map_err(|error| session::failure(&error))?;
     if caller.authority_pem.is_empty() {
@@ -79,13 +99,23 @@ async fn users(session: &Session, client: &Client) -> Result<Vec<Table>> {
         session.stderr.notice("the users are left out: only an admin may list them");
         return Ok(Vec::new());
     }
-    let mut users = client.list_users().await.map_err(|error| session::failure(&error))?.users;
-    users.sort_by(|a, b| a.name.cmp(&b.name));
-    let table = |wire::User { name, mut roles, .. }| {
+    let users = client.list_users().await.map_err(|error| session::failure(&error))?.users;
+    let mut rates: BTreeMap<_, _> = rates.into_iter().map(|it| (it.user.clone(), it)).collect();
+    let mut tables = BTreeMap::new();
+    for wire::User { name, mut roles, .. } in users {
         roles.sort();
-        (name, vec![("roles", roles.into())])
-    };
-    Ok(users.into_iter().map(table).collect())
+        tables.insert(name, vec![("roles", roles.into())]);
+    }
+    if with_defaults || rates.contains_key(EACH_USER) {
+        tables.insert(EACH_USER.to_owned(), Vec::new());
+    }
+    for (name, entries) in &mut tables {
+        let own = rates.remove(name).unwrap_or_default();
+        let limits = [("write_rate", own.write_rate_bytes), ("read_rate", own.read_rate_bytes)];
+        let named = limits.into_iter().filter(|(_, bytes)| with_defaults || bytes.is_some());
+        entries.extend(named.map(|(key, bytes)| (key, limit_text(bytes).into())));
+    }
+    Ok(tables.into_iter().collect())
 }
 
 fn key(name: &str) -> String {

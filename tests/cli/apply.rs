@@ -257,6 +257,25 @@ fn users_get_their_roles_and_callers_keep_to_their_rights() {
 }
 
 #[test]
+fn quotas_are_planned_after_their_users_and_none_removes_one() {
+    let text = "[users.\"*\"]\nread_rate = \"50MiB\"\n\n[users.shop]\nroles = []\nwrite_rate = \"10MiB\"\n\n\
+                [space]\n\"shop.*\" = \"200GiB\"\n";
+    assert_eq!(Node::start().apply("[space]\nshop = '1GiB'", "").code, 7);
+    let node = Node::secured();
+    let plan = "create user shop roles - none\ncreate quota shop.* space - 200GiB\n\
+                create quota * read_rate - 50MiB\ncreate quota shop write_rate - 10MiB\n";
+    assert_eq!(node.plan(text, "--dry-run"), plan);
+    assert!(!node.log().contains("the level of the cluster is raised"));
+    assert_eq!(node.plan(text, ""), plan);
+    assert!(node.log().contains("level=5"), "{}", node.log());
+    assert!(node.must("export").ends_with(text));
+    let changed = "users.shop.read_rate = '1MB/s'\nspace = { 'SHOP.*' = 'none', other = 'none' }";
+    let plan = "alter quota shop.* space 200GiB none\nalter quota shop read_rate none 1MB\n";
+    assert_eq!(node.plan(changed, ""), plan);
+    assert!(node.must("export").ends_with("write_rate = \"10MiB\"\nread_rate = \"1MB\"\n"));
+}
+
+#[test]
 fn a_collection_that_changes_after_the_plan_is_refused_and_a_second_run_finishes() {
     let node = Node::start();
     node.plan("[collections]\na = {}\nb = {}\nc = {}", "");

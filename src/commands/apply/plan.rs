@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prkdb_client::{Client, latest::wire};
+use prkdb_client::{Client, ClientError, latest::wire};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use serde_json::Value;
 
 use super::{
-    File,
+    File, quotas,
     read::{Collection, KEYS, User, Wanted},
     risks,
     settings::{self, NONE, Settings},
 };
 use crate::support::session::{self, Session};
 
-/// All changes of one collection or user. The cluster makes them together.
+/// All changes of one collection, user or quota. The cluster makes them together.
 pub(super) struct Step {
     pub(super) name: String,
     pub(super) changes: Vec<Change>,
@@ -36,16 +36,21 @@ pub(super) enum Request {
     Define(Box<wire::DefineCollectionRequest>),
     CreateUser(wire::CreateUserRequest),
     AlterUser(wire::AlterUserRequest),
+    SetQuota(wire::SetQuotaRequest),
 }
 
 impl Step {
     pub(super) fn kind(&self) -> &'static str {
-        if matches!(self.request, Request::Define(_)) { "collection" } else { "user" }
+        match self.request {
+            Request::Define(_) => "collection",
+            Request::CreateUser(_) | Request::AlterUser(_) => "user",
+            Request::SetQuota(_) => "quota",
+        }
     }
 
     fn granted(&self) -> &[String] {
         match &self.request {
-            Request::Define(_) => &[],
+            Request::Define(_) | Request::SetQuota(_) => &[],
             Request::CreateUser(request) => &request.roles,
             Request::AlterUser(request) => &request.grant,
         }
@@ -56,6 +61,7 @@ impl Step {
             Request::Define(request) => request.version == 0,
             Request::CreateUser(_) => true,
             Request::AlterUser(_) => false,
+            Request::SetQuota(_) => self.changes.iter().all(|change| change.from.is_none()),
         }
     }
 }
@@ -80,7 +86,23 @@ pub(super) async fn make(
         steps.extend(collection(&client(), file, table, known).await?);
     }
     steps.extend(users(&client(), file, &wanted.users).await?);
+    steps.extend(quotas::steps(session, &client(), file, &wanted.quotas).await?);
+    if steps.iter().any(|step| matches!(step.request, Request::AlterUser(_))) {
+        // An admin who gives up that role needs it for the other steps.
+        let caller = client().who_am_i().await.map_err(|error| session::failure(&error))?.name;
+        steps.sort_by_key(|step| step.kind() == "user" && step.name == caller);
+    }
     Ok(steps)
+}
+
+/// Returns the failure of a call about users or quotas.
+pub(super) fn not_fitting(error: &ClientError) -> Failure {
+    let failure = session::failure(error);
+    // The node has no cluster key. The file is not wrong, but it does not fit this cluster.
+    if error.code() == ErrorCode::InvalidArgument {
+        return Failure::differs(failure.message()).hint(failure.hint_text().unwrap_or_default());
+    }
+    failure
 }
 
 async fn collection(
@@ -203,27 +225,16 @@ fn texts(settings: &Settings, with_defaults: bool) -> Vec<(String, String)> {
 
 async fn users(client: &Client, file: &File, wanted: &[User]) -> Result<Vec<Step>> {
     let Some(first) = wanted.iter().map(|user| user.at).min() else { return Ok(Vec::new()) };
-    let existing = client.list_users().await.map_err(|error| {
-        let mut failure = session::failure(&error);
-        // The node has no cluster key. The file is not wrong, but it does not fit this cluster.
-        if error.code() == ErrorCode::InvalidArgument {
-            let hint = failure.hint_text().unwrap_or_default();
-            failure = Failure::differs(failure.message()).hint(hint);
-        }
-        failure.context(file.place(first))
-    })?;
+    let existing = client.list_users().await;
+    let existing = existing.map_err(|error| not_fitting(&error).context(file.place(first)))?;
     let roles = |user: wire::User| (user.name, BTreeSet::from_iter(user.roles));
     let existing: BTreeMap<_, _> = existing.users.into_iter().map(roles).collect();
-    let mut steps: Vec<_> =
-        wanted.iter().filter_map(|it| user(it, existing.get(&it.name))).collect();
+    let steps: Vec<_> = wanted.iter().filter_map(|it| user(it, existing.get(&it.name))).collect();
     let granted: BTreeSet<_> = steps.iter().flat_map(Step::granted).collect();
     if !granted.is_empty() {
         let checked = client.latest().check_roles(granted.into_iter().cloned().collect()).await;
         checked.map_err(|error| session::failure(&error).context(file.place(first)))?;
     }
-    // An admin who gives up that role needs it for the other steps.
-    let caller = client.who_am_i().await.map_err(|error| session::failure(&error))?.name;
-    steps.sort_by_key(|step| step.name == caller);
     Ok(steps)
 }
 

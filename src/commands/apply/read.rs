@@ -8,7 +8,8 @@ use prkdb_documents::{collections::RetentionArg, failure::Failure, nearest::near
 use prkdb_types::{
     CollectionName, Retention, SettingsError,
     limits::MAX_PARTITIONS,
-    role::{ROLES_MAX, Role, user_name},
+    quota::{EACH_USER, rate_user, space_pattern},
+    role::{ROLES_MAX, Role},
     topic,
 };
 use toml::{
@@ -18,9 +19,11 @@ use toml::{
 
 use super::{
     File,
+    quotas::Limit,
     settings::{NONE, Setting},
 };
 use crate::{
+    access::quota,
     collection::settings::{
         DurabilityArg, MappingArg, check_retention, retention_or_none, ttl_or_none,
     },
@@ -53,6 +56,7 @@ pub(super) const KEYS: [&str; 14] = [
 pub(crate) struct Wanted {
     pub(super) collections: Vec<Collection>,
     pub(super) users: Vec<User>,
+    pub(super) quotas: Vec<Quota>,
 }
 
 #[derive(Debug)]
@@ -68,6 +72,14 @@ pub(super) struct User {
     pub(super) name: String,
     pub(super) at: usize,
     pub(super) roles: Option<BTreeSet<String>>,
+}
+
+/// The limits that a file names for a user or a pattern. 0 stands for `none`.
+#[derive(Debug)]
+pub(super) struct Quota {
+    pub(super) name: String,
+    pub(super) at: usize,
+    pub(super) limits: Vec<(Limit, u64)>,
 }
 
 /// A key with its value.
@@ -94,13 +106,13 @@ pub(crate) fn parse(file: &File) -> Result<Wanted> {
     for part in entries(file, root.get_ref()) {
         match part.key {
             "collections" => wanted.collections = collections(part)?,
-            "users" => wanted.users = part.table()?.map(user).collect::<Result<_>>()?,
-            "space" => return Err(part.no_quotas()),
-            _ => return Err(part.unknown(&["collections", "users"])),
+            "users" => part.table()?.try_for_each(|table| add_user(table, &mut wanted))?,
+            "space" => wanted.quotas.extend(spaces(part)?),
+            _ => return Err(part.unknown(&["collections", "users", "space"])),
         }
     }
     // Most often a program before the pipe has failed, and `--check` must not pass then.
-    if wanted.collections.is_empty() && wanted.users.is_empty() {
+    if wanted.collections.is_empty() && wanted.users.is_empty() && wanted.quotas.is_empty() {
         let failure = Failure::usage(format!("{}: names no collection and no user", file.name()));
         return Err(failure.hint("prkdb export prints a file to begin with"));
     }
@@ -241,27 +253,60 @@ fn add_kafka(table: Entry<'_>, prefix: &str, all: &mut Vec<(Setting, usize)>) ->
     Ok(())
 }
 
-fn user(table: Entry<'_>) -> Result<User> {
-    let name = user_name(table.key).map_err(|why| table.file.wrong(table.at, why))?;
-    let mut roles = None;
+fn add_user(table: Entry<'_>, wanted: &mut Wanted) -> Result<()> {
+    let name = rate_user(table.key).map_err(|why| table.file.wrong(table.at, why))?;
+    let (mut roles, mut limits) = (None, Vec::new());
     for entry in table.table()? {
-        if ["write_rate", "read_rate"].contains(&entry.key) {
-            return Err(entry.no_quotas());
+        match entry.key {
+            "write_rate" => limits.push((Limit::WriteRate, entry.parsed(quota::rate)?)),
+            "read_rate" => limits.push((Limit::ReadRate, entry.parsed(quota::rate)?)),
+            "roles" if name == EACH_USER => return Err(entry.wrong("the user * has only rates")),
+            "roles" => roles = Some(roles_of(entry)?),
+            _ => {
+                return Err(entry.unknown_in(
+                    table,
+                    "users",
+                    &["roles", "write_rate", "read_rate"],
+                ));
+            }
         }
-        if entry.key != "roles" {
-            return Err(entry.unknown_in(table, "users", &["roles"]));
-        }
-        let named = match entry.value.as_str() {
-            Some(NONE) => Vec::new(),
-            _ => entry.each(|text| text.trim().parse().map(|role: Role| role.to_string()))?,
-        };
-        let named = BTreeSet::from_iter(named);
-        if named.len() > ROLES_MAX {
-            return Err(entry.wrong(format!("a user has at most {ROLES_MAX} roles (user-roles)")));
-        }
-        roles = Some(named);
     }
-    Ok(User { name, at: table.at, roles })
+    if !limits.is_empty() {
+        wanted.quotas.push(Quota { name: name.clone(), at: table.at, limits });
+    }
+    if name != EACH_USER {
+        wanted.users.push(User { name, at: table.at, roles });
+    }
+    Ok(())
+}
+
+fn roles_of(entry: Entry<'_>) -> Result<BTreeSet<String>> {
+    let named = match entry.value.as_str() {
+        Some(NONE) => Vec::new(),
+        _ => entry.each(|text| text.trim().parse().map(|role: Role| role.to_string()))?,
+    };
+    let named = BTreeSet::from_iter(named);
+    if named.len() > ROLES_MAX {
+        return Err(entry.wrong(format!("a user has at most {ROLES_MAX} roles (user-roles)")));
+    }
+    Ok(named)
+}
+
+fn spaces(part: Entry<'_>) -> Result<Vec<Quota>> {
+    let (mut all, mut patterns) = (Vec::new(), BTreeMap::new());
+    for entry in part.table()? {
+        let wrong = |why| entry.file.wrong(entry.at, why);
+        let name = space_pattern(entry.key).map_err(wrong)?;
+        if let Some(other) = patterns.insert(name.clone(), entry.key) {
+            return Err(wrong(format!("'{}' differs from '{other}' only in case", entry.key)));
+        }
+        if entry.value.is_table() {
+            return Err(entry.expected("a size").hint(r#"quote a pattern: "shop.*" = "200GiB""#));
+        }
+        let limits = vec![(Limit::Space, entry.parsed(quota::size)?)];
+        all.push(Quota { name, at: entry.at, limits });
+    }
+    Ok(all)
 }
 
 impl<'a> Entry<'a> {
@@ -279,10 +324,6 @@ impl<'a> Entry<'a> {
             Some(name) => format!("did you mean '{name}'?"),
             None => format!("one of: {}", known.join(", ")),
         })
-    }
-
-    fn no_quotas(self) -> Failure {
-        self.wrong("this version of PrkDB has no quotas").hint("remove it from the file")
     }
 
     /// As [`Entry::unknown`], in the table of a collection or a user.

@@ -271,7 +271,7 @@ fn duration_text(ms: u64) -> String {
 }
 
 /// Returns a size in the largest unit that expresses it exactly.
-fn size_text(bytes: u64) -> String {
+pub(crate) fn size_text(bytes: u64) -> String {
     let units: [(&str, u64); 8] = [
         ("TiB", 1 << 40),
         ("TB", 1_000_000_000_000),

@@ -43,11 +43,11 @@ fn a_mistake_is_named_with_its_line_before_any_node_is_asked() {
         ("kafka.flush.ms = 1\nkafka.'flush.ms' = 2", "3:7: topic setting 'flush.ms' is set twice"),
         ("[users.ann]\nroles = ['boss']", "3:10: roles: 'boss' is none of the roles"),
         ("[users.ann]\npassword = 'secret'", "3:1: unknown key 'password'\nhint: one of: roles"),
-        (
-            "[users.ann]\nwrite_rate = '10MiB'",
-            "3:1: write_rate: this version of PrkDB has no quotas",
-        ),
-        ("[space]\n'shop.*' = '200GiB'", "2:2: space: this version of PrkDB has no quotas"),
+        ("[users.ann]\nwrite_rate = '0'", "3:1: write_rate: a quota has at least 1 byte"),
+        ("[users.'*']\nroles = ['admin']", "3:1: roles: the user * has only rates"),
+        ("[space]\n'*.eu' = '1GiB'", "3:1: the pattern '*.eu' is neither"),
+        ("[space]\nshop.orders = '1GiB'", "3:1: shop: expected a size, found table\nhint: quote"),
+        ("[space]\nA = '1GiB'\na = '2GiB'", "4:1: 'a' differs from 'A' only in case"),
         ("[users.'a b']", "2:8: a user's name"),
     ] {
         let mut command = home.command(["apply", "-", "-s", NOBODY]);

@@ -100,6 +100,22 @@ fn alter(node: &Node, name: &str, rng: &mut Rng) {
     node.admin(&format!("collection alter {name} {options} --yes"));
 }
 
+/// Sets some rates and spaces. Only rates are removed, since a file does not name a space that is gone.
+fn set_quotas(node: &Node, rng: &mut Rng) {
+    let mut size = |may_end| match rng.below(5) {
+        0 if may_end => "none".to_owned(),
+        1 => "18446744073709551615B".to_owned(),
+        _ => format!("{}{}", 1 + rng.below(5000), rng.pick(&["", "KiB", "MB", "GiB", "TB"])),
+    };
+    for user in ["*", "ci@shop.example"] {
+        let rates = format!("--write-rate {} --read-rate {}", size(true), size(true));
+        node.must(&format!("quota set --user {user} {rates}"));
+    }
+    for pattern in ["*", "Shop.*"] {
+        node.must(&format!("quota set --collections {pattern} --space {}", size(false)));
+    }
+}
+
 /// Returns the settings and the ranges of a collection.
 fn described(node: &Node, name: &str) -> Value {
     let text = node.must(&format!("collection describe {name} -o json"));
@@ -136,6 +152,7 @@ fn an_export_applied_to_another_cluster_exports_the_same_text_and_leaves_no_plan
         for name in &names {
             alter(&first, name, rng);
         }
+        set_quotas(&first, rng);
         let text = first.must(export);
         assert!(
             !text.contains(|c: char| (c.is_control() && c != '\n') || c == '\u{202e}'),
@@ -144,6 +161,8 @@ fn an_export_applied_to_another_cluster_exports_the_same_text_and_leaves_no_plan
         second.plan(&text, options);
         assert_eq!(second.must(export), text);
         assert_eq!([&first, &second].map(|node| node.plan(&text, "--check")), ["", ""]);
+        let quotas = "quota list --columns user,write-rate,read-rate,collections,space";
+        assert_eq!(second.must(quotas), first.must(quotas));
         for name in &names {
             assert_eq!(described(&second, name), described(&first, name));
         }
