@@ -362,3 +362,29 @@ tests:
               description: Readers of its partitions wait for it. Check its producer, or abort it with prkdb transaction abort.
               runbook: prkdb transaction list
               guide: docs/guide/runbooks.md#a-group-lags
+
+  # Node b takes the lead of shard 0 over from node a, and the alert goes on.
+  - interval: 1m
+    input_series:
+      - series: prkdb_space_used_bytes{job="prkdb",instance="a",collections="ads.*"}
+        values: 800 890 900 950 stale
+      - series: prkdb_space_quota_bytes{job="prkdb",instance="a",collections="ads.*"}
+        values: 1000x3 stale
+      - series: prkdb_space_used_bytes{job="prkdb",instance="b",collections="ads.*"}
+        values: _x4 950
+      - series: prkdb_space_quota_bytes{job="prkdb",instance="b",collections="ads.*"}
+        values: _x4 1000
+      - series: prkdb_space_used_bytes{job="prkdb",instance="b",collections="shop.*"}
+        values: 1799x4
+      - series: prkdb_space_quota_bytes{job="prkdb",instance="b",collections="shop.*"}
+        values: 2000x4
+    alert_rule_test:
+      - alertname: PrkdbSpaceQuotaFills
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {job: prkdb, collections: ads.*, severity: warning}
+            exp_annotations:
+              summary: "The collections ads.* of prkdb have used 90 % of their space quota"
+              description: At 100 % their writes are refused. Remove records, or raise the quota with prkdb quota set.
+              runbook: prkdb quota list
+              guide: docs/guide/runbooks.md#a-quota-is-used-up

@@ -179,3 +179,13 @@ groups:
           description: Readers of its partitions wait for it. Check its producer, or abort it with prkdb transaction abort.
           runbook: prkdb transaction list
           guide: docs/guide/runbooks.md#a-group-lags
+
+      - alert: PrkdbSpaceQuotaFills
+        expr: max by (job, collections) (prkdb_space_used_bytes / prkdb_space_quota_bytes) >= 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The collections {{ $labels.collections }} of {{ $labels.job }} have used 90 % of their space quota"
+          description: At 100 % their writes are refused. Remove records, or raise the quota with prkdb quota set.
+          runbook: prkdb quota list
+          guide: docs/guide/runbooks.md#a-quota-is-used-up

@@ -58,6 +58,7 @@ class Rig(Cluster):
         """Starts a producer and a consumer group."""
         (self.home / "events.log").write_text("door opened\n" * RECORDS_PER_SECOND * 600)
         self.run("collection create events --no-index")
+        self.run("quota set --collections events --space 10GiB")
         self.start(self.binary, f"produce events events.log --rate {RECORDS_PER_SECOND} --batch-size 50 --timeout 10m -q")
         self.start(self.binary, "consume events --group billing -q")
 
