@@ -43,13 +43,16 @@ mkdir "$work/disk"
 mount "$loop" "$work/disk"
 fallocate -l 60M "$work/disk/filler"
 
-"$binary" serve --listen 127.0.0.1:0 --http none --data-dir "$work/disk/data" \
+"$binary" serve --listen 127.0.0.1:0 --http 127.0.0.1:0 --data-dir "$work/disk/data" \
   --segment-bytes 16MiB >"$work/ready" 2>"$work/log" &
 node=$!
 until_ready "the node did not start"
 PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
 export PRKDB_SERVER
 prkdb() { "$binary" "$@"; }
+
+http=$(sed -n 's/.*http=\([^ ]*\).*/\1/p' "$work/ready")
+probe() { curl --silent --noproxy '*' --max-time 60 "http://$http$1"; }
 
 prkdb put before full
 head -c 900000 /dev/urandom >"$work/value"
@@ -67,7 +70,9 @@ for n in $(seq 400); do
   [ "$n" -lt 400 ] || fail "status never reported a full disk: $(prkdb status 2>&1)"
 done
 [ "$(prkdb get before)" = full ] || fail "reads do not go on"
-echo "full after $last values: refused by name, reads go on, status 10"
+[[ $(probe /readyz) == *"the disk is full"* ]] || fail "/readyz on a full disk: $(probe /readyz)"
+[ "$(probe '/readyz?exclude=disk')" = ready ] || fail "/readyz?exclude=disk on a full disk: $(probe '/readyz?exclude=disk')"
+echo "full after $last values: refused by name, reads go on, status 10, ready except for the disk"
 
 for n in 1 2 3; do
   start_again "the node did not start on the full disk, start $n"

@@ -1,5 +1,7 @@
 //! `prkdb member`: lists, adds and removes nodes of a cluster.
 
+mod above;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_client::{
@@ -10,7 +12,8 @@ use prkdb_documents::{
     failure::{Failure, Result},
     values,
 };
-use prkdb_proto::v1::{self, ListShardsReply};
+use prkdb_proto::v1::ListShardsReply;
+use prkdb_types::limits::MAX_VOTERS;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -23,9 +26,6 @@ use crate::{
 
 /// Interval at which `--wait` checks the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Further nodes only follow the shards that every node has.
-const VOTERS_MAX: usize = 5;
 
 const MEMBER_EXAMPLES: &str = "\
 Examples:
@@ -102,12 +102,15 @@ struct PromoteArgs {
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  prkdb member remove 4 --dry-run\n  prkdb member remove 4 --wait --yes"
+    after_help = "Examples:\n  prkdb member remove 4 --dry-run\n  prkdb member remove 4 --wait --yes\n  prkdb member remove --above 3 --wait --yes"
 )]
 struct RemoveArgs {
     /// Id of the node, which may run
-    #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
-    node: u64,
+    #[arg(value_name = "NODE", required_unless_present = "above", value_parser = clap::value_parser!(u64).range(1..))]
+    node: Option<u64>,
+    /// Remove every node with a higher id than this, except standbys; succeeds if there is none
+    #[arg(long, value_name = "N", conflicts_with = "node", value_parser = clap::value_parser!(u64).range(1..))]
+    above: Option<u64>,
     /// Wait until its replicas have moved and it is removed, at most for this time [default: 1h]
     #[arg(long, value_name = "DUR", num_args = 0..=1, default_missing_value = "1h", value_parser = values::duration)]
     wait: Option<Duration>,
@@ -221,7 +224,12 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
 }
 
 async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
-    let RemoveArgs { node, wait, dry_run } = args;
+    let RemoveArgs { node, above, wait, dry_run } = args;
+    let node = match (node, above) {
+        (Some(node), _) => node,
+        (None, Some(last)) => return above::remove(session, last, wait, dry_run).await,
+        (None, None) => return Err(Failure::usage("name a node, or pass --above N").into()),
+    };
     let client = session.client().await?;
     if !dry_run {
         session
@@ -232,12 +240,7 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
     let removed = removed.map_err(|error| session::failure(&error))?;
     removed.warnings.iter().for_each(|warning| session.stderr.warning(warning));
     if let Some(limit) = wait.filter(|_| !dry_run) {
-        let missing = |list: &ListShardsReply| {
-            let has = |shard: &&v1::ClusterShard| shard.replicas.iter().any(|it| it.node == node);
-            let shard = list.shards.iter().rfind(has)?.shard;
-            Some(format!("node {node} still has shard {shard}"))
-        };
-        await_shards(&client, limit, missing).await?;
+        await_removal(&client, limit, &[node]).await?;
     }
     let text = if removed.is_pending && wait.is_none() {
         format!("node {node} leaves: its process ends when other nodes have its replicas")
@@ -246,6 +249,17 @@ async fn remove(session: &mut Session, args: RemoveArgs) -> Result {
     };
     let voters = removed.voters.unwrap_or_default();
     print(session, &Change { node, is_changed: !dry_run, voters }, dry_run, &text)
+}
+
+/// Waits until some nodes have no replica left.
+async fn await_removal(client: &Client, limit: Duration, nodes: &[u64]) -> Result {
+    let missing = |list: &ListShardsReply| {
+        list.shards.iter().rev().find_map(|shard| {
+            let node = shard.replicas.iter().find(|it| nodes.contains(&it.node))?.node;
+            Some(format!("node {node} still has shard {}", shard.shard))
+        })
+    };
+    await_shards(client, limit, missing).await
 }
 
 async fn replace(session: &mut Session, args: ReplaceArgs) -> Result {
@@ -299,7 +313,7 @@ async fn votes(client: &Client, node: u64) {
             replicas == 0 || it.shard == 0 || it.replicas.iter().any(|own| own.node == node)
         });
         let has = shards.iter().map(|shard| {
-            let is_full = shard.replicas.iter().filter(|it| it.is_voter).count() >= VOTERS_MAX;
+            let is_full = shard.replicas.iter().filter(|it| it.is_voter).count() >= MAX_VOTERS;
             let may_follow = is_full && (replicas == 0 || shard.shard == 0);
             let own = shard
                 .replicas

@@ -47,6 +47,7 @@ mod relay;
 mod repair;
 mod reshape;
 mod restores;
+mod scaling;
 mod security;
 mod shell;
 mod snapshots;

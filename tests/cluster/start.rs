@@ -66,11 +66,13 @@ async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     };
     let [one, two, _] = *cluster.addresses.as_slice() else { panic!("three nodes") };
 
-    // One node is told of others than the rest.
-    cluster.kill(&[2]);
-    let (code, said) = refused(&cluster, 2, &format!("1={one}"));
+    // One node of a new cluster is told of others than the rest.
+    let mut new = Cluster::new(3);
+    new.spawn(0, &[]);
+    let (code, said) = refused(&new, 2, &format!("1={}", new.addresses.first().unwrap()));
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("this node was given a list of nodes 1, 3, node 1"), "{said}");
+    cluster.kill(&[2]);
     // Only a node without data can take this for a mistake: members may exchange their addresses.
     let empty = Cluster::new(3);
     let (code, said) = refused(&empty, 2, &format!("1={two},2={one}"));

@@ -72,3 +72,6 @@ const _: () = assert!(MAX_VALUE_DEFAULT <= MAX_VALUE_CEILING);
 const _: () = assert!(MAX_MESSAGE_DEFAULT >= MAX_VALUE_DEFAULT + MIB);
 const _: () =
     assert!(MAX_TRANSACTION_WRITES <= PRODUCER_WINDOW_BATCHES * MAX_KEYED_BATCH_RECORDS as usize);
+
+/// How many replicas of a shard vote at most. Further ones only follow, since each vote slows a write.
+pub const MAX_VOTERS: usize = 5;

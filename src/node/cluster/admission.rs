@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Maximum number of replicas that vote; others only follow.
-pub(crate) const VOTERS_MAX: usize = 5;
+pub(crate) const VOTERS_MAX: usize = prkdb_types::limits::MAX_VOTERS;
 /// A candidate is forgotten if it does not ask again within this time.
 const CANDIDATE_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of logs of replicas whose end is remembered.

@@ -1,7 +1,8 @@
 //! The first start of a cluster: nodes meet before any of them has a directory.
 //!
 //! The node with the smallest id creates the cluster, once every peer has answered that it has none, unless a member
-//! of some cluster [calls](super::callers). The others wait for it and take its cluster's id. If a peer already belongs to a cluster, the node joins that one.
+//! of some cluster [calls](super::callers). The others wait for it and take its cluster's id. If a peer already belongs to a
+//! cluster, the node joins that one, whatever list of peers either was given.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -61,7 +62,7 @@ pub(super) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError
 
 /// Asks all peers for their identity, and compares their clocks with the local one.
 async fn ask_all(node: &Node) -> Vec<Met> {
-    let mut peers = node.config().peers.clone();
+    let mut peers: Vec<(u64, String)> = node.config().other_peers().cloned().collect();
     // Those that joined later.
     let members = node.cluster().members().into_iter().filter(|member| member.node_id != 0);
     let members: Vec<(u64, String)> = members
@@ -115,7 +116,7 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
     if config.is_standby {
         return wait_for_adoption(node).await;
     }
-    if config.peers.is_empty() && node.identity().is_some_and(|identity| identity.joins) {
+    if !config.has_other_peers() && node.identity().is_some_and(|identity| identity.joins) {
         let reason = "the data directory is that of a node which has not joined its cluster yet";
         let hint = "--join HOST:PORT, of a running node".to_owned();
         return Err(refuse(ErrorCode::IdentityMismatch, reason.to_owned(), hint));
@@ -284,19 +285,6 @@ fn check(
             format!("--peers says that node {id} is at {address}: there is node {}", peer.node_id);
         return Err(refuse(ErrorCode::IdentityMismatch, reason, String::new()));
     }
-    // After membership changes, new command lines name the current members.
-    let members = reply.members.iter().filter(|member| !member.is_standby);
-    let mut members: Vec<u64> = members.map(|member| member.node_id).collect();
-    members.sort_unstable();
-    if !peer.peers.is_empty() && peer.peers != own.peers && members != own.peers {
-        let reason = format!(
-            "this node was given a list of nodes {}, node {id} ({address}) of {}",
-            shown(&own.peers),
-            shown(&peer.peers)
-        );
-        let hint = "name the same nodes everywhere with --node-id and --peers".to_owned();
-        return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
-    }
     if peer.replica != 0 && !own.cluster_id.is_empty() && peer.cluster_id != own.cluster_id {
         let reason =
             format!("node {id} ({address}) belongs to another cluster than this data directory");
@@ -313,6 +301,23 @@ fn check(
         return Err(refuse(ErrorCode::IdentityMismatch, reason, hint));
     }
     Ok(())
+}
+
+/// Refuses a peer that was given other nodes. Each list could elect its own first node, which would begin its own cluster.
+fn check_list(own: &v1::Introduction, peer: &v1::Introduction) -> Result<(), NodeError> {
+    debug_assert_eq!(peer.replica, 0, "lists count only until a cluster exists");
+    if peer.peers.is_empty() || peer.peers == own.peers {
+        return Ok(());
+    }
+    let reason = format!(
+        "this node was given a list of nodes {}, node {} ({}) of {}",
+        shown(&own.peers),
+        peer.node_id,
+        peer.address,
+        shown(&peer.peers)
+    );
+    let hint = "name the same nodes everywhere with --node-id and --peers".to_owned();
+    Err(refuse(ErrorCode::IdentityMismatch, reason, hint))
 }
 
 /// Chooses the role of a node that belongs to no cluster.
@@ -350,6 +355,7 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
             "waiting for node {node_id} ({address}) to open its data directory; a new cluster needs empty ones"
         )));
     }
+    said.iter().try_for_each(|peer| check_list(&own.said, peer))?;
     let missing: Vec<String> = peers
         .iter()
         .filter_map(|(id, address, reply)| {

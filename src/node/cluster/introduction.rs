@@ -28,7 +28,7 @@ impl Cluster<'_> {
         let replica = self.own_replica();
         let members = self.node.shards().get(0).map(|metadata| metadata.group.replicas());
         let is_member = members.iter().flatten().any(|member| member.id == replica);
-        let mut peers: Vec<u64> = self.node.config().peers.iter().map(|(id, _)| *id).collect();
+        let mut peers: Vec<u64> = self.node.config().other_peers().map(|(id, _)| *id).collect();
         if !peers.is_empty() {
             peers.push(self.node.node_id());
             peers.sort_unstable();

@@ -127,7 +127,7 @@ impl Cluster<'_> {
         let members = members.flat_map(|replica| {
             [self.node.connections().address(&replica.member), replica.member.address]
         });
-        let named = self.node.config().peers.iter().map(|(_, address)| address.clone());
+        let named = self.node.config().other_peers().map(|(_, address)| address.clone());
         addresses
             .extend(named.chain(self.node.config().join.clone()).chain(adopted).chain(members));
         addresses.sort_unstable();

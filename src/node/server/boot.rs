@@ -45,7 +45,7 @@ pub(crate) async fn start(
     }
     let data_shards = opened.chunk_by(|one, next| one.dir.shard() == next.dir.shard()).count() - 1;
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
-    let is_alone = is_alone(node, metadata)? && node.config().peers.is_empty();
+    let is_alone = is_alone(node, metadata)? && !node.config().has_other_peers();
     if node.config().pauses_retention && !is_alone {
         return Err(NodeError::Cluster {
             code: prkdb_types::ErrorCode::InvalidArgument,

@@ -25,7 +25,7 @@ use crate::{
 /// `damaged`, if it cannot; the errors of meeting the peers.
 pub(super) async fn replace_identity(node: &Node, damaged: DirError) -> Result<Role, NodeError> {
     let config = node.config();
-    let has_cluster = !config.peers.is_empty() || config.join.is_some();
+    let has_cluster = config.has_other_peers() || config.join.is_some();
     if !config.repairs || !has_cluster || config.node_id == 0 {
         return Err(damaged.into());
     }

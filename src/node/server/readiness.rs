@@ -90,7 +90,7 @@ fn missing(node: &Node) -> Option<String> {
                 let mut all = replicas.iter().filter(|replica| replica.member.node_id == id);
                 all.any(|replica| replica.is_voter || is_full)
             };
-            let mut absent = node.config().peers.iter().filter(|(id, _)| !is_there(*id));
+            let mut absent = node.config().other_peers().filter(|(id, _)| !is_there(*id));
             if let Some((id, address)) = absent.next() {
                 return Some(format!("waiting for node {id} ({address})"));
             }

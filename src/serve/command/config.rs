@@ -35,9 +35,9 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     let data_dir =
         args.data_dir.clone().unwrap_or_else(|| format!("./prkdb-data/node-{new_id}").into());
     // A directory that is already in use stores the id of its node.
-    let node_id = args.node_id.or_else(|| owner(&data_dir)).unwrap_or(new_id);
+    let known_id = args.node_id.or_else(|| owner(&data_dir));
     let mut config = Config::new(data_dir, memory::bytes());
-    config.node_id = node_id;
+    config.node_id = known_id.unwrap_or(new_id);
     config.peers = args.named_peers().cloned().collect();
     config.join.clone_from(&args.join);
     config.is_standby = args.standby;
@@ -85,7 +85,26 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     config.max_message = args.max_message.map_or(config.max_message.max(needed), in_memory);
     set(&mut config.max_connections, args.max_connections.map(|count| in_memory(count.into())));
     config.check().map_err(|error| failure(&error))?;
+    check_own_entry(args, &config, known_id.is_some())?;
     Ok(config)
+}
+
+/// Refuses a list of peers that has this node's id at another address, if the id is only the default or the list has no
+/// other node. Then the entry probably means another node, and this one would take its place or begin a second cluster.
+fn check_own_entry(args: &Args, config: &Config, is_id_known: bool) -> Result {
+    let Some((id, named)) = config.peers.iter().find(|(id, _)| *id == config.node_id) else {
+        return Ok(());
+    };
+    let listen = config.listen.to_string();
+    let own = args.advertise.as_ref().unwrap_or(&listen);
+    let is_own = [Some(own), args.listen.as_ref()].contains(&Some(named));
+    if is_own || (is_id_known && config.peers.len() > 1) {
+        return Ok(());
+    }
+    let message =
+        format!("--peers says that node {id} is at {named}, but this is node {id}, at {own}");
+    let hint = format!("pass the --node-id of this node, or --advertise {named}");
+    Err(Failure::usage(message).hint(hint).into())
 }
 
 fn set<T>(field: &mut T, value: Option<T>) {
@@ -193,6 +212,22 @@ mod tests {
         assert_eq!(refused(&open).1, "--advertise HOST:PORT");
         let named = Args { advertise: Some("db1:9090".into()), ..open };
         assert_eq!(http_of(&named), "127.0.0.1:10090");
+    }
+
+    #[test]
+    fn an_entry_for_another_node_is_not_taken_for_the_own() {
+        let with = |node_id, ports: &[u64]| Args {
+            node_id,
+            peers: ports.iter().map(|port| (*port, format!("127.0.0.1:{port}"))).collect(),
+            ..listen("127.0.0.1:2")
+        };
+        for wrong in [with(None, &[1, 3]), with(None, &[1, 2, 3]), with(Some(1), &[1])] {
+            assert!(refused(&wrong).1.contains("--node-id"));
+        }
+        // The last node has moved, and the list still has its old address.
+        for right in [with(Some(2), &[2]), with(Some(2), &[1, 2, 3]), with(Some(3), &[1, 3])] {
+            config(&right).unwrap();
+        }
     }
 
     #[test]

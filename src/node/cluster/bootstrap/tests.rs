@@ -8,6 +8,7 @@ fn node(node_id: u64, cluster: Option<u8>) -> v1::Introduction {
     v1::Introduction {
         protocol: PROTOCOL,
         node_id,
+        address: format!("host{node_id}:1"),
         cluster_id: cluster.map(|id| Bytes::from(vec![id; 16])).unwrap_or_default(),
         replica: cluster.map_or(0, |_| node_id + 100),
         incarnation: node_id + 100,
@@ -63,6 +64,18 @@ fn peers_that_are_somebody_else_are_refused() {
     assert_eq!(said, "--peers says that node 2 is at host2:1: there is node 3");
     let newer = v1::Introduction { protocol: PROTOCOL + 1, ..node(2, None) };
     assert!(role(1, &[met(2, Some(newer))]).unwrap_err().contains("speaks version 2"));
+}
+
+#[test]
+fn another_list_is_no_obstacle_once_a_peer_may_have_a_cluster() {
+    let shorter = |said| v1::Introduction { peers: vec![1, 2], ..said };
+    let empty = || met(2, Some(shorter(node(2, None))));
+    let joined = role(3, &[met(1, Some(shorter(node(1, Some(7))))), empty()]);
+    assert!(matches!(joined, Ok(Role::Join { node_id: 3, .. })), "{joined:?}");
+    let opening = v1::Introduction { is_opening: true, ..node(1, None) };
+    let peers = [met(1, Some(shorter(opening))), empty()];
+    assert!(matches!(decide(&unrepaired(node(3, None), 0), &peers), Ok(Decision::Wait(_))));
+    assert_eq!(decide(&unrepaired(node(3, None), 0), &[empty()]).unwrap_err().exit_code(), 7);
 }
 
 #[test]
