@@ -5,6 +5,7 @@ use std::time::Duration;
 use prkdb_client::{Client, ErrorCode};
 use prkdb_documents::{
     failure::{Failure, Result},
+    shards::{self, SHARDS, voters},
     values,
 };
 use prkdb_proto::v1::{ClusterShard, ListShardsReply, MoveShardRequest, ShardReplica};
@@ -23,23 +24,6 @@ Examples:
   prkdb shard list
   prkdb shard describe 1
   prkdb shard move 1 --from 2 --to 5 --wait";
-
-const SHARDS: Listing = Listing {
-    schema: "prkdb.shard-list/1",
-    columns: &[
-        Column::new("SHARD", "shard", Kind::Number),
-        Column::new("LEADER", "leader", Kind::Number),
-        Column::new("REPLICAS", "replicas", Kind::Number),
-        Column::new("TERM", "term", Kind::Number),
-        Column::new("COMMITTED", "committed", Kind::Number),
-        Column::new("APPLIED", "applied", Kind::Number),
-        Column::new("PARTITIONS", "partitions", Kind::Number),
-        Column::new("SIZE", "size", Kind::Size),
-        Column::new("NODES", "nodes", Kind::Text),
-        Column::new("STATE", "state", Kind::Text),
-    ],
-    empty: "(no shards)",
-};
 
 const REPLICAS: Listing = Listing {
     schema: "prkdb.shard/1",
@@ -117,7 +101,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let shards =
         client.latest().list_shards().await.map_err(|error| session::failure(&error))?.shards;
     let rows = match described {
-        None => shards.iter().map(shard_row).collect(),
+        None => shards.iter().map(shards::row).collect(),
         Some(number) => {
             let shard = shards.into_iter().find(|shard| shard.shard == number);
             let mut shard = shard.ok_or_else(|| {
@@ -189,29 +173,6 @@ pub(crate) async fn await_shards(
     let waited = timeout(limit, waiting).await;
     let hint = "the work goes on: prkdb shard list shows it, and prkdb status says if it is stuck";
     waited.unwrap_or_else(|_| Err(Failure::of(ErrorCode::Deadline, last).hint(hint).into()))
-}
-
-/// Returns the nodes that vote in a shard, in ascending order.
-fn voters(shard: &ClusterShard) -> Vec<u64> {
-    let voters = shard.replicas.iter().filter(|replica| replica.is_voter);
-    let mut nodes: Vec<u64> = voters.map(|replica| replica.node).collect();
-    nodes.sort_unstable();
-    nodes
-}
-
-fn shard_row(shard: &ClusterShard) -> Vec<Cell> {
-    vec![
-        Cell::Number(shard.shard.into()),
-        if shard.leader == 0 { Cell::Absent } else { Cell::Number(shard.leader) },
-        Cell::Number(shard.replicas.len() as u64),
-        Cell::Number(shard.term),
-        Cell::Number(shard.committed),
-        Cell::Number(shard.applied),
-        Cell::Number(shard.partitions.into()),
-        Cell::Size(shard.log_bytes),
-        Cell::Numbers(voters(shard)),
-        if shard.state.is_empty() { Cell::Absent } else { Cell::from(shard.state.as_str()) },
-    ]
 }
 
 fn replica_row(replica: &ShardReplica) -> Vec<Cell> {

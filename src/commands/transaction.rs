@@ -1,10 +1,13 @@
 //! `prkdb transaction`: lists and aborts the open transactions of Kafka clients, and releases their ids.
 
-use prkdb_client::{ErrorCode, latest::wire::OpenTransaction};
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_client::ErrorCode;
+use prkdb_documents::{
+    failure::{Failure, Result},
+    transactions::{TRANSACTIONS, row},
+};
 
 use crate::support::{
-    output::{Cell, Column, Kind, Listing, Object},
+    output::Object,
     session::{self, Session},
     stderr::Stderr,
 };
@@ -14,19 +17,6 @@ Examples:
   prkdb transaction list
   prkdb transaction abort billing
   prkdb transaction release billing";
-
-const TRANSACTIONS: Listing = Listing {
-    schema: "prkdb.transaction-list/1",
-    columns: &[
-        Column::new("ID", "id", Kind::Text),
-        Column::new("STATE", "state", Kind::Text),
-        Column::new("AGE", "age", Kind::Duration),
-        Column::new("TIMEOUT", "timeout", Kind::Duration),
-        Column::new("OWNER", "owner", Kind::Text),
-        Column::new("PARTITIONS", "partitions", Kind::Text),
-    ],
-    empty: "(no open transactions)",
-};
 
 /// Arguments of `transaction`.
 #[derive(Debug, clap::Args)]
@@ -126,21 +116,4 @@ pub(crate) fn warn_open(
     stderr.warning(&format!(
         "{collection}/{partition} stops at offset {offset}: later records wait for {named} (prkdb transaction list)"
     ));
-}
-
-fn row(transaction: &OpenTransaction) -> Vec<Cell> {
-    let partitions =
-        transaction.partitions.iter().map(|it| format!("{}/{}", it.collection, it.number));
-    vec![
-        Cell::from(transaction.id.as_str()),
-        Cell::from(transaction.state.as_str()),
-        Cell::Duration(transaction.age_ms),
-        Cell::Duration(transaction.timeout_ms.into()),
-        if transaction.owner.is_empty() {
-            Cell::Absent
-        } else {
-            Cell::from(transaction.owner.as_str())
-        },
-        Cell::from(partitions.collect::<Vec<_>>().join(", ").as_str()),
-    ]
 }

@@ -29,8 +29,10 @@ pub mod nearest;
 pub mod object;
 pub mod records;
 pub mod reset;
+pub mod shards;
 pub mod status;
 pub mod timestamp;
+pub mod transactions;
 pub mod values;
 
 use self::{

@@ -1,4 +1,4 @@
-//! The status of the cluster, and the caller's session.
+//! The status of the cluster, its shards and open transactions, and the caller's session.
 
 use std::time::Duration;
 
@@ -7,7 +7,10 @@ use prkdb_documents::{
     access,
     cell::TimeStyle,
     failure::Failure,
+    object::Object,
+    shards::{self, SHARDS},
     status::{self, Asked},
+    transactions::{self, TRANSACTIONS},
 };
 use prkdb_node::security::Proof;
 use tokio::time::sleep;
@@ -31,6 +34,30 @@ async fn ask_all(call: &Call) -> Result<Vec<Asked>> {
 pub(super) async fn status(call: Call) -> Result {
     let asked = ask_all(&call).await?;
     call.found(&status::document(&asked, &status::reasons(&asked), TimeStyle::Utc))
+}
+
+/// Lists the shards. `racks` has the rack of each of a shard's `nodes`, in their order.
+pub(super) async fn list_shards(call: Call) -> Result {
+    let latest = call.client().latest();
+    let (list, members) = (latest.list_shards().await?, latest.list_members().await?.members);
+    let rack = |node: u64| {
+        let member = members.iter().find(|member| member.node == node)?;
+        Some(member.rack.clone()).filter(|rack| !rack.is_empty())
+    };
+    let items = list.shards.iter().map(|shard| {
+        let racks: Vec<Option<String>> = shards::voters(shard).into_iter().map(rack).collect();
+        let mut item = SHARDS.item(&shards::row(shard), TimeStyle::Utc);
+        item.add("racks", racks);
+        item
+    });
+    let mut document = Object::document(SHARDS.schema);
+    document.add("items", items.collect::<Vec<Object>>());
+    call.found(&document)
+}
+
+pub(super) async fn list_transactions(call: Call) -> Result {
+    let open = call.client().latest().list_transactions().await?;
+    call.found(&TRANSACTIONS.document(open.iter().map(transactions::row)))
 }
 
 pub(super) async fn who_am_i(call: Call) -> Result {

@@ -27,6 +27,8 @@ macro_rules! routes {
 
 const ROUTES: &[Route] = routes! {
     GET "/v1/status" "" cluster::status;
+    GET "/v1/shards" "" cluster::list_shards;
+    GET "/v1/transactions" "" cluster::list_transactions;
     GET "/v1/history" "since cluster" history::get;
     GET "/v1/session" "" cluster::who_am_i;
     POST "/v1/session" "" cluster::sign_in;

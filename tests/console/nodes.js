@@ -28,6 +28,7 @@ export async function start(t, { secured = false, args = [], http = "127.0.0.1:0
   t.after(() => stop().then(() => rmSync(cwd, { recursive: true })));
   const [ready] = await Promise.race([once(createInterface(child.stdout), "line"), ended]);
   const [, grpc, port] = /grpc=(\S+) http=\S+:(\d+)/.exec(ready);
+  const kafka = /kafka=(\S+)/.exec(ready)?.[1];
   env.PRKDB_SERVER = grpc;
   const url = `http://127.0.0.1:${port}`;
   const api = (path, options) => fetch(`${url}/v1/${path}`, options);
@@ -38,5 +39,5 @@ export async function start(t, { secured = false, args = [], http = "127.0.0.1:0
     body: records.map((record) => JSON.stringify(record)).join("\n"),
   });
   const signal = (name) => child.kill(name);
-  return { url, grpc, cwd, pid: child.pid, prkdb, api, json, append, stop, signal };
+  return { url, grpc, kafka, cwd, pid: child.pid, prkdb, api, json, append, stop, signal };
 }
