@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume http batches servers kafka monitoring backups packages guides)
+PARTS=(crates python root resume http batches servers kafka monitoring backups packages chart guides)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -34,7 +34,7 @@ need_crates() {
 
 need_python() { pip_packages 'ruff==0.17.*' 'mypy==2.5.*'; }
 
-need_root() { debian e2fsprogs util-linux mount strace; }
+need_root() { debian curl e2fsprogs util-linux mount strace; }
 
 need_backups() { debian rclone strace; }
 
@@ -97,6 +97,18 @@ need_packages() {
   suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
   debian debootstrap dpkg-dev iproute2 lintian systemd
   once "$suite $hadolint" minimal_debian "$suite" "$hadolint"
+}
+
+kubernetes_programs() {
+  micromamba create --quiet --yes --prefix "$tools/env" --channel conda-forge "$@"
+  mkdir "$tools/bin"
+  ln -s "$tools"/env/bin/{etcd,helm,kube-apiserver,kube-controller-manager} "$tools/bin/"
+}
+
+need_chart() {
+  local packages=(kubernetes-helm=4.2 kubernetes-server=1.34 etcd=3.4)
+  debian iproute2 mount openssl util-linux
+  once "${packages[*]}" kubernetes_programs "${packages[@]}"
 }
 
 # Sets `tools` to the folder of the part.

@@ -1,0 +1,328 @@
+"""Installs the Helm chart into a real control plane, and does what its guide describes. chart-check.sh runs it.
+
+usage: chart_check.py PRKDB-BINARY DIRECTORY
+"""
+
+import base64
+import http.client
+import json
+import os
+import re
+import shlex
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from lib.control_plane import ControlPlane, Json, wait_until
+from lib.kubelet import Kubelet, Pod, shell
+from lib.nodes import TIME_LIMIT_SECONDS
+
+PROJECT = Path(__file__).resolve().parents[2]
+CHART = str(PROJECT / "packaging/helm/prkdb")
+SERVICE = "prkdb.db.svc.cluster.local"
+# The addresses that the guide gives to clients.
+SERVERS = f"{SERVICE},prkdb-1.prkdb-nodes.db.svc.cluster.local"
+CORE = "/api/v1/namespaces/db"
+MONITORING = "/apis/monitoring.coreos.com/v1/namespaces/db"
+EXIT_REMOVED = 7
+VALUES = {
+    "clusterKeySecret": "key",
+    "minReadySeconds": 0,
+    "config": {
+        # Small files, few heartbeats, and elections that a busy machine does not set off.
+        "segment_bytes": "4MiB",
+        "heartbeat": "500ms",
+        "election_timeout": "2s..3s",
+        # Helm would print this as 2.097152e+06.
+        "max_value": 2097152,
+        "http_name": "db.example",
+    },
+    "apply": '[collections."shop.orders"]\npartitions = 6\nno_index = true\n\n[users.prometheus]\nroles = ["monitor"]\n',
+    "envSecrets": ["variables"],
+    "fileSecrets": ["variables"],
+    "monitoring": {"enabled": True, "secret": "monitor"},
+}
+# Values that must not install, with words of the error.
+WRONG_VALUES = {
+    "clusterKeySecret=": "prkdb auth init",
+    "replica=5": "replica",
+    "replicas=-1": "replicas",
+    "config.node_id=2": "config.node_id",
+    "monitoring.enabled=true": "monitoring.secret",
+}
+
+
+def expect(holds: object, what: object) -> None:
+    """Fails unless something holds."""
+    if not holds:
+        raise SystemExit(f"FAILED: {what}")
+
+
+class Release:
+    """The release `prkdb` in the namespace `db`, and its admin."""
+
+    def __init__(self, binary: Path, home: Path) -> None:
+        self.binary, self.home, self.began = binary, home, time.monotonic()
+        self.env = {"HOME": str(home), "PRKDB_CLUSTER_KEY": str(home / "cluster.key")}
+        self.env |= {"PRKDB_SERVER": SERVERS, "PRKDB_TIMEOUT": f"{TIME_LIMIT_SECONDS}s", "PRKDB_CONNECT_TIMEOUT": "10s"}
+        (home / "values.json").write_text(json.dumps(VALUES))
+        self.api = ControlPlane(home)
+        self.kubelet: Kubelet
+
+    def say(self, text: str) -> None:
+        """Prints what has been shown."""
+        print(f"{time.monotonic() - self.began:3.0f} s  {text}")
+
+    def command(self, line: str) -> list[str]:
+        """Returns the words of a prkdb command."""
+        return [str(self.binary), *shlex.split(line)]
+
+    def prkdb(self, line: str) -> str:
+        """Runs a command that must succeed, and returns its output."""
+        done = subprocess.run(self.command(line), cwd=self.home, env=self.env, capture_output=True, text=True)
+        expect(done.returncode == 0, f"prkdb {line}: exit code {done.returncode}\n{done.stderr}")
+        return done.stdout
+
+    def helm(self, *words: str) -> str:
+        """Runs a helm command that must succeed, and returns its output."""
+        done = self.api.helm("--namespace=db", *words)
+        expect(done.returncode == 0, f"helm {shlex.join(words)}\n{done.stdout}{done.stderr}")
+        return done.stdout
+
+    def change(self, *words: str) -> None:
+        """Installs or upgrades the release, and waits until its pods are as wanted."""
+        self.helm(words[0], "prkdb", CHART, f"--timeout={TIME_LIMIT_SECONDS}s", *words[1:])
+        wait_until("all pods are ready and current", self.is_settled)
+
+    def is_settled(self) -> bool:
+        """Returns whether the StatefulSet has the pods that it wants. Fails if a program of the check has."""
+        self.api.check()
+        expect(not self.kubelet.errors, "".join(self.kubelet.errors))
+        found = self.api.call("GET", "/apis/apps/v1/namespaces/db/statefulsets/prkdb")
+        counts = {found["status"].get(name, 0) for name in ("replicas", "readyReplicas", "updatedReplicas")}
+        is_seen = found["status"].get("observedGeneration") == found["metadata"]["generation"]
+        is_named = not found["spec"]["replicas"] or f" {SERVICE}" in self.kubelet.hosts.read_text()
+        return is_seen and is_named and counts == {found["spec"]["replicas"]}
+
+    def secret(self, name: str, entries: dict[str, str]) -> None:
+        """Creates a Secret."""
+        data = {key: base64.b64encode(text.encode()).decode() for key, text in entries.items()}
+        self.api.call("POST", f"{CORE}/secrets", {"metadata": {"name": name}, "data": data})
+
+    def nodes(self) -> list[Pod]:
+        """Returns the pods of all nodes that have ever run."""
+        return [pod for pod in list(self.kubelet.pods.values()) if pod.spec["restartPolicy"] == "Always"]
+
+    def addresses(self) -> dict[str, str]:
+        """Returns the addresses of the nodes' pods that run."""
+        return {pod.name: pod.ip for pod in self.nodes() if pod.code is None}
+
+    def rows(self, line: str) -> list[Json]:
+        """Returns the rows that a command lists."""
+        return list(json.loads(self.prkdb(f"{line} -o json"))["items"])
+
+
+class Load:
+    """One producer that stays connected, and one put after another, each by a new client."""
+
+    def __init__(self, release: Release) -> None:
+        self.release, self.is_over = release, threading.Event()
+        self.puts, self.records = 0, 0
+        self.failures: list[str] = []
+        line = "produce shop.orders --format lines -q"
+        self.producer = subprocess.Popen(release.command(line), env=release.env, stdin=subprocess.PIPE, text=True)
+        self.threads = [threading.Thread(target=work, daemon=True) for work in (self.put, self.produce)]
+        for thread in self.threads:
+            thread.start()
+
+    def put(self) -> None:
+        """Puts keys. No command is repeated."""
+        while not self.is_over.wait(0.3):
+            command = self.release.command(f"put key-{self.puts} value")
+            done = subprocess.run(command, env=self.release.env, capture_output=True, text=True)
+            self.puts += 1
+            if done.returncode:
+                self.failures.append(f"put: exit code {done.returncode}: {done.stderr}")
+
+    def produce(self) -> None:
+        """Feeds the producer with numbers."""
+        while not self.is_over.wait(0.2) and self.producer.poll() is None:
+            print(self.records, file=self.producer.stdin, flush=True)
+            self.records += 1
+
+    def finish(self) -> None:
+        """Stops the load, and fails if a write has."""
+        self.is_over.set()
+        for thread in self.threads:
+            thread.join()
+        self.producer.communicate(timeout=TIME_LIMIT_SECONDS)
+        expect(self.producer.returncode == 0, f"the producer has ended with exit code {self.producer.returncode}")
+        expect(not self.failures, f"{len(self.failures)} of {self.puts} puts have failed: {self.failures}")
+        expect(self.puts and self.records, "there was no load")
+
+    def verify(self) -> None:
+        """Fails unless the cluster has every write once."""
+        keys = self.release.prkdb("scan --columns key").split()
+        expect(sorted(keys) == sorted(f"key-{number}" for number in range(self.puts)), f"{len(keys)} of {self.puts} keys")
+        numbers = sorted(map(int, self.release.prkdb(r"consume shop.orders --exit-at-end -f '%v\n'").split()))
+        expect(numbers == list(range(self.records)), f"{len(numbers)} of {self.records} records")
+
+
+def lint(release: Release) -> None:
+    """Checks the chart without a server."""
+    release.helm("lint", "--strict", CHART, f"--values={release.home}/values.json", "--kube-version=1.31.0")
+    for value, words in WRONG_VALUES.items():
+        done = release.api.helm("template", CHART, "--set=clusterKeySecret=key", f"--set={value}")
+        expect(done.returncode and words in done.stderr, f"--set {value} is not refused with '{words}': {done.stderr}")
+    version = release.prkdb("--version").split()[1]
+    for file in "prkdb/Chart.yaml", "prkdb/values.yaml", "restore.yaml":
+        named = re.findall(
+            r"(?:^version: |^appVersion: |image: prkdb:)(\S+)", Path(CHART).parent.joinpath(file).read_text(), re.M
+        )
+        expect(set(named) == {version}, f"packaging/helm/{file} names the versions {named}, and the binary is {version}")
+    release.say(f"the chart passes its lints, and refuses {len(WRONG_VALUES)} wrong values")
+
+
+def install(release: Release) -> None:
+    """Installs the chart into a namespace that admits only restricted pods."""
+    api = release.api
+    api.ready()
+    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+    api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "db", "labels": labels}})
+    # The Prometheus Operator is not here, so its kinds take any content.
+    anything = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    for kind in "PodMonitor", "PrometheusRule":
+        group, plural = "monitoring.coreos.com", kind.lower() + "s"
+        versions = [{"name": "v1", "served": True, "storage": True, "schema": anything}]
+        spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": versions}
+        definition = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
+        api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+    release.kubelet = Kubelet(api, "db", release.binary, release.home)
+    release.kubelet.start()
+    release.prkdb("auth init")
+    release.secret("key", {"cluster.key": (release.home / "cluster.key").read_text()})
+    release.secret("variables", {"PRKDB_KAFKA_PARTITIONS": "7"})
+    wait_until("the controllers run", lambda: api.call("GET", f"{CORE}/serviceaccounts")["items"])
+    release.change("install", f"--values={release.home}/values.json")
+
+    members = [(row["node"], row["rack"]) for row in release.rows("member list")]
+    expect(members == [(1, "a"), (2, "b"), (3, "c")], f"nodes and racks: {members}")
+    expect("shop.orders" in release.prkdb("export"), "the file of settings was not applied")
+    for pod in release.nodes():
+        container = pod.spec["containers"][0]
+        expect(pod.answers(container, container["livenessProbe"]), f"{pod.name} is not live")
+        expect(pod.variables(container)["PRKDB_KAFKA_PARTITIONS"] == "7", f"{pod.name} lacks the variables of the Secret")
+    budget = "/apis/policy/v1/namespaces/db/poddisruptionbudgets/prkdb"
+    wanted = {"expectedPods": 3, "disruptionsAllowed": 1}
+    wait_until("one of three pods may be evicted", lambda: wanted.items() <= api.call("GET", budget)["status"].items())
+    release.say("installed: three nodes in three racks, with the file of settings")
+
+
+def scrape(release: Release) -> None:
+    """Reads the metrics as the PodMonitor says, and compares the alerts."""
+    secret = {"token": release.prkdb("token create --user prometheus").strip(), "ca.pem": release.prkdb("auth ca")}
+    endpoint = release.api.call("GET", f"{MONITORING}/podmonitors/prkdb")["spec"]["podMetricsEndpoints"][0]
+    tls = ssl.create_default_context(cadata=secret[endpoint["tlsConfig"]["ca"]["secret"]["key"]])
+    headers = {"Authorization": "Bearer " + secret[endpoint["authorization"]["credentials"]["key"]]}
+    pod = release.nodes()[0]
+    port = next(one["containerPort"] for one in pod.spec["containers"][0]["ports"] if one["name"] == endpoint["port"])
+    for name in endpoint["tlsConfig"]["serverName"], "prkdb", "prkdb.db.svc", "prkdb-nodes.db", "db.example":
+        connection = http.client.HTTPConnection(name, port)
+        connection.sock = tls.wrap_socket(socket.create_connection((pod.ip, port), TIME_LIMIT_SECONDS), server_hostname=name)
+        connection.request("GET", endpoint["path"], headers=headers)
+        expect(b"prkdb_term" in connection.getresponse().read(), f"no metrics under the name {name}")
+        connection.close()
+    groups = release.api.call("GET", f"{MONITORING}/prometheusrules/prkdb")["spec"]["groups"]
+    rules = [rule.get("alert") or rule["record"] for group in groups for rule in group["rules"]]
+    wanted = re.findall(r"- (?:alert|record): (\S+)", (PROJECT / "docker/alerts.yml").read_text())
+    expect(rules == wanted, f"the chart has other rules than docker/alerts.yml: {rules}")
+    release.say(f"the PodMonitor's settings get metrics, and there are {len(rules)} rules")
+
+
+def scale_and_restart(release: Release) -> Load:
+    """Goes from three nodes to five and back, and replaces every pod, under load."""
+    load, first = Load(release), release.addresses()
+    release.change("upgrade", "--reuse-values", "--set=replicas=5", "--set=apply=")
+    release.prkdb(f"rebalance --replicas 3 --shards 2 --wait {TIME_LIMIT_SECONDS}s")
+    holders = {node for shard in release.rows("shard list")[1:] for node in shard["nodes"]}
+    expect(holders == {1, 2, 3, 4, 5}, f"only the nodes {holders} have data shards")
+    release.say("five nodes, all with data shards")
+
+    release.change("upgrade", "--reuse-values", "--set=replicas=3")
+    shards = [(shard["nodes"], shard["replicas"]) for shard in release.rows("shard list")]
+    expect(shards == [([1, 2, 3], 3)] * 3, f"the shards' nodes and numbers of replicas: {shards}")
+    expect(release.addresses() == first, "scaling has replaced a pod")
+    release.say("three nodes again, and none was restarted")
+
+    release.change("upgrade", "--reuse-values", "--set=config.scrub_rate=8MiB")
+    last = release.addresses()
+    expect(last.keys() == first.keys() and not set(last.values()) & set(first.values()), f"from {first} to {last}")
+    load.finish()
+    load.verify()
+    release.say(f"every pod has a new address: 0 of {load.puts} puts and {load.records} records failed, and all are there")
+    return load
+
+
+def stop_and_restore(release: Release, load: Load) -> None:
+    """Scales to 0 and back. Then loses all claims, and installs the chart on a backup."""
+    api = release.api
+    backup = release.nodes()[-1].execute("backup", "create", "-", "--compress=zstd", f"--timeout={TIME_LIMIT_SECONDS}s")
+    for replicas in 0, 3:
+        release.change("upgrade", "--reuse-values", f"--set=replicas={replicas}")
+    load.verify()
+    release.say("scaled to 0 and back, with all data")
+
+    release.change("upgrade", "--reuse-values", "--set=replicas=0")
+    release.helm("uninstall", "prkdb")
+    claims = [claim["metadata"]["name"] for claim in api.call("GET", f"{CORE}/persistentvolumeclaims")["items"]]
+    expect(claims == [f"data-prkdb-{number}" for number in range(1, 6)], f"the claims that are left: {claims}")
+    for name in claims:
+        api.call("PATCH", f"{CORE}/persistentvolumeclaims/{name}", {"metadata": {"finalizers": None}})
+        api.call("DELETE", f"{CORE}/persistentvolumeclaims/{name}")
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": spec})
+    (release.kubelet.claim("backups") / "prkdb.backup").write_bytes(backup)
+    claim, job = Path(CHART).with_name("restore.yaml").read_text().split("---\n")
+    api.request("POST", f"{CORE}/persistentvolumeclaims", claim)
+    jobs = "/apis/batch/v1/namespaces/db/jobs"
+    api.request("POST", jobs, job)
+    wait_until("the backup is restored", lambda: api.call("GET", f"{jobs}/prkdb-restore")["status"].get("succeeded"))
+    release.change("install", f"--values={release.home}/values.json", "--set=apply=")
+    expect(len(release.rows("member list")) == 3, "the empty nodes have not joined the restored one")
+    load.verify()
+    release.say("restored from a backup, with all data")
+
+
+def judge_pods(release: Release) -> None:
+    """Fails if a Job needed a second attempt, or a node has ended without a reason."""
+    for pod in release.kubelet.pods.values():
+        is_job, is_removed = pod.spec["restartPolicy"] == "Never", pod.name in ("prkdb-4", "prkdb-5")
+        expect(pod.code in (None, 0, EXIT_REMOVED if is_removed else 0), f"{pod.name} has ended with exit code {pod.code}")
+        expect(is_job or is_removed or not pod.has_ended_alone, f"{pod.name} has ended by itself")
+
+
+def main(binary: str, home: str) -> None:
+    """Runs all steps, and prints the ends of the logs if one fails."""
+    os.umask(0o022)
+    shell("ip link set lo up")
+    release = Release(Path(binary), Path(home))
+    try:
+        lint(release)
+        install(release)
+        scrape(release)
+        stop_and_restore(release, scale_and_restart(release))
+        judge_pods(release)
+    except BaseException:
+        for log in [Path(home, "kube-controller-manager.log"), *sorted(Path(home).glob("prkdb-*.log"))]:
+            if log.exists():
+                print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-12:], sep="\n")
+        raise
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
