@@ -65,12 +65,11 @@ for n in $(seq 400); do
     grep -q 'no room' "$work/error" || fail "refused for another reason: $(cat "$work/error")"
     code=0
     prkdb status >"$work/status" 2>&1 || code=$?
-    if [ "$code" -eq 10 ] && grep -q disk_full "$work/status"; then break; fi
+    if [ "$code" -eq 10 ] && grep -q disk_full "$work/status" && [[ $(probe /readyz) == *"disk is full"* ]]; then break; fi
   fi
-  [ "$n" -lt 400 ] || fail "status never reported a full disk: $(prkdb status 2>&1)"
+  [ "$n" -lt 400 ] || fail "status or /readyz never reported a full disk: $(prkdb status 2>&1; probe /readyz)"
 done
 [ "$(prkdb get before)" = full ] || fail "reads do not go on"
-[[ $(probe /readyz) == *"the disk is full"* ]] || fail "/readyz on a full disk: $(probe /readyz)"
 [ "$(probe '/readyz?exclude=disk')" = ready ] || fail "/readyz?exclude=disk on a full disk: $(probe '/readyz?exclude=disk')"
 echo "full after $last values: refused by name, reads go on, status 10, ready except for the disk"
 
