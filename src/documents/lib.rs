@@ -30,8 +30,10 @@ pub mod object;
 pub mod quotas;
 pub mod records;
 pub mod reset;
+pub mod shards;
 pub mod status;
 pub mod timestamp;
+pub mod transactions;
 pub mod values;
 
 use self::{
