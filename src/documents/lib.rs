@@ -27,10 +27,13 @@ pub mod lenient;
 pub mod moment;
 pub mod nearest;
 pub mod object;
+pub mod quotas;
 pub mod records;
 pub mod reset;
+pub mod shards;
 pub mod status;
 pub mod timestamp;
+pub mod transactions;
 pub mod values;
 
 use self::{
