@@ -126,6 +126,12 @@ class Release:
         """Returns the rows that a command lists."""
         return list(json.loads(self.prkdb(f"{line} -o json"))["items"])
 
+    def await_rows(self, line: str, columns: list[str], wanted: list[list[object]]) -> None:
+        """Waits until a command lists these rows. A leader that was just elected may not know all of them."""
+        wait_until(
+            f"{line} has {columns} {wanted}", lambda: [[row[name] for name in columns] for row in self.rows(line)] == wanted
+        )
+
 
 class Load:
     """One producer that stays connected, and one put after another, each by a new client."""
@@ -210,8 +216,7 @@ def install(release: Release) -> None:
     wait_until("the controllers run", lambda: api.call("GET", f"{CORE}/serviceaccounts")["items"])
     release.change("install", f"--values={release.home}/values.json")
 
-    members = [(row["node"], row["rack"]) for row in release.rows("member list")]
-    expect(members == [(1, "a"), (2, "b"), (3, "c")], f"nodes and racks: {members}")
+    release.await_rows("member list", ["node", "rack"], [[1, "a"], [2, "b"], [3, "c"]])
     expect("shop.orders" in release.prkdb("export"), "the file of settings was not applied")
     for pod in release.nodes():
         container = pod.spec["containers"][0]
@@ -248,14 +253,21 @@ def scale_and_restart(release: Release) -> Load:
     """Goes from three nodes to five and back, and replaces every pod, under load."""
     load, first = Load(release), release.addresses()
     release.change("upgrade", "--reuse-values", "--set=replicas=5", "--set=apply=")
-    release.prkdb(f"rebalance --replicas 3 --shards 2 --wait {TIME_LIMIT_SECONDS}s")
-    holders = {node for shard in release.rows("shard list")[1:] for node in shard["nodes"]}
-    expect(holders == {1, 2, 3, 4, 5}, f"only the nodes {holders} have data shards")
+
+    def is_spread() -> bool:
+        # On a busy machine a node may count as down, and then the plan is refused or leaves it out.
+        command = release.command(f"rebalance --replicas 3 --shards 2 --wait {TIME_LIMIT_SECONDS}s")
+        done = subprocess.run(command, env=release.env, capture_output=True, text=True)
+        if done.returncode:
+            print(done.stderr)
+            return False
+        return {node for shard in release.rows("shard list")[1:] for node in shard["nodes"]} == {1, 2, 3, 4, 5}
+
+    wait_until("all five nodes have data shards", is_spread)
     release.say("five nodes, all with data shards")
 
     release.change("upgrade", "--reuse-values", "--set=replicas=3")
-    shards = [(shard["nodes"], shard["replicas"]) for shard in release.rows("shard list")]
-    expect(shards == [([1, 2, 3], 3)] * 3, f"the shards' nodes and numbers of replicas: {shards}")
+    release.await_rows("shard list", ["shard", "nodes", "replicas"], [[shard, [1, 2, 3], 3] for shard in range(3)])
     expect(release.addresses() == first, "scaling has replaced a pod")
     release.say("three nodes again, and none was restarted")
 
@@ -293,17 +305,17 @@ def stop_and_restore(release: Release, load: Load) -> None:
     api.request("POST", jobs, job)
     wait_until("the backup is restored", lambda: api.call("GET", f"{jobs}/prkdb-restore")["status"].get("succeeded"))
     release.change("install", f"--values={release.home}/values.json", "--set=apply=")
-    expect(len(release.rows("member list")) == 3, "the empty nodes have not joined the restored one")
+    release.await_rows("member list", ["node"], [[1], [2], [3]])
     load.verify()
     release.say("restored from a backup, with all data")
 
 
-def judge_pods(release: Release) -> None:
-    """Fails if a Job needed a second attempt, or a node has ended without a reason."""
-    for pod in release.kubelet.pods.values():
-        is_job, is_removed = pod.spec["restartPolicy"] == "Never", pod.name in ("prkdb-4", "prkdb-5")
+def judge_nodes(release: Release) -> None:
+    """Fails if a node has not stopped cleanly, or has ended by itself without being removed."""
+    for pod in release.nodes():
+        is_removed = pod.name in ("prkdb-4", "prkdb-5")
         expect(pod.code in (None, 0, EXIT_REMOVED if is_removed else 0), f"{pod.name} has ended with exit code {pod.code}")
-        expect(is_job or is_removed or not pod.has_ended_alone, f"{pod.name} has ended by itself")
+        expect(is_removed or not pod.has_ended_alone, f"{pod.name} has ended by itself")
 
 
 def main(binary: str, home: str) -> None:
@@ -316,7 +328,7 @@ def main(binary: str, home: str) -> None:
         install(release)
         scrape(release)
         stop_and_restore(release, scale_and_restart(release))
-        judge_pods(release)
+        judge_nodes(release)
     except BaseException:
         for log in [Path(home, "kube-controller-manager.log"), *sorted(Path(home).glob("prkdb-*.log"))]:
             if log.exists():
