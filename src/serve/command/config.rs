@@ -218,6 +218,7 @@ mod tests {
     fn an_entry_for_another_node_is_not_taken_for_the_own() {
         let with = |node_id, ports: &[u64]| Args {
             node_id,
+            data_dir: Some("missing".into()),
             peers: ports.iter().map(|port| (*port, format!("127.0.0.1:{port}"))).collect(),
             ..listen("127.0.0.1:2")
         };
