@@ -1,4 +1,4 @@
-// The tables of the page Cluster: nodes with long addresses, shards with their racks, and open transactions.
+// The tables of the page Cluster: nodes with long addresses, shards with their racks, open transactions, and clients.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -36,7 +36,7 @@ async function begin(node, id) {
   assert.equal(added.readInt16BE(added.length - 2), 0);
 }
 
-test("shards show their racks, transactions their ids as text, and only an address wraps", async (t) => {
+test("shards show their racks, transactions and clients their names as text, and only an address wraps", async (t) => {
   const node = await start(t, { args: ["--rack", MARKUP, "--kafka", "127.0.0.1:0"] });
   const ids = ["billing", `${MARKUP}\u202e`, "x".repeat(200)];
   for (const id of ids) {
@@ -58,6 +58,11 @@ test("shards show their racks, transactions their ids as text, and only an addre
   await page.waitForSelector("#shards tbody tr:last-child small:text-is('(1, 3)')");
   assert.deepEqual(await texts("#shards tbody tr:last-child .racks > * > *"), [MARKUP, "(1, 3)", "none", "(2)"]);
   await page.waitForSelector("[data-title=Role] >> text=follower");
+  // A caller of the HTTP API keeps the name of its first request, so this one calls a node that the page does not.
+  const name = `${MARKUP}${"y".repeat(200)}`;
+  await others[0].api("collections/default/keys/k", { method: "PUT", body: "v".repeat(100_000), headers: { "user-agent": name } });
+  await page.waitForSelector("#clients tbody tr:has([data-title=Node]:text-is('2')):has-text('onerror')");
+  assert.ok((await texts("#clients .data")).includes(name.slice(0, 128)));
 
   await page.evaluate(axe.source);
   for (const width of [400, 920, 1280]) {
@@ -86,5 +91,6 @@ test("shards show their racks, transactions their ids as text, and only an addre
     const [nodes, shards] = [...document.querySelectorAll(".card")].map((card) => getComputedStyle(card).filter);
     return nodes === "none" && shards.includes("grayscale") && document.body.dataset.cluster === "critical";
   });
+  await page.waitForSelector("#clients >> text=node 2, 3, which did not answer");
   await page.screenshot({ path: join(process.env.PRKDB_PICTURES ?? node.cwd, "tables-outage.png"), fullPage: true });
 });

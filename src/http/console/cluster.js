@@ -1,4 +1,4 @@
-// The nodes of the cluster, its shards, and its open transactions.
+// The nodes of the cluster, its shards, its open transactions, and its clients.
 
 import { call } from "./api.js";
 import { badge, facts, h, refresh, table } from "./dom.js";
@@ -9,6 +9,7 @@ import { poll } from "./view.js";
 
 /** @typedef {Record<"shard" | "state" | "partitions" | "size_bytes", string> & { leader: string | null, nodes: string[], racks: (string | null)[] }} Shard */
 /** @typedef {Record<"id" | "state" | "age_ms" | "timeout_ms" | "partitions", string> & { owner: string | null }} Transaction */
+/** @typedef {Record<"node" | "id" | "user" | "address" | "protocol" | "name" | "age_ms" | "in_bytes" | "out_bytes" | "throttled_ms", string>} Client */
 
 const ROWS_MAX = 100;
 
@@ -24,14 +25,17 @@ const id = (member) => member.node;
  */
 function part(signal, { title, path, order }, list) {
   const more = h("p", { class: "note", hidden: true });
+  const lacking = h("p", { class: "note", hidden: true });
   const errors = poll(signal, async () => {
-    /** @type {import("./api.js").List<Item>} */
-    const { items } = await call(path);
+    /** @type {import("./api.js").List<Item> & { silent_nodes?: string[] }} */
+    const { items, silent_nodes: silent = [] } = await call(path);
+    lacking.hidden = silent.length === 0;
+    refresh(lacking, `Without the rows of node ${silent.join(", ")}, which did not answer.`);
     list.show(items.sort(order).slice(0, ROWS_MAX));
     more.hidden = items.length <= ROWS_MAX;
     refresh(more, `The first ${ROWS_MAX} of ${count(String(items.length))}.`);
   });
-  return h("section", { class: "part", id: path }, h("h2", {}, title), errors, list.element, more);
+  return h("section", { class: "part", id: path }, h("h2", {}, title), errors, list.element, more, lacking);
 }
 
 /**
@@ -76,6 +80,26 @@ function transactions(signal) {
   return part(signal, { title: "Open transactions", path: "transactions", order: (a, b) => Number(b.age_ms) - Number(a.age_ms) }, list);
 }
 
+/** @param {AbortSignal} signal */
+function clients(signal) {
+  /** @param {Client} item */
+  const key = (item) => `${item.node}/${item.id}`;
+  /** @param {Client} item */
+  const traffic = (item) => Number(item.in_bytes) + Number(item.out_bytes);
+  const list = table("No client is connected.", key, [
+    ["Node", (item) => item.node, "short"],
+    ["User", (item) => item.user],
+    ["Address", (item) => item.address],
+    ["Protocol", (item) => item.protocol, "short"],
+    ["Name", (item) => item.name ? data(item.name) : null, "wide"],
+    ["Age", (item) => duration(item.age_ms), "number"],
+    ["In", (item) => `${size(item.in_bytes)}/s`, "number"],
+    ["Out", (item) => `${size(item.out_bytes)}/s`, "number"],
+    ["Throttled", (item) => item.throttled_ms === "0" ? null : duration(item.throttled_ms), "number"],
+  ]);
+  return part(signal, { title: "Clients", path: "clients", order: (a, b) => traffic(b) - traffic(a) }, list);
+}
+
 /** @param {import("./view.js").View} view */
 export function cluster({ signal }) {
   const summary = h("div");
@@ -102,6 +126,6 @@ export function cluster({ signal }) {
     nodes.show(status.nodes);
     certificates.show(status.nodes.filter((node) => node.node_certificate_expires));
   });
-  return [h("h1", {}, "Cluster"), summary, h("h2", {}, "Nodes"), nodes.element, shards(signal), transactions(signal),
+  return [h("h1", {}, "Cluster"), summary, h("h2", {}, "Nodes"), nodes.element, shards(signal), transactions(signal), clients(signal),
     h("h2", {}, "Certificates"), certificates.element];
 }

@@ -17,8 +17,8 @@ use crate::{
     security::{Action, Resource, Users},
 };
 
-/// How long another node may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+/// How long another node may take to answer, unless the caller has less than twice that.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Admits any user. Returns the caller's name if they may see only themselves.
 fn admit(context: &Context) -> Result<Option<&str>, Failure> {
