@@ -267,7 +267,7 @@ fn quotas_are_planned_after_their_users_and_none_removes_one() {
     assert_eq!(node.plan(text, "--dry-run"), plan);
     assert!(!node.log().contains("the level of the cluster is raised"));
     assert_eq!(node.plan(text, ""), plan);
-    assert!(node.log().contains("level=5"), "{}", node.log());
+    assert!(node.log().contains(r#""level":5"#), "{}", node.log());
     assert!(node.must("export").ends_with(text));
     let changed = "users.shop.read_rate = '1MB/s'\nspace = { 'SHOP.*' = 'none', other = 'none' }";
     let plan = "alter quota shop.* space 200GiB none\nalter quota shop read_rate none 1MB\n";
