@@ -12,6 +12,8 @@ import { poll } from "./view.js";
 /** @typedef {Record<"node" | "id" | "user" | "address" | "protocol" | "name" | "age_ms" | "in_bytes" | "out_bytes" | "throttled_ms", string>} Client */
 
 const ROWS_MAX = 100;
+/** A user or an address of up to this length stays on one line, however long a name beside it is. */
+const UNBROKEN_MAX = 20;
 
 /** @param {import("./status.js").Member} member */
 const id = (member) => member.node;
@@ -80,6 +82,9 @@ function transactions(signal) {
   return part(signal, { title: "Open transactions", path: "transactions", order: (a, b) => Number(b.age_ms) - Number(a.age_ms) }, list);
 }
 
+/** @param {string} text */
+const unbroken = (text) => h("span", { class: text.length <= UNBROKEN_MAX ? "short" : undefined }, text);
+
 /** @param {AbortSignal} signal */
 function clients(signal) {
   /** @param {Client} item */
@@ -88,8 +93,8 @@ function clients(signal) {
   const traffic = (item) => Number(item.in_bytes) + Number(item.out_bytes);
   const list = table("No client is connected.", key, [
     ["Node", (item) => item.node, "short"],
-    ["User", (item) => item.user],
-    ["Address", (item) => item.address],
+    ["User", (item) => unbroken(item.user)],
+    ["Address", (item) => unbroken(item.address)],
     ["Protocol", (item) => item.protocol, "short"],
     ["Name", (item) => item.name ? data(item.name) : null, "wide"],
     ["Age", (item) => duration(item.age_ms), "number"],
