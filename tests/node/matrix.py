@@ -130,7 +130,7 @@ RULES = {  # service/method: (needs, on what, note)
     "Access/RevokeToken": ("administer", "cluster", "as ListTokens"),
     "Access/SetQuota": ("administer", "cluster", ""),
     "Access/ListQuotas": ("list", "quotas", "a user sees their own rates, and the spaces of their collections"),
-    "Access/ListClients": ("list", "clients", "a user sees their own clients"),
+    "Access/ListClients": ("a user", "", "without the role monitor, only their own clients"),
 }
 # Served, but not declared in proto/.
 OTHERS = {

@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn a_pattern_that_no_collection_matches_is_refused() {
-        for pattern in ["", "*.eu", "a*b", "**", "a,b", "a b*", "__groups", "ads.*\n"] {
+        for pattern in ["", "*.eu", "a*b", "**", "a,b", "a b*", "__access", "ads.*\n"] {
             space_pattern(pattern).unwrap_err();
         }
         assert_eq!(space_pattern("Ads.*").unwrap(), "ads.*");
@@ -59,7 +59,7 @@ mod tests {
             ("ads", "ads.clicks", false),
             ("ads", "Ads", true),
             ("*", "x", true),
-            ("*", "__groups", false),
+            ("*", "__access", false),
         ] {
             let name = CollectionName::parse(name).unwrap();
             assert_eq!(is_in_space(pattern, &name), is_in, "{pattern} {name}");

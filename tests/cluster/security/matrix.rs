@@ -79,6 +79,7 @@ fn request(rpc: &str, on: &str) -> Vec<u8> {
         }
         "Members/Drain" => v1::DrainRequest { undo: true }.encode_to_vec(),
         "Members/TransferLeader" => v1::TransferLeaderRequest { to: 9 }.encode_to_vec(),
+        "Access/ListQuotas" => Vec::new(),
         // All others have the name as their first field, which is how a bare string is encoded.
         _ if rpc.starts_with("Access/") => "somebody else".to_owned().encode_to_vec(),
         _ if on == "collection" => collection.encode_to_vec(),
@@ -130,6 +131,7 @@ async fn each_caller_gets_the_answer_of_the_matrix_from_each_node() {
     let cluster = Cluster::secured(3);
     for name in ["orders", "hidden"] {
         cluster.ok(ADMIN, &format!("collection create {name}.eu"));
+        cluster.ok(ADMIN, &format!("quota set --collections {name}.* --space 1GiB"));
         cluster.ok(
             ADMIN,
             &format!("reset-offset {name}.app --topic {name}.eu --to-earliest --allow-new"),
