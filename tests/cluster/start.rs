@@ -67,9 +67,11 @@ async fn peers_that_do_not_fit_are_refused_before_anything_changes() {
     let [one, two, _] = *cluster.addresses.as_slice() else { panic!("three nodes") };
 
     // One node of a new cluster is told of others than the rest.
-    let mut new = Cluster::new(3);
-    new.spawn(0, &[]);
-    let (code, said) = refused(&new, 2, &format!("1={}", new.addresses.first().unwrap()));
+    // Node 1 reaches no peer: it would see the difference too, and might end before node 3 has asked it.
+    let mut new = Cluster::new(4);
+    let [first, absent, _, unused] = *new.addresses.as_slice() else { panic!("four addresses") };
+    new.spawn_alone(0, &["--peers", &format!("2={absent},3={unused}")]);
+    let (code, said) = refused(&new, 2, &format!("1={first}"));
     assert_eq!(code, Some(7), "{said}");
     assert!(said.contains("this node was given a list of nodes 1, 3, node 1"), "{said}");
     cluster.kill(&[2]);
