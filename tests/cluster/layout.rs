@@ -1,6 +1,6 @@
 //! Where the shards of a cluster are, as `shard list` and the data directories show it.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, thread};
 
 use prkdb_testkit::wait_until;
 use serde_json::Value;
@@ -63,17 +63,49 @@ impl Cluster {
     /// Runs a line until it succeeds: a node that has just started or died may still count as the opposite.
     #[track_caller]
     pub(crate) fn insist(&self, node: usize, line: &str) {
-        wait_until(line, || self.line(node, line).output().unwrap().status.success());
+        let mut last = LastSeen::default();
+        wait_until(line, || {
+            let output = self.line(node, line).output().unwrap();
+            last.0 = format!("{output:?}");
+            output.status.success()
+        });
+    }
+
+    /// Returns the reasons of `status`; `None` if it prints no document.
+    fn reasons(&self, node: usize) -> Option<Vec<Value>> {
+        let status = text(&self.line(node, "status -o json").output().unwrap());
+        serde_json::from_str::<Value>(&status).ok()?["reasons"].as_array().cloned()
     }
 
     /// Waits until `status` has a reason with this code and these words.
     #[track_caller]
     pub(crate) fn await_reason(&self, node: usize, code: &str, words: &str) {
         wait_until(&format!("the status has {code}: {words}"), || {
-            let status = text(&self.line(node, "status -o json").output().unwrap());
-            let status: Value = serde_json::from_str(&status).unwrap_or_default();
-            let mut reasons = status["reasons"].as_array().into_iter().flatten();
+            let mut reasons = self.reasons(node).into_iter().flatten();
             reasons.any(|it| it["code"] == code && it["message"].as_str().unwrap().contains(words))
         });
+    }
+
+    /// Waits until `status` finds nothing wrong with the cluster. The disk of the machine may be nearly full.
+    #[track_caller]
+    pub(crate) fn await_healthy(&self, node: usize) {
+        let mut last = LastSeen::default();
+        wait_until("the status is healthy", || {
+            let reasons = self.reasons(node);
+            last.0 = format!("{reasons:?}");
+            reasons.is_some_and(|reasons| reasons.iter().all(|it| it["code"] == "disk_low"))
+        });
+    }
+}
+
+/// What a wait saw last. It is printed if the wait fails.
+#[derive(Default)]
+struct LastSeen(String);
+
+impl Drop for LastSeen {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("last seen: {}", self.0);
+        }
     }
 }

@@ -91,7 +91,7 @@ fn after_a_rebalance_the_catalogue_survives_the_rack_of_the_first_nodes() {
         let racks: BTreeSet<char> = data.iter().filter_map(|it| RACKS.chars().nth(*it)).collect();
         racks.len() == 3 && voting_racks(&cluster, 0, RACKS) == "aabbc"
     });
-    cluster.insist(0, "status");
+    cluster.await_healthy(0);
     let listed = cluster.must(0, "member list --columns rack --no-headers");
     assert_eq!(
         listed.split_whitespace().collect::<String>(),
