@@ -1,19 +1,28 @@
 //! Server-sent events. A reader that falls behind holds up only its own stream.
 
-use std::{convert::Infallible, fmt::Display, io::Write as _, time::Duration};
+use std::{convert::Infallible, fmt::Display, io::Write as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{body::Frame, header::HeaderName};
+use prkdb_client::ErrorCode;
+use prkdb_documents::failure::Failure;
+use prkdb_node::Node;
 use serde::Serialize;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Call, Result, reply};
 
 /// Interval of comments on an idle stream, so that proxies keep it open.
 const COMMENT_EVERY: Duration = Duration::from_secs(15);
+/// A stream ends when this many checks in a row have found the node cut off.
+const CUT_OFF_CHECKS: u32 = 3;
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The events that are not sent yet.
@@ -51,12 +60,25 @@ impl Events {
     }
 }
 
+/// Waits until the node has reached no majority for a while. Its own client would keep trying, while the reader could go on at
+/// another node.
+async fn cut_off(node: &Node) -> Failure {
+    let mut checks = 0;
+    while checks < CUT_OFF_CHECKS {
+        sleep(CHECK_EVERY).await;
+        checks = if node.cluster().is_cut_off() { checks + 1 } else { 0 };
+    }
+    let message = format!("node {} reaches no majority of the cluster", node.node_id());
+    Failure::of(ErrorCode::NoLeader, message).hint("resume at another node, with Last-Event-ID")
+}
+
 /// Answers with the events that `send` adds. Its error is the last event.
 pub(super) fn stream<F>(call: &Call, send: impl FnOnce(Events) -> F) -> Result
 where
     F: Future<Output = Result<()>> + Send + 'static,
 {
     let (place, stop) = (call.api.limits.stream()?, call.api.stop.clone());
+    let node = Arc::clone(&call.api.node);
     let (chunks, received) = mpsc::channel(1);
     let sending = send(Events {
         text: Vec::new(),
@@ -64,6 +86,12 @@ where
         has_int_strings: call.has_int_strings,
     });
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
+        let sending = async {
+            tokio::select! {
+                sent = sending => sent,
+                failure = cut_off(&node) => Err(failure.into()),
+            }
+        };
         if let Some(Err(error)) = stop.run_until_cancelled(sending).await {
             let mut text = b"event: error\ndata: ".to_vec();
             reply::add_line(&mut text, &error.failure.to_json(), false);

@@ -1,8 +1,11 @@
 //! Every shard has a majority, so clients must not wait: broken links, and leaders that change.
 
+use std::process::{Command, Stdio};
+
 use prkdb_client::Transport;
-use prkdb_testkit::wait_until;
+use prkdb_testkit::{free_addresses, wait_until};
 use prkdb_types::ErrorCode;
+use tokio::task::block_in_place;
 
 use crate::{
     clients::client_of,
@@ -44,6 +47,28 @@ async fn a_reader_leaves_a_leader_that_is_cut_off() {
     let next = cluster.leader_among(&others).await;
     cluster.append(next, "t", "after\n");
     readers.iter().for_each(|reader| reader.wait_for("after"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn event_streams_end_at_a_node_that_is_cut_off() {
+    let mut cluster = Cluster::with_wires(3).await;
+    let http = free_addresses(1).remove(0).to_string();
+    block_in_place(|| {
+        cluster.kill(&[2]);
+        cluster.http = Some(http.clone());
+        cluster.spawn(2, &[]);
+        cluster.await_ready(2);
+    });
+    cluster.insist(0, "put k before");
+    let readers = ["records", "keys"].map(|part| {
+        let mut curl = Command::new("curl");
+        curl.args(["-sN", "--noproxy", "*", "-H", "Accept: text/event-stream"]);
+        curl.arg(format!("http://{http}/v1/collections/default/{part}"));
+        Follower::start(curl.stdout(Stdio::piped()))
+    });
+    readers.iter().for_each(|reader| reader.wait_for("before"));
+    cluster.wires().cut([(2, 0), (0, 2), (2, 1), (1, 2)]);
+    readers.iter().for_each(|reader| reader.wait_for("node 3 reaches no majority"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

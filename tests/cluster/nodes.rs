@@ -26,6 +26,8 @@ pub(crate) struct Cluster {
     wires: Option<Wires>,
     /// The name of a defect that every node has on purpose.
     pub(crate) planted_bug: Option<&'static str>,
+    /// Where the next node that starts serves HTTP.
+    pub(crate) http: Option<String>,
 }
 
 /// Runs a node that must refuse to start. Returns its exit code and its error.
@@ -48,6 +50,7 @@ impl Cluster {
             first_disk: None,
             wires: None,
             planted_bug: None,
+            http: None,
         }
     }
 
@@ -141,11 +144,12 @@ impl Cluster {
     /// Returns the command that starts a node with other peers.
     pub(crate) fn command_with(&self, node: usize, peers: &str) -> Command {
         let binary = env!("CARGO_BIN_EXE_prkdb");
+        let http = ["--http", self.http.as_deref().unwrap_or("none")];
         let mut command = prkdb_testkit::serve(binary, self.home.path(), &self.log(node));
         command
             .envs(self.planted_bug.map(|name| ("PRKDB_PLANTED_BUG", name)))
             .args(["--log-format", "json"])
-            .args(if self.options.contains(&"--config") { &[][..] } else { &["--http", "none"] })
+            .args(if self.options.contains(&"--config") { &[][..] } else { &http })
             .args(if self.options.is_empty() {
                 &["--segment-bytes", "1MiB"]
             } else {

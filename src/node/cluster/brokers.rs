@@ -1,7 +1,7 @@
 //! Where the nodes serve Kafka clients. Each node asks the others, and so also learns which of them are up.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::{Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicU64},
     time::Duration,
@@ -81,20 +81,24 @@ impl<'a> Cluster<'a> {
         loop {
             let mut members = self.members();
             members.retain(|member| ![0, self.node.node_id()].contains(&member.node_id));
-            join_all(members.iter().map(|member| self.ask_broker(&member.address))).await;
-            // A node that is cut off still names the others: its clients may reach them.
-            if !self.is_cut_off() {
+            let asked = members.iter().map(|member| self.ask_broker(&member.address));
+            let answered: BTreeSet<u64> = join_all(asked).await.into_iter().flatten().collect();
+            let voters = self.node.voters_of_shard(0);
+            let is_there = |node: &&u64| **node == self.node.node_id() || answered.contains(node);
+            // A node that is cut off still names the others: its clients may reach them. Only these answers tell in time.
+            if voters.iter().filter(is_there).count() > voters.len() / 2 {
                 self.brokers.others().retain(|_, (_, answered)| answered.elapsed() < SILENCE_MAX);
             }
             sleep(ASK_INTERVAL).await;
         }
     }
 
-    async fn ask_broker(self, address: &str) {
-        let answer = self.introduce(address).await.ok().and_then(|reply| reply.from);
-        if let Some(from) = answer.filter(|from| *from.cluster_id == self.node.cluster_id()) {
-            let addresses = [vec![from.kafka_address], from.further_kafka_addresses].concat();
-            self.brokers.others().insert(from.node_id, (addresses, Instant::now()));
-        }
+    /// Notes the Kafka addresses of the node at an address; returns its id if it answers.
+    async fn ask_broker(self, address: &str) -> Option<u64> {
+        let answer = self.introduce(address).await.ok()?.from;
+        let from = answer.filter(|from| *from.cluster_id == self.node.cluster_id())?;
+        let addresses = [vec![from.kafka_address], from.further_kafka_addresses].concat();
+        self.brokers.others().insert(from.node_id, (addresses, Instant::now()));
+        Some(from.node_id)
     }
 }
