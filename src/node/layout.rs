@@ -49,6 +49,11 @@ pub(crate) struct Founder {
     pub(crate) incarnation: u64,
 }
 
+impl Founder {
+    /// No directory may begin the shard: the nodes delete what they have of an earlier beginning.
+    pub(crate) const NOBODY: Self = Self { node: u64::MAX, incarnation: 0 };
+}
+
 impl Layout {
     /// Returns the layout of a cluster, if it has stored one.
     pub(crate) fn read(catalog: &Catalog, cluster: [u8; 16]) -> Option<Self> {

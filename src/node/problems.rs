@@ -263,11 +263,9 @@ fn report_layout(
         } else if node.check_leads(0).is_ok() && node.leader_of_shard(*shard).is_none() {
             // The nodes of the shard report this, too, but all of them may be down.
             match row.founder {
-                Some(founder) if !cluster.is_up(founder.node) => {
-                    let message = format!(
-                        "the new shard {shard} waits for node {}, which is down",
-                        founder.node
-                    );
+                Some(founder) if let Some(down) = cluster.awaited_by_new_shard(founder) => {
+                    let message =
+                        format!("the new shard {shard} waits for node {down}, which is down");
                     report(
                         Degraded,
                         "move_stuck",

@@ -11,6 +11,8 @@ pub enum Bug {
     StaleCatalog,
     /// A joining node gets its vote in the metadata shard alone, as if the leader had died at that moment.
     VoteInOneShard,
+    /// No new replica of a data shard gets a vote, so a new shard stays with the node that began it.
+    LearnersGetNoVote,
     /// Checksums are computed and not compared.
     CrcNotChecked,
     /// Headers report one more entry as synced than really is.

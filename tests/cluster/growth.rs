@@ -184,3 +184,40 @@ fn a_dead_node_is_replaced_and_a_standby_has_every_shard() {
     cluster.kill(&[others[0]]);
     assert_eq!(cluster.must(4, "get k"), "kept");
 }
+
+#[test]
+fn a_new_shard_whose_first_node_is_lost_begins_again() {
+    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB"]);
+    cluster.start_alone(0, &[]);
+    join(&mut cluster, &[1, 2]);
+    let is_raised = |node| cluster.has_logged(node, "older releases cannot join");
+    wait_until("the cluster has its level", || (0..3).any(is_raised));
+    cluster.must(0, "put k kept");
+
+    // The new shard stops halfway: one node votes, and the others have replicas that cannot elect a leader.
+    cluster.kill(&[0, 1, 2]);
+    cluster.planted_bug = Some("LearnersGetNoVote");
+    cluster.start_again(&[0, 1, 2]);
+    cluster.insist(0, "rebalance --replicas 3 --shards 2");
+    wait_until("every node has the shard", || (0..3).all(|node| cluster.stored(node).len() == 2));
+    let mut leader = None;
+    wait_until("the shard has a leader", || {
+        leader = cluster.shards(0)[2].leader;
+        leader.is_some()
+    });
+    let lost = leader.unwrap();
+    let others = [(lost + 1) % 3, (lost + 2) % 3];
+    cluster.kill(&[0, 1, 2]);
+    cluster.planted_bug = None;
+    fs::remove_dir_all(cluster.data(lost)).unwrap();
+    cluster.start_again(&others);
+    let waits = format!("the new shard 2 waits for node {}", lost + 1);
+    cluster.await_reason(others[0], "move_stuck", &waits);
+
+    cluster.insist(others[0], &format!("member replace {} --yes", lost + 1));
+    cluster.start_alone(lost, &["--join", &cluster.addresses[others[0]].to_string()]);
+    cluster.await_placed(&[0, 1, 2]);
+    cluster.await_healthy(lost);
+    assert_eq!(cluster.must(lost, "get k"), "kept");
+    cluster.insist(0, "backup create whole");
+}

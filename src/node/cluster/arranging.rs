@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use prkdb_storage::bug::bug;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
@@ -92,6 +93,7 @@ impl Cluster<'_> {
             |id: u64| replicas.iter().find(|it| it.id == id).ok_or("the members have changed");
         match self.change_of(handle) {
             None => Ok(()),
+            Some(Change::Promote { .. }) if bug!(LearnersGetNoVote) => Ok(()),
             Some(Change::Promote { new, old }) => {
                 let (new, old) = (find(new)?, old.map(find).transpose()?);
                 if !handle.group.catches_up(new).await {

@@ -13,8 +13,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::{Cluster, Removal, plan::Picture};
-use crate::{Node, catalog, layout::Layout, outcome::Failure};
+use super::{Cluster, Removal, founding::Examined, plan::Picture};
+use crate::{
+    Node, catalog,
+    layout::{Founder, Layout},
+    outcome::Failure,
+};
 
 /// Interval of the checks.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -23,14 +27,20 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub(crate) async fn keep_layout(node: Arc<Node>, stop: CancellationToken) {
     // Only what this node has seen as the leader counts: before, it may have been cut off itself.
     let mut down_since = BTreeMap::new();
+    let mut examined = Examined::default();
     let keeping = async {
         loop {
             sleep(PAUSE).await;
             let leads = node.shard(0).is_ok_and(|it| it.is_leading() && !it.group.is_cut_off());
             let Some(layout) = node.shards().layout().filter(|_| leads) else {
                 down_since.clear();
+                examined = Examined::default();
                 continue;
             };
+            if let Err(failure) = Box::pin(node.cluster().begin_again(&layout, &mut examined)).await
+            {
+                debug!(%failure, "cannot examine the new shards; will retry");
+            }
             let dead = node.cluster().dead_nodes(&layout, &mut down_since);
             if let Err(failure) = Box::pin(keep(&node, &layout, &dead)).await {
                 debug!(%failure, "cannot keep the layout; will retry");
@@ -127,6 +137,7 @@ impl Cluster<'_> {
         for ((shard, row), placed) in next.rows.iter_mut().zip(after.shards.values_mut()) {
             let view = self.shard_view(*shard);
             match row.founder {
+                Some(Founder::NOBODY) => {}
                 Some(_) if Self::is_in_place(&view, row) => row.founder = None,
                 // A directory that is gone for good cannot return with another beginning of the log.
                 Some(founder) if view.leader == 0 && !self.is_reported(*shard) => {

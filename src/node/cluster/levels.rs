@@ -34,6 +34,8 @@ pub(super) const LEVEL_OF_REPAIRS: u32 = 2;
 pub(super) const LEVEL_OF_ROWS: u32 = 2;
 /// The level that lets a voter of the metadata shard pass its vote on, and stay a member.
 pub(super) const LEVEL_OF_VOTES: u32 = 5;
+/// The level that lets a new shard give up its replicas, and begin again.
+pub(super) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
 
 /// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
 const CLUSTER_ROW: u32 = 0;

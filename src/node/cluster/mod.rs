@@ -8,7 +8,8 @@
 //!
 //! Once an operator has stored a layout (`placing`, by `plan`), each data shard is on some nodes only. Nodes start and delete
 //! their replicas (`moving`), each shard's leader changes its own members (`arranging`), and the leader of the metadata shard
-//! replaces dead nodes (`layout_upkeep`) and spreads its own votes (`voting`). No command takes a node that a shard needs (`spare`).
+//! replaces dead nodes (`layout_upkeep`), lets a new shard that has lost a node begin again (`founding`), and spreads its own votes
+//! (`voting`). No command takes a node that a shard needs (`spare`).
 //!
 //! Does not know: the requests of clients.
 
@@ -21,6 +22,7 @@ mod brokers;
 mod callers;
 mod changes;
 mod ends;
+mod founding;
 mod intake;
 mod introduction;
 mod joining;

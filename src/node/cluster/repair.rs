@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::state::{Repair, Repairs};
 use super::{
-    Cluster, bootstrap::refuse, levels::LEVEL_OF_REPAIRS, moving, replacing::STEP_TIME_MAX,
-    reports::Fitness,
+    Cluster, bootstrap::refuse, founding, levels::LEVEL_OF_REPAIRS, moving,
+    replacing::STEP_TIME_MAX, reports::Fitness,
 };
 use crate::{
     Node, NodeError,
@@ -85,6 +85,9 @@ async fn step(
     let (cluster, shards) = (node.cluster(), node.shards());
     if shards.has_row(shard) {
         shards.mark_placed(node).await?;
+    }
+    if founding::abandon(node, shard).await? {
+        return Ok(PAUSE);
     }
     let Some(finding) = cluster.repairs.finding(shard) else {
         if shards.has_row(shard) {

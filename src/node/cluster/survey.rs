@@ -56,6 +56,11 @@ pub(super) fn has_log(node: &v1::Introduction, replica: &v1::ReplicaReport) -> b
 }
 
 impl Survey<'_> {
+    /// Returns all answers.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &v1::Introduction> {
+        self.nodes.iter()
+    }
+
     /// Returns the answer of a node.
     pub(super) fn of(&self, node: u64) -> Option<&v1::Introduction> {
         self.nodes.iter().find(|answer| answer.node_id == node)

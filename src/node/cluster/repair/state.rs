@@ -137,7 +137,7 @@ impl Repairs {
             .clone()
     }
 
-    pub(super) fn finding(&self, shard: u32) -> Option<Finding> {
+    pub(crate) fn finding(&self, shard: u32) -> Option<Finding> {
         lock(&self.0).open.get(&shard).map(|repair| repair.finding.clone())
     }
 
