@@ -83,6 +83,9 @@ impl Disk for MayNotSync {
     fn remove(&self, path: &Path) -> io::Result<()> {
         RealDisk.remove(path)
     }
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.remove_dir_all(dir)
+    }
     fn exists(&self, path: &Path) -> io::Result<bool> {
         RealDisk.exists(path)
     }

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use prkdb_storage::{dir::DataDir, disk::RealDisk};
+use prkdb_storage::dir::DataDir;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -37,7 +37,7 @@ impl Node {
 
 /// Saves the difference whenever it has changed, until the node stops.
 pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: CancellationToken) {
-    let mut saved_ms = directory.clock_offset_ms(&RealDisk).unwrap_or(0);
+    let mut saved_ms = directory.clock_offset_ms(node.disk()).unwrap_or(0);
     loop {
         tokio::select! {
             () = tokio::time::sleep(PAUSE) => {}
@@ -54,7 +54,8 @@ pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: Cancell
             continue;
         }
         let place = Arc::clone(&directory);
-        let save = move || place.save_clock_offset(&RealDisk, offset_ms);
+        let disk = Arc::clone(&node.disk);
+        let save = move || place.save_clock_offset(disk.as_ref(), offset_ms);
         match off_runtime("clock", save).await {
             Ok(Ok(())) => {
                 info!(offset_ms, "the clock was set; times to live are not affected");

@@ -36,6 +36,7 @@ pub mod last_backup;
 mod layout;
 pub mod limits;
 mod log_time;
+mod machine;
 pub mod metrics;
 pub mod outcome;
 mod placement;
@@ -68,6 +69,7 @@ pub use core::Node;
 pub use error::NodeError;
 pub use janitor::trim;
 pub use kafka_config::KafkaConfig;
+pub use machine::Machine;
 pub use placement::Leader;
 pub use raft::log_filter;
 #[cfg(debug_assertions)]

@@ -2,11 +2,10 @@
 
 use std::{fmt, path::Path, sync::Arc};
 
-use prkdb_storage::clock::{Clock as _, SystemClock};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
-    Config, Node, NodeError,
+    Config, Machine, Node, NodeError,
     core::Phase,
     fatal::Fatal,
     server::{
@@ -18,9 +17,7 @@ use crate::{
 
 /// Returns a node that has opened neither its directory nor its shards.
 pub fn without_shards(config: Config, phase: Phase) -> Arc<Node> {
-    let clock = Arc::new(SystemClock::new());
-    let (advertised, started) = ("127.0.0.1:0".to_owned(), clock.monotonic());
-    let node = Arc::new(Node::new(config, advertised, clock, started));
+    let node = Arc::new(Node::new(config, "127.0.0.1:0".to_owned(), Machine::default()));
     node.enter(phase);
     node
 }
@@ -62,7 +59,7 @@ impl Running {
 
     async fn start_shards(&self) -> Result<Booted, NodeError> {
         let Self { node, runtime, fatal, .. } = self;
-        let directory = Arc::new(try_open_directory(node.config(), None, node.clock())?);
+        let directory = Arc::new(try_open_directory(node, None)?);
         node.adopt(directory.identity().clone());
         let (opened, _) = server::open::open_replicas(node, &directory, None).await?;
         let booted = boot::start(node, &directory, opened, true, runtime.handle(), fatal).await?;

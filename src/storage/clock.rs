@@ -10,10 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use rustix::{
-    rand::{GetRandomFlags, getrandom},
-    time::{ClockId, clock_gettime},
-};
+use rustix::time::{ClockId, clock_gettime};
 
 /// A source of time.
 pub trait Clock: Send + Sync + Debug {
@@ -163,13 +160,8 @@ impl OsRng {
         Ok(fresh)
     }
 
-    /// A call for up to 256 bytes is never cut short or interrupted once the generator is ready,
-    /// which the first call waits for.
     fn refill(&mut self) -> io::Result<()> {
-        let mut filled = 0;
-        while let Some(rest) = self.block.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-            filled += rustix::io::retry_on_intr(|| getrandom(&mut *rest, GetRandomFlags::empty()))?;
-        }
+        getrandom::fill(&mut self.block)?;
         self.used = 0;
         Ok(())
     }

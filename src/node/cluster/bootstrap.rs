@@ -7,10 +7,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use prkdb_proto::v1;
-use prkdb_storage::{
-    dir::{ClusterId, Identity, ReplicaDir},
-    disk::RealDisk,
-};
+use prkdb_storage::dir::{ClusterId, Identity, ReplicaDir};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -234,7 +231,7 @@ pub(super) struct Own {
 impl Own {
     pub(super) fn of(node: &Node) -> Self {
         let replica = node.identity().map_or(0, Identity::replica);
-        let dirs = ReplicaDir::list(&RealDisk, &node.config().data_dir).unwrap_or_default();
+        let dirs = ReplicaDir::list(node.disk(), &node.config().data_dir).unwrap_or_default();
         let was_repaired =
             replica != 0 && dirs.iter().any(|dir| dir.shard() == 0 && dir.id().is_some());
         Self {

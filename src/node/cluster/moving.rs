@@ -77,8 +77,9 @@ pub(super) async fn delete(node: &Arc<Node>, shard: u32) -> Result<(), NodeError
     node.shards().mark_placed(node).await?;
     node.shards().stop_second(shard).await;
     node.shards().stop(shard).await?;
-    let path = node.config().data_dir.clone();
-    off_runtime("move", move || files::remove_replicas(&path, shard, None)).await??;
+    let (disk, path) = (Arc::clone(&node.disk), node.config().data_dir.clone());
+    off_runtime("move", move || files::remove_replicas(disk.as_ref(), &path, shard, None))
+        .await??;
     node.cluster().repairs.cancel(shard);
     info!(shard, "a replica is deleted: other nodes have the shard");
     Ok(())

@@ -11,7 +11,6 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use prkdb_proto::v1::{self, replace_reply::State};
-use prkdb_storage::disk::{Disk as _, RealDisk};
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -167,7 +166,7 @@ async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeErro
     shards.stop_second(shard).await;
     let (owner, dir) = (Arc::clone(node), new.dir.clone());
     let remove = move || {
-        files::remove_replicas(&owner.config().data_dir, shard, Some(&dir))?;
+        files::remove_replicas(owner.disk(), &owner.config().data_dir, shard, Some(&dir))?;
         owner.cluster().repairs.finish(&owner, shard);
         Ok(())
     };
@@ -178,7 +177,7 @@ impl Cluster<'_> {
     /// Takes up the repairs that the start has begun or found unfinished.
     pub(crate) fn resume_repairs(self) {
         let (shards, now_ms) = (self.node.shards(), self.node.clock().wall_ms());
-        self.repairs.load_history(&self.node.config().data_dir);
+        self.repairs.load_history(self.node.disk(), &self.node.config().data_dir);
         for handle in shards.numbers().flat_map(|shard| shards.both(shard)) {
             if let Some(finding) = &handle.begun_for {
                 self.repairs.begin(handle.number, finding, now_ms);
@@ -336,8 +335,9 @@ impl Cluster<'_> {
                 "the node has had {count} repairs in 24 hours (--repairs-per-day): replace its disk"
             ));
         }
-        let (needed, taken) = files::sizes(&config.data_dir, shard, new.map(|new| &new.dir));
-        let free = RealDisk.space(&config.data_dir).map_or(u64::MAX, |space| space.free);
+        let (needed, taken) =
+            files::sizes(self.node.disk(), &config.data_dir, shard, new.map(|new| &new.dir));
+        let free = self.node.disk().space(&config.data_dir).map_or(u64::MAX, |space| space.free);
         (needed.saturating_sub(taken) > free).then(|| {
             format!(
                 "a second copy needs {needed} bytes: free space, or stop the node and empty its data directory"

@@ -9,7 +9,6 @@ use std::{
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
-use prkdb_storage::disk::{Disk as _, RealDisk};
 use tokio_util::sync::CancellationToken;
 
 use super::Cluster;
@@ -116,7 +115,10 @@ impl Cluster<'_> {
 
     /// Returns the free and the total bytes of this node's disk.
     pub(super) fn disk_space(self) -> (u64, u64) {
-        RealDisk.space(&self.node.config().data_dir).map_or((0, 0), |it| (it.free, it.total))
+        self.node
+            .disk()
+            .space(&self.node.config().data_dir)
+            .map_or((0, 0), |it| (it.free, it.total))
     }
 
     /// Keeps what another node of this cluster says about itself.

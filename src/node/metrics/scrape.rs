@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use prkdb_proto::v1::Severity;
-use prkdb_storage::{
-    ShardStats,
-    disk::{Disk as _, RealDisk},
-};
+use prkdb_storage::ShardStats;
 
 use crate::{
     Node,
@@ -84,7 +81,7 @@ impl<'n> Scrape<'n> {
     pub(super) fn of(node: &'n Node) -> Self {
         Self {
             node,
-            space: RealDisk.space(&node.config().data_dir).ok().map(|it| (it.free, it.total)),
+            space: node.disk().space(&node.config().data_dir).ok().map(|it| (it.free, it.total)),
             lags: groups::lags(node),
             stats: node
                 .shards()

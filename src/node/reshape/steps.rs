@@ -9,7 +9,6 @@ use prkdb_proto::v1::{
 };
 use prkdb_storage::{
     Piece, PieceCursor, Shard, StorageError,
-    disk::{Disk as _, RealDisk},
     kv::{layout::SPLIT_KEY_BYTES_MAX, lineage::annex_of, role::Phase},
 };
 use prkdb_types::ErrorCode;
@@ -125,7 +124,9 @@ fn separator(below: &[u8], mut key: Vec<u8>) -> Bytes {
 fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
     let (config, id, shard, number) = (node.config(), node.node_id(), &handle.shard, handle.number);
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
-    if let Some(space) = RealDisk.space(&config.data_dir).ok().filter(|space| space.free < needed) {
+    if let Some(space) =
+        node.disk().space(&config.data_dir).ok().filter(|space| space.free < needed)
+    {
         let message = format!(
             "shard {number} has no room: the move needs {needed} bytes, and the disk of node {id} has {} free",
             space.free

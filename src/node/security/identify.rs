@@ -149,12 +149,11 @@ mod tests {
 
     use super::*;
     use crate::{Config, security::SecurityConfig};
-    use prkdb_storage::clock::SystemClock;
 
     #[tokio::test]
     async fn another_machine_may_not_send_secrets_in_the_clear() {
         let config = Config::new("unused".into(), 1 << 30);
-        let node = Node::new(config, String::new(), Arc::new(SystemClock::new()), Duration::ZERO);
+        let node = Node::new(config, String::new(), crate::Machine::default());
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(
             ClusterKey::generate(None, node.clock().wall_ms()).unwrap().expose().as_bytes(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use prkdb_storage::{dir::DataDir, disk::RealDisk};
+use prkdb_storage::dir::DataDir;
 use tokio::{runtime::Handle, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -53,7 +53,7 @@ pub(crate) async fn start(
             hint: "in a cluster, raise the retention with: prkdb collection alter".to_owned(),
         });
     }
-    if let Some(offset_ms) = directory.clock_offset_ms(&RealDisk) {
+    if let Some(offset_ms) = directory.clock_offset_ms(node.disk()) {
         // Reports of other nodes take precedence.
         let _known = node.clock_ahead_ms.set(offset_ms);
     }
@@ -64,7 +64,7 @@ pub(crate) async fn start(
         let (place, owner) = (directory.path().to_owned(), Arc::clone(node));
         let measure = move || {
             let configured = owner.config().election_timeout;
-            sync_time::election_timeout(configured, &place, owner.clock())
+            sync_time::election_timeout(configured, &place, &owner)
         };
         off_runtime("sync", measure).await?
     };

@@ -3,13 +3,13 @@
 use std::{io, path::Path, time::Duration};
 
 use prkdb_storage::{
-    clock::{Clock, OsRng},
+    clock::OsRng,
     dir::{self, ClusterId, DataDir, DirError, Kind, Wanted},
     disk::{Disk, Privacy, RealDisk},
 };
 use tracing::warn;
 
-use crate::{Config, NodeError};
+use crate::{Config, Node, NodeError};
 
 /// How often the lock of a process that is ending is tried again, and the pause between.
 const LOCK_TRIES: u32 = 100;
@@ -32,33 +32,32 @@ pub fn owner(path: &Path) -> Option<u64> {
 
 /// Opens and locks the data directory. Waits for a process that was killed to release it.
 pub(crate) async fn open_directory(
-    config: &Config,
+    node: &Node,
     joined: Option<(ClusterId, u64)>,
-    clock: &dyn Clock,
 ) -> Result<DataDir, NodeError> {
     for _ in 0..LOCK_TRIES {
-        match try_open_directory(config, joined, clock) {
+        match try_open_directory(node, joined) {
             Err(NodeError::Directory(DirError::Locked { holder, .. })) if holder.is_ending() => {
                 tokio::time::sleep(LOCK_PAUSE).await;
             }
             opened => return opened,
         }
     }
-    try_open_directory(config, joined, clock)
+    try_open_directory(node, joined)
 }
 
 /// Opens and locks the data directory, or names the process that holds it.
 pub(crate) fn try_open_directory(
-    config: &Config,
+    node: &Node,
     joined: Option<(ClusterId, u64)>,
-    clock: &dyn Clock,
 ) -> Result<DataDir, NodeError> {
+    let (config, clock) = (node.config(), node.clock());
     let path = &config.data_dir;
     if config.creates_parent {
-        create_parent(path)?;
+        create_parent(node.disk(), path)?;
     }
     let directory =
-        DataDir::open(&RealDisk, path, &wanted(config, joined), clock, &mut random(path)?)?;
+        DataDir::open(node.disk(), path, &wanted(config, joined), clock, &mut random(path)?)?;
     let dir = config.data_dir.display();
     match directory.privacy() {
         Privacy::WasPrivate => {}
@@ -72,17 +71,17 @@ pub(crate) fn try_open_directory(
 }
 
 /// Creates the parent of a data directory, if it is missing.
-fn create_parent(path: &Path) -> Result<(), NodeError> {
+fn create_parent(disk: &dyn Disk, path: &Path) -> Result<(), NodeError> {
     let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) else {
         return Ok(());
     };
     let failed = |action| move |source| NodeError::Io { action, path: parent.into(), source };
-    match RealDisk.create_dir(parent) {
+    match disk.create_dir(parent) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         created => {
             created.map_err(failed("create"))?;
             let above = parent.parent().filter(|above| !above.as_os_str().is_empty());
-            RealDisk.sync_dir(above.unwrap_or(Path::new("."))).map_err(failed("sync the name of"))
+            disk.sync_dir(above.unwrap_or(Path::new("."))).map_err(failed("sync the name of"))
         }
     }
 }

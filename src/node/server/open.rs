@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prkdb_storage::{
     Shard,
     dir::{DataDir, DirError, ReplicaDir},
-    disk::{ReadOnlyDisk, RealDisk},
+    disk::ReadOnlyDisk,
 };
 use tracing::warn;
 
@@ -35,8 +35,8 @@ pub(super) async fn replace_identity(node: &Node, damaged: DirError) -> Result<R
     };
     let (path, rng) = (&config.data_dir, &mut directory::random(&config.data_dir)?);
     // The logs name their cluster, too. Those of another one must not be replaced.
-    for dir in ReplicaDir::list(&RealDisk, path)? {
-        let (disk, shard) = (Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk))), dir.shard());
+    for dir in ReplicaDir::list(node.disk(), path)? {
+        let (disk, shard) = (Arc::new(ReadOnlyDisk::new(Arc::clone(&node.disk))), dir.shard());
         let options = files::shard_options(config, cluster_id.0, shard);
         if let Err(source) = Shard::judge(disk, dir.path(), &options, rng, node.clock().wall_ms())
             && source.damaged_file().is_none()
@@ -46,7 +46,7 @@ pub(super) async fn replace_identity(node: &Node, damaged: DirError) -> Result<R
     }
     let wanted = directory::wanted(config, Some((cluster_id, node_id)));
     let why = Finding::new(Cause::DamagedIdentity, &damaged).to_note();
-    DataDir::replace_identity(&RealDisk, path, (&wanted, &why), node.clock(), rng)?;
+    DataDir::replace_identity(node.disk(), path, (&wanted, &why), node.clock(), rng)?;
     Ok(role)
 }
 
@@ -60,15 +60,15 @@ pub(crate) async fn open_replicas(
     mut role: Option<Role>,
 ) -> Result<(Vec<Found<Open>>, bool), NodeError> {
     let path = directory.path();
-    if !files::is_begun(path)? {
+    if !files::is_begun(node.disk(), path)? {
         let role = *met(node, &mut role).await?;
         if matches!(role, Role::Join { data_shards: 0, .. }) {
-            files::mark_placed(path)?;
+            files::mark_placed(node.disk(), path)?;
         }
         match role {
-            Role::Begin => files::create_shards(path, node.config().shards)?,
+            Role::Begin => files::create_shards(node.disk(), path, node.config().shards)?,
             Role::Join { needs_entries: true, .. } => {}
-            Role::Join { data_shards, .. } => files::create_shards(path, data_shards)?,
+            Role::Join { data_shards, .. } => files::create_shards(node.disk(), path, data_shards)?,
         }
     }
     let mut judged = files::on_site(node, directory, Replicas::read).await?;
@@ -93,8 +93,8 @@ pub(crate) async fn open_replicas(
 
     let reserve = Arc::clone(directory);
     let settled = files::on_site(node, directory, move |site| {
-        files::remove_leftovers(site.path);
-        if let Err(error) = reserve.make_room(&RealDisk) {
+        files::remove_leftovers(site.disk.as_ref(), site.path);
+        if let Err(error) = reserve.make_room(site.disk.as_ref()) {
             warn!(%error, "cannot release the disk reserve");
         }
         judged.settle(site)
@@ -110,7 +110,7 @@ pub(crate) async fn open_replicas(
     // The copy may be from the time when the node was alone.
     check_losses(node, if is_old_copy { &others } else { members }, &mut replicas).await?;
     let opened = files::on_site(node, directory, |site| replicas.begin_repairs(site)).await?;
-    if let Err(error) = directory.begin_ballast(&RealDisk) {
+    if let Err(error) = directory.begin_ballast(node.disk()) {
         warn!(%error, "no space to create the disk reserve");
     }
     Ok((opened, role == Some(Role::Begin)))
@@ -148,12 +148,12 @@ async fn expect_catalogued(
     let metadata = replicas.sound().first().filter(|found| found.dir.shard() == 0);
     let Some(metadata) = metadata else { return Ok(()) };
     let catalog = metadata.log.shard.catalog();
-    if files::is_placed(directory.path())? {
+    if files::is_placed(node.disk(), directory.path())? {
         return Ok(());
     }
     if replicas.shards() == 1 && catalog.collections.is_empty() && metadata.dir.id().is_none() {
         // A first start of an earlier release that ended here.
-        files::create_shards(directory.path(), node.config().shards)?;
+        files::create_shards(node.disk(), directory.path(), node.config().shards)?;
         for shard in 1..=node.config().shards {
             let dir = ReplicaDir::first(directory.path(), shard);
             replicas.push(files::on_site(node, directory, |site| site.open(dir, None)).await?);

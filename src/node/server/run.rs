@@ -2,11 +2,7 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 
-use prkdb_storage::{
-    clock::{Clock, SystemClock},
-    dir::{DataDir, DirError},
-    disk::RealDisk,
-};
+use prkdb_storage::dir::{DataDir, DirError};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     task::JoinSet,
@@ -22,7 +18,7 @@ use super::{
     signals::{Reload, Signals, dump_on_signal, exit_at_once, reload_on_signal},
 };
 use crate::{
-    Config, NodeError, catalog,
+    Config, Machine, NodeError, catalog,
     cluster::{self, Role},
     core::{Node, Phase},
     fatal::Fatal,
@@ -49,11 +45,12 @@ pub struct Stopped {
     pub signal: i32,
 }
 
-/// Callbacks for the events in a node's life.
+/// Callbacks for the events in a node's life, and the machine that it runs on.
 pub struct Process<'a> {
     on_ready: Box<dyn FnOnce(&Ready) -> io::Result<()> + Send + 'a>,
     on_stopping: fn(),
     on_reload: Reload,
+    machine: Machine,
 }
 
 impl std::fmt::Debug for Process<'_> {
@@ -65,7 +62,18 @@ impl std::fmt::Debug for Process<'_> {
 impl<'a> Process<'a> {
     /// Creates callbacks with only a handler for readiness.
     pub fn new(on_ready: impl FnOnce(&Ready) -> io::Result<()> + Send + 'a) -> Self {
-        Self { on_ready: Box::new(on_ready), on_stopping: || {}, on_reload: Box::new(|| None) }
+        Self {
+            on_ready: Box::new(on_ready),
+            on_stopping: || {},
+            on_reload: Box::new(|| None),
+            machine: Machine::default(),
+        }
+    }
+
+    /// Lets the node use another clock and another disk.
+    #[must_use]
+    pub fn on_machine(self, machine: Machine) -> Self {
+        Self { machine, ..self }
     }
 
     /// Sets the callback for the start of the shutdown.
@@ -136,17 +144,15 @@ async fn live(
     process: Process<'_>,
     listeners: Listeners,
 ) -> Result<Stopped, NodeError> {
-    let Process { on_ready, on_stopping, on_reload } = process;
+    let Process { on_ready, on_stopping, on_reload, machine } = process;
     let mut signals = Signals::listen()?;
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let started = clock.monotonic();
     let sockets = Sockets::bind(&config).await?;
-    machine::check(&config, clock.as_ref())?;
+    machine::check(&config, machine.clock.as_ref())?;
     let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc.1.to_string());
     let (grpc, http) = (sockets.grpc.1, sockets.http.as_ref().map(|(_, at)| *at));
     let all_kafka: Vec<SocketAddr> = sockets.kafka.iter().map(|(_, at)| *at).collect();
     let kafka = all_kafka.first().copied();
-    let node = Arc::new(Node::new(config, advertised, clock, started));
+    let node = Arc::new(Node::new(config, advertised, machine));
     node.security().load(Some(node.config().security.clone()))?;
     let _upkeep = AbortOnDropHandle::new(tokio::spawn(upkeep::run(Arc::clone(&node))));
     let _quotas = AbortOnDropHandle::new(tokio::spawn(crate::quotas::keep(Arc::clone(&node))));
@@ -208,10 +214,9 @@ pub(crate) async fn boot(
     consensus: &Handle,
     fatal: &Fatal,
 ) -> Result<Booted, NodeError> {
-    let clock = node.clock();
     let path = &node.config().data_dir;
     let wanted = directory::wanted(node.config(), None);
-    let role = match DataDir::inspect(&RealDisk, path, &wanted) {
+    let role = match DataDir::inspect(node.disk(), path, &wanted) {
         // A process that is ending releases the lock soon.
         Ok(Some(_)) | Err(DirError::Locked { .. }) => None,
         Ok(None) | Err(DirError::Io { .. }) => Some(cluster::meet(node).await?),
@@ -224,7 +229,7 @@ pub(crate) async fn boot(
         Some(Role::Join { cluster_id, node_id, .. }) => Some((cluster_id, node_id)),
         _ => None,
     };
-    let directory = Arc::new(directory::open_directory(node.config(), joined, clock).await?);
+    let directory = Arc::new(directory::open_directory(node, joined).await?);
     machine::check_file_system(directory.path());
     // The clone needs its own copy.
     node.adopt(directory.identity().clone());

@@ -3,10 +3,11 @@
 //! A vote counts once it is synced, by the candidate and by the voters. With a slow disk and the
 //! usual timeouts every candidate gives up before it can win.
 
-use std::{fs::File, io::Write as _, path::Path, time::Duration};
+use std::{io::IoSlice, path::Path, time::Duration};
 
-use prkdb_storage::clock::Clock;
 use tracing::{info, warn};
+
+use crate::Node;
 
 /// The file that is written for the measurement.
 const NAME: &str = "SYNC.tmp";
@@ -20,9 +21,9 @@ const SYNCS: u32 = 4;
 pub(super) fn election_timeout(
     (shortest, longest): (Duration, Duration),
     dir: &Path,
-    clock: &dyn Clock,
+    node: &Node,
 ) -> (Duration, Duration) {
-    let sync = match measure(dir, clock) {
+    let sync = match measure(dir, node) {
         Ok(sync) => sync,
         Err(error) => {
             warn!(%error, "cannot measure the sync time");
@@ -43,18 +44,20 @@ fn follow((shortest, longest): (Duration, Duration), sync: Duration) -> (Duratio
     if slow <= shortest { (shortest, longest) } else { (slow, slow + spread + 2 * sync) }
 }
 
-fn measure(dir: &Path, clock: &dyn Clock) -> std::io::Result<Duration> {
-    let path = dir.join(NAME);
-    let mut file = File::create(&path)?;
+fn measure(dir: &Path, node: &Node) -> std::io::Result<Duration> {
+    let (path, disk, clock) = (dir.join(NAME), node.disk(), node.clock());
+    // A start that was killed leaves it.
+    let _missing = disk.remove(&path);
+    let file = disk.create(&path)?;
     let mut times = Vec::with_capacity(TRIES);
     for _ in 0..TRIES {
         let began = clock.monotonic();
-        file.write_all(&[0; 512])?;
+        file.write_at(file.len()?, &[IoSlice::new(&[0; 512])])?;
         file.sync_data()?;
         times.push(clock.monotonic().saturating_sub(began));
     }
     drop(file);
-    std::fs::remove_file(&path)?;
+    disk.remove(&path)?;
     times.sort_unstable();
     Ok(times.get(TRIES / 2).copied().unwrap_or_default())
 }

@@ -1,11 +1,11 @@
 //! The directories of a node's replicas: created at the first start, opened at every one, removed when replaced.
 
-use std::{fs, io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use prkdb_storage::{
     ShardOptions, TOMBSTONE_GRACE_MS,
     dir::{DataDir, Note, ReplicaDir},
-    disk::{Disk, RealDisk},
+    disk::{Access, Disk},
     kv::window::PRODUCER_BYTES_MAX,
     log::options::{SEGMENT_BYTES_MAX_METADATA, TAIL_CACHE_BYTES},
 };
@@ -26,7 +26,7 @@ pub(crate) async fn on_site<T: Send + 'static>(
     let (node, directory) = (Arc::clone(node), Arc::clone(directory));
     let run = move || {
         work(&mut Site {
-            disk: Arc::new(RealDisk),
+            disk: Arc::clone(&node.disk),
             path: directory.path(),
             first_id: directory.identity().replica(),
             options: &|number| shard_options(node.config(), node.cluster_id(), number),
@@ -40,10 +40,10 @@ pub(crate) async fn on_site<T: Send + 'static>(
 
 /// Returns whether the first start has ended: it creates the directory of the metadata shard last, and writes no log
 /// before.
-pub(crate) fn is_begun(data_dir: &Path) -> Result<bool, NodeError> {
-    for dir in ReplicaDir::list(&RealDisk, data_dir)? {
+pub(crate) fn is_begun(disk: &dyn Disk, data_dir: &Path) -> Result<bool, NodeError> {
+    for dir in ReplicaDir::list(disk, data_dir)? {
         if dir.shard() == 0
-            || !RealDisk.list(dir.path()).map_err(failed("list", dir.path()))?.is_empty()
+            || !disk.list(dir.path()).map_err(failed("list", dir.path()))?.is_empty()
         {
             return Ok(true);
         }
@@ -52,14 +52,18 @@ pub(crate) fn is_begun(data_dir: &Path) -> Result<bool, NodeError> {
 }
 
 /// Creates the directories of a first start.
-pub(crate) fn create_shards(data_dir: &Path, data_shards: u32) -> Result<(), NodeError> {
+pub(crate) fn create_shards(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    data_shards: u32,
+) -> Result<(), NodeError> {
     for shard in (0..=data_shards).rev() {
         let dir = ReplicaDir::first(data_dir, shard);
-        match RealDisk.create_dir(dir.path()) {
+        match disk.create_dir(dir.path()) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created.map_err(failed("create directory of shard", dir.path()))?,
         }
-        RealDisk.sync_dir(data_dir).map_err(failed("sync directory of shard", dir.path()))?;
+        disk.sync_dir(data_dir).map_err(failed("sync directory of shard", dir.path()))?;
     }
     Ok(())
 }
@@ -70,22 +74,25 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeEr
 }
 
 /// Returns whether a data directory has only some of the data shards.
-pub(crate) fn is_placed(data_dir: &Path) -> Result<bool, NodeError> {
-    Ok(ReplicaDir::are_placed(&RealDisk, data_dir)?)
+pub(crate) fn is_placed(disk: &dyn Disk, data_dir: &Path) -> Result<bool, NodeError> {
+    Ok(ReplicaDir::are_placed(disk, data_dir)?)
 }
 
 /// Makes [`is_placed`] true.
-pub(crate) fn mark_placed(data_dir: &Path) -> Result<(), NodeError> {
-    Ok(ReplicaDir::mark_placed(&RealDisk, data_dir)?)
+pub(crate) fn mark_placed(disk: &dyn Disk, data_dir: &Path) -> Result<(), NodeError> {
+    Ok(ReplicaDir::mark_placed(disk, data_dir)?)
 }
 
 /// Returns one replica of each shard in a directory.
 ///
 /// # Errors
 /// A shard is missing that every node has.
-pub(crate) fn existing_shards(data_dir: &Path) -> Result<Vec<ReplicaDir>, NodeError> {
-    let dirs = ReplicaDir::list_current(&RealDisk, data_dir)?;
-    let everywhere = if is_placed(data_dir)? { 0..1 } else { 0..u32::MAX };
+pub(crate) fn existing_shards(
+    disk: &dyn Disk,
+    data_dir: &Path,
+) -> Result<Vec<ReplicaDir>, NodeError> {
+    let dirs = ReplicaDir::list_current(disk, data_dir)?;
+    let everywhere = if is_placed(disk, data_dir)? { 0..1 } else { 0..u32::MAX };
     match everywhere.zip(&dirs).find(|(expected, found)| *expected != found.shard()) {
         Some((lost, _)) => Err(Loss::missing(data_dir, lost).error),
         None => Ok(dirs),
@@ -136,40 +143,46 @@ pub(super) fn report_recovery(node: &Node, found: &Found<Open>) {
 }
 
 /// Returns the bytes of the largest replica of a shard in a data directory, and those of the replica that is filled.
-pub(crate) fn sizes(data_dir: &Path, shard: u32, filling: Option<&ReplicaDir>) -> (u64, u64) {
+pub(crate) fn sizes(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    shard: u32,
+    filling: Option<&ReplicaDir>,
+) -> (u64, u64) {
     let size = |path: &Path| -> u64 {
-        let files = fs::read_dir(path).into_iter().flatten().flatten();
-        files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+        let names = disk.list(path).into_iter().flatten();
+        names.filter_map(|name| disk.open(&path.join(name), Access::Read).ok()?.len().ok()).sum()
     };
-    let dirs = ReplicaDir::list(&RealDisk, data_dir).unwrap_or_default();
+    let dirs = ReplicaDir::list(disk, data_dir).unwrap_or_default();
     let largest = dirs.iter().filter(|dir| dir.shard() == shard).map(|dir| size(dir.path())).max();
     (largest.unwrap_or(0), filling.map_or(0, |dir| size(dir.path()) + size(&dir.incoming())))
 }
 
 /// Deletes the replicas of a shard, except a new one that has taken their place: that one loses its note.
 pub(crate) fn remove_replicas(
+    disk: &dyn Disk,
     data_dir: &Path,
     shard: u32,
     new: Option<&ReplicaDir>,
 ) -> Result<(), NodeError> {
-    let dirs = ReplicaDir::list(&RealDisk, data_dir)?;
+    let dirs = ReplicaDir::list(disk, data_dir)?;
     for old in dirs.iter().filter(|dir| dir.shard() == shard && Some(*dir) != new) {
         // It exists only after a snapshot that broke off.
-        let _removed = fs::remove_dir_all(old.incoming());
-        fs::rename(old.path(), old.sibling(REMOVED)).map_err(failed("remove", old.path()))?;
+        let _removed = disk.remove_dir_all(&old.incoming());
+        disk.rename(old.path(), &old.sibling(REMOVED)).map_err(failed("remove", old.path()))?;
     }
-    RealDisk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
-    new.map_or(Ok(()), |new| new.erase(&RealDisk, Note::Filling))?;
-    remove_leftovers(data_dir);
+    disk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
+    new.map_or(Ok(()), |new| new.erase(disk, Note::Filling))?;
+    remove_leftovers(disk, data_dir);
     Ok(())
 }
 
 /// Deletes the files of replicas that were replaced.
-pub(crate) fn remove_leftovers(data_dir: &Path) {
-    for name in RealDisk.list(data_dir).unwrap_or_default() {
+pub(crate) fn remove_leftovers(disk: &dyn Disk, data_dir: &Path) {
+    for name in disk.list(data_dir).unwrap_or_default() {
         let number = name.to_str().and_then(|name| name.strip_prefix(REMOVED)?.get(..10));
         if number.is_some_and(|number| number.parse::<u32>().is_ok())
-            && let Err(error) = fs::remove_dir_all(data_dir.join(&name))
+            && let Err(error) = disk.remove_dir_all(&data_dir.join(&name))
         {
             warn!(dir = %name.display(), %error, "cannot delete a replica that was replaced");
         }

@@ -150,7 +150,8 @@ impl Shards {
     pub(crate) async fn mark_placed(&self, node: &Node) -> Result<(), NodeError> {
         if !self.is_marked.load(Ordering::Relaxed) {
             let path = node.config().data_dir.clone();
-            off_runtime("open", move || files::mark_placed(&path)).await??;
+            let disk = Arc::clone(&node.disk);
+            off_runtime("open", move || files::mark_placed(disk.as_ref(), &path)).await??;
             self.is_marked.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -188,7 +189,7 @@ impl Shards {
         self.metadata.get_or_init(|| Arc::clone(&host.metadata));
         let started =
             started.insert(Started { running: BTreeMap::new(), seconds: BTreeMap::new(), host });
-        let is_placed = files::is_placed(started.host.directory.path())?;
+        let is_placed = files::is_placed(node.disk(), started.host.directory.path())?;
         self.is_marked.store(is_placed, Ordering::Relaxed);
         let mut count = 0;
         for found in opened {
@@ -217,8 +218,9 @@ impl Shards {
             return Ok(());
         }
         let opened = files::on_site(node, &started.host.directory, move |site| {
-            let dir =
-                files::existing_shards(site.path)?.into_iter().find(|it| it.shard() == number);
+            let dir = files::existing_shards(site.disk.as_ref(), site.path)?
+                .into_iter()
+                .find(|it| it.shard() == number);
             site.open(dir.ok_or_else(|| refused(number, "the cluster has no such shard"))?, None)
         });
         let one = self.start_one(node, &started.host, opened.await?).await?;

@@ -10,7 +10,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use prkdb_driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer};
-use prkdb_storage::{dir::DataDir, disk::RealDisk, sequencer::SequencerLimits};
+use prkdb_storage::{dir::DataDir, sequencer::SequencerLimits};
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -98,7 +98,7 @@ impl Running {
             shard: Arc::clone(&shard),
             clock: Arc::clone(&node.clock),
             observer: Arc::clone(&observer),
-            reserve: Arc::new(Ballast::new(directory, Arc::new(RealDisk))),
+            reserve: Arc::new(Ballast::new(directory, Arc::clone(&node.disk))),
             mode: if config.writes_directly { FlushMode::Direct } else { FlushMode::Synced },
         })
         .map_err(|source| NodeError::Io {
@@ -120,6 +120,7 @@ impl Running {
             own: own_replica(node, id),
             log_time: log_time.clone(),
             connections: Arc::clone(&node.connections),
+            disk: Arc::clone(&node.disk),
             incoming: dir.incoming(),
             catch_up_bytes: config.catch_up_bytes,
             heartbeat: config.heartbeat,

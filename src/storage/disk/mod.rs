@@ -99,6 +99,12 @@ pub trait Disk: Send + Sync + Debug {
     /// `NotFound` if there is none.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
+    /// Removes a directory with everything in it. Durable after `sync_dir` of its parent.
+    ///
+    /// # Errors
+    /// `NotFound` if there is none. After another error, a part may be gone.
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
+
     /// Returns whether a file, directory or link of this name exists.
     ///
     /// # Errors

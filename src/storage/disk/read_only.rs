@@ -47,6 +47,10 @@ impl Disk for ReadOnlyDisk {
         refused()
     }
 
+    fn remove_dir_all(&self, _: &Path) -> io::Result<()> {
+        refused()
+    }
+
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.inner.exists(path)
     }

@@ -53,6 +53,7 @@ struct Inner {
     recording: Option<Vec<Image>>,
     /// The bytes that readers have asked to prefetch.
     prefetched_bytes: u64,
+    before_sync: fn(),
 }
 
 impl Inner {
@@ -104,6 +105,7 @@ impl SimDisk {
             boundary: 0,
             recording: None,
             prefetched_bytes: 0,
+            before_sync: || {},
         };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
@@ -120,6 +122,17 @@ impl SimDisk {
     /// Returns how many bytes readers have asked to prefetch.
     pub fn prefetched_bytes(&self) -> u64 {
         self.lock().prefetched_bytes
+    }
+
+    /// Sets a function that each sync calls first, so that it takes time. Images do not keep it.
+    pub fn before_each_sync(&self, wait: fn()) {
+        self.lock().before_sync = wait;
+    }
+
+    fn wait_for_sync(&self) {
+        // Others use the disk meanwhile.
+        let wait = self.lock().before_sync;
+        wait();
     }
 
     // Images.
@@ -280,6 +293,10 @@ impl Disk for SimDisk {
         self.lock().change(Call::Name, |state| state.remove(path))
     }
 
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.lock().change(Call::Name, |state| state.remove_dir_all(dir))
+    }
+
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.lock().observe(|state| match state.find(path) {
             Ok(_) => Ok(true),
@@ -293,6 +310,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.wait_for_sync();
         self.lock().change(Call::DirSync, |state| state.sync_dir(state.find(dir)?))
     }
 

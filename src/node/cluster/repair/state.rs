@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    io::{self, IoSlice},
     path::Path,
     sync::Mutex,
 };
 
 use prkdb_driver::signal::lock;
+use prkdb_storage::disk::{Access, Disk};
 use tracing::{info, warn};
 
 use crate::{
@@ -17,6 +18,8 @@ use crate::{
 
 /// The file in the data directory that has the times of the last day's repairs, in milliseconds since 1970.
 const HISTORY: &str = "REPAIRS";
+/// So much of it is read: thousands of repairs.
+const HISTORY_BYTES_MAX: usize = 64 << 10;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 #[derive(Debug, Default)]
@@ -40,6 +43,19 @@ pub(crate) struct Repair {
     /// The id of the new replica, once there is one.
     new: Option<u64>,
     began_ms: i64,
+}
+
+fn write_history(disk: &dyn Disk, data_dir: &Path, text: &str) -> io::Result<()> {
+    let path = data_dir.join(HISTORY);
+    let _missing = disk.remove(&path);
+    disk.create(&path)?.write_at(0, &[IoSlice::new(text.as_bytes())])
+}
+
+fn read_history(disk: &dyn Disk, data_dir: &Path) -> io::Result<String> {
+    let mut bytes = vec![0; HISTORY_BYTES_MAX];
+    let read = disk.open(&data_dir.join(HISTORY), Access::Read)?.read_at(0, &mut bytes)?;
+    bytes.truncate(read);
+    String::from_utf8(bytes).map_err(io::Error::other)
 }
 
 impl Repairs {
@@ -96,15 +112,16 @@ impl Repairs {
         drop(known);
         info!(shard, cause = finding.cause.name(), ms = now_ms - began_ms, "a replica is repaired");
         // Not synced: to forget a repair only allows one more.
-        if let Err(error) = fs::write(node.config().data_dir.join(HISTORY), lines.join("\n") + "\n")
+        if let Err(error) =
+            write_history(node.disk(), &node.config().data_dir, &(lines.join("\n") + "\n"))
         {
             warn!(%error, "the next start will not count this repair");
         }
     }
 
     /// Reads the times of the repairs before the start.
-    pub(super) fn load_history(&self, data_dir: &Path) {
-        let text = fs::read_to_string(data_dir.join(HISTORY)).unwrap_or_default();
+    pub(super) fn load_history(&self, disk: &dyn Disk, data_dir: &Path) {
+        let text = read_history(disk, data_dir).unwrap_or_default();
         lock(&self.0).history = text.lines().filter_map(|line| line.parse().ok()).collect();
     }
 
@@ -160,8 +177,8 @@ mod tests {
     #[test]
     fn the_shards_of_one_start_count_once_and_for_a_day() {
         let (repairs, dir) = (Repairs::default(), tempfile::tempdir().unwrap());
-        fs::write(dir.path().join(HISTORY), "1000\nd\u{e4}maged\n2000\n5000\n").unwrap();
-        repairs.load_history(dir.path());
+        std::fs::write(dir.path().join(HISTORY), "1000\nd\u{e4}maged\n2000\n5000\n").unwrap();
+        repairs.load_history(&prkdb_storage::disk::RealDisk, dir.path());
         repairs.begin(1, &Finding::new(Cause::Missing, &""), 5000);
         assert_eq!([1, 2].map(|shard| repairs.earlier_today(shard, 6000)), [2, 3]);
         assert_eq!(repairs.earlier_today(2, 2000 + DAY_MS.cast_signed()), 1);

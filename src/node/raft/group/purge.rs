@@ -91,7 +91,7 @@ impl Group {
     fn forget_incoming(&self) {
         if let Ok(_alone) = self.receiving.try_lock() {
             // The next snapshot overwrites or removes leftover files.
-            let _removed = std::fs::remove_dir_all(&self.options.incoming);
+            let _removed = self.options.disk.remove_dir_all(&self.options.incoming);
         }
     }
 

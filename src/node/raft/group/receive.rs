@@ -5,7 +5,7 @@ use std::{io, path::Path, sync::Arc};
 use futures_util::{Stream, StreamExt as _, stream::BoxStream};
 use openraft::{Snapshot, type_config::alias::VoteOf};
 use prkdb_proto::v1::{self, snapshot_reply, snapshot_request};
-use prkdb_storage::{ShardCopy, StorageError, disk::RealDisk};
+use prkdb_storage::{ShardCopy, StorageError};
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -92,9 +92,8 @@ impl Group {
             let own = self.shard.vote().map_or(vote, to_vote);
             return Ok(messages::from_ballot(&own));
         }
-        // The clone goes to another thread.
-        let dir = self.options.incoming.clone();
-        let mut inbox = off_runtime(move || Inbox::open(dir, &offer.files)).await??;
+        let (disk, dir) = (Arc::clone(&self.options.disk), self.options.incoming.clone());
+        let mut inbox = off_runtime(move || Inbox::open(disk, dir, &offer.files)).await??;
         say_held(inbox.held()).await;
         while !inbox.is_whole() {
             let request = requests.next().await.transpose().map_err(io::Error::other)?;
@@ -116,7 +115,8 @@ impl Group {
         let is_of_no_use = installed.is_ok()
             || matches!(&installed, Err(error) if error.kind() == io::ErrorKind::InvalidData);
         if is_of_no_use {
-            off_runtime(move || inbox::remove(&dir)).await??;
+            let disk = Arc::clone(&self.options.disk);
+            off_runtime(move || inbox::remove(disk.as_ref(), &dir)).await??;
         }
         installed
     }
@@ -124,8 +124,8 @@ impl Group {
     /// Verifies the files and makes them the state of this replica.
     async fn install(&self, dir: &Path, vote: VoteOf<TypeConfig>) -> io::Result<v1::Ballot> {
         let (shard, cluster_id) = (self.options.shard, self.options.own.cluster_id);
-        let from = dir.to_path_buf();
-        let copy = off_runtime(move || ShardCopy::open(&RealDisk, &from, shard, cluster_id));
+        let (disk, from) = (Arc::clone(&self.options.disk), dir.to_path_buf());
+        let copy = off_runtime(move || ShardCopy::open(disk.as_ref(), &from, shard, cluster_id));
         let copy = copy.await?.map_err(damaged)?;
         let copy = copy.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no manifest"))?;
         let (meta, bytes) = (meta(&copy.version)?, copy.version.bytes);

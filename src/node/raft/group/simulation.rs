@@ -132,6 +132,7 @@ impl Replica {
             own: OwnReplica { id, member: member_of(node), cluster_id: CLUSTER_ID },
             log_time: log_time.clone(),
             connections: Arc::default(),
+            disk: Arc::clone(&home.disk),
             incoming: dir.incoming(),
             catch_up_bytes: u64::MAX,
             heartbeat: Duration::from_millis(100),

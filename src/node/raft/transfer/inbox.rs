@@ -8,7 +8,7 @@ use std::{
 };
 
 use prkdb_proto::v1::snapshot_request::{File, Piece};
-use prkdb_storage::disk::{Access, Disk, DiskFile, RealDisk};
+use prkdb_storage::disk::{Access, Disk, DiskFile};
 
 /// The one file whose content changes under its name: it is always sent.
 const MANIFEST: &str = "MANIFEST";
@@ -16,6 +16,7 @@ const MANIFEST: &str = "MANIFEST";
 /// The files of a snapshot, as far as they have arrived.
 #[derive(Debug)]
 pub(in crate::raft) struct Inbox {
+    disk: Arc<dyn Disk>,
     dir: PathBuf,
     files: Vec<Arriving>,
     /// The one that is written to, by its place among them.
@@ -44,39 +45,43 @@ impl Inbox {
     ///
     /// # Errors
     /// `InvalidInput` for invalid names, `StorageFull`, and the errors of the disk.
-    pub(in crate::raft) fn open(dir: PathBuf, offer: &[File]) -> io::Result<Self> {
+    pub(in crate::raft) fn open(
+        disk: Arc<dyn Disk>,
+        dir: PathBuf,
+        offer: &[File],
+    ) -> io::Result<Self> {
         let names: BTreeSet<&str> = offer.iter().map(|file| file.name.as_str()).collect();
         if names.len() != offer.len() || !names.iter().all(|name| is_plain(name)) {
             return Err(refused("the snapshot has invalid file names"));
         }
-        match RealDisk.create_dir(&dir) {
+        match disk.create_dir(&dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        for found in RealDisk.list(&dir)? {
+        for found in disk.list(&dir)? {
             let is_offered = found.to_str().is_some_and(|name| names.contains(name));
             if !is_offered || found == MANIFEST {
-                RealDisk.remove(&dir.join(found))?;
+                disk.remove(&dir.join(found))?;
             }
         }
         let mut files = Vec::with_capacity(offer.len());
         for File { name, bytes } in offer {
             let path = dir.join(name);
-            let file = match RealDisk.open(&path, Access::Read) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => RealDisk.create(&path),
+            let file = match disk.open(&path, Access::Read) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(&path),
                 opened => opened,
             }?;
             let mut held = file.len()?;
             if held > *bytes {
                 // It was longer in an earlier snapshot of another log of the same name: never ours.
-                RealDisk.remove(&path)?;
-                RealDisk.create(&path)?;
+                disk.remove(&path)?;
+                disk.create(&path)?;
                 held = 0;
             }
             // The list needs its own copy.
             files.push(Arriving { name: name.clone(), bytes: *bytes, held });
         }
-        let inbox = Self { dir, files, open: None };
+        let inbox = Self { disk, dir, files, open: None };
         inbox.check_room()?;
         Ok(inbox)
     }
@@ -85,7 +90,7 @@ impl Inbox {
     fn check_room(&self) -> io::Result<()> {
         let all: u64 = self.files.iter().map(|file| file.bytes).sum();
         let missing = all - self.held().iter().sum::<u64>();
-        let free = RealDisk.space(&self.dir)?.free;
+        let free = self.disk.space(&self.dir)?.free;
         if free < all.saturating_add(missing) {
             let reason = format!("a snapshot of {all} bytes has no room: {free} bytes are free");
             return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
@@ -117,7 +122,7 @@ impl Inbox {
         let handle = match &self.open {
             Some((open, handle)) if *open == number => handle,
             _ => {
-                let opened = RealDisk.open(&self.dir.join(&file.name), Access::ReadWrite)?;
+                let opened = self.disk.open(&self.dir.join(&file.name), Access::ReadWrite)?;
                 &self.open.insert((number, opened)).1
             }
         };
@@ -136,8 +141,8 @@ impl Inbox {
 ///
 /// # Errors
 /// Errors of the disk.
-pub(in crate::raft) fn remove(dir: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(dir) {
+pub(in crate::raft) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    match disk.remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
@@ -146,6 +151,7 @@ pub(in crate::raft) fn remove(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use prkdb_storage::disk::RealDisk;
 
     use super::*;
 
@@ -162,7 +168,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("incoming");
         let offer = [file(MANIFEST, 3), file("a-1.log", 6), file("a-2.log", 4)];
-        let mut inbox = Inbox::open(dir.clone(), &offer).unwrap();
+        let mut inbox = Inbox::open(Arc::new(RealDisk), dir.clone(), &offer).unwrap();
         assert_eq!(inbox.held(), [0, 0, 0]);
         inbox.write(&piece(0, 0, "one")).unwrap();
         inbox.write(&piece(1, 0, "abcd")).unwrap();
@@ -171,7 +177,7 @@ mod tests {
         drop(inbox);
         // The next snapshot of the same log: a file more, another manifest, one file gone.
         let offer = [file(MANIFEST, 3), file("a-1.log", 6), file("a-3.log", 2)];
-        let mut inbox = Inbox::open(dir.clone(), &offer).unwrap();
+        let mut inbox = Inbox::open(Arc::new(RealDisk), dir.clone(), &offer).unwrap();
         assert_eq!(inbox.held(), [0, 4, 0]);
         assert!(!dir.join("a-2.log").exists());
         for next in [piece(0, 0, "two"), piece(1, 4, "ef"), piece(2, 0, "hi")] {
@@ -180,8 +186,8 @@ mod tests {
         }
         assert!(inbox.is_whole());
         assert_eq!(std::fs::read(dir.join("a-1.log")).unwrap(), b"abcdef");
-        remove(&dir).unwrap();
-        remove(&dir).unwrap();
+        remove(&RealDisk, &dir).unwrap();
+        remove(&RealDisk, &dir).unwrap();
         assert!(!dir.exists());
     }
 
@@ -189,13 +195,15 @@ mod tests {
     fn names_lead_nowhere_else() {
         let home = tempfile::tempdir().unwrap();
         for name in ["../up", "/etc/x", "", ".hidden", "a b", "a/b"] {
-            let opened = Inbox::open(home.path().join("incoming"), &[file(name, 1)]);
+            let opened =
+                Inbox::open(Arc::new(RealDisk), home.path().join("incoming"), &[file(name, 1)]);
             assert_eq!(opened.unwrap_err().kind(), io::ErrorKind::InvalidInput, "{name}");
         }
         let twice = [file("a", 1), file("a", 1)];
-        assert!(Inbox::open(home.path().join("incoming"), &twice).is_err());
+        assert!(Inbox::open(Arc::new(RealDisk), home.path().join("incoming"), &twice).is_err());
         let huge = [file("a", u64::MAX / 4)];
-        let full = Inbox::open(home.path().join("incoming"), &huge).unwrap_err();
+        let full =
+            Inbox::open(Arc::new(RealDisk), home.path().join("incoming"), &huge).unwrap_err();
         assert_eq!(full.kind(), io::ErrorKind::StorageFull);
     }
 }

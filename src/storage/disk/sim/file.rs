@@ -32,6 +32,7 @@ impl SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.disk.wait_for_sync();
         let mut inner = self.disk.lock();
         let result = match inner.faults.judge(Call::DataSync) {
             Verdict::Go | Verdict::Half => inner.state.sync_file(self.inode),

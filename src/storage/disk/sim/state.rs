@@ -147,6 +147,19 @@ impl State {
         Ok(())
     }
 
+    /// Each name goes by itself, so a power cut may leave any of them.
+    pub(super) fn remove_dir_all(&mut self, path: &Path) -> io::Result<()> {
+        let (parent, name) = self.find_parent(path)?;
+        for (inner, inode) in self.names(self.find(path)?)?.clone() {
+            match self.names(inode) {
+                Ok(_) => self.remove_dir_all(&path.join(inner))?,
+                Err(_) => self.remove(&path.join(inner))?,
+            }
+        }
+        self.change_names(vec![(parent, name.to_owned(), None)]);
+        Ok(())
+    }
+
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         let (from_dir, from_name) = self.find_parent(from)?;
         let (to_dir, to_name) = self.find_parent(to)?;

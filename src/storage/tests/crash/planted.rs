@@ -71,6 +71,9 @@ impl Disk for Excused<SimDisk> {
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.inner.remove(path)
     }
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.inner.remove_dir_all(dir)
+    }
     fn exists(&self, path: &Path) -> io::Result<bool> {
         self.inner.exists(path)
     }

@@ -28,7 +28,7 @@ pub struct Home {
     /// Rises with each start.
     pub(super) life: u64,
     pub(super) clock: Arc<dyn Clock>,
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     first_id: u64,
     rng: SeededRng,
 }
