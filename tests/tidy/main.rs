@@ -76,8 +76,8 @@ fn every_file_of_the_sources_says_what_it_owns() {
     assert!(silent.is_empty(), "begin with //!: {silent:#?}");
 }
 
-/// The one file with `unsafe`.
-const UNSAFE_FILE: &str = "src/storage/log/mmap.rs";
+/// The one file of the product with `unsafe`, and the one with which the simulation replaces C functions.
+const UNSAFE_FILES: [&str; 2] = ["src/storage/log/mmap.rs", "tests/world/os.rs"];
 
 #[test]
 fn unsafe_stands_in_one_file() {
@@ -92,7 +92,7 @@ fn unsafe_stands_in_one_file() {
         })
         .map(|path| shown(path))
         .collect();
-    assert_eq!(found, [UNSAFE_FILE]);
+    assert_eq!(found, UNSAFE_FILES);
 }
 
 #[test]

@@ -1,0 +1,118 @@
+//! What happens to the hosts and the network. Each fault ends by itself, and none destroys what was synced.
+
+use std::time::Duration;
+
+use prkdb::storage::disk::sim::Loss;
+use tokio::time::sleep;
+
+use crate::{chance, log, network, run::Run};
+
+/// What nodes log in the middle of a change. A fault right then is the most likely to find a defect.
+const STEPS: [&str; 7] = [
+    "a new replica is filled",
+    "a replica gets a vote",
+    "a replica is deleted",
+    "a vote of shard 0 is passed on",
+    "leadership is handed over",
+    "snapshot",
+    "move: ",
+];
+
+fn draw_loss() -> Loss {
+    chance::one_of(&[Loss::All, Loss::None, Loss::Coins(chance::below(u64::MAX))])
+}
+
+/// Waits for some time, or until a node logs a step of a change; returns a host to strike.
+async fn aim(run: &Run) -> u8 {
+    let (is_aimed, mut seen) = (chance::one_in(2), log::len());
+    for _ in 0..if is_aimed { 1000 } else { 100 + chance::below(500) } {
+        sleep(Duration::from_millis(3)).await;
+        let lines = log::lines(std::mem::replace(&mut seen, log::len()));
+        let step = lines.iter().find(|line| STEPS.iter().any(|step| line.contains(step)));
+        let host = step.and_then(|line| line.split_whitespace().nth(2)?.parse().ok());
+        if let Some(host) = host.filter(|_| is_aimed && chance::one_in(2)) {
+            return host;
+        }
+    }
+    run.hosts.any()
+}
+
+/// Causes one fault after the other, until the run ends them.
+pub(crate) async fn cause(run: &Run) {
+    loop {
+        let host = aim(run).await;
+        if run.is_ending() {
+            return;
+        }
+        let time = chance::millis(if chance::one_in(4) { 3000..9000 } else { 100..3000 });
+        run.count("faults");
+        match chance::below(11) {
+            0..=3 => stop(run, host, time).await,
+            4..=6 => cut(run, host, time).await,
+            7 => {
+                log::note(&format!("node {host} freezes for {time:?}"));
+                run.hosts.freeze(host, time);
+                sleep(time).await;
+            }
+            8 => {
+                log::note(&format!("the connections of node {host} are reset"));
+                network::reset(host);
+            }
+            9 => {
+                log::note(&format!(
+                    "a sync of node {host} fails, and the machine is restarted after {time:?}"
+                ));
+                run.hosts.fail_sync(host);
+                sleep(time).await;
+                run.hosts.kill(host, Some(draw_loss()));
+                run.hosts.start(host, false);
+            }
+            _ => {
+                let ahead_ms = chance::one_of(&[-3_600_000, -2000, 2000, 3_600_000]);
+                log::note(&format!("the clock of node {host} is set to be {ahead_ms} ms ahead"));
+                run.hosts.set_clock(host, ahead_ms);
+            }
+        }
+    }
+}
+
+/// Kills one, two or all nodes, or cuts their power, and starts them again.
+async fn stop(run: &Run, host: u8, time: Duration) {
+    let hosts = match chance::below(6) {
+        0 => run.hosts.all(),
+        1 => vec![host, run.hosts.any()],
+        _ => vec![host],
+    };
+    for host in &hosts {
+        let loss = chance::one_in(2).then(draw_loss);
+        log::note(&match loss {
+            Some(loss) => {
+                format!("node {host} loses power for {time:?}, and of its unsynced data: {loss:?}")
+            }
+            None => format!("node {host} is killed for {time:?}"),
+        });
+        run.hosts.kill(*host, loss);
+    }
+    sleep(time).await;
+    for host in hosts {
+        run.hosts.start(host, false);
+        sleep(chance::millis(0..300)).await;
+    }
+}
+
+/// Cuts a node off from all others, from one, or in one direction. Clients mostly still reach it.
+async fn cut(run: &Run, host: u8, time: Duration) {
+    let mut others = if chance::one_in(4) { vec![run.hosts.any()] } else { run.hosts.all() };
+    others.retain(|other| *other != host);
+    others.extend(chance::one_in(3).then_some(0));
+    let (sends, hears) =
+        chance::one_of(&[(false, false), (false, false), (true, false), (false, true)]);
+    log::note(&format!(
+        "node {host} is cut off from {others:?} for {time:?}; sends: {sends}, hears: {hears}"
+    ));
+    let links =
+        |other: &u8| [(!sends).then_some((host, *other)), (!hears).then_some((*other, host))];
+    network::cut(others.iter().flat_map(links).flatten());
+    sleep(time).await;
+    network::cut([]);
+}

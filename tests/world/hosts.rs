@@ -1,0 +1,217 @@
+//! The machines of a cluster. Each has a disk and a clock, and runs a real node.
+
+use std::{
+    cell::RefCell,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::Duration,
+};
+
+use prkdb::{
+    node::{self, Config, Machine, config::HttpListen},
+    storage::{
+        clock::{Clock, SystemClock},
+        disk::sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
+    },
+};
+use prkdb_client::{Client, ClientOptions};
+use tokio::time::sleep;
+
+use crate::{
+    chance, log, network,
+    scheduler::{self, Process},
+};
+
+/// A clock whose time of day can be set.
+#[derive(Debug, Default)]
+struct HostClock {
+    ahead_ms: AtomicI64,
+}
+
+impl Clock for HostClock {
+    fn wall_ms(&self) -> i64 {
+        SystemClock::new().wall_ms() + self.ahead_ms.load(Ordering::Relaxed)
+    }
+
+    fn monotonic(&self) -> Duration {
+        scheduler::now()
+    }
+}
+
+struct Host {
+    config: Config,
+    disk: SimDisk,
+    clock: Arc<HostClock>,
+    starts: u32,
+    /// Its process, and why the node has ended by itself.
+    running: Option<(Process, Arc<OnceLock<String>>)>,
+}
+
+/// All hosts. Their numbers begin at 1, and are the ids of their nodes.
+pub(crate) struct Hosts(RefCell<Vec<Host>>);
+
+fn address(host: u8) -> String {
+    network::address(host, 9090).to_string()
+}
+
+/// Returns settings with small limits, so that a short run meets checkpoints, cleaning and snapshots.
+fn draw_config() -> Config {
+    Config {
+        http: HttpListen::Off,
+        shards: chance::one_of(&[1, 1, 2]),
+        segment_bytes: chance::one_of(&[64 << 10, 256 << 10]),
+        checkpoint_bytes: 64 << 10,
+        catch_up_bytes: chance::one_of(&[64 << 10, 1 << 30]),
+        replace_after: Duration::from_secs(chance::one_of(&[0, 6, 900])),
+        repairs_per_day: 100,
+        // No real machine has this directory.
+        ..Config::new("/simulated".into(), 1 << 30)
+    }
+}
+
+impl Hosts {
+    /// Draws a cluster, whose nodes all know each other, or join the first one.
+    pub(crate) fn draw() -> Self {
+        let (count, config) = (chance::one_of(&[3, 3, 3, 4, 5, 5, 7]), draw_config());
+        let (has_peers, racks) = (chance::one_in(2), chance::one_of(&["", "abcabca", "aaabbcc"]));
+        let peers: Vec<_> = (1..=count).map(|host| (host.into(), address(host))).collect();
+        let host = |number: u8| Host {
+            config: Config {
+                node_id: number.into(),
+                listen: network::address(number, 9090).into(),
+                peers: if has_peers { peers.clone() } else { Vec::new() },
+                join: (!has_peers && number > 1).then(|| address(1)),
+                rack: racks.chars().skip(usize::from(number) - 1).take(1).collect(),
+                ..config.clone()
+            },
+            disk: SimDisk::new(),
+            clock: Arc::default(),
+            starts: 0,
+            running: None,
+        };
+        let Config { shards, replace_after, .. } = config;
+        log::note(&format!(
+            "{count} nodes, racks '{racks}', {shards} shards, peers: {has_peers}, replaced after {replace_after:?}"
+        ));
+        Self(RefCell::new((1..=count).map(host).collect()))
+    }
+
+    pub(crate) fn all(&self) -> Vec<u8> {
+        (1..).take(self.0.borrow().len()).collect()
+    }
+
+    pub(crate) fn any(&self) -> u8 {
+        chance::one_of(&self.all())
+    }
+
+    fn with<T>(&self, host: u8, change: impl FnOnce(&mut Host) -> T) -> T {
+        change(&mut self.0.borrow_mut()[usize::from(host) - 1])
+    }
+
+    /// Starts a node unless it runs. `trusts_log` is `serve --trust-log`.
+    pub(crate) fn start(&self, number: u8, trusts_log: bool) {
+        self.with(number, |host| {
+            if host.running.is_some() {
+                return;
+            }
+            host.starts += 1;
+            let (process, end) = (Process { host: number, start: host.starts }, Arc::default());
+            host.running = Some((process, Arc::clone(&end)));
+            network::set_power(number, true);
+            host.disk.before_each_sync(|| {
+                scheduler::pause(chance::millis(if chance::one_in(100) { 0..200 } else { 0..4 }));
+            });
+            let config = Config { trusts_log, ..host.config.clone() };
+            let machine = Machine { clock: host.clock.clone(), disk: Arc::new(host.disk.clone()) };
+            scheduler::spawn(process, move || {
+                let ended =
+                    prkdb::serve::run(config, node::Process::new(|_| Ok(())).on_machine(machine));
+                end.set(ended.unwrap_err().to_string()).unwrap();
+            });
+        });
+    }
+
+    /// Kills a node. With a loss, its host loses power, and the disk that much of what was not synced.
+    pub(crate) fn kill(&self, number: u8, loss: Option<Loss>) {
+        self.with(number, |host| {
+            if let Some((process, _)) = host.running.take() {
+                scheduler::kill(process);
+                network::set_power(number, loss.is_none());
+                network::close_all(process);
+            }
+            host.disk =
+                loss.map_or_else(|| host.disk.clone_image(), |loss| host.disk.crash_image(loss));
+        });
+    }
+
+    /// Starts a node again on an empty disk.
+    pub(crate) fn renew(&self, number: u8) {
+        self.kill(number, None);
+        self.with(number, |host| {
+            host.disk = SimDisk::new();
+            if host.config.peers.is_empty() {
+                host.config.join = Some(address(if number == 1 { 2 } else { 1 }));
+            }
+        });
+        self.start(number, false);
+    }
+
+    /// A planted defect: all nodes are killed after some time, and their disks forget everything since now.
+    pub(crate) async fn go_back(&self, time: Duration) {
+        let earlier: Vec<_> = self.0.borrow().iter().map(|host| host.disk.clone_image()).collect();
+        sleep(time).await;
+        for (number, disk) in (1..).zip(earlier) {
+            self.kill(number, None);
+            self.with(number, |host| host.disk = disk);
+            self.start(number, false);
+        }
+    }
+
+    /// Lets one of the next syncs of a host fail.
+    pub(crate) fn fail_sync(&self, number: u8) {
+        let (calls, nth) = (Calls::DataSyncs, 1 + chance::below(5));
+        let fault = Fault { calls, nth, failure: Failure::Io, repeat: Repeat::Once };
+        self.with(number, |host| host.disk.fail(fault));
+    }
+
+    pub(crate) fn has_failed_sync(&self, number: u8) -> bool {
+        self.with(number, |host| host.disk.struck_count() > 0)
+    }
+
+    pub(crate) fn freeze(&self, number: u8, time: Duration) {
+        if let Some((process, _)) = self.with(number, |host| host.running.clone()) {
+            scheduler::freeze(process, time);
+        }
+    }
+
+    pub(crate) fn set_clock(&self, number: u8, ahead_ms: i64) {
+        self.with(number, |host| host.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed));
+    }
+
+    /// Returns why a node has ended by itself, if it has.
+    pub(crate) fn end_of(&self, number: u8) -> Option<String> {
+        self.with(number, |host| host.running.as_ref()?.1.get().cloned())
+    }
+
+    /// Connects to a node, once.
+    pub(crate) async fn try_client_of(host: u8) -> Option<Client> {
+        let options = ClientOptions::at(&address(host)).unwrap();
+        let timeout = Some(Duration::from_secs(2));
+        Client::connect(ClientOptions { retries: 0, timeout, ..options }).await.ok()
+    }
+
+    /// Returns a client that knows all nodes, and repeats a call for some time or for ever.
+    pub(crate) async fn client(&self, timeout: Option<Duration>) -> Client {
+        loop {
+            let mut servers: Vec<String> = self.all().into_iter().map(address).collect();
+            servers.rotate_left(usize::from(self.any()) - 1);
+            let options = ClientOptions::at(&servers.join(",")).unwrap();
+            match Client::connect(ClientOptions { timeout, retries: u32::MAX, ..options }).await {
+                Ok(client) => return client,
+                Err(_) => sleep(Duration::from_millis(200)).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Clients that read and write a few keys. One copy of each key must explain all their answers.
+
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Outcome, Put};
+use tokio::time::sleep;
+
+use crate::{
+    chance,
+    history::{Did, History},
+    run::{Run, refuse_internal},
+};
+
+/// A collection of ranges, which the operator splits and moves.
+pub(crate) const COLLECTION: &str = "keys";
+/// The keys begin with these, so that splits separate them.
+pub(crate) const LETTERS: [&str; 4] = ["a", "b", "c", "d"];
+const CLIENTS: usize = 3;
+/// After so many calls, other keys are used: the check takes long for a long history.
+const CALLS_PER_ROUND: u64 = 80;
+
+#[derive(Default)]
+pub(crate) struct Keys {
+    history: History,
+    calls: Cell<u64>,
+}
+
+impl Keys {
+    /// Calls until the run ends.
+    pub(crate) async fn work(&self, run: &Run) {
+        let client = async |_| {
+            let client = run.hosts.client(Some(chance::millis(500..6000))).await;
+            while !run.is_ending() {
+                let call = self.calls.replace(self.calls.get() + 1);
+                let key = format!("{}{}", chance::one_of(&LETTERS), call / CALLS_PER_ROUND);
+                let done = if chance::one_in(2) {
+                    self.read(&client, &key).await
+                } else {
+                    self.write(&client, &key, call).await
+                };
+                match done {
+                    Ok(()) => run.count("calls"),
+                    Err(error) => refuse_internal(&error),
+                }
+                sleep(chance::millis(0..150)).await;
+            }
+        };
+        join_all((0..CLIENTS).map(client)).await;
+    }
+
+    async fn read(&self, client: &Client, key: &str) -> Result<(), ClientError> {
+        let begun = self.history.begin();
+        let found = client.get(Get::new(COLLECTION, key.to_owned())).await?.value;
+        let number = |value: &[u8]| str::from_utf8(value).unwrap().trim().parse().unwrap();
+        self.history.answered(key, begun, Did::Got(found.map(|found| number(&found.value))));
+        Ok(())
+    }
+
+    async fn write(&self, client: &Client, key: &str, call: u64) -> Result<(), ClientError> {
+        let begun = self.history.begin();
+        let put = Put::new(COLLECTION, key.to_owned(), format!("{call:2000}"));
+        let (wanted, answer) = match chance::below(5) {
+            0 => {
+                let deleted = client.delete(Delete::new(COLLECTION, key.to_owned())).await;
+                (
+                    Did::Deleted(None),
+                    deleted.map(|it| Did::Deleted((!it.duplicate).then_some(it.existed))),
+                )
+            }
+            1 => match client.put(put.if_absent()).await {
+                Err(error) if error.code() == ErrorCode::VersionMismatch => {
+                    (Did::Created(call), Ok(Did::FoundTaken))
+                }
+                created => (Did::Created(call), created.map(|_| Did::Created(call))),
+            },
+            _ => (Did::Put(call), client.put(put).await.map(|_| Did::Put(call))),
+        };
+        match &answer {
+            Ok(did) => self.history.answered(key, begun, *did),
+            Err(error) if error.outcome() == Some(Outcome::NotApplied) => {}
+            Err(_) => self.history.unknown(key, begun, wanted),
+        }
+        answer.map(drop)
+    }
+
+    /// Reads every key once more, and checks all answers.
+    pub(crate) async fn check(&self, client: &Client) {
+        for round in 0..=self.calls.get() / CALLS_PER_ROUND {
+            for letter in LETTERS {
+                self.read(client, &format!("{letter}{round}")).await.unwrap();
+            }
+        }
+        self.history.check().unwrap_or_else(|wrong| panic!("{wrong}"));
+    }
+}

@@ -1,0 +1,47 @@
+//! The logs of all nodes and the steps of a run, in simulated time.
+
+use std::{io, sync::Mutex};
+
+use tracing_subscriber::EnvFilter;
+
+use crate::scheduler;
+
+static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Adds each write to the log as a line.
+struct Writer;
+
+impl io::Write for Writer {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        note(String::from_utf8_lossy(line).trim());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Collects what the nodes log. `PRKDB_LOG` sets the filter, as for a node.
+pub(crate) fn begin() {
+    let filter = prkdb::node::log_filter(std::env::var("PRKDB_LOG").ok().as_deref());
+    let lines = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);
+    lines.with_env_filter(EnvFilter::new(filter)).with_writer(|| Writer).init();
+}
+
+pub(crate) fn note(text: &str) {
+    let who = match scheduler::process().host {
+        0 => "      ".to_owned(),
+        host => format!("node {host}"),
+    };
+    LINES.lock().unwrap().push(format!("{:8.3} {who} {text}", scheduler::now().as_secs_f64()));
+}
+
+pub(crate) fn len() -> usize {
+    LINES.lock().unwrap().len()
+}
+
+/// Returns the lines from a number on.
+pub(crate) fn lines(from: usize) -> Vec<String> {
+    LINES.lock().unwrap()[from..].to_vec()
+}

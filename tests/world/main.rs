@@ -1,0 +1,133 @@
+//! Whole nodes and real clients in a simulation. A seed draws a cluster, its faults and an operator's steps, and repeats a
+//! run exactly. `docs/internals/simulation.md` describes it.
+//!
+//! `PRKDB_SEEDS` sets how many seeds run, from `PRKDB_SEED` on. This runs one again, and prints the logs of its nodes:
+//! `PRKDB_SIM_SEED=17 cargo test --workspace --test world -- --ignored one_seed`
+
+#![cfg(all(target_os = "linux", target_env = "gnu"))]
+#![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
+#![expect(clippy::indexing_slicing, reason = "a host that is not there is a defect of the test")]
+
+mod chance;
+mod faults;
+#[path = "../cluster/history.rs"]
+mod history;
+mod hosts;
+mod keys;
+mod log;
+mod network;
+mod operator;
+mod os;
+mod run;
+mod scheduler;
+mod streams;
+
+use std::{
+    env, fs,
+    io::{self, Write as _},
+    ops::Range,
+    process::{self, Command},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    thread,
+};
+
+/// What follows is the result of a run.
+const MARK: &str = "\n== result: ";
+
+fn number(variable: &str, default: u64) -> u64 {
+    env::var(variable).map_or(default, |text| text.parse().expect(variable))
+}
+
+fn print(text: &str) {
+    writeln!(io::stdout(), "{text}").unwrap();
+}
+
+/// Prints the log and a result, and ends the process with all its nodes.
+#[expect(clippy::exit, reason = "the threads of a run never end")]
+fn end(code: i32, result: &str) -> ! {
+    print(&format!("{}{MARK}{result}", log::lines(0).join("\n")));
+    process::exit(code)
+}
+
+#[test]
+#[ignore = "the other tests start it in a new process for each seed"]
+fn one_seed() {
+    let seed = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
+    std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
+    end(0, &run::run(seed.parse().unwrap()));
+}
+
+/// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
+fn simulate(seed: u64, bug: Option<&str>) -> Result<String, String> {
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let mut command = Command::new(env::current_exe().unwrap());
+    command
+        .args(["--exact", "one_seed", "--ignored", "--nocapture"])
+        .env("PRKDB_SIM_SEED", seed.to_string());
+    command.envs(bug.map(|name| ("PRKDB_PLANTED_BUG", name)));
+    let status = command.stdout(output.reopen().unwrap()).status().unwrap();
+    let printed = fs::read_to_string(output.path()).unwrap();
+    let result =
+        printed.rsplit_once(MARK).map_or(status.to_string(), |(_, it)| it.trim().to_owned());
+    if status.success() { Ok(result) } else { Err(format!("PRKDB_SIM_SEED={seed}: {result}")) }
+}
+
+/// Works on seeds with all cores, until the work returns false.
+fn for_seeds(seeds: &Range<u64>, work: impl Fn(u64) -> bool + Sync) {
+    let (next, goes_on) = (AtomicU64::new(seeds.start), AtomicBool::new(true));
+    let job = || {
+        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in own.take_while(|seed| seeds.contains(seed) && goes_on.load(Ordering::Relaxed)) {
+            goes_on.fetch_and(work(seed), Ordering::Relaxed);
+        }
+    };
+    let cores = thread::available_parallelism().unwrap().get();
+    thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(job))));
+}
+
+#[test]
+fn seeds_keep_every_promise() {
+    let (first, failed) = (number("PRKDB_SEED", 1), AtomicU64::new(0));
+    for_seeds(&(first..first + number("PRKDB_SEEDS", 4)), |seed| {
+        let result = simulate(seed, None);
+        failed.fetch_add(result.is_err().into(), Ordering::Relaxed);
+        print(&result.map_or_else(|wrong| wrong, |summary| format!("seed {seed}: {summary}")));
+        true
+    });
+    assert_eq!(failed.into_inner(), 0, "seeds have failed");
+}
+
+#[test]
+fn a_seed_sends_the_same_bytes_at_the_same_times() {
+    let first = number("PRKDB_SEED", 1);
+    for_seeds(&(first..first + number("PRKDB_SEEDS", 1)), |seed| {
+        assert_eq!(simulate(seed, None), simulate(seed, None));
+        true
+    });
+}
+
+/// Runs seeds with a planted defect, until one fails with any of these words.
+fn assert_caught(bug: &str, words: &[&str]) {
+    let is_caught = AtomicBool::new(false);
+    for_seeds(&(1..101), |seed| {
+        if let Err(wrong) = simulate(seed, Some(bug))
+            && words.iter().any(|words| wrong.contains(words))
+        {
+            print(&format!("{bug}, {}", wrong.lines().take(2).collect::<Vec<_>>().join(" ")));
+            is_caught.store(true, Ordering::Relaxed);
+        }
+        !is_caught.load(Ordering::Relaxed)
+    });
+    assert!(is_caught.into_inner(), "no seed has found {bug}");
+}
+
+#[test]
+fn planted_loss_of_acknowledged_writes_is_caught() {
+    assert_caught(run::DISKS_GO_BACK, &["world/keys.rs", "world/streams.rs"]);
+}
+
+#[test]
+#[ignore = "it waits until the time for healing is over; tests/long.sh world runs it"]
+fn planted_shards_that_never_get_their_voters_are_caught() {
+    assert_caught("LearnersGetNoVote", &["until the cluster is healthy"]);
+}

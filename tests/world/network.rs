@@ -1,0 +1,218 @@
+//! TCP between the hosts. Each socket is one end of a Unix socket pair, and a thread carries the bytes between the other
+//! ends: late, in order, and not while the link is cut. Nothing reaches the machine's network.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    io::{self, Read as _, Write as _},
+    net::{Ipv4Addr, SocketAddrV4},
+    os::{
+        fd::{IntoRawFd as _, RawFd},
+        unix::net::UnixStream,
+    },
+    sync::{LazyLock, Mutex, MutexGuard, OnceLock},
+};
+
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::unix::{ReadHalf, WriteHalf},
+    runtime::{Builder, Handle},
+    sync::watch,
+    time::sleep,
+};
+
+use crate::{
+    chance,
+    scheduler::{self, Process},
+};
+
+/// What is wrong with the network.
+#[derive(Default)]
+struct Faults {
+    /// Pairs of hosts, of which the second hears nothing from the first.
+    cut: BTreeSet<(u8, u8)>,
+    /// Hosts without power.
+    off: BTreeSet<u8>,
+    dead: BTreeSet<Process>,
+    /// How often the connections of each host were reset.
+    resets: BTreeMap<u8, u32>,
+}
+
+impl Faults {
+    fn passes(&self, from: u8, to: u8) -> bool {
+        !self.cut.contains(&(from, to)) && !self.off.contains(&from) && !self.off.contains(&to)
+    }
+}
+
+struct Listener {
+    process: Process,
+    /// A byte here makes the listening socket readable.
+    bell: UnixStream,
+    /// That socket, to take the byte out.
+    socket: UnixStream,
+    waiting: VecDeque<(UnixStream, SocketAddrV4)>,
+}
+
+#[derive(Default)]
+struct Sockets {
+    /// Both ends of the sockets that neither listen nor are connected yet.
+    new: BTreeMap<RawFd, (UnixStream, UnixStream)>,
+    /// The address of each socket, and that of its peer.
+    ends: BTreeMap<RawFd, (SocketAddrV4, SocketAddrV4)>,
+    listeners: BTreeMap<SocketAddrV4, Listener>,
+    last_port: u16,
+    /// Has all bytes that were sent, with their times.
+    trace: DefaultHasher,
+}
+
+static FAULTS: LazyLock<watch::Sender<Faults>> = LazyLock::new(watch::Sender::default);
+static CARRIER: OnceLock<Handle> = OnceLock::new();
+
+fn sockets() -> MutexGuard<'static, Sockets> {
+    static SOCKETS: LazyLock<Mutex<Sockets>> = LazyLock::new(Mutex::default);
+    SOCKETS.lock().unwrap()
+}
+
+pub(crate) fn address(host: u8, port: u16) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::new(127, 0, 1, host), port)
+}
+
+/// Starts the thread that carries bytes.
+pub(crate) fn begin() {
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    CARRIER.set(runtime.handle().clone()).unwrap();
+    std::thread::spawn(move || runtime.block_on(std::future::pending::<()>()));
+}
+
+/// Returns a hash of all bytes that were sent, and of when.
+pub(crate) fn trace() -> u64 {
+    sockets().trace.finish()
+}
+
+/// Lets nothing through from the first host of each pair to the second. All other links are whole.
+pub(crate) fn cut(links: impl IntoIterator<Item = (u8, u8)>) {
+    FAULTS.send_modify(|faults| faults.cut = links.into_iter().collect());
+}
+
+/// Breaks the connections that a host has now.
+pub(crate) fn reset(host: u8) {
+    FAULTS.send_modify(|faults| *faults.resets.entry(host).or_default() += 1);
+}
+
+/// A host without power neither answers nor refuses.
+pub(crate) fn set_power(host: u8, is_on: bool) {
+    FAULTS.send_modify(|faults| {
+        faults.off.retain(|off| *off != host);
+        faults.off.extend((!is_on).then_some(host));
+    });
+}
+
+/// Closes the sockets of a process.
+pub(crate) fn close_all(process: Process) {
+    sockets().listeners.retain(|_, listener| listener.process != process);
+    FAULTS.send_modify(|faults| faults.dead.extend([process]));
+}
+
+fn pair() -> (UnixStream, UnixStream) {
+    let (one, other) = UnixStream::pair().unwrap();
+    [&one, &other].into_iter().for_each(|end| end.set_nonblocking(true).unwrap());
+    (one, other)
+}
+
+pub(crate) fn socket() -> RawFd {
+    let (near, far) = pair();
+    let fd = near.try_clone().unwrap().into_raw_fd();
+    sockets().new.insert(fd, (near, far));
+    fd
+}
+
+pub(crate) fn ends(fd: RawFd) -> (SocketAddrV4, SocketAddrV4) {
+    sockets().ends[&fd]
+}
+
+pub(crate) fn listen(fd: RawFd, at: SocketAddrV4) {
+    let (mut sockets, process) = (sockets(), scheduler::process());
+    let (socket, bell) = sockets.new.remove(&fd).unwrap();
+    sockets.ends.insert(fd, (at, at));
+    sockets.listeners.insert(at, Listener { process, bell, socket, waiting: VecDeque::new() });
+}
+
+pub(crate) fn accept(fd: RawFd) -> Option<RawFd> {
+    let mut sockets = sockets();
+    let at = sockets.ends[&fd].0;
+    let listener = sockets.listeners.get_mut(&at)?;
+    let (accepted, from) = listener.waiting.pop_front()?;
+    listener.socket.read_exact(&mut [0]).unwrap();
+    let accepted = accepted.into_raw_fd();
+    sockets.ends.insert(accepted, (at, from));
+    Some(accepted)
+}
+
+/// Returns false if the connection is refused.
+pub(crate) fn connect(fd: RawFd, to: SocketAddrV4) -> bool {
+    let (mut sockets, caller, host) = (sockets(), scheduler::process(), to.ip().octets()[3]);
+    let (_, near) = sockets.new.remove(&fd).unwrap();
+    sockets.last_port = sockets.last_port.wrapping_add(1);
+    let from = address(caller.host, sockets.last_port);
+    sockets.ends.insert(fd, (from, to));
+    let passes =
+        move |faults: &Faults| faults.passes(caller.host, host) && faults.passes(host, caller.host);
+    let is_whole = passes(&FAULTS.borrow());
+    if is_whole && !sockets.listeners.contains_key(&to) {
+        return false;
+    }
+    drop(sockets);
+    CARRIER.get().unwrap().spawn(async move {
+        drop(FAULTS.subscribe().wait_for(passes).await);
+        if let Some((far, callee)) = knock(from, to) {
+            join([(near, caller), (far, callee)]).await;
+        }
+    });
+    true
+}
+
+/// Offers a new connection to a listener; returns the network's end of it.
+fn knock(from: SocketAddrV4, to: SocketAddrV4) -> Option<(UnixStream, Process)> {
+    let (mut sockets, (accepted, far)) = (sockets(), pair());
+    let listener = sockets.listeners.get_mut(&to)?;
+    // A frozen node lets its backlog fill up.
+    listener.bell.write_all(&[0]).ok()?;
+    listener.waiting.push_back((accepted, from));
+    Some((far, listener.process))
+}
+
+/// Carries a connection until it ends or breaks.
+async fn join(ends: [(UnixStream, Process); 2]) {
+    let [(mut near, one), (mut far, other)] =
+        ends.map(|(end, process)| (tokio::net::UnixStream::from_std(end).unwrap(), process));
+    let resets = |faults: &Faults| [one, other].map(|end| faults.resets.get(&end.host).copied());
+    let (before, mut faults) = (resets(&FAULTS.borrow()), FAULTS.subscribe());
+    let breaks = faults.wait_for(|faults| {
+        let tells = |dead: Process, to: Process| {
+            faults.dead.contains(&dead) && faults.passes(dead.host, to.host)
+        };
+        tells(one, other) || tells(other, one) || resets(faults) != before
+    });
+    let (near, far) = (near.split(), far.split());
+    let there = carry(near.0, far.1, (one.host, other.host));
+    let back = carry(far.0, near.1, (other.host, one.host));
+    tokio::select! {
+        biased;
+        _ = breaks => {}
+        _ = async { tokio::try_join!(there, back) } => {}
+    }
+}
+
+async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) -> io::Result<()> {
+    let (mut bytes, mut faults) = (vec![0; 32 << 10], FAULTS.subscribe());
+    loop {
+        let len = from.read(&mut bytes).await?;
+        (scheduler::now(), link, &bytes[..len]).hash(&mut sockets().trace);
+        sleep(chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 })).await;
+        drop(faults.wait_for(|faults| faults.passes(link.0, link.1)).await);
+        if len == 0 {
+            return to.shutdown().await;
+        }
+        to.write_all(&bytes[..len]).await?;
+    }
+}

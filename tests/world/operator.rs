@@ -1,0 +1,199 @@
+//! An operator who changes the cluster during the faults, and takes each step as soon as PrkDB allows it.
+
+use std::{cell::RefCell, collections::BTreeSet, time::Duration};
+
+use prkdb_client::{Client, ClientError, Health, latest::wire};
+use tokio::time::sleep;
+
+use crate::{
+    chance,
+    hosts::Hosts,
+    keys, log,
+    run::{Run, refuse_internal},
+    scheduler, streams,
+};
+
+/// After this time in a quiet cluster, the operator does what the hint of `cut_tail` says.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub(crate) struct Operator {
+    /// Nodes of which `member replace` was asked. They may be told that they are removed.
+    replaced: RefCell<BTreeSet<u8>>,
+}
+
+/// Creates the collections of the workloads.
+pub(crate) async fn create_collections(run: &Run) {
+    let client = run.hosts.client(None).await;
+    let settings =
+        wire::CollectionSettings { partitions: streams::PARTITIONS, ..Default::default() };
+    let no_index = wire::CollectionSettings { key_index: wire::KeyIndex::Off.into(), ..settings };
+    client.create_collection(streams::COLLECTION, no_index).await.unwrap();
+    client
+        .create_range_collection(keys::COLLECTION, wire::CollectionSettings::default(), ["c"])
+        .await
+        .unwrap();
+}
+
+/// Returns whether `health --ready` succeeds at every node, one after the other.
+async fn are_ready(run: &Run) -> bool {
+    let is_ready = async |host| {
+        let client = Hosts::try_client_of(host).await?;
+        let serves = client.health("").await.ok()? == Health::Serving;
+        Some(serves && !client.latest().is_catching_up().await.ok()?)
+    };
+    for host in run.hosts.all() {
+        if is_ready(host).await != Some(true) {
+            return false;
+        }
+    }
+    true
+}
+
+impl Operator {
+    /// Takes steps until the run ends. A step may be refused, or get no answer.
+    pub(crate) async fn work(&self, run: &Run) {
+        let client = run.hosts.client(Some(Duration::from_secs(5))).await;
+        loop {
+            sleep(chance::millis(0..chance::one_of(&[400, 2500, 2500]))).await;
+            if run.is_ending() {
+                return;
+            }
+            match self.step(run, &client).await {
+                Ok(()) => run.count("steps"),
+                Err(error) => {
+                    log::note(&format!("the operator is told: {error}"));
+                    refuse_internal(&error);
+                }
+            }
+        }
+    }
+
+    async fn step(&self, run: &Run, client: &Client) -> Result<(), ClientError> {
+        let say = |line: String| log::note(&format!("the operator runs: {line}"));
+        let (host, list) = (run.hosts.any(), client.latest().list_shards().await?);
+        let shard = chance::one_of(&list.shards.iter().skip(1).collect::<Vec<_>>());
+        match chance::below(10) {
+            0 | 1 => {
+                let shards =
+                    u32::try_from(list.shards.len()).unwrap().min(4) - chance::one_of(&[0, 1]);
+                say(format!("rebalance --replicas 3 --shards {shards}"));
+                client
+                    .latest()
+                    .rebalance(wire::RebalanceRequest { dry_run: false, replicas: 3, shards })
+                    .await?;
+            }
+            2 => {
+                let from =
+                    chance::one_of(&shard.replicas.iter().map(|it| it.node).collect::<Vec<_>>());
+                say(format!("shard move {} --from {from} --to {host}", shard.shard));
+                client
+                    .latest()
+                    .move_shard(wire::MoveShardRequest {
+                        shard: shard.shard,
+                        from,
+                        to: host.into(),
+                    })
+                    .await?;
+            }
+            3 => {
+                say(format!("leader transfer --to {host}"));
+                client.transfer_leader(Some(host.into())).await?;
+            }
+            4 | 5 => {
+                let name = chance::one_of(&[keys::COLLECTION, streams::COLLECTION]);
+                let partition = chance::one_of(&[0, 1, 2]);
+                say(format!("partition move {name}:{partition} --to-shard {}", shard.shard));
+                client.move_partition(name, partition, shard.shard).await?;
+            }
+            6 => {
+                let (partition, at) = chance::one_of(&[(0, "b"), (1, "d"), (0, "a3")]);
+                say(format!("split {}:{partition} --at {at}", keys::COLLECTION));
+                client.split_partition(keys::COLLECTION, partition, Some(at.as_bytes())).await?;
+            }
+            7 => {
+                say(format!("member replace {host}"));
+                self.replaced.borrow_mut().insert(host);
+                client.replace_member(host.into(), false).await?;
+                run.hosts.renew(host);
+            }
+            // The guide allows a new disk when every node is ready.
+            _ if are_ready(run).await => {
+                say(format!("node {host} gets an empty disk"));
+                run.hosts.renew(host);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Gives a node that was told of its removal an empty disk, as the hint says. Any other end of a node fails the run,
+    /// unless its disk has failed.
+    pub(crate) async fn supervise(&self, run: &Run) {
+        loop {
+            sleep(Duration::from_millis(50)).await;
+            for (host, end) in
+                run.hosts.all().into_iter().filter_map(|it| Some((it, run.hosts.end_of(it)?)))
+            {
+                let is_removed = self.replaced.borrow().contains(&host) && end.contains("removed");
+                if run.hosts.has_failed_sync(host) && end.contains("Input/output error") {
+                    continue;
+                }
+                assert!(is_removed, "node {host} has ended: {end}");
+                log::note(&format!("node {host} gets an empty disk: {end}"));
+                run.hosts.renew(host);
+            }
+        }
+    }
+}
+
+/// Returns what is wrong with the cluster. A clock that was set, and the racks that were drawn, stay as they are.
+async fn problems(run: &Run) -> Vec<wire::Reason> {
+    let other = |message: String| wire::Reason { message, ..Default::default() };
+    let mut found = Vec::new();
+    for host in run.hosts.all() {
+        let status = async { Hosts::try_client_of(host).await?.latest().status().await.ok() };
+        let silent = || vec![other(format!("node {host} does not answer"))];
+        found.extend(status.await.map_or_else(silent, |status| status.reasons));
+    }
+    found.retain(|reason| !["clock_skew", "rack_majority"].contains(&reason.code.as_str()));
+    if found.is_empty() {
+        let client = run.hosts.client(Some(Duration::from_secs(2))).await;
+        match client.latest().list_shards().await {
+            Ok(list) if !list.is_spreading && list.shards.iter().all(|it| it.state == "ok") => {}
+            list => found.push(other(format!("the shards are not in place: {list:?}"))),
+        }
+    }
+    if found.is_empty() && !are_ready(run).await {
+        found.push(other("a node is not ready".to_owned()));
+    }
+    found
+}
+
+/// Waits until nothing is wrong with the cluster.
+pub(crate) async fn await_healthy(run: &Run) {
+    let (mut last, mut since) = (String::new(), scheduler::now());
+    loop {
+        let found = problems(run).await;
+        if found.is_empty() {
+            return;
+        }
+        let said: Vec<_> = found
+            .iter()
+            .map(|it| format!("{} {:?} {} ({})", it.code, it.node, it.message, it.hint))
+            .collect();
+        if last != said.join("; ") {
+            last = said.join("; ");
+            log::note(&format!("status: {last}"));
+        }
+        let in_doubt = found.iter().filter(|it| it.code == "cut_tail").find_map(|it| it.node);
+        if let Some(host) = in_doubt.filter(|_| scheduler::now() > since + PATIENCE) {
+            let host = u8::try_from(host).unwrap();
+            log::note(&format!("the operator starts node {host} with --trust-log"));
+            run.hosts.kill(host, None);
+            run.hosts.start(host, true);
+            since = scheduler::now();
+        }
+        sleep(Duration::from_millis(500)).await;
+    }
+}

@@ -1,0 +1,116 @@
+//! One run: a cluster starts, works under faults, heals, and is checked.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    time::Duration,
+};
+
+use prkdb_client::{ClientError, ErrorCode};
+use tokio::{runtime::Builder, time::sleep};
+
+use crate::{
+    chance, faults,
+    hosts::Hosts,
+    keys::Keys,
+    log, network,
+    operator::{self, Operator},
+    scheduler,
+    streams::Streams,
+};
+
+/// How long new faults begin.
+const FAULTS_TIME: Duration = Duration::from_secs(20);
+/// After that, the cluster has this long to heal, and the clients to finish.
+const HEALING_TIME_MAX: Duration = Duration::from_secs(90);
+
+/// The name of a defect that needs no switch in the nodes.
+pub(crate) const DISKS_GO_BACK: &str = "DisksGoBack";
+
+pub(crate) struct Run {
+    pub(crate) hosts: Hosts,
+    counts: RefCell<BTreeMap<&'static str, u64>>,
+    is_ending: Cell<bool>,
+}
+
+impl Run {
+    pub(crate) fn is_ending(&self) -> bool {
+        self.is_ending.get()
+    }
+
+    /// Counts something for the summary.
+    pub(crate) fn count(&self, what: &'static str) {
+        *self.counts.borrow_mut().entry(what).or_default() += 1;
+    }
+}
+
+#[track_caller]
+pub(crate) fn refuse_internal(error: &ClientError) {
+    assert_ne!(error.code(), ErrorCode::Internal, "{error}");
+}
+
+/// Runs a seed on the calling thread, and returns a summary. Once in a process; a wrong result panics.
+pub(crate) fn run(seed: u64) -> String {
+    chance::seed(seed);
+    scheduler::begin();
+    // This thread has drawn the keys of its hash maps already.
+    std::thread::spawn(|| {
+        log::begin();
+        network::begin();
+        let run =
+            Run { hosts: Hosts::draw(), counts: RefCell::default(), is_ending: Cell::default() };
+        Builder::new_current_thread().enable_all().build().unwrap().block_on(Box::pin(live(&run)));
+        let counts = run.counts.take().into_iter().map(|(what, count)| format!("{what}={count} "));
+        let (seconds, trace) = (scheduler::now().as_secs(), network::trace());
+        format!("{}seconds={seconds} trace={trace:016x}", counts.collect::<String>())
+    })
+    .join()
+    .unwrap()
+}
+
+async fn live(run: &Run) {
+    let (operator, keys, streams) = (Operator::default(), Keys::default(), Streams::default());
+    run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
+    let awaited = Cell::new("the cluster starts");
+    let limit = async {
+        sleep(FAULTS_TIME).await;
+        run.is_ending.set(true);
+        log::note("no further fault begins");
+        sleep(HEALING_TIME_MAX).await;
+    };
+    let faults = async {
+        if std::env::var("PRKDB_PLANTED_BUG").is_ok_and(|name| name == DISKS_GO_BACK) {
+            sleep(Duration::from_secs(5)).await;
+            run.hosts.go_back(Duration::from_secs(2)).await;
+        }
+        // Some runs have faults during the first start.
+        sleep(chance::one_of(&[0, 4, 4]) * Duration::from_secs(1)).await;
+        faults::cause(run).await;
+        awaited.set("the cluster is healthy");
+        operator::await_healthy(run).await;
+        awaited.set("the clients have their answers");
+    };
+    let work = async {
+        operator::create_collections(run).await;
+        tokio::join!(operator.work(run), keys.work(run), streams.produce(run));
+    };
+    let checks = async {
+        tokio::join!(faults, work);
+        awaited.set("the cluster is healthy after the operator's last step");
+        operator::await_healthy(run).await;
+        awaited.set("the readers have everything");
+        let client = run.hosts.client(None).await;
+        keys.check(&client).await;
+        streams.check(&client).await;
+    };
+    let following = async {
+        operator::create_collections(run).await;
+        streams.follow(run).await;
+    };
+    tokio::select! {
+        () = checks => {}
+        () = following => {}
+        () = operator.supervise(run) => {}
+        () = limit => panic!("waited in vain until {}", awaited.get()),
+    }
+}
