@@ -58,6 +58,9 @@ pub fn hint(error: &ClientError) -> Option<String> {
         ClientError::UnknownOutcome { .. } => {
             Some("read the key to see whether it was applied".to_owned())
         }
+        _ if error.outcome() == Some(prkdb_client::Outcome::Unknown) => {
+            Some("the request may have been applied: check that before you repeat it".to_owned())
+        }
         _ => None,
     }
 }

@@ -129,9 +129,15 @@ impl Failure {
         self
     }
 
-    /// Adds the outcome of the write.
+    /// Adds the outcome of the write. An unknown one sets exit code 5, so that no script takes the write for refused. Only
+    /// the codes of a signal, of a partial result and of damaged data stay.
     #[must_use]
     pub fn outcome(mut self, outcome: Outcome) -> Self {
+        let kept =
+            [exit::INTERRUPTED, exit::TERMINATED, exit::PARTIAL, ErrorCode::Corrupt.exit_code()];
+        if outcome == Outcome::Unknown && !kept.contains(&self.exit) {
+            self.exit = exit::TIMEOUT;
+        }
         self.outcome = Some(outcome);
         self
     }
@@ -277,6 +283,17 @@ mod tests {
             serde_json::to_string(&failure.to_json()).unwrap(),
             r#"{"schema":"prkdb.error/1","error":{"code":"unknown_outcome","exit":5,"message":"put a: no answer","hint":"read the key","retryable":true,"outcome":"unknown","node":null}}"#
         );
+    }
+
+    #[test]
+    fn an_unknown_outcome_is_exit_code_5_whatever_has_failed() {
+        let exit = |code, outcome| Failure::of(code, "").outcome(outcome).exit();
+        for code in [ErrorCode::NoLeader, ErrorCode::DiskFull, ErrorCode::Internal] {
+            assert_eq!(exit(code, Outcome::Unknown), 5);
+            assert_eq!(exit(code, Outcome::NotApplied), code.exit_code());
+        }
+        assert_eq!(exit(ErrorCode::Corrupt, Outcome::Unknown), 12);
+        assert_eq!(Failure::interrupted(130, "").outcome(Outcome::Unknown).exit(), 130);
     }
 
     #[test]

@@ -38,6 +38,7 @@ mod moves;
 mod names;
 mod nodes;
 mod once;
+mod outage;
 mod quotas;
 mod ranges;
 #[path = "../../src/admin/test_calls.rs"]

@@ -70,11 +70,20 @@ pub(super) async fn update(
     row: &CollectionEntry,
     shards: BTreeSet<u32>,
 ) -> Result<(), Failure> {
+    let first = failed_updates(node, row, shards).await.into_values().next();
+    first.map_or(Ok(()), Err)
+}
+
+/// As [`update`], and returns the failure of each shard.
+pub(super) async fn failed_updates(
+    node: &Node,
+    row: &CollectionEntry,
+    shards: BTreeSet<u32>,
+) -> BTreeMap<u32, Failure> {
     let results = join_all(shards.iter().map(|shard| update_one(node, row, *shard))).await;
     let serves = |shard: u32| row.partitions.iter().any(|place| place.shard == shard);
-    shards.into_iter().zip(results).try_for_each(|(shard, result)| {
-        result.or_else(|failure| if serves(shard) { Err(failure) } else { Ok(()) })
-    })
+    let served = shards.into_iter().zip(results).filter(|(shard, _)| serves(*shard));
+    served.filter_map(|(shard, result)| Some((shard, result.err()?))).collect()
 }
 
 /// Writes commands for partitions to a shard that this node leads, unless it has applied them.

@@ -175,13 +175,33 @@ impl<'a> Turn<'a> {
 
     /// Sends the shards the commands for a row that they have not applied yet.
     pub(super) async fn update_shards(&self, row: &CollectionEntry) -> Result<(), Failure> {
-        let updated = async {
-            if row.partitions.iter().any(|place| place.shard == 0) {
-                return self.write(shards::missing_commands(self.node, row, 0)).await;
-            }
-            shards::update(self.node, row, row.all_shards()).await
+        let failed = if row.partitions.iter().any(|place| place.shard == 0) {
+            let written = self.write(shards::missing_commands(self.node, row, 0)).await;
+            written.err().map(|failure| (0, failure)).into_iter().collect()
+        } else {
+            shards::failed_updates(self.node, row, row.all_shards()).await
         };
-        // The row is already written, and a retry or the upkeep finishes the change.
-        updated.await.map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })
+        unfinished(row, failed).map_or(Ok(()), Err)
     }
+}
+
+/// Returns the answer to a change whose row is stored, if some shards have not applied it. A retry or the upkeep
+/// finishes the change.
+///
+/// It is no success: the next leader of such a shard may still serve a request by the old row.
+fn unfinished(row: &CollectionEntry, failed: BTreeMap<u32, Failure>) -> Option<Failure> {
+    let numbers: Vec<String> = failed.keys().map(u32::to_string).collect();
+    let cause = failed.into_values().next()?;
+    let done = if row.is_dropped {
+        format!("collection '{}' is dropped", row.name)
+    } else {
+        format!("the change of collection '{}' is stored", row.name)
+    };
+    let late = match numbers.as_slice() {
+        [one] => format!("shard {one} follows"),
+        all => format!("shards {} follow", all.join(", ")),
+    };
+    let message = format!("{done}; {late} later: {cause}").into();
+    let hint = "the cluster finishes the change when every shard takes writes: prkdb status".into();
+    Some(Failure { outcome: Outcome::Unknown, message, hint, ..cause })
 }
