@@ -130,6 +130,8 @@ done
 drop_frees 48
 echo "another program filled the disk, a collection was dropped: $(free) MiB are free, writes go on"
 
+"$(dirname "$0")/full-disk.sh" "$binary"
+
 # A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
 # was acknowledged is gone. The node also syncs between two puts: where that fails, the next put finds no node, and
 # another sync is tried.

@@ -10,8 +10,16 @@ use sha2::{Digest as _, Sha256};
 ///
 /// # Errors
 /// Errors of the disk.
-pub(super) async fn take(handle: &ShardHandle) -> Result<ShardCopy, Failure> {
+async fn take(handle: &ShardHandle) -> Result<ShardCopy, Failure> {
     handle.checkpoint().await?;
+    last(handle)
+}
+
+/// Returns the last checkpoint of a shard as files.
+///
+/// # Errors
+/// Errors of the disk; the shard has none.
+pub(super) fn last(handle: &ShardHandle) -> Result<ShardCopy, Failure> {
     let copy = handle.shard.copy().map_err(|error| Failure::from(&error))?;
     copy.ok_or_else(|| {
         Failure::new(ErrorCode::Internal, format!("shard {} has no checkpoint", handle.number))

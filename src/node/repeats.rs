@@ -133,6 +133,7 @@ pub(crate) async fn note(
                 key.clone(),
                 Some(Bytes::copy_from_slice(&attempt.number.to_be_bytes())),
             )],
+            is_revocation: false,
         };
         if attempts.is_applied(changes.write(node, COLLECTION, "", deadline).await)? {
             return Ok(());

@@ -2,13 +2,15 @@
 //!
 //! Each write is conditional on the versions of the rows that it was decided on. The sequencer compares them, so no
 //! concurrent change is overwritten.
+//!
+//! A full disk takes these writes while it has room to spare: groups must read on, and operators must sign in and set quotas.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use prkdb_storage::{
     ShardSnapshot,
-    sequencer::{Basis, KeyChange, KeyVersion, Transaction, WriteRequest},
+    sequencer::{Attached, Basis, KeyChange, KeyVersion, OnFullDisk, Transaction, WriteRequest},
 };
 use prkdb_types::{ErrorCode, Isolation};
 use tokio::time::Instant;
@@ -40,6 +42,8 @@ pub(crate) struct RowChanges {
     pub(crate) expected: Vec<(Bytes, Option<u64>)>,
     /// The new value of each of these keys; `None` removes it.
     pub(crate) values: Vec<(Bytes, Option<Bytes>)>,
+    /// Whether the changes only take rights away. A full disk takes them even without room to spare.
+    pub(crate) is_revocation: bool,
 }
 
 impl RowChanges {
@@ -81,9 +85,12 @@ impl RowChanges {
         owner: &str,
         deadline: Instant,
     ) -> Result<u64, Failure> {
+        let on_full_disk =
+            if self.is_revocation { OnFullDisk::Taken } else { OnFullDisk::TakenIfSpare };
         let (shard, versions, changes) = self.place(node, collection, owner)?;
         let transaction = Transaction {
-            attached: None,
+            attached: (!changes.is_empty())
+                .then(|| Attached { on_full_disk, ..Attached::default() }),
             basis: Basis::Versions(versions),
             isolation: Isolation::Snapshot,
             changes,

@@ -5,21 +5,25 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use prkdb_node::{
     Best, Leader, Node, Survey, context::Context, forward::parts::PartReplies, groups,
-    outcome::Failure,
+    outcome::Failure, shards::ShardHandle,
 };
 use prkdb_proto::v1::{
     self,
     backup_reply::{Message, Shard},
 };
-use prkdb_storage::ShardCopy;
+use prkdb_storage::{ShardCopy, log::entry::LogId};
 use prkdb_types::ErrorCode;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{cut_short, next_message};
 use crate::snapshots;
 
 /// How long a stale backup waits for a replica to catch up with its leader, before it looks for the newest one.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How long a backup waits until the entries after an old checkpoint are committed, and the pause between two checks.
+const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
+const COMMIT_PAUSE: Duration = Duration::from_millis(5);
 
 /// The files of a shard.
 pub(super) enum Files {
@@ -96,12 +100,40 @@ async fn here(node: &Node, shard: u32, is_stale: bool) -> Result<(Shard, Files),
         // Another node may lead the shard: its acknowledged writes belong in the backup.
         handle.read_barrier().await?;
     }
-    let mut copy = snapshots::take(&handle).await?;
+    // Without room for a checkpoint, the last one serves with the log after it.
+    let is_current = handle.checkpoint_if_room().await?;
+    let is_first = !is_current && handle.shard.last_checkpoint().is_none();
+    let mut copy =
+        if is_first { handle.copy_in_memory().await? } else { snapshots::last(&handle)? };
+    let mut end = copy.version.applied;
     if is_stale {
         handle.shard.add_tail(&mut copy).map_err(|error| Failure::from(&error))?;
+    } else if !is_current && !is_first {
+        end = add_committed_tail(&handle, &mut copy).await?;
     }
-    let (applied, bytes) = (copy.version.applied, copy.parts.iter().map(|part| part.len).sum());
-    Ok((Shard { shard, term: applied.term, index: applied.index, bytes }, Files::Here(copy)))
+    let bytes = copy.parts.iter().map(|part| part.len).sum();
+    Ok((Shard { shard, term: end.term, index: end.index, bytes }, Files::Here(copy)))
+}
+
+/// Adds the log after its checkpoint to a copy, and waits until all of that is committed. Returns the last entry that
+/// the log had afterwards.
+async fn add_committed_tail(handle: &ShardHandle, copy: &mut ShardCopy) -> Result<LogId, Failure> {
+    // After a barrier the log has only entries that its leader has, and none is replaced while the term lasts.
+    let term = handle.current_term();
+    handle.read_barrier().await?;
+    handle.shard.add_tail(copy).map_err(|error| Failure::from(&error))?;
+    let last = handle.shard.log_state().last.unwrap_or(copy.version.applied);
+    let is_applied = || handle.shard.applied().0.is_some_and(|applied| applied.index >= last.index);
+    let waiting = async {
+        while !is_applied() && handle.current_term() == term {
+            sleep(COMMIT_PAUSE).await;
+        }
+    };
+    if timeout(COMMIT_TIME_MAX, waiting).await.is_ok() && handle.current_term() == term {
+        return Ok(last);
+    }
+    let message = format!("shard {} has lost its leader during the backup", handle.number);
+    Err(Failure::new(ErrorCode::NoLeader, message).with_hint("run the backup again"))
 }
 
 async fn remote(

@@ -23,7 +23,8 @@ use std::{
 
 use prkdb_storage::{
     Shard,
-    sequencer::{Answer, Reshape, Sequencer, SequencerLimits, Verdict, WriteRequest},
+    dir::DataDir,
+    sequencer::{Answer, OnFullDisk, Reshape, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -61,6 +62,8 @@ const FULL_DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Proposer {
     pub(super) group: Arc<Group>,
     pub(super) shard: Arc<Shard>,
+    /// The directory that has the reserve for a full disk; `None` on a simulated disk.
+    pub(super) directory: Option<Arc<DataDir>>,
     pub(super) metadata: Metadata,
     pub(super) limits: SequencerLimits,
     /// The present limit of the key index, which replaces that in `limits`.
@@ -226,9 +229,16 @@ impl Proposer {
 
     /// Refuses the writes that are queued after entries for which the disk has no space.
     fn refuse_queued(&self) {
-        for write in self.queue.remove_all_but(goes_on_when_full) {
+        let is_spare = self.has_spare_room();
+        for write in self.queue.remove_all_but(|write| goes_on_when_full(write, || is_spare)) {
             (write.reply)(Err(self.no_room()));
         }
+    }
+
+    /// Returns whether a full disk can take a small write. An untouched reserve is released when the log needs it.
+    fn has_spare_room(&self) -> bool {
+        let has_reserve = |it: &Arc<DataDir>| !it.lacks_ballast() && !it.uses_ballast();
+        self.directory.as_ref().is_some_and(has_reserve) || self.shard.has_spare_room()
     }
 
     /// Returns why the full disk refuses a write. If there are other nodes, one of them is about to lead.
@@ -247,7 +257,7 @@ impl Proposer {
             (write.reply)(Err(no_leader()));
             return;
         }
-        if disk_is_full && !goes_on_when_full(&write) {
+        if disk_is_full && !goes_on_when_full(&write, || self.has_spare_room()) {
             (write.reply)(Err(self.no_room()));
             return;
         }
@@ -326,8 +336,9 @@ pub(super) fn no_leader() -> Failure {
     Failure::new(ErrorCode::NoLeader, "the shard has no leader that takes writes at present")
 }
 
-/// Returns whether a write is allowed on a full disk, because it may free space.
-fn goes_on_when_full(write: &Submission) -> bool {
+/// Returns whether a write is allowed on a full disk: because it may free space, or because it is small and there is
+/// room to spare.
+fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) -> bool {
     match &write.request {
         WriteRequest::Reshape(step) => {
             matches!(
@@ -336,7 +347,11 @@ fn goes_on_when_full(write: &Submission) -> bool {
             )
         }
         WriteRequest::Transaction(transaction) => {
-            transaction.attached.as_ref().is_some_and(|attached| attached.frees_space)
+            match transaction.attached.as_ref().map(|attached| attached.on_full_disk) {
+                None | Some(OnFullDisk::Refused) => false,
+                Some(OnFullDisk::TakenIfSpare) => has_spare_room(),
+                Some(OnFullDisk::Taken) => true,
+            }
         }
         other => matches!(
             other,

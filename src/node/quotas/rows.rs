@@ -273,6 +273,7 @@ pub(super) async fn write_space(
     let changes = RowChanges {
         expected: vec![(space_key(pattern), before.map(|it| it.version))],
         values: vec![(space_key(pattern), row.map(|row| row.encode_to_vec().into()))],
+        is_revocation: false,
     };
     write(node, changes, deadline).await
 }

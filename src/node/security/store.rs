@@ -57,6 +57,15 @@ pub struct UserRow {
     pub password: Option<Verifier>,
 }
 
+impl UserRow {
+    /// Returns whether the row has no role, token or password that `other` lacks.
+    fn is_within(&self, other: &Self) -> bool {
+        self.roles.iter().all(|role| other.roles.contains(role))
+            && self.tokens.iter().all(|(id, token)| other.tokens.get(id) == Some(token))
+            && (self.password.is_none() || self.password == other.password)
+    }
+}
+
 /// The stored form of a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct TokenRow {
@@ -279,6 +288,8 @@ impl Users {
             let mut changes = RowChanges {
                 expected: vec![(key.clone(), before.map(|user| user.version))],
                 values: vec![(key, row.as_ref().map(|row| row.encode_to_vec().into()))],
+                is_revocation: before
+                    .is_some_and(|user| row.as_ref().is_none_or(|row| row.is_within(&user.row))),
             };
             // A later user of this name must not inherit the rates.
             if row.is_none() {
@@ -297,6 +308,19 @@ impl Users {
 mod tests {
     use super::*;
     use crate::{context::deadline_after, testing::Running};
+
+    #[test]
+    fn a_revocation_adds_neither_a_role_nor_a_token() {
+        let row = |roles: &[&str], tokens: &[&str]| UserRow {
+            roles: roles.iter().map(|role| (*role).to_owned()).collect(),
+            tokens: tokens.iter().map(|id| ((*id).to_owned(), TokenRow::default())).collect(),
+            ..UserRow::default()
+        };
+        let before = row(&["admin"], &["a"]);
+        let after =
+            [row(&[], &["a"]), row(&["admin"], &[]), row(&["monitor"], &[]), row(&[], &["b"])];
+        assert_eq!(after.map(|row| row.is_within(&before)), [true, true, false, false]);
+    }
 
     #[test]
     fn a_change_reads_one_row_and_gives_what_a_full_read_gives() {

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use prkdb_driver::{Checkpointer, NoCheckpoint, signal::lock};
-use prkdb_storage::{Shard, dir::ReplicaDir};
+use prkdb_storage::{Shard, ShardCopy, dir::ReplicaDir};
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::watch,
@@ -70,18 +70,42 @@ impl ShardHandle {
     /// # Errors
     /// The checkpoint could not be written, for example for lack of space.
     pub async fn checkpoint(&self) -> Result<(), Failure> {
-        let failed = |reason: &dyn fmt::Display| {
-            let message = format!("no checkpoint of shard {}: {reason}", self.number);
-            Failure::new(ErrorCode::Internal, message)
-        };
+        if self.checkpoint_if_room().await? { Ok(()) } else { Err(self.no_room_for_checkpoint()) }
+    }
+
+    /// As [`ShardHandle::checkpoint`], but returns `false` if the disk has no room for it.
+    ///
+    /// # Errors
+    /// The checkpoint could not be written for another reason.
+    pub async fn checkpoint_if_room(&self) -> Result<bool, Failure> {
         match self.checkpointer.ask().await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(why @ NoCheckpoint::NoRoom)) => {
-                Err(failed(&why).with_hint("free space on the disk of the data directory"))
-            }
-            Ok(Err(why)) => Err(failed(&why)),
-            Err(_) => Err(failed(&"the node is stopping")),
+            Ok(Ok(())) => Ok(true),
+            Ok(Err(NoCheckpoint::NoRoom)) => Ok(false),
+            Ok(Err(why)) => Err(self.no_checkpoint(&why)),
+            Err(_) => Err(self.no_checkpoint(&"the node is stopping")),
         }
+    }
+
+    /// Returns a copy of everything that is applied, without writing to the disk.
+    ///
+    /// # Errors
+    /// The key index is too large for that; errors of the disk.
+    pub async fn copy_in_memory(&self) -> Result<ShardCopy, Failure> {
+        let copied = self.checkpointer.run(Shard::copy_in_memory).await;
+        let copy = copied.map_err(|_| self.no_checkpoint(&"the node is stopping"))?;
+        copy.map_err(|error| Failure::from(&error))?.ok_or_else(|| self.no_room_for_checkpoint())
+    }
+
+    fn no_checkpoint(&self, reason: &dyn fmt::Display) -> Failure {
+        Failure::new(
+            ErrorCode::Internal,
+            format!("no checkpoint of shard {}: {reason}", self.number),
+        )
+    }
+
+    fn no_room_for_checkpoint(&self) -> Failure {
+        self.no_checkpoint(&NoCheckpoint::NoRoom)
+            .with_hint("free space on the disk of the data directory")
     }
 
     /// Returns whether damage was found in this replica.

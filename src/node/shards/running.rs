@@ -142,6 +142,7 @@ impl Running {
             index_limit: Arc::clone(&index_limit),
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
+            directory: Some(Arc::clone(directory)),
             metadata: Arc::clone(metadata),
             limits: SequencerLimits {
                 entry_bytes_max: config.max_message as u64,

@@ -6,7 +6,9 @@
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_storage::sequencer::{Attached, Basis, KeyChange, KeyVersion, Transaction, WriteRequest};
+use prkdb_storage::sequencer::{
+    Attached, Basis, KeyChange, KeyVersion, OnFullDisk, Transaction, WriteRequest,
+};
 use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Isolation, headers::Ttl};
 use prost::Message as _;
 use tokio::time::Instant;
@@ -122,8 +124,9 @@ pub(super) async fn write(
     // Retention waits at an open transaction, so a full disk must take the row that ends it.
     let frees_space =
         before.is_some_and(|(row, _)| row.is_unfinished()) && row.phase() != Phase::Open;
+    let on_full_disk = if frees_space { OnFullDisk::Taken } else { OnFullDisk::Refused };
     let transaction = Transaction {
-        attached: Some(Attached { frees_space, ..Attached::default() }),
+        attached: Some(Attached { on_full_disk, ..Attached::default() }),
         basis: Basis::Versions(versions),
         isolation: Isolation::Snapshot,
         changes,

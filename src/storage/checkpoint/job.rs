@@ -15,7 +15,7 @@ use super::{
 use crate::{
     StorageError,
     bug::bug,
-    disk::Disk,
+    disk::{Disk, DiskFile},
     kv::state::SavedState,
     log::{Chain, ResumePlan, entry::LogId},
 };
@@ -91,11 +91,14 @@ impl CheckpointJob {
     /// # Errors
     /// [`StorageError`]: the previous checkpoint, if any, stays current. The next start only takes longer.
     pub fn run(self) -> (Finished, CheckpointResult) {
+        (self.finished(), self.capture.write())
+    }
+
+    pub(crate) fn finished(&self) -> Finished {
         let (applied, chain) = (self.applied(), self.chain());
         let (grown_bytes, retired) = (self.capture.grown_bytes, self.capture.retired);
         let generation = self.capture.generation;
-        let finished = Finished { applied, chain, grown_bytes, generation, retired };
-        (finished, self.capture.write())
+        Finished { applied, chain, grown_bytes, generation, retired }
     }
 }
 
@@ -166,10 +169,18 @@ pub(crate) fn write_checkpoint(
     disk: &dyn Disk,
     path: &Path,
     log_id: u64,
-    (state, streams): (&SavedState, &[u8]),
+    sections: (&SavedState, &[u8]),
 ) -> io::Result<u64> {
     remove_if_there(disk, path)?;
-    let file = disk.create(path)?;
+    write_sections(disk.create(path)?, log_id, sections)
+}
+
+/// As [`write_checkpoint`], to an empty file.
+pub(super) fn write_sections(
+    file: Arc<dyn DiskFile>,
+    log_id: u64,
+    (state, streams): (&SavedState, &[u8]),
+) -> io::Result<u64> {
     let mut writer = Writer::begin(file, log_id, state.applied)?;
     // Write the keys first: the state's section has their count, against which they are checked.
     for (collection, root) in &state.roots {

@@ -14,6 +14,7 @@
 //! - `keys`: a key index as sections.
 //! - `manifest`: the current files, and where reading begins.
 //! - `job`: writes both. `load`: reads them. `version`: which snapshot a manifest is.
+//! - `memory`: encodes both without a disk.
 //! - `scan`: checks the files of a copy while they pass by.
 //! - `renumber`: gives the segments of another log numbers of this one.
 
@@ -23,6 +24,7 @@ mod job;
 mod keys;
 mod load;
 mod manifest;
+mod memory;
 mod renumber;
 mod scan;
 mod version;
@@ -31,6 +33,7 @@ pub(crate) use job::{Capture, checkpoint_room, write_checkpoint};
 pub use job::{CheckpointDone, CheckpointJob, CheckpointResult, Finished as CheckpointFinished};
 pub(crate) use load::{Loaded, Opened, find, load_copy, refuse_history};
 pub(crate) use manifest::{MANIFEST, Manifest, adopt, checkpoint_name, commit, current, stage};
+pub(crate) use memory::InMemory;
 pub(crate) use renumber::Renumber;
 pub use scan::CopyScan;
 pub(crate) use version::Verifier;

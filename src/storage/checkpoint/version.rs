@@ -86,14 +86,19 @@ impl Manifest {
         if head.applied != self.resume.applied {
             return Err(Fault::Damaged.at(&path));
         }
+        Ok(self.version_at(head, bytes))
+    }
+
+    /// As [`Manifest::version`], with the head of the checkpoint's state.
+    pub(super) fn version_at(&self, head: Head, bytes: Vec<u8>) -> SnapshotVersion {
         let files: u64 = self.files().iter().map(|(_, len)| *len).sum();
-        Ok(SnapshotVersion {
+        SnapshotVersion {
             generation: self.generation,
             applied: head.applied,
             membership: head.membership,
             bytes: files + bytes.len() as u64,
             manifest: bytes.into(),
-        })
+        }
     }
 
     /// Opens the checkpoint to verify it.

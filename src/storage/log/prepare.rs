@@ -335,10 +335,24 @@ impl Log {
     /// Returns whether writes must be refused: no segment can be prepared, and little room is left
     /// or an entry waits that fits into none of it.
     pub fn disk_is_full(&self) -> bool {
-        let reserved = ROOM_RESERVED.min(self.options.segment_bytes_max / 2);
         let is_waiting = self.preparation.wanted_bytes > 0;
-        let has_little = self.room().saturating_sub(self.pending_bytes) < reserved;
+        let has_little = self.room().saturating_sub(self.pending_bytes) < self.reserved_room();
         self.preparation.is_on_reserve || (self.preparation.is_full && (is_waiting || has_little))
+    }
+
+    /// Returns whether a full disk with `free_bytes` can take a small write, and still has room for votes and for the
+    /// work that frees space. These keep half of the reserve once it is released, and before that a quarter of the room
+    /// that the log has reserved.
+    pub fn has_spare_room(&self, free_bytes: u64) -> bool {
+        if self.preparation.is_on_reserve {
+            return free_bytes >= crate::dir::BALLAST_BYTES / 2;
+        }
+        self.preparation.wanted_bytes == 0
+            && self.room().saturating_sub(self.pending_bytes) >= self.reserved_room() / 4
+    }
+
+    fn reserved_room(&self) -> u64 {
+        ROOM_RESERVED.min(self.options.segment_bytes_max / 2)
     }
 
     /// Returns whether the writer waits for a segment, or soon will.

@@ -167,6 +167,42 @@ fn a_log_is_full_when_no_ready_segment_holds_the_entry_that_waits() {
 }
 
 #[test]
+fn small_writes_on_a_full_disk_leave_room_for_those_that_free_it() {
+    use crate::{dir::BALLAST_BYTES, disk::Disk as _};
+    let disk = new_disk();
+    let (mut log, _) = open(&disk).unwrap();
+    let mut count = 0;
+    let mut append = |log: &mut Log| {
+        log.append(vec![entry(count, count + 1, count, &[3; 300])]).unwrap();
+        count += 1;
+        if let Some(job) = log.next_prepare() {
+            let result = job.run(PrepareMode::Allocate);
+            log.prepared(job, result).unwrap();
+        }
+        while let Some(job) = log.next_flush() {
+            let result = job.run();
+            log.flushed(job, result).unwrap();
+        }
+    };
+    (0..100).for_each(|_| append(&mut log));
+    let space = disk.space(Path::new(DIR)).unwrap();
+    disk.set_capacity(Some(space.total - space.free));
+    while !log.disk_is_full() {
+        append(&mut log);
+    }
+    assert!(log.has_spare_room(0));
+    while log.has_spare_room(0) {
+        append(&mut log);
+    }
+    append(&mut log);
+    assert!(!log.has_unflushed(), "one more entry had room");
+
+    log.on_reserve(true);
+    let free = [BALLAST_BYTES / 2, BALLAST_BYTES / 2 - 1];
+    assert_eq!(free.map(|free| log.has_spare_room(free)), [true, false]);
+}
+
+#[test]
 fn two_small_segments_are_ready_and_one_large() {
     for (mib, expected) in [(16, 2), (256, 1)] {
         let disk = new_disk();

@@ -17,14 +17,17 @@ use bytes::{Bytes, BytesMut};
 use self::check::Check;
 use super::Shard;
 use crate::{
-    StorageError,
-    checkpoint::{MANIFEST, Manifest, SnapshotVersion, adopt as adopt_manifest, current},
+    CheckpointDone, StorageError,
+    checkpoint::{InMemory, MANIFEST, Manifest, SnapshotVersion, adopt as adopt_manifest, current},
     disk::{Access, Disk, DiskFile},
     log::{
         DamageScan,
         segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader},
     },
 };
+
+/// The largest key index whose checkpoint is written to memory.
+const IN_MEMORY_BYTES_MAX: u64 = 256 << 20;
 
 /// Files that together are a shard.
 #[derive(Debug)]
@@ -53,7 +56,7 @@ enum Source {
     File(Arc<dyn DiskFile>),
     /// A segment that continues after the end of the copy, with the header page for the copy.
     Shortened(Arc<dyn DiskFile>, Bytes),
-    /// The manifest, whose name the next manifest will take.
+    /// The manifest, whose name the next manifest will take, or a checkpoint that is on no disk.
     Memory(Bytes),
 }
 
@@ -69,6 +72,11 @@ impl CopyPart {
             None => Source::File(file),
         };
         Ok(Self { name, len, path, source, check: None })
+    }
+
+    fn of_memory(dir: &Path, name: String, bytes: Bytes) -> Self {
+        let (len, path) = (bytes.len() as u64, dir.join(&name));
+        Self { name, len, path, source: Source::Memory(bytes), check: None }
     }
 
     /// Returns the file, and its name for messages; `None` for the manifest.
@@ -192,6 +200,35 @@ impl Shard {
         Ok(copy)
     }
 
+    /// Returns a copy at the last applied entry, whose checkpoint is in memory: it needs no room on the disk. Blocks, and
+    /// must not overlap a checkpoint. `None` if no checkpoint can be taken now, or if the key index is too large.
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] and [`StorageError::Corrupt`].
+    pub fn copy_in_memory(&self) -> Result<Option<ShardCopy>, StorageError> {
+        let fits = self.stats().index_bytes <= IN_MEMORY_BYTES_MAX;
+        let Some(job) = fits.then(|| self.checkpoint_now()).flatten() else { return Ok(None) };
+        let (finished, disk, dir) =
+            (job.finished(), Arc::clone(&job.capture.disk), job.capture.dir.clone());
+        let encoded = job.capture.encode();
+        self.checkpointed(finished, &Ok(CheckpointDone::NoRoom));
+        let InMemory { manifest, version, checkpoint } = encoded?;
+        let mut parts =
+            vec![CopyPart::of_memory(&dir, MANIFEST.to_owned(), version.manifest.clone())];
+        for (name, len) in manifest.files() {
+            let Some(scan) = DamageScan::of_file(&name) else {
+                parts.push(CopyPart::of_memory(&dir, name, checkpoint.clone()));
+                continue;
+            };
+            let part = open_part((disk.as_ref(), &dir), (name, len), &|name, path| {
+                self.opened(name, path)
+            })?;
+            let check = Some(Mutex::new(Check::of_segment(scan, &self.segments.met)));
+            parts.push(CopyPart { check, ..part });
+        }
+        Ok(Some(ShardCopy { version: Arc::new(version), parts }))
+    }
+
     /// Adds the entries after its checkpoint to a copy, committed or not. Without a leader, a replica cannot know which
     /// of them were acknowledged.
     ///
@@ -284,28 +321,27 @@ fn copy_of(
     manifest_bytes: Vec<u8>,
     opened: &dyn Fn(&str, &Path) -> Option<Arc<dyn DiskFile>>,
 ) -> Result<ShardCopy, StorageError> {
-    let open = |name: String, len: u64| {
-        let path = dir.join(&name);
-        let file = match opened(&name, &path) {
-            Some(file) => file,
-            None => disk
-                .open(&path, Access::Read)
-                .map_err(StorageError::io("open for a copy", &path))?,
-        };
-        CopyPart::of_file(name, len, path, file)
-    };
     let version = manifest.version(disk, dir, manifest_bytes)?;
-    let mut parts = vec![CopyPart {
-        name: MANIFEST.to_owned(),
-        len: version.manifest.len() as u64,
-        path: dir.join(MANIFEST),
-        source: Source::Memory(version.manifest.clone()),
-        check: None,
-    }];
-    for (name, len) in manifest.files() {
-        parts.push(open(name, len)?);
+    let mut parts = vec![CopyPart::of_memory(dir, MANIFEST.to_owned(), version.manifest.clone())];
+    for file in manifest.files() {
+        parts.push(open_part((disk, dir), file, opened)?);
     }
     Ok(ShardCopy { version: Arc::new(version), parts })
+}
+
+fn open_part(
+    (disk, dir): (&dyn Disk, &Path),
+    (name, len): (String, u64),
+    opened: &dyn Fn(&str, &Path) -> Option<Arc<dyn DiskFile>>,
+) -> Result<CopyPart, StorageError> {
+    let path = dir.join(&name);
+    let file = match opened(&name, &path) {
+        Some(file) => file,
+        None => {
+            disk.open(&path, Access::Read).map_err(StorageError::io("open for a copy", &path))?
+        }
+    };
+    CopyPart::of_file(name, len, path, file)
 }
 
 /// Rewrites the cluster id in a copied segment's first page, or in the manifest. Other files stay

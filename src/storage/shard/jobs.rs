@@ -191,6 +191,13 @@ impl Shard {
         self.log().disk_is_full()
     }
 
+    /// As [`Log::has_spare_room`](crate::log::Log::has_spare_room). Asks the disk for its free space.
+    pub fn has_spare_room(&self) -> bool {
+        let home = self.home();
+        let free_bytes = home.disk.space(&home.dir).map_or(0, |space| space.free);
+        self.log().has_spare_room(free_bytes)
+    }
+
     /// As [`Log::set_now`](crate::log::Log::set_now).
     pub fn set_now(&self, now_ms: i64) {
         self.log().set_now(now_ms);

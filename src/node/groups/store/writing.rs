@@ -153,5 +153,5 @@ pub(in crate::groups) fn changes(
         values.insert(0, (rows::group_key(name), Some(row.encode_to_vec().into())));
         values.extend(of_members);
     }
-    RowChanges { expected, values }
+    RowChanges { expected, values, is_revocation: false }
 }

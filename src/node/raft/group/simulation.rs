@@ -161,6 +161,7 @@ impl Replica {
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
             metadata: Arc::new(ArcSwap::new(Arc::clone(&shard))),
+            directory: None,
             limits: LIMITS,
             queue: writes,
             stop: CancellationToken::new(),

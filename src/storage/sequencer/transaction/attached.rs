@@ -22,8 +22,20 @@ pub struct Attached {
     pub rows: Vec<KeyChange>,
     /// The versions that rows must have.
     pub versions: Vec<KeyVersion>,
-    /// Whether a full disk takes the transaction too, because it lets retention go on.
-    pub frees_space: bool,
+    /// Whether a full disk takes the transaction too.
+    pub on_full_disk: OnFullDisk,
+}
+
+/// What a full disk does with a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnFullDisk {
+    /// Refuses it.
+    #[default]
+    Refused,
+    /// Takes it while [`crate::Shard::has_spare_room`]: it is small, but any number of them may come.
+    TakenIfSpare,
+    /// Takes it: it frees space or removes something, so their number is limited.
+    Taken,
 }
 
 /// A batch of events.

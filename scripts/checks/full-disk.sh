@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# One user fills the disk. Groups read on, the user is shut out, and a backup has every record.
+# Needs root, for a small disk of its own.
+# usage: full-disk.sh PRKDB-BINARY
+set -euo pipefail
+binary=$(realpath "$1")
+work=$(mktemp -d)
+node=
+stop() {
+  [ -z "$node" ] || kill -9 "$node" 2>/dev/null || true
+  [ -z "$node" ] || wait "$node" 2>/dev/null || true
+  node=
+}
+trap 'stop; ! mountpoint -q "$work/disk" || umount "$work/disk"; rm -rf "$work"' EXIT
+fail() { echo "FAILED: $*" >&2; tail -n 20 "$work/log" >&2; exit 1; }
+prkdb() { "$binary" --timeout 100s "$@"; }
+start() {
+  : >"$work/ready"
+  "$binary" serve --listen 127.0.0.1:0 --http none --data-dir "$1" --segment-bytes 2MiB >"$work/ready" 2>>"$work/log" &
+  node=$!
+  until grep -qs '^prkdb ready' "$work/ready"; do
+    kill -0 "$node" || fail "the node did not start on $1"
+    sleep 0.01
+  done
+  PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
+  export PRKDB_SERVER
+}
+status() { prkdb status -o json "$@" || true; }
+next_order() { prkdb consume orders --group billing -n 1 --columns value --no-headers -o csv; }
+ends() { prkdb collection list --columns name,log-end; }
+
+prkdb auth init "$work/key" -q
+export PRKDB_CLUSTER_KEY=$work/key
+mkdir "$work/disk"
+head -c 750000 /dev/urandom | base64 -w 50000 >"$work/records"
+
+for checkpoint in none old; do
+  mount -t tmpfs -o size=400m none "$work/disk"
+  start "$work/disk/data"
+  prkdb user create ads --role owner:clicks --no-token -q
+  prkdb user create shop --role reader:orders >"$work/token" 2>>"$work/log"
+  prkdb collection create clicks -q
+  seq 9 | prkdb produce orders --create=1 -q
+  [ "$checkpoint" = none ] || prkdb snapshot create >/dev/null
+  # 64 MiB of it are the node's reserve.
+  mount -o remount,size=80m "$work/disk"
+  for n in $(seq 200); do
+    if ! prkdb produce clicks "$work/records" -q 2>"$work/error" && [[ $(status) == *disk_full* ]]; then break; fi
+    [ "$n" -lt 200 ] || fail "the disk was never full"
+  done
+
+  [ "$(next_order)$(next_order)" = 12 ] || fail "the group does not read on"
+  prkdb user revoke ads owner:clicks -q || fail "no role is revoked"
+  prkdb user drop ads --yes -q || fail "no user is dropped"
+  prkdb backup create "$work/$checkpoint.backup" -q || fail "no backup is made"
+  before=$(ends)
+  stop
+  umount "$work/disk"
+
+  prkdb backup restore "$work/$checkpoint.backup" --data-dir "$work/$checkpoint" -q 2>"$work/error" || fail "restore: $(cat "$work/error")"
+  start "$work/$checkpoint"
+  [ "$(ends)" = "$before" ] || fail "the backup has $(ends), and the node had $before"
+  [ "$(next_order)" = 3 ] || fail "the backup lacks the group's commit"
+  [[ $(prkdb user list) != *ads* ]] || fail "the backup has the dropped user"
+  stop
+  echo "a full disk (checkpoint: $checkpoint): a group read on, a user was dropped, the backup had everything"
+done
