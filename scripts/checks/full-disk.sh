@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# One user fills the disk. Groups read on, the user is shut out, and a backup has every record.
+# One user fills the disk. Groups read on, the user is shut out, `status` names the collection, and a backup has every record.
 # Needs root, for a small disk of its own.
 # usage: full-disk.sh PRKDB-BINARY
 set -euo pipefail
@@ -49,6 +49,9 @@ for checkpoint in none old; do
     [ "$n" -lt 200 ] || fail "the disk was never full"
   done
 
+  [[ $(status) == *"prkdb collection truncate clicks"* ]] || fail "the hint does not name the largest collection: $(status)"
+  seen=$(unset PRKDB_CLUSTER_KEY; status --token-file "$work/token")
+  [[ $seen == *disk_full* && $seen != *clicks* ]] || fail "the status for a user who may not see the collection: $seen"
   [ "$(next_order)$(next_order)" = 12 ] || fail "the group does not read on"
   prkdb user revoke ads owner:clicks -q || fail "no role is revoked"
   prkdb user drop ads --yes -q || fail "no user is dropped"

@@ -163,7 +163,7 @@ impl Admin for AdminService {
         let context = self.admission.of(&request);
         let read = async {
             status::authorise(&context)?;
-            Ok(status::status(&context.node))
+            Ok(status::status(&context))
         };
         context.answer_read(Method::Status, read).await
     }

@@ -1,6 +1,8 @@
 //! The problems of a node. `prkdb status` and the metric `prkdb_problem` report the same reasons.
 
-use std::time::Duration;
+mod space;
+
+use std::{cell::LazyCell, time::Duration};
 
 use prkdb_proto::v1;
 
@@ -17,6 +19,9 @@ const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// The reasons that only a client can find.
 pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
+
+/// Says whether the caller may learn the name of a collection.
+pub type MaySee<'a> = &'a dyn Fn(&str) -> bool;
 
 /// A kind of reason.
 #[derive(Debug)]
@@ -104,7 +109,8 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
 }
 
 /// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.
-pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
+pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> Vec<v1::Reason> {
+    let space_hint = LazyCell::new(|| space::hint(node, may_see));
     let mut reasons = Vec::new();
     let mut report = |severity: v1::Severity, code: &str, shard, message: String, hint: &str| {
         reasons.push(v1::Reason {
@@ -130,13 +136,12 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
             report(v1::Severity::Critical, "no_quorum", shard, message, hint);
         }
         if let Some(message) = lacks_room(&handle) {
-            let hint = "free space on the disk of the data directory";
             // The shard works without one follower: a majority still accepts writes.
             let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
             let is_needed =
                 handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
             let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
-            report(severity, "disk_full", shard, message, hint);
+            report(severity, "disk_full", shard, message, &space_hint);
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {

@@ -117,7 +117,7 @@ impl<'n> Scrape<'n> {
 }
 
 pub(super) fn problem_samples(scrape: &Scrape<'_>) -> Samples {
-    let reasons = problems::reasons(scrape.node, scrape.space);
+    let reasons = problems::reasons(scrape.node, scrape.space, &|_| false);
     let mut holds = BTreeMap::new();
     for problem in
         problems::PROBLEMS.iter().filter(|it| !problems::FOUND_BY_CLIENTS.contains(&it.code))
