@@ -106,6 +106,7 @@ fn partition_row(partition: &wire::PartitionState, ranges: &[wire::PartitionRang
         bound(&range.from),
         bound(&range.to),
         Cell::from(match partition.activity() {
+            _ if partition.leader_node == 0 => "unavailable",
             wire::PartitionActivity::None => "ok",
             wire::PartitionActivity::Splitting => "splitting",
             wire::PartitionActivity::Moving => "moving",

@@ -1,5 +1,6 @@
 //! The problems of a node. `prkdb status` and the metric `prkdb_problem` report the same reasons.
 
+mod outage;
 mod space;
 
 use std::{cell::LazyCell, time::Duration};
@@ -46,7 +47,7 @@ const fn degraded(code: &'static str, advice: &'static str) -> Problem {
 #[rustfmt::skip]
 pub const PROBLEMS: &[Problem] = &[
     critical("no_quorum", "Writes need a majority: start the nodes that are down."),
-    critical("leaderless_shard", "Wait for the election. If it lasts, read the logs of the nodes."),
+    critical("leaderless_shard", "Wait for the election. If it lasts, `prkdb status` names the collections and the remedy."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
     critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
@@ -127,13 +128,14 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         let number = handle.number;
         // A replica that is being filled learns of the present leader last.
         if node.leader_of_shard(number).is_none() && !node.cluster().repairs.is_filling(&handle) {
-            let message = format!("shard {number} has no leader");
-            report(v1::Severity::Critical, "leaderless_shard", shard, message, "");
+            let finding = format!("shard {number} has no leader");
+            let (message, hint) = outage::describe(node, number, &finding, may_see);
+            report(v1::Severity::Critical, "leaderless_shard", shard, message, &hint);
         }
         if handle.lacks_quorum() {
-            let message = format!("shard {number}: no majority of its nodes answers");
-            let hint = "start the nodes that are down";
-            report(v1::Severity::Critical, "no_quorum", shard, message, hint);
+            let finding = format!("shard {number}: no majority of its nodes answers");
+            let (message, hint) = outage::describe(node, number, &finding, may_see);
+            report(v1::Severity::Critical, "no_quorum", shard, message, &hint);
         }
         if let Some(message) = lacks_room(&handle) {
             // The shard works without one follower: a majority still accepts writes.
@@ -162,7 +164,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         }
     }
     report_node(node, space, &mut report);
-    report_layout(node, &mut report);
+    report_layout(node, may_see, &mut report);
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::catalog::stuck(node));
     let first = |shard| node.shards().both(shard).next();
@@ -229,6 +231,7 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
 /// Reports the shards that are not where the layout wants them, and cannot get there at present.
 fn report_layout(
     node: &Node,
+    may_see: MaySee<'_>,
     report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
 ) {
     use v1::Severity::{Critical, Degraded};
@@ -281,14 +284,9 @@ fn report_layout(
                     );
                 }
                 None if node.shards().get(*shard).is_none() => {
-                    let nodes: Vec<String> = row.nodes.iter().map(u64::to_string).collect();
-                    let hint = format!("it needs a majority of the nodes {}", nodes.join(", "));
-                    report(
-                        Critical,
-                        "leaderless_shard",
-                        format!("shard {shard} has no leader"),
-                        &hint,
-                    );
+                    let finding = format!("shard {shard} has no leader");
+                    let (message, hint) = outage::describe(node, *shard, &finding, may_see);
+                    report(Critical, "leaderless_shard", message, &hint);
                 }
                 _ => {}
             }

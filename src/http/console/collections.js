@@ -2,7 +2,7 @@
 
 import { call, collectionPath } from "./api.js";
 import { Trends } from "./chart.js";
-import { command, facts, h, refresh, table } from "./dom.js";
+import { badge, command, facts, h, refresh, table } from "./dom.js";
 import { find } from "./find.js";
 import { count, duration, quoted, size, time } from "./format.js";
 import { keys } from "./keys.js";
@@ -57,7 +57,7 @@ function settings({ signal }, name) {
     ["Writes/s", (item) => count(item.writes_per_second), "number"],
     ["From key", (item) => item.from],
     ["To key", (item) => item.to],
-    ["State", (item) => item.state],
+    ["State", (item) => badge(item.state)],
   ]);
   const title = h("h2");
   const errors = poll(signal, async () => {

@@ -35,7 +35,7 @@ mod quorum;
 mod repair;
 mod replacing;
 mod reports;
-mod shard_list;
+pub(crate) mod shard_list;
 mod spare;
 mod survey;
 mod voting;

@@ -34,6 +34,8 @@ use crate::{
 const PAUSE: Duration = Duration::from_millis(100);
 /// The pause of a repair that is blocked.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
+/// A repair that finds no leader for this long waits for more than an election.
+const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A question to the leader of a shard.
 #[derive(Clone, Copy, Debug)]
@@ -46,10 +48,10 @@ pub(super) enum Question {
 /// Repairs, starts and deletes replicas as they need it, until the node stops.
 pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
     let keep = async |shard| {
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut leaderless_since) = (Duration::ZERO, None);
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             stop.run_until_cancelled(node.cluster().arrange(shard)).await;
-            match step(&node, shard, &stop).await {
+            match step(&node, shard, &mut leaderless_since, &stop).await {
                 Ok(next) => pause = next,
                 Err(error) => return fatal.raise(error),
             }
@@ -80,8 +82,10 @@ pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: Can
 async fn step(
     node: &Arc<Node>,
     shard: u32,
+    leaderless_since: &mut Option<Instant>,
     stop: &CancellationToken,
 ) -> Result<Duration, NodeError> {
+    let since = leaderless_since.take().unwrap_or_else(Instant::now);
     let (cluster, shards) = (node.cluster(), node.shards());
     if shards.has_row(shard) {
         shards.mark_placed(node).await?;
@@ -126,6 +130,8 @@ async fn step(
     let Some(reply) =
         stop.run_until_cancelled(cluster.ask_leader(shard, Question::Fill(id))).await.flatten()
     else {
+        *leaderless_since = Some(since);
+        cluster.note_no_leader(shard, since);
         return Ok(PAUSE);
     };
     match (reply.state(), new) {
@@ -172,6 +178,15 @@ async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeErro
 }
 
 impl Cluster<'_> {
+    /// Blocks a repair that has found no leader since a time, if that is long ago.
+    fn note_no_leader(self, shard: u32, since: Instant) {
+        if since.elapsed() >= LEADERLESS_TIME_MAX && self.repairs.of(shard).is_some() {
+            let obstacle = "no node leads the shard. Start the nodes that are down; if most of its disks are lost, \
+                            restore a backup of what is left: prkdb backup create FILE --consistency stale";
+            self.repairs.block(shard, Some(obstacle.to_owned()));
+        }
+    }
+
     /// Takes up the repairs that the start has begun or found unfinished.
     pub(crate) fn resume_repairs(self) {
         let (shards, now_ms) = (self.node.shards(), self.node.clock().wall_ms());

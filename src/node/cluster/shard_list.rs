@@ -1,13 +1,70 @@
 //! The state of every shard, as `shard list` shows it: from the replicas here, and the reports of the other leaders.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1;
 
-use super::{Cluster, admission::node_of};
+use super::{Cluster, admission::node_of, survey::has_log};
 use crate::{layout::Row, outcome::Failure, shards::ShardHandle};
 
+/// The voters of a shard, by what their nodes have last reported.
+#[derive(Debug, Default)]
+pub(crate) struct Voters {
+    /// Those that answer, and have their replica.
+    pub(crate) up: Vec<u64>,
+    /// Those that do not answer, and may come back with their replica.
+    pub(crate) down: Vec<u64>,
+    /// Those that have reported that the replica with the vote is gone.
+    pub(crate) empty: Vec<u64>,
+}
+
+/// Returns whether a node says that it lacks a voter's replica. An id of 0 stands for any replica with a log.
+fn has_lost(node: &v1::Introduction, shard: u32, id: u64) -> bool {
+    let is_voter = |it: &v1::ReplicaReport| {
+        it.shard == shard && (it.replica == id || (id == 0 && has_log(node, it)))
+    };
+    // A node that starts lists no replicas, and neither does one before level 2.
+    !node.is_opening && !node.replicas.is_empty() && !node.replicas.iter().any(is_voter)
+}
+
 impl Cluster<'_> {
+    /// Returns the voters of a shard. It needs no leader.
+    pub(crate) fn reported_voters(self, shard: u32) -> Voters {
+        // A replica that is being filled knows the members of long ago.
+        let is_filling =
+            self.node.shards().get(shard).is_some_and(|it| self.repairs.is_filling(&it));
+        let layout = self.node.shards().layout().unwrap_or_default();
+        let replicas: BTreeMap<u64, u64> = match layout.rows.get(&shard).filter(|_| is_filling) {
+            Some(row) => row.nodes.iter().map(|node| (*node, 0)).collect(),
+            None => {
+                let voters = self.shard_view(shard).replicas.into_iter().filter(|it| it.is_voter);
+                voters.map(|it| (it.node, it.replica)).collect()
+            }
+        };
+        let mut voters = Voters::default();
+        for (node, id) in replicas {
+            if self.introduction_of(node).is_some_and(|said| has_lost(&said, shard, id)) {
+                voters.empty.push(node);
+            } else if self.is_up(node) {
+                voters.up.push(node);
+            } else {
+                voters.down.push(node);
+            }
+        }
+        voters
+    }
+
+    /// Returns the nodes that have introduced themselves, if this one has lost the log that lists the members.
+    pub fn nodes_without_log(self) -> Vec<v1::Node> {
+        if self.members().iter().any(|member| member.node_id == self.node.node_id())
+            || self.repairs.of(0).is_none()
+        {
+            return Vec::new();
+        }
+        let nodes = self.reporting_nodes().into_iter();
+        nodes.map(|member| v1::Node { id: member.node_id, address: member.address }).collect()
+    }
+
     /// Returns a shard as one of its replicas here knows it, without its state.
     pub(super) fn view_of(self, handle: &ShardHandle) -> v1::ClusterShard {
         let (node, last) = (self.node, handle.group.last_index());
