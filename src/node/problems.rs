@@ -65,7 +65,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
     degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
-    degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits: mend what `prkdb status` names, or cancel the move."),
+    degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
@@ -166,7 +166,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
     report_node(node, space, &mut report);
     report_layout(node, may_see, &mut report);
     reasons.extend(crate::transactions::stuck(node));
-    reasons.extend(crate::catalog::stuck(node));
+    reasons.extend(crate::catalog::stuck(node, may_see));
     let first = |shard| node.shards().both(shard).next();
     reasons.extend(
         node.shards().numbers().filter_map(|shard| of_log(node, shard, first(shard).as_deref())),

@@ -1,4 +1,4 @@
-//! What commands and `status` tell an operator while a shard is unavailable.
+//! What commands and `status` tell an operator while a shard is unavailable, or a move does not get on.
 
 use std::fs;
 
@@ -73,4 +73,26 @@ fn a_shard_without_a_leader_is_named_with_its_collections_and_a_drop_says_that_i
     cluster.says(0, 3, "collection describe events");
     cluster.start_again(&[2]);
     cluster.insist(0, "collection create events --if-not-exists");
+}
+
+#[test]
+fn a_move_that_falls_behind_is_reported_until_it_is_cancelled() {
+    let mut cluster =
+        Cluster::new(1).with(&["--segment-bytes", "1MiB", "--shards", "2", "--move-rate", "1KiB"]);
+    cluster.start_alone(0, &[]);
+    cluster.must(0, "collection create events --no-index --partitions 1");
+    fs::write(cluster.home().join("lines"), format!("{}\n", "x".repeat(200)).repeat(200)).unwrap();
+    let produce = || cluster.must(0, "produce events lines --batch-size 5");
+    produce();
+    let source = cluster.rows(0, "collection describe events").remove(0)["shard"].as_u64().unwrap();
+    cluster.must(0, &format!("partition move events:0 --to-shard {}", 3 - source));
+    let status = || crate::shell::text(&cluster.line(0, "status -o json").output().unwrap());
+    let cancel = format!("partition move events:0 --to-shard {source}");
+    wait_until("the move is reported", || {
+        produce();
+        let status = status();
+        status.contains("the move of partition events:0 falls behind") && status.contains(&cancel)
+    });
+    cluster.must(0, &cancel);
+    wait_until("the reason has ended", || !status().contains("partition_stuck"));
 }

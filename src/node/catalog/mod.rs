@@ -6,12 +6,14 @@
 //!
 //! `partitions` begins splits and moves, and `mover` takes them to their end.
 
+mod backlog;
 mod decide;
 mod declaration;
 mod definition;
 mod mover;
 mod partitions;
 mod shards;
+mod stuck;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -23,12 +25,13 @@ pub use decide::altered;
 pub use declaration::Declaration;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
-pub(crate) use mover::{StuckJobs, finish_splits_and_moves, stuck};
+pub(crate) use mover::finish_splits_and_moves;
 pub use partitions::{move_partition, range_layout, split_partition};
 use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
 pub(crate) use shards::Confirmed;
 pub(crate) use shards::write_commands;
+pub(crate) use stuck::{StuckJobs, stuck};
 pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};
 

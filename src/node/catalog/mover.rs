@@ -4,29 +4,27 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use prkdb_driver::signal::lock;
-use prkdb_proto::v1::{
-    self,
-    reshape_request::{Copy, Inherit, Step},
-};
+use prkdb_proto::v1::reshape_request::{Copy, Inherit, Step};
 use prkdb_storage::{
     bug::bug,
     kv::catalog::{Catalog, CollectionEntry},
 };
-use prkdb_types::{command::PartitionPlace, shell};
+use prkdb_types::command::PartitionPlace;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{
     LEVEL_OF_KAFKA_JOBS, Turn,
+    backlog::Backlog,
     partitions::{ShardChoice, begin_move},
     shards,
+    stuck::Cause,
 };
 use crate::{Node, VERSION, outcome::Failure, reshape::ask, transactions};
 
@@ -45,7 +43,7 @@ const TERMS_MARGIN: u64 = 16;
 
 /// What a row has left to do: the id of its collection, and the number of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Job {
+pub(super) enum Job {
     Split(u32, u32),
     Move(u32, u32),
     Leftovers(u32),
@@ -60,38 +58,7 @@ struct Progress {
     failing_since: Option<Instant>,
     /// Whether it has tried to raise the level of the cluster.
     has_asked_for_level: bool,
-}
-
-/// The jobs whose steps keep failing, each with its last failure.
-#[derive(Debug, Default)]
-pub(crate) struct StuckJobs(Mutex<BTreeMap<Job, String>>);
-
-/// Returns the reason for `status` if a split or a move waits.
-pub(crate) fn stuck(node: &Node) -> Option<v1::Reason> {
-    let jobs = lock(&node.stuck_jobs.0);
-    let (job, cause) = jobs.first_key_value()?;
-    let (Job::Split(id, _) | Job::Move(id, _) | Job::Leftovers(id)) = *job;
-    let name = stored(node, id)?.name;
-    let what = match job {
-        Job::Split(_, number) => format!("the split that makes partition {name}:{number}"),
-        Job::Move(_, number) => format!("the move of partition {name}:{number}"),
-        Job::Leftovers(_) => format!("the removal of what moves of {name} have left behind"),
-    };
-    let others = match jobs.len() - 1 {
-        0 => String::new(),
-        count => format!("; {count} more wait"),
-    };
-    Some(v1::Reason {
-        severity: v1::Severity::Degraded.into(),
-        code: "partition_stuck".to_owned(),
-        node: Some(node.node_id()),
-        shard: None,
-        message: format!("{what} waits: {cause}{others}"),
-        hint: format!(
-            "it goes on when that is mended; to cancel a move, move the partition to its present shard: prkdb collection describe {}",
-            shell::name_with(name.as_str(), "")
-        ),
-    })
+    backlog: Backlog,
 }
 
 fn jobs_of(catalog: &Catalog) -> BTreeSet<Job> {
@@ -133,7 +100,7 @@ pub(crate) async fn finish_splits_and_moves(node: Arc<Node>, stop: CancellationT
                     Some(progress) => running.push(step(&node, job, std::mem::take(progress))),
                     None => {
                         known.remove(&job);
-                        lock(&node.stuck_jobs.0).remove(&job);
+                        node.stuck_jobs.set(job, None);
                     }
                 }
             }
@@ -159,7 +126,7 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
             if !std::mem::replace(&mut progress.has_asked_for_level, true) {
                 Box::pin(raise_level(node)).await;
             }
-            Box::pin(copy(node, &row, number)).await
+            Box::pin(copy(node, &row, number, &mut progress.backlog)).await
         }
         Job::Leftovers(_) => Box::pin(clear_leftovers(node, &row)).await,
     };
@@ -171,10 +138,9 @@ async fn step(node: &Node, job: Job, mut progress: Progress) -> (Job, Progress) 
     }
     let failing_since = result.is_err().then(|| progress.failing_since.unwrap_or(began));
     let is_stuck = failing_since.is_some_and(|since| since.elapsed() >= STUCK_TIME);
-    match result.as_ref().err().filter(|_| is_stuck) {
-        Some(failure) => lock(&node.stuck_jobs.0).insert(job, failure.message.to_string()),
-        None => lock(&node.stuck_jobs.0).remove(&job),
-    };
+    let failure = result.as_ref().err().filter(|_| is_stuck);
+    let cause = failure.map(|failure| Cause::Failure(failure.message.to_string()));
+    node.stuck_jobs.set(job, cause.or_else(|| progress.backlog.lasting().map(Cause::Backlog)));
     (job, Progress { failure: result.err(), failing_since, ..progress })
 }
 
@@ -192,7 +158,7 @@ async fn raise_level(node: &Node) {
 }
 
 /// Returns the row of a collection, unless it is dropped.
-fn stored(node: &Node, id: u32) -> Option<CollectionEntry> {
+pub(super) fn stored(node: &Node, id: u32) -> Option<CollectionEntry> {
     node.catalog().collections.get(&id).filter(|row| !row.is_dropped).cloned()
 }
 
@@ -252,6 +218,7 @@ async fn copy_some(
     row: &CollectionEntry,
     (source, target): (PartitionPlace, PartitionPlace),
     is_sealed: bool,
+    backlog: &mut Backlog,
 ) -> Result<Option<u64>, Failure> {
     let (at_source, at_target) = tokio::join!(
         shards::update_one(node, row, source.shard),
@@ -269,10 +236,12 @@ async fn copy_some(
         };
         let reply = ask(node, (target.shard, target.partition), Step::Copy(copy)).await?;
         if !reply.is_done {
+            backlog.note(target.partition, reply.offset, Instant::now());
             return Ok(None);
         }
         term = reply.term;
     }
+    *backlog = Backlog::default();
     Ok(Some(term))
 }
 
@@ -284,14 +253,21 @@ async fn reached(row: &CollectionEntry, partition: u32, step: &str) {
     }
 }
 
-async fn copy(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Failure> {
+async fn copy(
+    node: &Node,
+    row: &CollectionEntry,
+    number: u32,
+    backlog: &mut Backlog,
+) -> Result<(), Failure> {
     let (Some(under_way), Some(places)) =
         (row.layout.moves.get(&number), row.place(number).zip(row.target(number)))
     else {
         return Ok(());
     };
     let is_restored = under_way.cluster_id != node.cluster_id().as_slice();
-    if !is_restored && !under_way.is_sealed && copy_some(node, row, places, false).await?.is_none()
+    if !is_restored
+        && !under_way.is_sealed
+        && copy_some(node, row, places, false, backlog).await?.is_none()
     {
         return Ok(());
     }
@@ -327,7 +303,7 @@ async fn copy(node: &Node, row: &CollectionEntry, number: u32) -> Result<(), Fai
     );
     let completed = timeout(SEALED_TIME_MAX, async {
         loop {
-            match copy_some(node, &row, places, true).await {
+            match copy_some(node, &row, places, true, backlog).await {
                 Ok(Some(term)) => return term,
                 Ok(None) => {}
                 Err(failure) => last = failure,
@@ -391,7 +367,7 @@ mod tests {
         let config = Config::new(dir.path().join("data"), 1 << 30);
         let running =
             Running::boot(Config { shards: 2, segment_bytes: 1 << 20, ..config }).unwrap();
-        let node = &running.node;
+        let (node, stuck) = (&running.node, |node| catalog::stuck(node, &|_| true));
         running.runtime.block_on(async {
             wait_until_async("it leads", async || (0..3).all(|it| node.check_leads(it).is_ok()))
                 .await;

@@ -178,6 +178,8 @@ fn read(node: &Node, place: Place, step: reshape_request::Read) -> Reply {
 }
 
 /// Clients wait while the source is sealed, so the rest is then copied at once and at full speed.
+///
+/// The `offset` of an unfinished copy's reply is the number of offsets that it lacks; 0 if the step has read nothing.
 async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::Copy) -> Reply {
     let (partition, until, rate) = (place.1, Instant::now() + STEP_TIME, node.config().move_rate);
     let collection = shard.partition_state(partition).ok_or_else(|| not_ready(place))?.collection;
@@ -194,7 +196,7 @@ async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::C
     }
     let paced_bytes = u32::try_from(rate / 4).unwrap_or(u32::MAX).min(PIECE_BYTES);
     let max_bytes = if step.is_sealed { PIECE_BYTES } else { paced_bytes };
-    let (source, mut producer) = ((step.source_shard, step.source_partition), 0);
+    let (source, mut producer, mut left) = ((step.source_shard, step.source_partition), 0, 0);
     while step.is_sealed
         || (Instant::now() < until && timeout_at(until, node.move_pace().wait()).await.is_ok())
     {
@@ -231,8 +233,9 @@ async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::C
             return Ok(ReshapeReply { is_done: true, term, ..ReshapeReply::default() });
         }
         producer = piece.next_producer.unwrap_or(producer);
+        left = piece.offsets_left();
     }
-    Ok(ReshapeReply::default())
+    Ok(ReshapeReply { offset: left, ..ReshapeReply::default() })
 }
 
 #[cfg(test)]

@@ -87,6 +87,11 @@ impl Piece {
         self.listing.end == self.source_end
     }
 
+    /// Returns how many offsets its partition had after the piece.
+    pub fn offsets_left(&self) -> u64 {
+        self.source_end.saturating_sub(self.listing.end)
+    }
+
     /// Returns whether the copy is complete with this piece.
     pub fn is_last(&self) -> bool {
         self.ending.is_some() && self.next_producer.is_none()
