@@ -71,6 +71,8 @@ for n in $(seq 400); do
 done
 [ "$(prkdb get before)" = full ] || fail "reads do not go on"
 [ "$(probe '/readyz?exclude=disk')" = ready ] || fail "/readyz?exclude=disk on a full disk: $(probe '/readyz?exclude=disk')"
+prkdb status -o json >"$work/status" || true
+grep -q 'default has [0-9]* MiB with keys.*collection drop default' "$work/status" || fail "the hint: $(cat "$work/status")"
 echo "full after $last values: refused by name, reads go on, status 10, ready except for the disk"
 
 for n in 1 2 3; do
@@ -129,6 +131,8 @@ for n in $(seq 100); do
 done
 drop_frees 48
 echo "another program filled the disk, a collection was dropped: $(free) MiB are free, writes go on"
+
+"$(dirname "$0")/full-disk.sh" "$binary"
 
 # A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
 # was acknowledged is gone. The node also syncs between two puts: where that fails, the next put finds no node, and

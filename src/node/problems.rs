@@ -1,6 +1,9 @@
 //! The problems of a node. `prkdb status` and the metric `prkdb_problem` report the same reasons.
 
-use std::time::Duration;
+mod outage;
+mod space;
+
+use std::{cell::LazyCell, time::Duration};
 
 use prkdb_proto::v1;
 
@@ -17,6 +20,9 @@ const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// The reasons that only a client can find.
 pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
+
+/// Says whether the caller may learn the name of a collection.
+pub type MaySee<'a> = &'a dyn Fn(&str) -> bool;
 
 /// A kind of reason.
 #[derive(Debug)]
@@ -41,7 +47,7 @@ const fn degraded(code: &'static str, advice: &'static str) -> Problem {
 #[rustfmt::skip]
 pub const PROBLEMS: &[Problem] = &[
     critical("no_quorum", "Writes need a majority: start the nodes that are down."),
-    critical("leaderless_shard", "Wait for the election. If it lasts, read the logs of the nodes."),
+    critical("leaderless_shard", "Wait for the election. If it lasts, `prkdb status` names the collections and the remedy."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
     critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
@@ -59,7 +65,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
     degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
-    degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits: mend what `prkdb status` names, or cancel the move."),
+    degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
@@ -104,7 +110,8 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
 }
 
 /// Returns the problems that a node finds with itself. `space` has the free and the total bytes of its disk.
-pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
+pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> Vec<v1::Reason> {
+    let space_hint = LazyCell::new(|| space::hint(node, may_see));
     let mut reasons = Vec::new();
     let mut report = |severity: v1::Severity, code: &str, shard, message: String, hint: &str| {
         reasons.push(v1::Reason {
@@ -121,22 +128,22 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
         let number = handle.number;
         // A replica that is being filled learns of the present leader last.
         if node.leader_of_shard(number).is_none() && !node.cluster().repairs.is_filling(&handle) {
-            let message = format!("shard {number} has no leader");
-            report(v1::Severity::Critical, "leaderless_shard", shard, message, "");
+            let finding = format!("shard {number} has no leader");
+            let (message, hint) = outage::describe(node, number, &finding, may_see);
+            report(v1::Severity::Critical, "leaderless_shard", shard, message, &hint);
         }
         if handle.lacks_quorum() {
-            let message = format!("shard {number}: no majority of its nodes answers");
-            let hint = "start the nodes that are down";
-            report(v1::Severity::Critical, "no_quorum", shard, message, hint);
+            let finding = format!("shard {number}: no majority of its nodes answers");
+            let (message, hint) = outage::describe(node, number, &finding, may_see);
+            report(v1::Severity::Critical, "no_quorum", shard, message, &hint);
         }
         if let Some(message) = lacks_room(&handle) {
-            let hint = "free space on the disk of the data directory";
             // The shard works without one follower: a majority still accepts writes.
             let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
             let is_needed =
                 handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
             let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
-            report(severity, "disk_full", shard, message, hint);
+            report(severity, "disk_full", shard, message, &space_hint);
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {
@@ -157,9 +164,9 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>) -> Vec<v1::Reason> {
         }
     }
     report_node(node, space, &mut report);
-    report_layout(node, &mut report);
+    report_layout(node, may_see, &mut report);
     reasons.extend(crate::transactions::stuck(node));
-    reasons.extend(crate::catalog::stuck(node));
+    reasons.extend(crate::catalog::stuck(node, may_see));
     let first = |shard| node.shards().both(shard).next();
     reasons.extend(
         node.shards().numbers().filter_map(|shard| of_log(node, shard, first(shard).as_deref())),
@@ -224,6 +231,7 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
 /// Reports the shards that are not where the layout wants them, and cannot get there at present.
 fn report_layout(
     node: &Node,
+    may_see: MaySee<'_>,
     report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
 ) {
     use v1::Severity::{Critical, Degraded};
@@ -274,14 +282,9 @@ fn report_layout(
                     );
                 }
                 None if node.shards().get(*shard).is_none() => {
-                    let nodes: Vec<String> = row.nodes.iter().map(u64::to_string).collect();
-                    let hint = format!("it needs a majority of the nodes {}", nodes.join(", "));
-                    report(
-                        Critical,
-                        "leaderless_shard",
-                        format!("shard {shard} has no leader"),
-                        &hint,
-                    );
+                    let finding = format!("shard {shard} has no leader");
+                    let (message, hint) = outage::describe(node, *shard, &finding, may_see);
+                    report(Critical, "leaderless_shard", message, &hint);
                 }
                 _ => {}
             }
