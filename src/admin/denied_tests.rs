@@ -44,6 +44,8 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Admin/ResetConsumerOffset", &["reset group", "read collection"]),
     ("Admin/StartReplication", &["administer cluster"]),
     ("Admin/StopReplication", &["administer cluster"]),
+    ("Admin/Diagnose", &["administer cluster"]),
+    ("Admin/SetLogLevel", &["administer cluster"]),
     ("Collections/List", &["observe cluster"]),
     ("Collections/Create", &["manage collection"]),
     ("Collections/Describe", &["observe collection"]),

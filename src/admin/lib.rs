@@ -15,6 +15,7 @@ mod access;
 mod backup;
 mod cluster;
 mod collections;
+mod debug;
 #[cfg(test)]
 mod denied_tests;
 mod describe;
@@ -53,6 +54,7 @@ use tonic::{Request, Response, Status};
 use self::backup::Backup;
 pub use cluster::MembersService;
 pub use collections::CollectionsService;
+pub use debug::{Program, set_program};
 pub use services::add_services;
 
 pub use prkdb_node::VERSION;
@@ -191,6 +193,23 @@ impl Admin for AdminService {
             Ok(v1::HistoryReply { points: points.into_iter().map(|(_, point)| point).collect() })
         };
         context.answer_read(Method::History, read).await
+    }
+
+    async fn diagnose(
+        &self,
+        request: Request<v1::DiagnoseRequest>,
+    ) -> Result<Response<v1::DiagnoseReply>, Status> {
+        let context = self.admission.of(&request);
+        context.answer_read(Method::Diagnose, debug::diagnose(&context, request.into_inner())).await
+    }
+
+    async fn set_log_level(
+        &self,
+        request: Request<v1::SetLogLevelRequest>,
+    ) -> Result<Response<v1::SetLogLevelReply>, Status> {
+        let (context, request) = (self.admission.of(&request), request.into_inner());
+        let set = async { debug::set_log_level(&context, &request) };
+        context.answer_read(Method::SetLogLevel, set).await
     }
 
     async fn version(

@@ -50,8 +50,10 @@ async fn no_method_is_answered_to_whom_the_policy_denies_it() {
 #[tokio::test]
 async fn a_node_that_reads_its_log_says_so_to_every_method() {
     for (method, status) in ask_all(Phase::Replaying, Arc::new(AllowAll)).await {
-        // Nodes meet and vote before they serve.
-        if method.starts_with("Peer/") {
+        // Nodes meet and vote before they serve, and an operator must be able to ask why one does not start.
+        if method.starts_with("Peer/")
+            || ["Admin/Diagnose", "Admin/SetLogLevel"].contains(&&*method)
+        {
             assert_ne!(status.code(), Code::Unavailable, "{method}: {status:?}");
             continue;
         }

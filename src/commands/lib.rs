@@ -26,6 +26,7 @@ pub mod collection;
 pub mod completions;
 pub mod consume;
 pub mod consumer;
+pub mod debug;
 pub mod delete;
 pub mod demo;
 pub mod dev;

@@ -74,9 +74,29 @@ pub fn one_line(message: &str) -> String {
     text
 }
 
+/// Returns a message without keys and tokens. Messages name a key in double quotes. Everything from the first quote to
+/// the last one goes, because a name in the message may have one too.
+pub fn without_user_data(message: &str) -> String {
+    let message = prkdb_tls::hide_tokens(message);
+    let Some((before, rest)) = message.split_once('"') else { return message };
+    format!("{before}\"…\"{}", rest.rsplit_once('"').map_or("", |(_, after)| after))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_is_hidden_whatever_quotes_stand_around_it() {
+        for (message, expected) in [
+            ("collection 'c' is full", "collection 'c' is full"),
+            (r#"key "a\"b" is wrong"#, "key \"…\" is wrong"),
+            (r#"group '"': key "k" is wrong"#, "group '\"…\" is wrong"),
+            (r#"key "cut sho"#, "key \"…\""),
+        ] {
+            assert_eq!(without_user_data(message), expected);
+        }
+    }
 
     #[test]
     fn text_stays_and_the_rest_is_escaped() {

@@ -27,14 +27,14 @@ split_keys = ["m"]
 
 impl Node {
     /// Starts a node with users.
-    fn secured() -> Self {
+    pub(crate) fn secured() -> Self {
         let home = Home::new();
         assert_eq!(home.run("auth init").code, 0);
         Self::start_with(home, &["--cluster-key", "cluster.key", "--shards", "2"])
     }
 
     /// Runs a line with the cluster key, if the node has one.
-    fn admin(&self, line: &str) -> Said {
+    pub(crate) fn admin(&self, line: &str) -> Said {
         let mut command = self.prepare(line);
         if self.home.dir.path().join("cluster.key").exists() {
             command.env("PRKDB_CLUSTER_KEY", "cluster.key");
@@ -43,7 +43,7 @@ impl Node {
     }
 
     /// As [`Node::admin`], for a line that must succeed.
-    fn must(&self, line: &str) -> String {
+    pub(crate) fn must(&self, line: &str) -> String {
         let said = self.admin(line);
         assert_eq!(said.code, 0, "{line}\n{}", said.stderr);
         said.text()

@@ -16,6 +16,7 @@ mod completing;
 mod consume;
 mod damage;
 mod data;
+mod debug;
 mod directory;
 mod doctor;
 mod dumps;

@@ -92,6 +92,7 @@ const READS: &[&str] = &[
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
     "Access/ListQuotas", "Access/ListClients",
+    "Admin/Diagnose", "Admin/SetLogLevel",
 ];
 
 #[test]

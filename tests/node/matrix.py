@@ -92,6 +92,8 @@ RULES = {  # service/method: (needs, on what, note)
     "Admin/ResetConsumerOffset": ("own", "group", "and `read` for the collections"),
     "Admin/StartReplication": ("administer", "cluster", ""),
     "Admin/StopReplication": ("administer", "cluster", ""),
+    "Admin/Diagnose": ("administer", "cluster", ""),
+    "Admin/SetLogLevel": ("administer", "cluster", ""),
     "Members/ListMembers": ("a user", "", ""),
     "Members/AddMember": ("administer", "cluster", ""),
     "Members/PromoteMember": ("administer", "cluster", ""),

@@ -57,14 +57,14 @@ pub(super) fn ask(session: &Session, prompt: Password<'_>) -> Result<String> {
 }
 
 /// Writes a new file with mode 0600.
-pub(super) fn create(path: &Path, text: &str) -> Result {
-    write(path, text, |file| Ok(file.persist_noclobber(path)?))
+pub(crate) fn create(path: &Path, content: &(impl AsRef<[u8]> + ?Sized)) -> Result {
+    write(path, content.as_ref(), |file| Ok(file.persist_noclobber(path)?))
 }
 
 /// Replaces a file in one step, and keeps its owner and mode. A new one has mode 0600.
 pub(super) fn replace(path: &Path, text: &str) -> Result {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    write(&path, text, |file| {
+    write(&path, text.as_bytes(), |file| {
         if let Ok(old) = fs::metadata(&path) {
             fchown(&file, Some(old.uid()), Some(old.gid()))?;
             file.as_file().set_permissions(old.permissions())?;
@@ -75,13 +75,13 @@ pub(super) fn replace(path: &Path, text: &str) -> Result {
 
 fn write(
     path: &Path,
-    text: &str,
+    content: &[u8],
     persist: impl FnOnce(NamedTempFile) -> io::Result<File>,
 ) -> Result {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let written = File::open(dir).and_then(|opened| {
         let mut file = NamedTempFile::new_in(dir)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content)?;
         file.as_file().sync_all()?;
         persist(file)?;
         opened.sync_all()

@@ -3,7 +3,7 @@
 pub mod auth;
 pub mod client;
 pub mod credentials;
-mod files;
+pub(crate) mod files;
 pub mod profile;
 pub mod quota;
 pub mod token;

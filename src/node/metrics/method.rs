@@ -157,6 +157,10 @@ methods! {
     StartReplication = "Admin/StartReplication";
     /// A standby that follows no longer.
     StopReplication = "Admin/StopReplication";
+    /// The log, metrics, options and files of a node.
+    Diagnose = "Admin/Diagnose";
+    /// Another log level for a time.
+    SetLogLevel = "Admin/SetLogLevel";
     /// The list of nodes.
     ListMembers = "Members/ListMembers";
     /// A node that joins.

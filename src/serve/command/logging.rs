@@ -1,10 +1,12 @@
-//! Sets up the log of a node on stderr.
+//! Sets up the log of a node: on stderr, and its last lines in memory.
 
 use std::{io::IsTerminal as _, sync::Arc};
 
 use prkdb_commands::serve::LogFormat;
 use prkdb_documents::failure::{Failure, Result};
-use tracing_subscriber::{EnvFilter, fmt};
+use tracing_subscriber::{EnvFilter, fmt, layer::SubscriberExt as _};
+
+use super::recent::Recent;
 
 /// Changes the log filter of a running node.
 pub(super) type Refilter = Arc<dyn Fn(Option<&str>) -> Result + Send + Sync>;
@@ -32,7 +34,8 @@ pub(super) fn server(format: LogFormat, level: Option<&str>) -> Result<Refilter>
             let builder = $builder.with_filter_reloading();
             let handle = builder.reload_handle();
             // Tests install it repeatedly in one process: the first one stays.
-            let _installed = tracing::subscriber::set_global_default(builder.finish());
+            let _installed =
+                tracing::subscriber::set_global_default(builder.finish().with(Recent::new()));
             Arc::new(move |level: Option<&str>| {
                 // Fails only if another logger is installed.
                 let _changed = handle.reload(server_filter(level)?);

@@ -13,6 +13,7 @@ use super::{
     announce::{Facts, announce},
     check, config,
     files::Announced,
+    in_effect::InEffect,
     logging::{self, Refilter},
     security, supervisor,
 };
@@ -40,6 +41,8 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
     }
     let _signs = supervisor::SignsOfLife::begin()
         .map_err(|error| Failure::io("start a thread for the supervisor", &error))?;
+    let in_effect = InEffect::new(args.clone(), config.clone(), refilter.clone());
+    prkdb_admin::set_program(Box::new(in_effect.clone()));
     let mut announced = Announced::default();
     let (flags, file) = (flags.clone(), file.map(Path::to_path_buf));
     let started_with = file.as_deref().map(Args::file_keys).transpose()?.unwrap_or_default();
@@ -57,7 +60,7 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
         Ok(())
     })
     .on_stopping(supervisor::stopping)
-    .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter));
+    .on_reload(move || reload(&flags, (file.as_deref(), &started_with), &refilter, &in_effect));
     let stopped =
         crate::serve::run_with_api(config, process, move |port| Some(prkdb_http::start(api, port)));
     // These files say that the node is ready, so remove them before the process ends.
@@ -78,11 +81,13 @@ fn reload(
     flags: &Args,
     (file, started_with): (Option<&Path>, &toml::Table),
     refilter: &Refilter,
+    in_effect: &InEffect,
 ) -> Option<SecurityConfig> {
     supervisor::reloading();
     let read = with_file(flags, file).and_then(|args| {
         let security = config::config(&args)?.security;
         refilter(args.log_level.as_deref())?;
+        in_effect.reloaded(args.log_level, security.clone());
         Ok((file.map(Args::file_keys).transpose()?.unwrap_or_default(), security))
     });
     match &read {

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod credentials;
+mod debug;
 mod guests;
 mod matrix;
 mod mistakes;

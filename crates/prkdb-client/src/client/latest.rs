@@ -413,6 +413,25 @@ impl Latest<'_> {
         Ok(self.0.shared.call(attempts, wire::HistoryRequest { age_max_ms }, call).await?.points)
     }
 
+    /// Returns the log, the metrics, the options and the files of the server.
+    pub async fn diagnose(
+        self,
+        message: wire::DiagnoseRequest,
+    ) -> Result<wire::DiagnoseReply, ClientError> {
+        let attempts = self.0.attempts("diagnose", Effect::None);
+        let call = |link: Arc<Link>, request| async move { link.admin().diagnose(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+
+    /// Changes the log level of the server for a time.
+    pub async fn set_log_level(self, message: wire::SetLogLevelRequest) -> Result<(), ClientError> {
+        // A numbered attempt would need a leader. A late one only changes the level again, for a time.
+        let attempts = self.0.attempts("set the log level", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().set_log_level(request).await };
+        self.0.shared.call(attempts, message, call).await.map(drop)
+    }
+
     /// Tells the cluster that the backup which began at this time is stored whole.
     pub async fn confirm_backup(self, created_ms: i64) -> Result<(), ClientError> {
         let attempts = self.0.attempts("confirm the backup", Effect::Repeatable);

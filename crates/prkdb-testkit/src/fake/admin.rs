@@ -14,6 +14,8 @@ impl admin_server::Admin for Fake {
         plan_offset_reset(v1::PlanOffsetResetRequest) -> v1::PlanOffsetResetReply;
         reset_consumer_offset(v1::ResetConsumerOffsetRequest) -> v1::ResetConsumerOffsetReply;
         stop_replication(v1::StopReplicationRequest) -> v1::StopReplicationReply;
+        diagnose(v1::DiagnoseRequest) -> v1::DiagnoseReply;
+        set_log_level(v1::SetLogLevelRequest) -> v1::SetLogLevelReply;
         create_snapshot(v1::CreateSnapshotRequest) -> v1::CreateSnapshotReply;
         list_snapshots(v1::ListSnapshotsRequest) -> v1::ListSnapshotsReply;
     }

@@ -1,0 +1,135 @@
+//! `prkdb debug`: collects what explains an incident, and changes the log level. Both work without a leader.
+
+mod bundle;
+mod nodes;
+
+use std::{path::PathBuf, time::Duration};
+
+use futures_util::future::join_all;
+use prkdb_client::{ErrorCode, latest::wire};
+use prkdb_documents::{
+    failure::{Failure, Result, Stop},
+    values,
+};
+
+use self::nodes::{Nodes, is_too_old};
+use crate::support::{
+    output::{Cell, Column, Kind, Listing},
+    session::{self, Session},
+};
+
+const LEVELS: Listing = Listing {
+    schema: "prkdb.debug-log-level/1",
+    columns: &[
+        Column::new("NODE", "node", Kind::Number),
+        Column::new("LEVEL", "level", Kind::Text),
+        Column::new("FOR", "for", Kind::Duration),
+    ],
+    empty: "(no nodes)",
+};
+
+/// The level that ends another one.
+const DEFAULT: &str = "default";
+/// Longest time for which a node takes another level.
+const LEVEL_TIME_MAX: Duration = Duration::from_hours(24);
+
+/// Arguments of `debug`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb debug log-level debug --for 10m\n  prkdb debug bundle incident.tar.gz",
+    arg_required_else_help = true
+)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Write the state, logs, metrics and options of all nodes to one file
+    #[command(
+        after_help = "Examples:\n  prkdb debug bundle incident.tar.gz\n  prkdb debug bundle - | tar -tz\n\nThe file has names and addresses, and no record, key, token or password. All nodes are asked at once, and each question has five seconds. If parts are missing, the file is written, its errors.txt names them, and the exit code is 8."
+    )]
+    Bundle {
+        /// New file for the archive (tar and gzip), or - for standard output
+        file: PathBuf,
+    },
+    /// Change the log level of the nodes for a time
+    LogLevel(LevelArgs),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb debug log-level debug --for 10m\n  prkdb debug log-level default --node 1\n\nA node returns to its configured level after that time, and when it restarts or reloads its file. If some nodes do not answer, the exit code is 8."
+)]
+struct LevelArgs {
+    /// Level of PrkDB's own lines, or default for the configured one
+    #[arg(value_parser = ["info", "debug", "trace", DEFAULT])]
+    level: String,
+    /// Time for which the level holds, 24h at most
+    #[arg(long = "for", value_name = "DUR", default_value = "10m", value_parser = level_time)]
+    duration: Duration,
+    /// Only the node with this id [default: all nodes]
+    #[arg(long, value_name = "NODE")]
+    node: Option<u64>,
+}
+
+fn level_time(text: &str) -> std::result::Result<Duration, String> {
+    let time = values::duration(text)?;
+    if !(Duration::from_millis(1)..=LEVEL_TIME_MAX).contains(&time) {
+        return Err("a level holds from 1ms to 24h".to_owned());
+    }
+    Ok(time)
+}
+
+/// Runs `debug`.
+///
+/// # Errors
+/// 4 if no node answers, 6 unless the caller is an admin, 8 if only some answer.
+pub async fn run(session: &mut Session, args: Args) -> Result {
+    session.output.refuse_special_formats()?;
+    match args.command {
+        Command::Bundle { file } => bundle::run(session, &file).await,
+        Command::LogLevel(args) => set_level(session, &args).await,
+    }
+}
+
+async fn set_level(session: &mut Session, args: &LevelArgs) -> Result {
+    session.output.begin(LEVELS)?;
+    let nodes = Nodes::find(&session.options).await?;
+    let chosen: Vec<_> =
+        nodes.all().iter().filter(|it| args.node.is_none_or(|id| id == it.id)).collect();
+    if let (Some(id), []) = (args.node, chosen.as_slice()) {
+        let failure = Failure::of(ErrorCode::NodeNotFound, format!("no node {id} in the cluster"));
+        return Err(failure.hint("prkdb member list").into());
+    }
+    let is_default = args.level == DEFAULT;
+    let duration_ms = u64::try_from(args.duration.as_millis()).unwrap_or(u64::MAX);
+    let setting = chosen.iter().map(async |node| {
+        let level = if is_default { String::new() } else { args.level.clone() };
+        let client = nodes.connect(node).await?;
+        let set = client.latest().set_log_level(wire::SetLogLevelRequest { level, duration_ms });
+        set.await.map_err(|error| {
+            if !is_too_old(&error) {
+                return session::failure(&error);
+            }
+            Failure::of(ErrorCode::Unsupported, "its release cannot change the log level this way")
+                .hint("set log_level in the node's configuration file, and reload that")
+        })
+    });
+    let (mut rows, mut failures) = (Vec::new(), Vec::new());
+    for (node, set) in chosen.iter().zip(join_all(setting).await) {
+        let time = if is_default { Cell::Absent } else { Cell::Duration(duration_ms) };
+        match set {
+            Ok(()) => rows.push(vec![Cell::Number(node.id), Cell::from(args.level.as_str()), time]),
+            Err(failure) => failures.push(failure.context(format_args!("node {}", node.id))),
+        }
+    }
+    let count = rows.len();
+    let printed =
+        if count > 0 { session.output.list(LEVELS, rows, &session.stderr) } else { Ok(()) };
+    let Some(last) = failures.pop() else { return printed };
+    failures.iter().for_each(|failure| session.stderr.item_failed(&failure.message()));
+    let done = format!("the level is set on {count} of {} nodes", chosen.len());
+    Err(Stop::from(if count > 0 { last.into_partial(done) } else { last }))
+}
