@@ -105,7 +105,9 @@ impl Nodes {
 impl Reached {
     async fn ask(options: &ClientOptions, server: &Endpoint) -> Result<Self, Failure> {
         let deadline = deadline();
-        let options = ClientOptions { retries: 0, ..options.for_server(server) };
+        // An overloaded node is slow to accept a connection, and its log is the one that matters.
+        let connect_timeout = ANSWER_TIME_MAX;
+        let options = ClientOptions { retries: 0, connect_timeout, ..options.for_server(server) };
         let client = Client::connect(options).await.map_err(|error| session::failure(&error))?;
         let client = client.with_deadline(Some(deadline));
         let request = wire::DiagnoseRequest { only_nodes: true };
