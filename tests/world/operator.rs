@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
-use prkdb_client::{Client, ClientError, Health, latest::wire};
+use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, latest::wire};
 use tokio::time::sleep;
 
 use crate::{
@@ -29,10 +29,12 @@ pub(crate) async fn create_collections(run: &Run) {
         wire::CollectionSettings { partitions: streams::PARTITIONS, ..Default::default() };
     let no_index = wire::CollectionSettings { key_index: wire::KeyIndex::Off.into(), ..settings };
     client.create_collection(streams::COLLECTION, no_index).await.unwrap();
-    client
-        .create_range_collection(keys::COLLECTION, wire::CollectionSettings::default(), ["c"])
-        .await
-        .unwrap();
+    let settings = wire::CollectionSettings::default();
+    while let Err(error) = client.create_range_collection(keys::COLLECTION, settings, ["c"]).await {
+        // Ranges wait until every member of a new cluster has said which release it runs.
+        assert_eq!(error.code(), ErrorCode::MemberRefused, "{error}");
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 /// Returns whether `health --ready` succeeds at every node, one after the other.
@@ -40,7 +42,8 @@ async fn are_ready(run: &Run) -> bool {
     let is_ready = async |host| {
         let client = Hosts::try_client_of(host).await?;
         let serves = client.health("").await.ok()? == Health::Serving;
-        Some(serves && !client.latest().is_catching_up().await.ok()?)
+        let reads = client.get(Get::new("default", "health")).await.is_ok();
+        Some(serves && reads && !client.latest().is_catching_up().await.ok()?)
     };
     for host in run.hosts.all() {
         if is_ready(host).await != Some(true) {
