@@ -25,7 +25,7 @@ impl Backlog {
         match self.start.filter(|(copied, ..)| *copied == partition) {
             Some((_, _, at)) if now - at < WINDOW => return,
             start => {
-                self.lasting = start.filter(|(_, before, _)| offsets >= *before).map(|_| offsets)
+                self.lasting = start.filter(|(_, before, _)| offsets >= *before).map(|_| offsets);
             }
         }
         self.start = Some((partition, offsets, now));

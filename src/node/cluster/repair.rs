@@ -50,7 +50,11 @@ pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: Can
         let (mut pause, mut leaderless_since) = (Duration::ZERO, None);
         while stop.run_until_cancelled(sleep(pause)).await.is_some() {
             stop.run_until_cancelled(node.cluster().arrange(shard)).await;
-            match step(&node, shard, &mut leaderless_since, &stop).await {
+            let next = match founding::abandon(&node, shard).await {
+                Ok(false) => step(&node, shard, &mut leaderless_since, &stop).await,
+                given_up => given_up.map(|_| PAUSE),
+            };
+            match next {
                 Ok(next) => pause = next,
                 Err(error) => return fatal.raise(error),
             }
@@ -88,9 +92,6 @@ async fn step(
     let (cluster, shards) = (node.cluster(), node.shards());
     if shards.has_row(shard) {
         shards.mark_placed(node).await?;
-    }
-    if founding::abandon(node, shard).await? {
-        return Ok(PAUSE);
     }
     let Some(finding) = cluster.repairs.finding(shard) else {
         if shards.has_row(shard) {

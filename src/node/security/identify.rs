@@ -143,7 +143,7 @@ async fn by_password(node: &Node, name: String, password: &str) -> Result<Login,
 
 #[cfg(test)]
 mod tests {
-    use std::{io::Write as _, sync::Arc};
+    use std::io::Write as _;
 
     use prkdb_tls::ClusterKey;
 
