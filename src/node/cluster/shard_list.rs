@@ -54,15 +54,17 @@ impl Cluster<'_> {
         voters
     }
 
-    /// Returns the nodes that have introduced themselves, if this one has lost the log that lists the members.
+    /// Returns the nodes of `--peers` and those that have introduced themselves, if this one has lost the log that lists the members.
     pub fn nodes_without_log(self) -> Vec<v1::Node> {
         if self.members().iter().any(|member| member.node_id == self.node.node_id())
             || self.repairs.of(0).is_none()
         {
             return Vec::new();
         }
-        let nodes = self.reporting_nodes().into_iter();
-        nodes.map(|member| v1::Node { id: member.node_id, address: member.address }).collect()
+        // Two nodes that have both lost it may never introduce themselves to each other.
+        let mut nodes: BTreeMap<u64, String> = self.node.config().other_peers().cloned().collect();
+        nodes.extend(self.reporting_nodes().into_iter().map(|it| (it.node_id, it.address)));
+        nodes.into_iter().map(|(id, address)| v1::Node { id, address }).collect()
     }
 
     /// Returns a shard as one of its replicas here knows it, without its state.
