@@ -45,13 +45,17 @@ for checkpoint in none old; do
   # 64 MiB of it are the node's reserve.
   mount -o remount,size=80m "$work/disk"
   for n in $(seq 200); do
-    if ! prkdb produce clicks "$work/records" -q 2>"$work/error" && [[ $(status) == *disk_full* ]]; then break; fi
+    # After a refusal the node may still find room for a smaller segment, so these answers are kept.
+    if ! prkdb produce clicks "$work/records" -q 2>"$work/error"; then
+      whole=$(status)
+      seen=$(unset PRKDB_CLUSTER_KEY; status --token-file "$work/token")
+      if [[ $whole == *disk_full* && $seen == *disk_full* ]]; then break; fi
+    fi
     [ "$n" -lt 200 ] || fail "the disk was never full"
   done
 
-  [[ $(status) == *"prkdb collection truncate clicks"* ]] || fail "the hint does not name the largest collection: $(status)"
-  seen=$(unset PRKDB_CLUSTER_KEY; status --token-file "$work/token")
-  [[ $seen == *disk_full* && $seen != *clicks* ]] || fail "the status for a user who may not see the collection: $seen"
+  [[ $whole == *"prkdb collection truncate clicks"* ]] || fail "the hint does not name the largest collection: $whole"
+  [[ $seen != *clicks* ]] || fail "the status for a user who may not see the collection: $seen"
   [ "$(next_order)$(next_order)" = 12 ] || fail "the group does not read on"
   prkdb user revoke ads owner:clicks -q || fail "no role is revoked"
   prkdb user drop ads --yes -q || fail "no user is dropped"

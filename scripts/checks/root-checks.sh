@@ -64,14 +64,13 @@ for n in $(seq 400); do
   else
     grep -q 'no room' "$work/error" || fail "refused for another reason: $(cat "$work/error")"
     code=0
-    prkdb status >"$work/status" 2>&1 || code=$?
+    prkdb status -o json >"$work/status" 2>&1 || code=$?
     if [ "$code" -eq 10 ] && grep -q disk_full "$work/status" && [[ $(probe /readyz) == *"disk is full"* ]]; then break; fi
   fi
   [ "$n" -lt 400 ] || fail "status or /readyz never reported a full disk: $(prkdb status 2>&1; probe /readyz)"
 done
 [ "$(prkdb get before)" = full ] || fail "reads do not go on"
 [ "$(probe '/readyz?exclude=disk')" = ready ] || fail "/readyz?exclude=disk on a full disk: $(probe '/readyz?exclude=disk')"
-prkdb status -o json >"$work/status" || true
 grep -q 'default has [0-9]* MiB with keys.*collection drop default' "$work/status" || fail "the hint: $(cat "$work/status")"
 echo "full after $last values: refused by name, reads go on, status 10, ready except for the disk"
 
