@@ -93,6 +93,24 @@ impl Members for MembersService {
         context.answer(Method::AddMember, added).await
     }
 
+    async fn recover(
+        &self,
+        request: Request<v1::RecoverRequest>,
+    ) -> Result<Response<v1::RecoverReply>, Status> {
+        let (context, asks) = (self.admission.of(&request), request.into_inner());
+        let recovered = async {
+            // The last node may be one that starts, and never serves without a majority.
+            crate::debug::admit(&context)?;
+            let dry_run = if asks.dry_run { " (dry run)" } else { "" };
+            context.changes(format_args!(
+                "lost nodes {:?}, shards given up {:?}{dry_run}",
+                asks.lost, asks.give_up
+            ));
+            Box::pin(prkdb_node::recover(&context.node, &asks, context.deadline)).await
+        };
+        context.answer(Method::Recover, recovered).await
+    }
+
     async fn promote_member(
         &self,
         request: Request<v1::PromoteMemberRequest>,

@@ -56,7 +56,7 @@ fn program() -> Result<&'static dyn Program, Failure> {
 }
 
 /// Admits an admin, also while the node starts: one that waits for a majority or cannot join never serves.
-fn admit(context: &Context) -> Result<(), Failure> {
+pub(super) fn admit(context: &Context) -> Result<(), Failure> {
     if !matches!(context.principal(), Principal::User(_)) {
         return context.permits(Action::Administer, Resource::Cluster);
     }

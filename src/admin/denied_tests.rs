@@ -98,6 +98,8 @@ const NEEDS: &[(&str, &[&str])] = &[
     ("Peer/ReadIndex", &["replicate cluster"]),
     ("Peer/Define", &["replicate cluster"]),
     ("Peer/NoteRepeat", &["replicate cluster"]),
+    ("Peer/RecoveryStep", &["replicate cluster"]),
+    ("Members/Recover", &["administer cluster"]),
     ("Peer/Reshape", &["replicate cluster"]),
     ("Peer/Command", &["replicate cluster"]),
     ("Peer/InstallSnapshot", &["replicate cluster"]),

@@ -45,6 +45,7 @@ pub mod partition;
 pub mod produce;
 pub mod put;
 pub mod rebalance;
+pub mod recover;
 pub mod replication;
 pub mod reset_offset;
 pub mod run;

@@ -26,6 +26,7 @@ pub mod context;
 pub mod core;
 mod error;
 mod fatal;
+mod fence;
 pub mod forward;
 #[doc(hidden)]
 pub mod fuzz;
@@ -62,7 +63,7 @@ pub mod transactions;
 pub mod watch;
 
 pub use cluster::{
-    Added, Best, Cluster, Quorum, QuorumMember, Removal, Retirement, Survey, Voters,
+    Added, Best, Cluster, Quorum, QuorumMember, Removal, Retirement, Survey, Voters, recover,
 };
 pub use config::Config;
 pub use core::Node;

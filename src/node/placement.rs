@@ -3,7 +3,7 @@
 //!
 //! A shard that runs here knows its leader. For the others, the reports of their leaders answer.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use prkdb_types::ErrorCode;
 
@@ -35,11 +35,14 @@ impl Node {
             return self.cluster().reported_leader(shard);
         };
         let (replica, member) = Some(&handle).filter(|it| !it.is_leading())?.group.leader()?;
-        (replica != handle.group.replica() && !handle.group.is_cut_off()).then(|| Leader {
-            node_id: member.node_id,
-            address: self.connections().address(&member),
-            advertised: member.address,
-            replica,
+        let is_gone = replica == handle.vanished_leader.load(Ordering::Relaxed);
+        (replica != handle.group.replica() && !is_gone && !handle.group.is_cut_off()).then(|| {
+            Leader {
+                node_id: member.node_id,
+                address: self.connections().address(&member),
+                advertised: member.address,
+                replica,
+            }
         })
     }
 

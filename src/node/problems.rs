@@ -7,6 +7,7 @@ use std::{cell::LazyCell, time::Duration};
 
 use prkdb_proto::v1;
 
+pub(crate) use self::outage::of_leaderless_start;
 use super::{Node, cluster::Repair, condition::lacks_room, raft::Replica, shards::ShardHandle};
 
 /// `status` reports a disk with less free space than this.
@@ -48,6 +49,7 @@ const fn degraded(code: &'static str, advice: &'static str) -> Problem {
 pub const PROBLEMS: &[Problem] = &[
     critical("no_quorum", "Writes need a majority: start the nodes that are down."),
     critical("leaderless_shard", "Wait for the election. If it lasts, `prkdb status` names the collections and the remedy."),
+    critical("recovering", "A [recovery](../guide/recover.md) was interrupted: run its command again."),
     critical("leader_unreachable", "Clients cannot reach a leader: check `serve --advertise`. Only `status` reports this."),
     critical("another_cluster", "A node of another cluster has the address of a member: stop it. Only `status` reports this."),
     critical("damaged", "A log is damaged, and [cannot be repaired](../guide/repair.md#when-a-repair-waits) at present: `prkdb status` says why."),
@@ -165,6 +167,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
     }
     report_node(node, space, &mut report);
     report_layout(node, may_see, &mut report);
+    reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::catalog::stuck(node, may_see));
     let first = |shard| node.shards().both(shard).next();
@@ -253,8 +256,10 @@ fn report_layout(
         }
         if node.check_leads(*shard).is_ok() {
             let voters = node.voters_of_shard(*shard);
-            let (up, wanted) =
-                (voters.iter().filter(|it| cluster.is_up(**it)).count(), row.nodes.len());
+            let (up, wanted) = (
+                voters.iter().filter(|it| cluster.is_up(**it)).count(),
+                row.nodes.len().max(layout.replicas as usize),
+            );
             for down in row.nodes.difference(&voters).filter(|it| !cluster.is_up(**it)) {
                 let message = format!("shard {shard} is to move to node {down}, which is down");
                 let hint = format!(
@@ -264,8 +269,11 @@ fn report_layout(
             }
             if up < wanted && row.founder.is_none() {
                 let message = format!("shard {shard} has {up} of its {wanted} replicas");
-                let hint =
-                    "start the nodes that are down, or wait until others have their replicas";
+                let hint = if up < row.nodes.len() {
+                    "start the nodes that are down, or wait until others have their replicas"
+                } else {
+                    "add nodes, and run: prkdb rebalance"
+                };
                 report(Degraded, "under_replicated", message, hint);
             }
         } else if node.check_leads(0).is_ok() && node.leader_of_shard(*shard).is_none() {

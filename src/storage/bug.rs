@@ -13,6 +13,10 @@ pub enum Bug {
     VoteInOneShard,
     /// No new replica of a data shard gets a vote, so a new shard stays with the node that began it.
     LearnersGetNoVote,
+    /// Nodes that are left after a recovery go on talking to the lost ones.
+    NoFence,
+    /// A recovery goes on from the replica with the oldest log.
+    OldestLogWins,
     /// Checksums are computed and not compared.
     CrcNotChecked,
     /// Headers report one more entry as synced than really is.

@@ -127,6 +127,7 @@ const CASES: &[Case] = &[
     case("wal repair", "--data-dir none", "--data-dir none --to r", 13),
     case("wal truncate", "--after 1", "--data-dir none --shard 1 --after 1 --in-place", 13),
     case("doctor", "extra", "--help", 0),
+    case("recover", "--lost 0", "--lost 2,3 --dry-run", 4),
     case("debug", "", "--help", 0),
     case("debug bundle", "", "b", 4),
     case("debug log-level", "loud", "debug", 4),

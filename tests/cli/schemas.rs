@@ -114,6 +114,7 @@ fn documents_have_the_fields_they_always_had() {
         ("version", 0),
         ("doctor --data-dir none", 0),
         ("debug log-level info", 0),
+        ("recover --dry-run", 0),
         ("wal info --data-dir s --shard 1", 0),
         ("wal dump --data-dir s --shard 1 --kind entry", 0),
         ("wal verify --data-dir s", 0),

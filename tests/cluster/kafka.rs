@@ -15,7 +15,7 @@ use kafka_protocol::{
     protocol::{Decodable as _, Encodable as _, Request as _, StrBytes},
 };
 use prkdb_client::Transport;
-use prkdb_testkit::{TIME_LIMIT, free_addresses, wait_until};
+use prkdb_testkit::{TIME_LIMIT, free_addresses, wait_until, wait_until_async};
 
 use crate::{clients::client_of, nodes::Cluster};
 
@@ -85,8 +85,16 @@ async fn a_node_that_is_cut_off_names_the_other_brokers_and_closes_the_connectio
     });
     cluster.wires().cut([(0, 1), (1, 0), (0, 2), (2, 0)]);
     wait_until("the connection is closed", || connection.metadata(Vec::new()).is_none());
-    let answer = Connection::to(&cluster, 0).await.metadata(Vec::new());
-    assert_eq!(answer.unwrap().brokers.len(), 3);
+    let client = client_of(&cluster.addresses[..1], Transport::Unary, 0).await;
+    let uptime_ms = async || client.latest().status().await.unwrap().node.unwrap().uptime_ms;
+    let cut_ms = uptime_ms().await;
+    wait_until_async("a node with a majority would have forgotten the silent ones", async || {
+        let is_late = uptime_ms().await > cut_ms + 6000;
+        let answer = Connection::to(&cluster, 0).await.metadata(Vec::new());
+        assert_eq!(answer.unwrap().brokers.len(), 3);
+        is_late
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

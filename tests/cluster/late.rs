@@ -93,6 +93,8 @@ const READS: &[&str] = &[
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
     "Access/ListQuotas", "Access/ListClients",
     "Admin/Diagnose", "Admin/SetLogLevel",
+    // It cannot number its attempts without a leader. A late one finds nothing to do, or that a node which it names answers.
+    "Members/Recover",
 ];
 
 #[test]

@@ -45,6 +45,7 @@ mod ranges;
 mod raw_calls;
 #[path = "../kill/readers.rs"]
 mod readers;
+mod recover;
 mod relay;
 mod repair;
 mod reshape;

@@ -96,3 +96,18 @@ fn a_move_that_falls_behind_is_reported_until_it_is_cancelled() {
     cluster.must(0, &cancel);
     wait_until("the reason has ended", || !status().contains("partition_stuck"));
 }
+
+#[test]
+fn a_follower_does_not_believe_in_a_leader_that_is_back_without_its_replica() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "rebalance --replicas 2 --shards 1 --wait 100s");
+    let shard = cluster.await_placed(&ALL).remove(1);
+    let leader = shard.leader.unwrap();
+    let follower = shard.nodes.into_iter().find(|node| *node != leader).unwrap();
+    cluster.insist(follower, &format!("leader transfer --to {}", follower + 1));
+    cluster.kill(&[leader]);
+    fs::remove_dir_all(cluster.data(leader)).unwrap();
+    cluster.start_again(&[leader]);
+    await_line(&cluster, follower, "shard 1", "prkdb recover --dry-run");
+    wait_until("the shard is unavailable", || cluster.shards(follower)[1].state == "unavailable");
+}

@@ -18,7 +18,7 @@ const STEPS: [&str; 7] = [
     "move: ",
 ];
 
-fn draw_loss() -> Loss {
+pub(crate) fn draw_loss() -> Loss {
     chance::one_of(&[Loss::All, Loss::None, Loss::Coins(chance::below(u64::MAX))])
 }
 

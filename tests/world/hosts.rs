@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    path::PathBuf,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicI64, Ordering},
@@ -45,6 +46,8 @@ struct Host {
     disk: SimDisk,
     clock: Arc<HostClock>,
     starts: u32,
+    /// It is no part of the cluster at present.
+    is_apart: bool,
     /// Its process, and why the node has ended by itself.
     running: Option<(Process, Arc<OnceLock<String>>)>,
 }
@@ -52,8 +55,13 @@ struct Host {
 /// All hosts. Their numbers begin at 1, and are the ids of their nodes.
 pub(crate) struct Hosts(RefCell<Vec<Host>>);
 
-fn address(host: u8) -> String {
+pub(crate) fn address(host: u8) -> String {
     network::address(host, 9090).to_string()
+}
+
+/// Returns the data directory of every node. No real machine has it.
+pub(crate) fn data_dir() -> PathBuf {
+    "/simulated".into()
 }
 
 /// Returns settings with small limits, so that a short run meets checkpoints, cleaning and snapshots.
@@ -66,15 +74,14 @@ fn draw_config() -> Config {
         catch_up_bytes: chance::one_of(&[64 << 10, 1 << 30]),
         replace_after: Duration::from_secs(chance::one_of(&[0, 6, 900])),
         repairs_per_day: 100,
-        // No real machine has this directory.
-        ..Config::new("/simulated".into(), 1 << 30)
+        ..Config::new(data_dir(), 1 << 30)
     }
 }
 
 impl Hosts {
     /// Draws a cluster, whose nodes all know each other, or join the first one.
-    pub(crate) fn draw() -> Self {
-        let (count, config) = (chance::one_of(&[3, 3, 3, 4, 5, 5, 7]), draw_config());
+    pub(crate) fn draw(counts: &[u8]) -> Self {
+        let (count, config) = (chance::one_of(counts), draw_config());
         let (has_peers, racks) = (chance::one_in(2), chance::one_of(&["", "abcabca", "aaabbcc"]));
         let peers: Vec<_> = (1..=count).map(|host| (host.into(), address(host))).collect();
         let host = |number: u8| Host {
@@ -89,6 +96,7 @@ impl Hosts {
             disk: SimDisk::new(),
             clock: Arc::default(),
             starts: 0,
+            is_apart: false,
             running: None,
         };
         let Config { shards, replace_after, .. } = config;
@@ -99,7 +107,55 @@ impl Hosts {
     }
 
     pub(crate) fn all(&self) -> Vec<u8> {
-        (1..).take(self.0.borrow().len()).collect()
+        (1..)
+            .zip(self.0.borrow().iter())
+            .filter(|(_, host)| !host.is_apart)
+            .map(|(number, _)| number)
+            .collect()
+    }
+
+    /// Leaves these hosts out of [`Hosts::all`], and no others.
+    pub(crate) fn set_apart(&self, numbers: &[u8]) {
+        (1..)
+            .zip(self.0.borrow_mut().iter_mut())
+            .for_each(|(number, host)| host.is_apart = numbers.contains(&number));
+    }
+
+    /// Starts one more node, which waits for a cluster. Returns its number.
+    pub(crate) fn add_standby(&self) -> u8 {
+        let (number, first) = (
+            u8::try_from(self.0.borrow().len()).unwrap() + 1,
+            self.with(1, |host| host.config.clone()),
+        );
+        let listen = network::address(number, 9090).into();
+        let config = Config {
+            node_id: number.into(),
+            listen,
+            is_standby: true,
+            peers: Vec::new(),
+            join: None,
+            ..first
+        };
+        let host = Host {
+            config,
+            disk: SimDisk::new(),
+            clock: Arc::default(),
+            starts: 0,
+            is_apart: false,
+            running: None,
+        };
+        self.0.borrow_mut().push(host);
+        self.start(number, false);
+        number
+    }
+
+    pub(crate) fn has_standby(&self) -> bool {
+        self.0.borrow().iter().any(|host| host.config.is_standby && !host.is_apart)
+    }
+
+    /// Returns what a host has synced.
+    pub(crate) fn synced(&self, number: u8) -> SimDisk {
+        self.with(number, |host| host.disk.crash_image(Loss::All))
     }
 
     pub(crate) fn any(&self) -> u8 {
@@ -148,11 +204,16 @@ impl Hosts {
 
     /// Starts a node again on an empty disk.
     pub(crate) fn renew(&self, number: u8) {
+        self.renew_beside(number, if number == 1 { 2 } else { 1 });
+    }
+
+    /// As [`Hosts::renew`]. The node joins another one, unless that is among its peers.
+    pub(crate) fn renew_beside(&self, number: u8, other: u8) {
         self.kill(number, None);
         self.with(number, |host| {
-            host.disk = SimDisk::new();
-            if host.config.peers.is_empty() {
-                host.config.join = Some(address(if number == 1 { 2 } else { 1 }));
+            (host.disk, host.config.is_standby) = (SimDisk::new(), false);
+            if host.config.peers.iter().all(|(id, _)| *id != u64::from(other)) {
+                (host.config.peers, host.config.join) = (Vec::new(), Some(address(other)));
             }
         });
         self.start(number, false);
@@ -197,8 +258,12 @@ impl Hosts {
 
     /// Connects to a node, once.
     pub(crate) async fn try_client_of(host: u8) -> Option<Client> {
-        let options = ClientOptions::at(&address(host)).unwrap();
-        let timeout = Some(Duration::from_secs(2));
+        Self::hasty_client_of(host, Duration::from_secs(2)).await
+    }
+
+    /// Connects to a node, once. The client repeats no call.
+    pub(crate) async fn hasty_client_of(host: u8, timeout: Duration) -> Option<Client> {
+        let (options, timeout) = (ClientOptions::at(&address(host)).unwrap(), Some(timeout));
         Client::connect(ClientOptions { retries: 0, timeout, ..options }).await.ok()
     }
 
@@ -206,7 +271,8 @@ impl Hosts {
     pub(crate) async fn client(&self, timeout: Option<Duration>) -> Client {
         loop {
             let mut servers: Vec<String> = self.all().into_iter().map(address).collect();
-            servers.rotate_left(usize::from(self.any()) - 1);
+            let first = chance::below(servers.len() as u64);
+            servers.rotate_left(first.try_into().unwrap());
             let options = ClientOptions::at(&servers.join(",")).unwrap();
             match Client::connect(ClientOptions { timeout, retries: u32::MAX, ..options }).await {
                 Ok(client) => return client,

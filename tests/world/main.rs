@@ -9,11 +9,13 @@
 #![expect(clippy::indexing_slicing, reason = "a host that is not there is a defect of the test")]
 
 mod chance;
+mod disaster;
 mod faults;
 #[path = "../cluster/history.rs"]
 mod history;
 mod hosts;
 mod keys;
+mod ledger;
 mod log;
 mod network;
 mod operator;
@@ -34,6 +36,10 @@ use std::{
 /// What follows is the result of a run.
 const MARK: &str = "\n== result: ";
 
+/// The beginnings of the names of seeds: faults that end by themselves, and a lost majority.
+const FAULTS: &str = "";
+const RECOVERY: &str = "recovery-";
+
 fn number(variable: &str, default: u64) -> u64 {
     env::var(variable).map_or(default, |text| text.parse().expect(variable))
 }
@@ -52,18 +58,18 @@ fn end(code: i32, result: &str) -> ! {
 #[test]
 #[ignore = "the other tests start it in a new process for each seed"]
 fn one_seed() {
-    let seed = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
+    let name = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
+    let seed = name.trim_start_matches(RECOVERY);
     std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
-    end(0, &run::run(seed.parse().unwrap()));
+    end(0, &run::run(seed.parse().unwrap(), name.starts_with(RECOVERY)));
 }
 
 /// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
-fn simulate(seed: u64, bug: Option<&str>) -> Result<String, String> {
+fn simulate(kind: &str, seed: u64, bug: Option<&str>) -> Result<String, String> {
+    let seed = format!("{kind}{seed}");
     let output = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(env::current_exe().unwrap());
-    command
-        .args(["--exact", "one_seed", "--ignored", "--nocapture"])
-        .env("PRKDB_SIM_SEED", seed.to_string());
+    command.args(["--exact", "one_seed", "--ignored", "--nocapture"]).env("PRKDB_SIM_SEED", &seed);
     command.envs(bug.map(|name| ("PRKDB_PLANTED_BUG", name)));
     let status = command.stdout(output.reopen().unwrap()).status().unwrap();
     let printed = fs::read_to_string(output.path()).unwrap();
@@ -87,9 +93,18 @@ fn for_seeds(seeds: &Range<u64>, work: impl Fn(u64) -> bool + Sync) {
 
 #[test]
 fn seeds_keep_every_promise() {
+    assert_seeds_pass(FAULTS);
+}
+
+#[test]
+fn recoveries_keep_what_the_survivors_have() {
+    assert_seeds_pass(RECOVERY);
+}
+
+fn assert_seeds_pass(kind: &str) {
     let (first, failed) = (number("PRKDB_SEED", 1), AtomicU64::new(0));
     for_seeds(&(first..first + number("PRKDB_SEEDS", 4)), |seed| {
-        let result = simulate(seed, None);
+        let result = simulate(kind, seed, None);
         failed.fetch_add(result.is_err().into(), Ordering::Relaxed);
         print(&result.map_or_else(|wrong| wrong, |summary| format!("seed {seed}: {summary}")));
         true
@@ -101,16 +116,16 @@ fn seeds_keep_every_promise() {
 fn a_seed_sends_the_same_bytes_at_the_same_times() {
     let first = number("PRKDB_SEED", 1);
     for_seeds(&(first..first + number("PRKDB_SEEDS", 1)), |seed| {
-        assert_eq!(simulate(seed, None), simulate(seed, None));
+        assert_eq!(simulate(FAULTS, seed, None), simulate(FAULTS, seed, None));
         true
     });
 }
 
 /// Runs seeds with a planted defect, until one fails with any of these words.
-fn assert_caught(bug: &str, words: &[&str]) {
+fn assert_caught(kind: &str, bug: &str, words: &[&str]) {
     let is_caught = AtomicBool::new(false);
     for_seeds(&(1..101), |seed| {
-        if let Err(wrong) = simulate(seed, Some(bug))
+        if let Err(wrong) = simulate(kind, seed, Some(bug))
             && words.iter().any(|words| wrong.contains(words))
         {
             print(&format!("{bug}, {}", wrong.lines().take(2).collect::<Vec<_>>().join(" ")));
@@ -123,11 +138,22 @@ fn assert_caught(bug: &str, words: &[&str]) {
 
 #[test]
 fn planted_loss_of_acknowledged_writes_is_caught() {
-    assert_caught(run::DISKS_GO_BACK, &["world/keys.rs", "world/streams.rs"]);
+    assert_caught(FAULTS, run::DISKS_GO_BACK, &["world/keys.rs", "world/streams.rs"]);
 }
 
 #[test]
 #[ignore = "it waits until the time for healing is over; tests/long.sh world runs it"]
 fn planted_shards_that_never_get_their_voters_are_caught() {
-    assert_caught("LearnersGetNoVote", &["until the cluster is healthy"]);
+    assert_caught(FAULTS, "LearnersGetNoVote", &["until the cluster is healthy"]);
+}
+
+#[test]
+fn planted_recovery_without_a_fence_is_caught() {
+    assert_caught(RECOVERY, "NoFence", &["is not shut out", "has followed a lost node"]);
+}
+
+#[test]
+#[ignore = "few seeds have two survivors that differ; tests/long.sh world runs it"]
+fn planted_recovery_from_the_oldest_log_is_caught() {
+    assert_caught(RECOVERY, "OldestLogWins", &["which a survivor had", "the recovery ends"]);
 }

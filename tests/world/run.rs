@@ -10,7 +10,7 @@ use prkdb_client::{ClientError, ErrorCode};
 use tokio::{runtime::Builder, time::sleep};
 
 use crate::{
-    chance, faults,
+    chance, disaster, faults,
     hosts::Hosts,
     keys::Keys,
     log, network,
@@ -29,7 +29,7 @@ pub(crate) const DISKS_GO_BACK: &str = "DisksGoBack";
 
 pub(crate) struct Run {
     pub(crate) hosts: Hosts,
-    counts: RefCell<BTreeMap<&'static str, u64>>,
+    counts: RefCell<BTreeMap<&'static str, usize>>,
     is_ending: Cell<bool>,
 }
 
@@ -40,7 +40,11 @@ impl Run {
 
     /// Counts something for the summary.
     pub(crate) fn count(&self, what: &'static str) {
-        *self.counts.borrow_mut().entry(what).or_default() += 1;
+        self.count_up(what, 1);
+    }
+
+    pub(crate) fn count_up(&self, what: &'static str, by: usize) {
+        *self.counts.borrow_mut().entry(what).or_default() += by;
     }
 }
 
@@ -50,16 +54,22 @@ pub(crate) fn refuse_internal(error: &ClientError) {
 }
 
 /// Runs a seed on the calling thread, and returns a summary. Once in a process; a wrong result panics.
-pub(crate) fn run(seed: u64) -> String {
+pub(crate) fn run(seed: u64, is_disaster: bool) -> String {
     chance::seed(seed);
     scheduler::begin();
     // This thread has drawn the keys of its hash maps already.
-    std::thread::spawn(|| {
+    std::thread::spawn(move || {
         log::begin();
         network::begin();
-        let run =
-            Run { hosts: Hosts::draw(), counts: RefCell::default(), is_ending: Cell::default() };
-        Builder::new_current_thread().enable_all().build().unwrap().block_on(Box::pin(live(&run)));
+        let hosts =
+            Hosts::draw(if is_disaster { &[3, 3, 3, 4, 5] } else { &[3, 3, 3, 4, 5, 5, 7] });
+        let run = Run { hosts, counts: RefCell::default(), is_ending: Cell::default() };
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        if is_disaster {
+            runtime.block_on(Box::pin(disaster::live(&run)))
+        } else {
+            runtime.block_on(Box::pin(live(&run)))
+        }
         let counts = run.counts.take().into_iter().map(|(what, count)| format!("{what}={count} "));
         let (seconds, trace) = (scheduler::now().as_secs(), network::trace());
         format!("{}seconds={seconds} trace={trace:016x}", counts.collect::<String>())

@@ -82,7 +82,8 @@ pub(crate) async fn finish_splits_and_moves(node: Arc<Node>, stop: CancellationT
         let (mut known, mut waiting, mut running) =
             (BTreeMap::<Job, Progress>::new(), VecDeque::new(), FuturesUnordered::new());
         loop {
-            let leads = node.shards().get(0).is_some_and(|metadata| metadata.is_leading());
+            let leads = node.shards().get(0).is_some_and(|metadata| metadata.is_leading())
+                && !node.is_recovering();
             let catalog = node.catalog();
             if leads && !Arc::ptr_eq(&catalog, &seen) {
                 (jobs, seen) = (jobs_of(&catalog), catalog);

@@ -25,6 +25,13 @@ const COMMANDS_AT_ONCE: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct Confirmed(Mutex<BTreeMap<(u32, u32), u64>>);
 
+impl Confirmed {
+    /// Forgets all: a recovery may take shards back to before they confirmed.
+    pub(crate) fn forget(&self) {
+        lock(&self.0).clear();
+    }
+}
+
 /// Returns the commands of a row for a shard, without those that it is known to have applied.
 pub(super) fn missing_commands(node: &Node, row: &CollectionEntry, shard: u32) -> Vec<Bytes> {
     if lock(&node.confirmed_rows.0)

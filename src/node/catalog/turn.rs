@@ -62,8 +62,14 @@ pub(crate) struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    /// Waits for the lock. Fails unless this node leads the metadata shard.
+    /// Waits for the lock. Fails unless this node leads the metadata shard, and during a recovery.
     pub(crate) async fn take(node: &'a Node) -> Result<Self, Failure> {
+        let turn = Self::for_recovery(node).await?;
+        if node.is_recovering() { Err(crate::fence::recovering()) } else { Ok(turn) }
+    }
+
+    /// As [`Turn::take`], for the recovery itself.
+    pub(crate) async fn for_recovery(node: &'a Node) -> Result<Self, Failure> {
         let lock = node.catalog_lock().lock().await;
         Ok(Self { node, term: node.check_leads(0)?, finished_in: lock })
     }
@@ -136,7 +142,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Makes the shards match the catalogue, which finishes interrupted changes. A shard without a leader delays no other.
-    pub(super) async fn finish_changes(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn finish_changes(&mut self) -> Result<(), Failure> {
         let (mut result, mut failed) = (Ok(()), BTreeSet::new());
         for row in self.node.catalog().collections.values() {
             if row.all_shards().is_disjoint(&failed)

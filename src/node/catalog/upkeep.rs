@@ -34,7 +34,8 @@ pub(crate) async fn keep(node: Arc<Node>) {
 async fn keep_with(node: &Arc<Node>, mut leading: watch::Receiver<u64>) {
     loop {
         let Ok(term) = leading.wait_for(|term| *term != 0).await.map(|term| *term) else { return };
-        while node.shards().numbers_everywhere().any(|shard| node.leader_of_shard(shard).is_none())
+        while node.is_recovering()
+            || node.shards().numbers_everywhere().any(|shard| node.leader_of_shard(shard).is_none())
         {
             tokio::time::sleep(LEADER_PAUSE).await;
         }

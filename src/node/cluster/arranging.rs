@@ -70,6 +70,7 @@ impl Cluster<'_> {
             return;
         };
         if !self.node.shards().has_row(shard)
+            || self.node.is_recovering()
             || (self.change_of(&handle).is_none() && self.renamed(&handle).is_empty())
         {
             return;

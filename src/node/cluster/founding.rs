@@ -53,7 +53,7 @@ fn is_intact(survey: &Survey<'_>, shard: u32) -> bool {
 pub(super) async fn abandon(node: &Arc<Node>, shard: u32) -> Result<bool, NodeError> {
     let is_given_up = || {
         let founder = node.shards().layout().and_then(|layout| layout.rows.get(&shard)?.founder);
-        founder == Some(Founder::NOBODY)
+        founder == Some(Founder::NOBODY) && !node.is_recovering()
     };
     if !is_given_up() {
         return Ok(false);

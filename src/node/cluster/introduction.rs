@@ -98,6 +98,9 @@ impl Cluster<'_> {
         let asked = tokio::time::timeout(INTRODUCTION_TIME_MAX, client.introduce(request)).await;
         let replied = asked.map_err(|_| NO_ANSWER.to_owned())?;
         let reply = replied.map_err(|status| status.message().to_owned())?.into_inner();
+        if let Some((peer, fence)) = reply.from.as_ref().zip(reply.fence.as_ref()) {
+            self.node.fencing().offer(peer.cluster_id.clone(), fence.clone());
+        }
         if let Some(peer) =
             reply.from.as_ref().filter(|peer| *peer.cluster_id == self.node.cluster_id())
         {

@@ -113,7 +113,7 @@ impl Cluster<'_> {
         })
     }
 
-    /// Returns the other nodes' addresses: from the command line, the logs and the invitation.
+    /// Returns the other nodes' addresses: from the command line, the logs, the fence and the invitation.
     pub(super) fn others(self) -> Vec<String> {
         self.others_with(Vec::new())
     }
@@ -128,6 +128,7 @@ impl Cluster<'_> {
             [self.node.connections().address(&replica.member), replica.member.address]
         });
         let named = self.node.config().other_peers().map(|(_, address)| address.clone());
+        addresses.extend(self.node.fencing().get().survivors.iter().map(|it| it.address.clone()));
         addresses
             .extend(named.chain(self.node.config().join.clone()).chain(adopted).chain(members));
         addresses.sort_unstable();

@@ -138,7 +138,7 @@ impl Cluster<'_> {
             let view = self.shard_view(*shard);
             match row.founder {
                 Some(Founder::NOBODY) => {}
-                Some(_) if Self::is_in_place(&view, row) => row.founder = None,
+                Some(_) if self.has_all_voters(*shard, row) => row.founder = None,
                 // A directory that is gone for good cannot return with another beginning of the log.
                 Some(founder) if view.leader == 0 && !self.is_reported(*shard) => {
                     let is_other = |said: Arc<Introduction>| {

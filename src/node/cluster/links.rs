@@ -38,7 +38,7 @@ impl Links {
 
 impl Cluster<'_> {
     /// Returns the members that do not answer this node.
-    pub(super) fn down(self) -> BTreeSet<u64> {
+    pub(crate) fn down(self) -> BTreeSet<u64> {
         let members = self.members().into_iter().map(|member| member.node_id);
         members.filter(|id| self.node.connections().is_down(*id)).collect()
     }

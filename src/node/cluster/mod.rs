@@ -9,7 +9,8 @@
 //! Once an operator has stored a layout (`placing`, by `plan`), each data shard is on some nodes only. Nodes start and delete
 //! their replicas (`moving`), each shard's leader changes its own members (`arranging`), and the leader of the metadata shard
 //! replaces dead nodes (`layout_upkeep`), lets a new shard that has lost a node begin again (`founding`), and spreads its own votes
-//! (`voting`). No command takes a node that a shard needs (`spare`).
+//! (`voting`). No command takes a node that a shard needs (`spare`). After the loss of a majority, an operator lets the
+//! rest go on (`recovery`).
 //!
 //! Does not know: the requests of clients.
 
@@ -34,6 +35,7 @@ mod moving;
 mod placing;
 mod plan;
 mod quorum;
+pub(crate) mod recovery;
 mod repair;
 mod replacing;
 mod reports;
@@ -55,6 +57,7 @@ pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
 pub(super) use levels::{LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
 pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
+pub use recovery::recover;
 pub(super) use repair::{Repair, keep_replicas_sound};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};

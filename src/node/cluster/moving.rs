@@ -105,6 +105,7 @@ impl Cluster<'_> {
             // A node that starts may not have heard yet that the shard has begun, and may have lost its replica.
             && self.node.phase() == crate::core::Phase::Serving
             && !self.is_reported(shard)
+            && !self.node.is_recovering()
     }
 
     /// Returns whether the leader has reported members without this node. A replica that was removed while its node was

@@ -146,7 +146,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns the layout that a cluster has in effect while it has stored none.
-    fn first_layout(self) -> Layout {
+    pub(super) fn first_layout(self) -> Layout {
         let first_shards = self.node.shards().data_shards();
         let row = |shard| (shard, Row { nodes: self.node.voters_of_shard(shard), founder: None });
         let rows = (1..=first_shards).map(row).collect();

@@ -184,8 +184,8 @@ impl Cluster<'_> {
     /// Blocks a repair that has found no leader since a time, if that is long ago.
     fn note_no_leader(self, shard: u32, since: Instant) {
         if since.elapsed() >= LEADERLESS_TIME_MAX && self.repairs.of(shard).is_some() {
-            let obstacle = "no node leads the shard. Start the nodes that are down; if most of its disks are lost, \
-                            restore a backup of what is left: prkdb backup create FILE --consistency stale";
+            let obstacle = "no node leads the shard. Start the nodes that are down; if most of its disks are lost: \
+                            prkdb recover --dry-run";
             self.repairs.block(shard, Some(obstacle.to_owned()));
         }
     }

@@ -126,6 +126,12 @@ impl Cluster<'_> {
         lock(&self.reports.0).insert(peer.node_id, Arc::new(peer.clone()));
     }
 
+    /// Forgets what a lost node has said, such as which shards it leads.
+    pub(super) fn forget_report(self, node_id: u64) {
+        lock(&self.reports.0).remove(&node_id);
+        self.node.connections().set_down(node_id, true);
+    }
+
     /// Exchanges introductions with every member that is up.
     pub(super) async fn refresh_reports(self) {
         let others = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();

@@ -67,7 +67,7 @@ impl Cluster<'_> {
         nodes.into_iter().map(|(id, address)| v1::Node { id, address }).collect()
     }
 
-    /// Returns a shard as one of its replicas here knows it, without its state.
+    /// Returns a shard as one of its replicas here knows it. Its state is `moving` during a change of members, and else empty.
     pub(super) fn view_of(self, handle: &ShardHandle) -> v1::ClusterShard {
         let (node, last) = (self.node, handle.group.last_index());
         let leader = node.leader_elsewhere(handle.number).map_or(node.node_id(), |it| it.node_id);
@@ -100,8 +100,32 @@ impl Cluster<'_> {
             .unwrap_or(u32::MAX),
             log_bytes: handle.shard.stats().log_bytes,
             replicas: replicas.collect(),
-            state: String::new(),
+            state: if handle.group.is_half_changed() || !handle.group.is_membership_applied() {
+                "moving"
+            } else {
+                ""
+            }
+            .to_owned(),
         }
+    }
+
+    /// Returns whether the leader of a shard itself says that it has the voters of its row, by a change that has ended. A
+    /// follower may believe in a leader that has lost its disk, and in a change that can never end without that one.
+    pub(super) fn has_all_voters(self, shard: u32, row: &Row) -> bool {
+        let own = self.node.shards().get(shard).filter(|handle| handle.is_leading());
+        let view = own
+            .map(|handle| self.view_of(&handle))
+            .or_else(|| self.reported_shard(shard, |_, led| led.clone()));
+        view.is_some_and(|view| view.state.is_empty() && Self::is_in_place(&view, row))
+    }
+
+    /// Returns the replica that a follower takes for the leader, if its node says that it has no such replica.
+    pub(crate) fn vanished_leader(self, handle: &ShardHandle) -> Option<u64> {
+        let (id, member) = handle
+            .group
+            .leader()
+            .filter(|(_, it)| ![0, self.node.node_id()].contains(&it.node_id))?;
+        has_lost(&*self.introduction_of(member.node_id)?, handle.number, id).then_some(id)
     }
 
     /// Returns a shard as its leader knows it, or else as well as this node can.

@@ -58,6 +58,9 @@ impl Node {
             (_, Ok(handle)) if !handle.is_leading() && self.leader_elsewhere(shard).is_some() => {
                 self.check_leads(shard).err().unwrap_or_else(no_leader)
             }
+            (_, Ok(_)) if self.waits_for_recovery(shard, &write.request) => {
+                crate::fence::recovering()
+            }
             (_, Ok(handle)) => match handle.queue.push(write) {
                 Ok(()) => return,
                 Err(PushError::Full(write)) => {

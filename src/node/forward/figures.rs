@@ -44,6 +44,14 @@ pub(crate) struct RemoteFigures {
     keys: Mutex<BTreeMap<(u32, u32), u64>>,
 }
 
+impl RemoteFigures {
+    /// Forgets all: after a recovery, partitions may end earlier.
+    pub(crate) fn forget(&self) {
+        lock(&self.partitions).clear();
+        lock(&self.keys).clear();
+    }
+}
+
 fn bounds_in(item: &Item) -> Bounds {
     Bounds { log_start: item.log_start, high_watermark: item.log_end }
 }

@@ -1,11 +1,12 @@
 //! Single writes of plain gRPC clients, which do not follow a `not_leader`: the node passes them to the shard's leader.
 
 use prkdb_proto::v1::kv_client::KvClient;
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 use super::{connect, is_of_transport, lost, mark, transactions::leader_of};
 use crate::{
     context::Context,
+    fence::Channel,
     placement::Leader,
     security::{Action, Resource},
     service::to_status,

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
-use tonic::{Code, Request, Response, Status, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 
-use crate::{Node, outcome::Failure, placement::Leader, service::from_status};
+use crate::{Node, fence::Channel, outcome::Failure, placement::Leader, service::from_status};
 
 /// The header of a client's call that a node has forwarded: it is not forwarded again.
 const FORWARDED: &str = "prkdb-handed-on";

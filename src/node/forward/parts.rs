@@ -7,11 +7,12 @@ use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, admin_client::AdminClient, groups_client::GroupsClient};
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Channel};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 
 use super::{connect, failure_of, is_of_transport, lost};
 use crate::{
     context::{Context, of_a_read},
+    fence::Channel,
     outcome::Failure,
     placement::Leader,
     router::Route,

@@ -9,12 +9,13 @@ use std::{
 use prkdb_proto::v1::{self, txn_client::TxnClient};
 use prkdb_types::command::{EndTransaction, TransactionRecord};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 use super::{connect, is_forwarded, is_of_transport, lost, mark};
 use crate::{
     Node,
     context::{Context, of_a_read},
+    fence::Channel,
     outcome::Failure,
     placement::Leader,
     service::to_status,

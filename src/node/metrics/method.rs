@@ -161,6 +161,8 @@ methods! {
     Diagnose = "Admin/Diagnose";
     /// Another log level for a time.
     SetLogLevel = "Admin/SetLogLevel";
+    /// A recovery after a lost majority.
+    Recover = "Members/Recover";
     /// The list of nodes.
     ListMembers = "Members/ListMembers";
     /// A node that joins.

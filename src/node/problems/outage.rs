@@ -1,14 +1,14 @@
 //! The reason for a shard without a leader: which collections it holds, and what brings it back.
 
+use prkdb_proto::v1;
+
 use super::MaySee;
 use crate::{Node, cluster::shard_list::Voters};
 
 /// Collections in one message; the others are counted.
 const NAMES_MAX: usize = 5;
 
-/// The last resort, as in the runbooks.
-const RESTORE: &str = "restore a backup of what is left as a new cluster: prkdb backup create FILE --consistency stale, \
-                       then prkdb backup restore FILE --data-dir DIR";
+const WAIT: &str = "wait for the election; if it lasts, read the logs of the nodes";
 
 /// Adds to a finding about a shard what is unavailable with it. Returns that message, and the hint.
 pub(super) fn describe(
@@ -21,7 +21,55 @@ pub(super) fn describe(
         Some(held) => format!("{finding}; it holds {held}"),
         None => finding.to_owned(),
     };
-    (message, remedy(&node.cluster().reported_voters(shard)))
+    (message, remedy_of(node, shard))
+}
+
+/// Returns why a starting node waits for a shard without a leader.
+pub(crate) fn of_leaderless_start(node: &Node, shard: u32) -> String {
+    match remedy_of(node, shard).as_str() {
+        WAIT => format!("shard {shard} has no leader"),
+        remedy => format!("shard {shard} has no leader: {remedy}"),
+    }
+}
+
+/// Returns the reason of a recovery that has not ended.
+pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
+    (node.is_recovering() && node.check_leads(0).is_ok()).then(|| v1::Reason {
+        severity: v1::Severity::Critical.into(),
+        code: "recovering".to_owned(),
+        node: Some(node.node_id()),
+        shard: None,
+        message:
+            "a recovery has not ended: its shards take no records, and collections cannot change"
+                .to_owned(),
+        hint: format!("if it does not run any more, repeat it: {}", command(node, &[])),
+    })
+}
+
+fn remedy_of(node: &Node, shard: u32) -> String {
+    let voters = node.cluster().reported_voters(shard);
+    if node.is_recovering() && node.forced_shards().contains(&shard) {
+        return format!(
+            "a recovery has not ended; if it does not run any more, repeat it: {}",
+            command(node, &[])
+        );
+    }
+    remedy(&voters, &command(node, &voters.down))
+}
+
+/// Returns the command that shows the plan of a recovery without these nodes, and without all members that are down.
+fn command(node: &Node, down: &[u64]) -> String {
+    let mut lost = node.cluster().down();
+    lost.extend(down);
+    if node.is_recovering() {
+        lost.extend(node.fencing().get().lost.iter().map(|it| it.node));
+    }
+    let lost = lost.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    if lost.is_empty() {
+        "prkdb recover --dry-run".to_owned()
+    } else {
+        format!("prkdb recover --lost {lost} --dry-run")
+    }
 }
 
 fn held(node: &Node, shard: u32, may_see: MaySee<'_>) -> Option<String> {
@@ -44,14 +92,14 @@ fn held(node: &Node, shard: u32, may_see: MaySee<'_>) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", and "))
 }
 
-fn remedy(Voters { up, down, empty }: &Voters) -> String {
+fn remedy(Voters { up, down, empty }: &Voters, recover: &str) -> String {
     let all = up.len() + down.len() + empty.len();
     if all == 0 || up.len() > all / 2 {
-        return "wait for the election; if it lasts, read the logs of the nodes".to_owned();
+        return WAIT.to_owned();
     }
     if up.len() + down.len() > all / 2 {
         return format!(
-            "start {} with the old data directory. If that is gone for good, {RESTORE}",
+            "start {} with the old data directory. If that is gone for good: {recover}",
             nodes(down)
         );
     }
@@ -60,7 +108,7 @@ fn remedy(Voters { up, down, empty }: &Voters) -> String {
     let left =
         if left.is_empty() { "no voter".to_owned() } else { format!("only {}", nodes(&left)) };
     format!(
-        "the shard is lost on {} and left on {left}, so waiting does not help. Bring the old disks back, or {RESTORE}",
+        "the shard is lost on {} and left on {left}, so waiting does not help. Bring the old disks back, or: {recover}",
         nodes(empty)
     )
 }
@@ -78,7 +126,7 @@ mod tests {
     fn the_remedy_is_the_mildest_that_can_give_a_majority() {
         let begins = |[up, down, empty]: [&[u64]; 3], words: &str| {
             let hint =
-                remedy(&Voters { up: up.to_vec(), down: down.to_vec(), empty: empty.to_vec() });
+                remedy(&Voters { up: up.to_vec(), down: down.to_vec(), empty: empty.to_vec() }, "");
             assert!(hint.starts_with(words), "{hint}");
         };
         begins([&[1, 2], &[], &[3]], "wait for the election");

@@ -343,7 +343,10 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
         WriteRequest::Reshape(step) => {
             matches!(
                 **step,
-                Reshape::Host { .. } | Reshape::Forget { .. } | Reshape::Lineage { .. }
+                Reshape::Host { .. }
+                    | Reshape::Forget { .. }
+                    | Reshape::Disown { .. }
+                    | Reshape::Lineage { .. }
             )
         }
         WriteRequest::Transaction(transaction) => {

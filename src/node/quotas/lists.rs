@@ -7,11 +7,12 @@ use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{self, access_client::AccessClient};
 use prkdb_types::quota::{EACH_USER, is_in_space};
 use tokio::time::Instant;
-use tonic::{Request, Response, Status, transport::Channel};
+use tonic::{Request, Response, Status};
 
 use super::{Direction, Rows, space};
 use crate::{
     context::Context,
+    fence::Channel,
     forward::parts::Part,
     outcome::Failure,
     security::{Action, Resource, Users},

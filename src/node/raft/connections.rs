@@ -13,11 +13,16 @@ use std::{
 use hyper_util::rt::TokioIo;
 use prkdb_proto::v1::peer_client::PeerClient;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tracing::{info, warn};
 
 use super::membership::Member;
-use crate::{config::WINDOW_BYTES, limits::CONNECTION_STREAMS_MAX, security::Security};
+use crate::{
+    config::WINDOW_BYTES,
+    fence::{Channel, Fencing},
+    limits::CONNECTION_STREAMS_MAX,
+    security::Security,
+};
 
 /// Time limit for connecting.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
@@ -56,6 +61,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 pub(crate) struct PeerConnections {
     /// Opens the connections; `None` for replicas in tests, which have no node.
     security: Option<Arc<Security>>,
+    /// Decides which nodes may talk to this one.
+    pub(crate) fencing: Arc<Fencing>,
     /// Addresses that override those in the membership.
     addresses: Mutex<BTreeMap<u64, String>>,
     /// Addresses that nodes announced; not verified.
@@ -116,10 +123,11 @@ impl PeerConnections {
             .keep_alive_while_idle(true);
         let security = self.security.clone().ok_or(io::ErrorKind::NotConnected)?;
         let address = address.to_owned();
-        let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+        let inner = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let dialled = Arc::clone(&security).dial(address.clone());
             async { dialled.await.map(TokioIo::new) }
         }));
+        let channel = Channel { inner, fencing: Arc::clone(&self.fencing) };
         channels.insert(key, channel.clone());
         Ok(channel)
     }

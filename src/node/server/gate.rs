@@ -1,4 +1,4 @@
-//! Middleware for all services: connection limits, credentials, the cluster of a call, memory for answers, and the form of errors.
+//! Middleware for all services: connection limits, credentials, the cluster and the fence of a call, memory for answers, and the form of errors.
 //!
 //! An answer counts against a memory limit until it has been sent. A client that asks and does not read would otherwise
 //! fill the memory of the node. The transport's own errors, for bytes that are no message, get the detail that all
@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use hyper::body::{Body as HttpBody, Frame};
 use prkdb_proto::{CLUSTER_HEADER, HTTP_API_AGENT, cluster_header};
 use prkdb_types::ErrorCode;
@@ -23,6 +24,7 @@ use tower_layer::Layer;
 
 use crate::{
     Node,
+    fence::{self, Visit},
     limits::{Connection as Admitted, HeldBytes, names},
     outcome::{Failure, Outcome},
     quotas::Protocol,
@@ -76,11 +78,18 @@ where
         // Use the service that was polled: only that one is ready.
         let mut services = std::mem::replace(&mut self.inner, spare);
         let (mut head, body) = request.into_parts();
-        Box::pin(async move {
+        let visit = Visit::of_call(node.fencing(), &head);
+        let signer = visit.as_ref().map(|_| Arc::clone(node.fencing()));
+        let answering = async move {
             let connection = match let_in(&node, &mut head).await {
                 Ok(connection) => connection,
                 Err(failure) => return Ok(to_status(&failure).into_http()),
             };
+            let admitted = match visit {
+                Some(visit) => visit.admit(body),
+                None => Some(body),
+            };
+            let Some(body) = admitted else { return Ok(fence::refusal()) };
             // A health check needs no credentials, and so learns nothing about the cluster.
             let own =
                 cluster_header(&node.cluster_id()).filter(|_| !head.uri.path().starts_with(HEALTH));
@@ -97,7 +106,13 @@ where
                 answer.headers_mut().insert(CLUSTER_HEADER, own);
             }
             Ok(answer)
-        })
+        };
+        Box::pin(answering.map_ok(|mut answer| {
+            if let Some(fencing) = signer {
+                fencing.sign(answer.headers_mut());
+            }
+            answer
+        }))
     }
 }
 

@@ -62,6 +62,8 @@ pub(crate) async fn open_replicas(
     let path = directory.path();
     if !files::is_begun(node.disk(), path)? {
         let role = *met(node, &mut role).await?;
+        // Before the first log, so that no start takes this for a directory from before a recovery.
+        node.open_fence().await?;
         if matches!(role, Role::Join { data_shards: 0, .. }) {
             files::mark_placed(node.disk(), path)?;
         }

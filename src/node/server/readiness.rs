@@ -83,8 +83,8 @@ fn missing(node: &Node) -> Option<String> {
     for handle in node.shards().local().filter(|handle| !node.shards().has_row(handle.number)) {
         let number = handle.number;
         let replicas = handle.replicas();
-        let begins = begins(&handle);
-        if begins {
+        // After a recovery, one replica votes alone for a while.
+        if begins(&handle) && node.fencing().number() == 0 {
             let is_full = voters(&handle) >= cluster::VOTERS_MAX;
             let is_there = |id: u64| {
                 let mut all = replicas.iter().filter(|replica| replica.member.node_id == id);
@@ -105,7 +105,7 @@ fn missing(node: &Node) -> Option<String> {
             return Some(format!("waiting for a vote in shard {number}"));
         }
         if node.leader_of_shard(number).is_none() {
-            return Some(format!("shard {number} has no leader"));
+            return Some(problems::of_leaderless_start(node, number));
         }
     }
     // Created by the leader of the metadata shard, at the first start.

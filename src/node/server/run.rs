@@ -170,6 +170,10 @@ async fn live(
     let listening = sockets.serve(&node, listeners, &stop_listening);
     let dumps = asked.map(|asked| tokio::spawn(dump_on_signal(Arc::clone(&node), asked)));
     let fatal = Fatal::default();
+    let (fenced, ender) = (Arc::clone(&node), fatal.clone());
+    let _shut_out = AbortOnDropHandle::new(tokio::spawn(async move {
+        ender.raise(fenced.fencing().shut_out(&fenced).await);
+    }));
     let mut on_ready = Some(on_ready);
     let mut booting = pin!(boot(&node, &consensus, &fatal));
     let booted = loop {
@@ -233,6 +237,9 @@ pub(crate) async fn boot(
     machine::check_file_system(directory.path());
     // The clone needs its own copy.
     node.adopt(directory.identity().clone());
+    if crate::shards::files::is_begun(node.disk(), directory.path())? {
+        node.open_fence().await?;
+    }
     if role.is_none() {
         cluster::check_peers(node).await?;
     }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     catalog::{Definition, define_here, write_commands},
-    cluster::let_lead,
+    cluster::{let_lead, recovery},
     forward::figures,
     outcome::Failure,
     raft::Group,
@@ -104,7 +104,11 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::IntroduceReply>, Status> {
         self.admit(&request)?;
         let node = &self.admission.node;
+        let mut fence = None;
         if let Some(peer) = request.into_inner().from {
+            if peer.replica == 0 && node.fencing().number() > 0 {
+                fence = Some(v1::Fence::clone(&node.fencing().get()));
+            }
             node.connections().announce(peer.node_id, &peer.address);
             node.cluster().note_caller(&peer);
             // Of a process that is no member, for example a second one with a member's id, nothing is kept.
@@ -113,7 +117,7 @@ impl Peer for PeerService {
             }
         }
         let from = Some(node.cluster().introduction());
-        Ok(Response::new(v1::IntroduceReply { from, members: node.cluster().members() }))
+        Ok(Response::new(v1::IntroduceReply { from, members: node.cluster().members(), fence }))
     }
 
     async fn admit(
@@ -252,6 +256,14 @@ impl Peer for PeerService {
         let group = self.group(request.into_inner().to.as_ref())?;
         let index = group.index_all_have().map_err(stopped)?;
         Ok(Response::new(v1::SharedIndexReply { index }))
+    }
+
+    async fn recovery_step(
+        &self,
+        request: Request<v1::RecoveryStepRequest>,
+    ) -> Result<Response<v1::RecoveryStepReply>, Status> {
+        self.admit(&request)?;
+        Ok(Response::new(recovery::answer(&self.admission.node, request.into_inner()).await))
     }
 
     async fn define(

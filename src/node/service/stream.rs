@@ -61,6 +61,40 @@ pub fn check_same(route: &Route, collection_id: u32) -> Result<(), Failure> {
         .with_hint("start again with the new collection"))
 }
 
+/// Refuses a reader whose offsets are those of another cluster, or of records that a recovery may have lost.
+fn check_history(
+    node: &crate::Node,
+    route: &Route,
+    request: &v1::FetchRequest,
+) -> Result<(), Failure> {
+    let name = &request.collection;
+    let is_read = |shard| {
+        request
+            .starts
+            .iter()
+            .any(|it| route.place(it.partition).is_ok_and(|place| place.shard == shard))
+    };
+    let (message, hint) = match request.cluster_id.strip_prefix(&node.cluster_id()) {
+        _ if request.cluster_id.is_empty() => return Ok(()),
+        Some(loss) if loss.try_into().map_or(0, u64::from_be_bytes) >= node.last_loss(is_read) => {
+            return Ok(());
+        }
+        Some(_) => (
+            format!(
+                "a recovery may have lost records of '{name}' that were read, and others get their offsets"
+            ),
+            "start the reader again: a group goes on at its committed offsets",
+        ),
+        None => (
+            format!(
+                "another cluster answers at this address: the offsets of '{name}' are not those that were read"
+            ),
+            "a restored backup is another cluster: start again there",
+        ),
+    };
+    Err(Failure::new(ErrorCode::CollectionNotFound, message).with_hint(hint))
+}
+
 impl StreamService {
     /// Returns the service of a node. Its streams end when `stop` is cancelled.
     pub fn new(admission: Admission, stop: CancellationToken) -> Self {
@@ -73,15 +107,7 @@ impl StreamService {
         request: v1::FetchRequest,
     ) -> Result<Replies<v1::FetchReply>, Failure> {
         let route = context.current_route(Action::Read, &request.collection).await?;
-        let cluster_id = Bytes::copy_from_slice(&context.node.cluster_id());
-        if !request.cluster_id.is_empty() && request.cluster_id != cluster_id {
-            let name = &request.collection;
-            let message = format!(
-                "another cluster answers at this address: the offsets of '{name}' are not those that were read"
-            );
-            return Err(Failure::new(ErrorCode::CollectionNotFound, message)
-                .with_hint("a restored backup is another cluster: start again there"));
-        }
+        check_history(&context.node, &route, &request)?;
         check_same(&route, request.collection_id)?;
         check_count(request.starts.len())?;
         if request.starts.is_empty() {
@@ -154,7 +180,7 @@ pub(super) async fn fetch_here(
     if request.follow {
         reader.watch_catalog(&context.node)?;
     }
-    let (end, cluster_id) = (End::of(&request), Bytes::copy_from_slice(&context.node.cluster_id()));
+    let (end, cluster_id) = (End::of(&request), context.node.history_id());
     let collection_id = route.collection.id;
     let mut fetch = Fetch {
         context,

@@ -60,6 +60,8 @@ pub struct ShardHandle {
     pub(super) index_limit: Arc<AtomicU64>,
     /// Whether this node has known no leader for longer than an election takes.
     pub(super) is_leaderless: AtomicBool,
+    /// The id of a leader whose replica has been gone for a while; else 0. Without a majority, no election replaces it.
+    pub(crate) vanished_leader: AtomicU64,
     /// Cancelled when the shard stops.
     pub(super) stop: CancellationToken,
 }
@@ -130,9 +132,16 @@ impl ShardHandle {
 
     /// Notes when the shard has had no leader for a while, and wakes its readers. Runs until the shard stops.
     pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
-        let mut last_seen = Instant::now();
+        let (mut last_seen, mut last_there) = (Instant::now(), Instant::now());
         while self.stop.run_until_cancelled(sleep(LEADER_CHECK_INTERVAL)).await.is_some() {
             self.share_index_memory(&node);
+            // A report may be older than the replica.
+            let vanished = node.cluster().vanished_leader(&self);
+            if vanished.is_none() {
+                last_there = Instant::now();
+            }
+            let vanished = vanished.filter(|_| last_there.elapsed() > LEADERLESS_MAX);
+            self.vanished_leader.store(vanished.unwrap_or(0), Ordering::Relaxed);
             if node.leader_of_shard(self.number).is_some() {
                 last_seen = Instant::now();
             }

@@ -134,6 +134,7 @@ impl Running {
         let group = started
             .await
             .map_err(|error| NodeError::Consensus { shard: number, reason: error.to_string() })??;
+        group.recall_recovery(&dir)?;
         let group = Arc::new(group);
         let (queue, writes) = queue::new();
         let (term, open_term) = watch::channel(0);
@@ -194,6 +195,7 @@ impl Running {
             clock_skew_ms,
             index_limit,
             is_leaderless: AtomicBool::new(false),
+            vanished_leader: AtomicU64::new(0),
             stop,
         });
         let mut janitors = janitor::start(node, &handle, &handle.stop);

@@ -113,7 +113,7 @@ pub(super) fn now_ms(node: &Node) -> Result<i64, Failure> {
 }
 
 pub(super) fn cluster(node: &Node) -> u32 {
-    crc32c(&node.cluster_id())
+    crc32c(&node.history_id())
 }
 
 /// Returns a random producer id, so that nodes need not agree on a counter.

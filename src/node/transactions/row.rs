@@ -105,7 +105,7 @@ pub struct Row {
     /// In order; none once it has ended everywhere.
     #[prost(message, repeated, tag = "9")]
     pub partitions: Vec<Partition>,
-    /// A checksum of the id of the cluster in which it began. A restored cluster has another one.
+    /// A checksum of the id of the cluster in which it began. A restore and a recovery change it.
     #[prost(fixed32, tag = "10")]
     pub(super) cluster: u32,
 }

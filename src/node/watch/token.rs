@@ -11,7 +11,7 @@ use crate::outcome::Failure;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
-    /// Checksum of the cluster's id.
+    /// Checksum of the cluster's id, and of its last recovery.
     pub(crate) cluster: u32,
     /// Id of the collection.
     pub(crate) collection: u32,

@@ -64,7 +64,7 @@ impl Watcher {
                 .with_hint(format!("prkdb consume {} follows its records", source.name())));
         }
         let now = Token {
-            cluster: crc32c(&node.cluster_id()),
+            cluster: crc32c(&node.history_id()),
             collection: source.route.collection.id,
             time_s: source.confirm().await?,
             offsets: source.ends()?,

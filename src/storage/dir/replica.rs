@@ -20,7 +20,7 @@ const PLACED: &str = "PLACED";
 /// The longest text of a note that is read.
 const NOTE_BYTES_MAX: usize = 4096;
 
-/// A file in a replica's directory. That it exists is what counts; its text only says why.
+/// A file in a replica's directory. Unless a variant says otherwise, it counts that it exists, and its text only says why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Note {
     /// The replica may have forgotten votes or entries, and never runs again.
@@ -29,6 +29,8 @@ pub enum Note {
     Filling,
     /// A start cut the end off the log, and the replica may have acknowledged that end.
     CutTail,
+    /// The replica has voted for a recovery. The text is a term: the replica elects no log that ends before it.
+    Recovery,
 }
 
 impl Note {
@@ -37,6 +39,7 @@ impl Note {
             Self::Retired => "RETIRED",
             Self::Filling => "FILLING",
             Self::CutTail => "CUT_TAIL",
+            Self::Recovery => "RECOVERY",
         }
     }
 }

@@ -186,6 +186,15 @@ impl Catalog {
         self.versions.contains_key(&Subject::Partition(partition.into()))
     }
 
+    /// Returns the highest number in frames that this shard hosts, or did, without annexes.
+    pub fn last_hosted(&self) -> u32 {
+        let mut numbers = self.versions.keys().rev().filter_map(|subject| match subject {
+            Subject::Partition(number) => u32::try_from(*number).ok(),
+            Subject::Collection(_) => None,
+        });
+        numbers.find(|number| !is_annex(*number)).unwrap_or_default()
+    }
+
     /// Returns the role of a hosted partition, if it has one.
     pub fn role(&self, partition: u32) -> Option<&Role> {
         self.roles.get(&partition)

@@ -55,6 +55,15 @@ pub enum Reshape {
         /// The keys.
         keys: KeySpan,
     },
+    /// Removes keys from the index that a partition has from before a split which its shard has lost. Needs level 6.
+    Disown {
+        /// The partition, which stays.
+        partition: u32,
+        /// The keys follow this one.
+        after: Bytes,
+        /// The last of them.
+        last: Bytes,
+    },
 }
 
 /// A piece of a partition whose batches are verified.
@@ -164,6 +173,14 @@ impl Sequencer {
                 if keys.last.is_none() {
                     self.barrier = self.gathering;
                 }
+                Ok(self.place_frames(frames))
+            }
+            Reshape::Disown { partition, after, last } => {
+                let keys = KeySpan { after: after.clone(), last: Some(last.clone()) };
+                let mut frames =
+                    self.frames_in(state, *partition, state.catalog().phase(*partition))?;
+                frames.note(&Note { forgets: Some(keys), ..Note::default() }, 0)?;
+                self.check_step_room(frames.bytes())?;
                 Ok(self.place_frames(frames))
             }
         }

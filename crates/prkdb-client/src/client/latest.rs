@@ -2,6 +2,8 @@
 //!
 //! For the command line and the HTTP API. These types grow with the protocol, so they are not part of the stable API.
 
+mod members;
+
 use std::sync::Arc;
 
 use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
@@ -49,69 +51,6 @@ impl Latest<'_> {
     ) -> Result<crate::BackupStream, ClientError> {
         crate::BackupStream::open(self.0.shared(), self.0.attempts("backup", Effect::None), request)
             .await
-    }
-
-    /// As [`Client::list_members`].
-    pub async fn list_members(self) -> Result<wire::ListMembersReply, ClientError> {
-        let attempts = self.0.attempts("list members", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().list_members(request).await };
-        self.0.shared.call(attempts, wire::ListMembersRequest {}, call).await
-    }
-
-    /// As [`Client::add_member`].
-    pub async fn add_member(
-        self,
-        asks: wire::AddMemberRequest,
-    ) -> Result<wire::AddMemberReply, ClientError> {
-        let attempts = self.0.attempts("add member", Effect::Repeatable);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().add_member(request).await };
-        self.0.shared.call(attempts, asks, call).await
-    }
-
-    /// As [`Client::remove_member`].
-    pub async fn remove_member(
-        self,
-        node: u64,
-        dry_run: bool,
-    ) -> Result<wire::RemoveMemberReply, ClientError> {
-        let attempts = self.0.attempts("remove member", Effect::Once);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().remove_member(request).await };
-        self.0.shared.call(attempts, wire::RemoveMemberRequest { node, dry_run }, call).await
-    }
-
-    /// As [`Client::rebalance`], also for replicas and partitions.
-    pub async fn rebalance(
-        self,
-        asks: wire::RebalanceRequest,
-    ) -> Result<wire::RebalanceReply, ClientError> {
-        let attempts = self.0.attempts("rebalance", Effect::Repeatable);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().rebalance(request).await };
-        let reply: wire::RebalanceReply = self.0.shared.call(attempts, asks, call).await?;
-        if (asks.replicas > 0 || asks.shards > 0) && reply.replicas == 0 {
-            let message = "the node is too old to place replicas".to_owned();
-            return Err(ClientError::Request { code: ErrorCode::Unsupported, message });
-        }
-        Ok(reply)
-    }
-
-    /// Moves a replica of a shard to another node; returns whether the move is new.
-    pub async fn move_shard(self, asks: wire::MoveShardRequest) -> Result<bool, ClientError> {
-        let attempts = self.0.attempts("move shard", Effect::Repeatable);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().move_shard(request).await };
-        Ok(self.0.shared.call(attempts, asks, call).await?.is_changed)
-    }
-
-    /// As [`Client::list_shards`].
-    pub async fn list_shards(self) -> Result<wire::ListShardsReply, ClientError> {
-        let attempts = self.0.attempts("list shards", Effect::None);
-        let call =
-            |link: Arc<Link>, request| async move { link.members().list_shards(request).await };
-        self.0.shared.call(attempts, wire::ListShardsRequest {}, call).await
     }
 
     /// As [`Client::list_collections`].

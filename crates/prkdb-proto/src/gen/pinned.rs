@@ -6059,6 +6059,142 @@ pub mod reshape_request {
         Read(Read),
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryStepRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub fence: u64,
+    #[prost(uint32, tag = "3")]
+    pub shard: u32,
+    #[prost(
+        oneof = "recovery_step_request::Step",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
+    pub step: ::core::option::Option<recovery_step_request::Step>,
+}
+/// Nested message and enum types in `RecoveryStepRequest`.
+pub mod recovery_step_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Look {}
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Probe {
+        #[prost(message, repeated, tag = "1")]
+        pub members: ::prost::alloc::vec::Vec<super::Member>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Tidy {
+        #[prost(uint64, repeated, tag = "1")]
+        pub lost: ::prost::alloc::vec::Vec<u64>,
+        #[prost(uint64, repeated, tag = "2")]
+        pub promoted: ::prost::alloc::vec::Vec<u64>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Disown {
+        #[prost(uint32, tag = "1")]
+        pub partition: u32,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub from: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "3")]
+        pub to: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Plain {}
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        #[prost(message, tag = "4")]
+        Look(Look),
+        #[prost(message, tag = "5")]
+        Probe(Probe),
+        #[prost(message, tag = "6")]
+        SetFence(crate::v1::Fence),
+        #[prost(message, tag = "7")]
+        Begin(Plain),
+        #[prost(message, tag = "8")]
+        Vote(crate::v1::VoteRequest),
+        #[prost(message, tag = "9")]
+        Append(crate::v1::AppendRequest),
+        #[prost(message, tag = "10")]
+        Tidy(Tidy),
+        #[prost(message, tag = "11")]
+        List(Plain),
+        #[prost(message, tag = "12")]
+        Disown(Disown),
+        #[prost(message, tag = "13")]
+        LowerOffsets(Plain),
+        #[prost(message, tag = "14")]
+        Settle(Plain),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryStepReply {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<crate::v1::ErrorDetail>,
+    #[prost(message, optional, tag = "2")]
+    pub state: ::core::option::Option<recovery_step_reply::State>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub partitions: ::prost::alloc::vec::Vec<recovery_step_reply::Partition>,
+    #[prost(uint32, tag = "5")]
+    pub last_partition: u32,
+    #[prost(string, repeated, tag = "6")]
+    pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `RecoveryStepReply`.
+pub mod recovery_step_reply {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct State {
+        #[prost(message, optional, tag = "1")]
+        pub from: ::core::option::Option<super::Introduction>,
+        #[prost(message, optional, tag = "2")]
+        pub fence: ::core::option::Option<crate::v1::Fence>,
+        #[prost(uint64, tag = "3")]
+        pub settled: u64,
+        #[prost(message, repeated, tag = "4")]
+        pub replicas: ::prost::alloc::vec::Vec<Replica>,
+        #[prost(uint32, repeated, tag = "5")]
+        pub new_shards: ::prost::alloc::vec::Vec<u32>,
+        #[prost(bool, tag = "6")]
+        pub has_directory: bool,
+        #[prost(uint32, tag = "7")]
+        pub shards: u32,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Replica {
+        #[prost(uint32, tag = "1")]
+        pub shard: u32,
+        #[prost(uint64, tag = "2")]
+        pub id: u64,
+        #[prost(uint64, tag = "3")]
+        pub term: u64,
+        #[prost(message, optional, tag = "4")]
+        pub last: ::core::option::Option<crate::v1::EntryId>,
+        #[prost(bytes = "bytes", tag = "5")]
+        pub membership: ::prost::bytes::Bytes,
+        #[prost(bool, tag = "6")]
+        pub leads: bool,
+        #[prost(bool, tag = "7")]
+        pub abstains: bool,
+        #[prost(bool, tag = "8")]
+        pub is_damaged: bool,
+        #[prost(bool, tag = "9")]
+        pub is_filling: bool,
+        #[prost(int64, tag = "10")]
+        pub last_write_ms: i64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Partition {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub put: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub role: ::prost::bytes::Bytes,
+        #[prost(uint64, tag = "3")]
+        pub version: u64,
+        #[prost(uint64, tag = "4")]
+        pub log_end: u64,
+    }
+}
 /// Generated client implementations.
 pub mod peer_client {
     #![allow(

@@ -27,7 +27,7 @@ impl Group {
         // Held to the end, so that the last change is the one that stays.
         let reasons = self.candidacy.reasons();
         let is_willing = reasons.stands_in || !(reasons.is_drained || self.is_damaged());
-        self.raft.runtime_config().elect(is_willing && !self.is_in_doubt());
+        self.raft.runtime_config().elect(is_willing && !self.is_in_doubt() && !self.abstains());
     }
 
     /// Returns why this replica declines a leadership that is handed to it.
@@ -36,6 +36,7 @@ impl Group {
             (self.is_drained(), "the node is drained"),
             (self.is_damaged(), "its log is damaged"),
             (self.is_in_doubt(), "the end of its log was cut"),
+            (self.abstains(), "it has not caught up since a recovery"),
         ];
         reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
     }

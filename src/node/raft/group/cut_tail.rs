@@ -29,7 +29,7 @@ use tracing::{info, warn};
 use super::Group;
 use crate::raft::{
     membership::Member,
-    types::{TypeConfig, to_log_id},
+    types::{TypeConfig, from_log_id, to_log_id},
 };
 
 /// How long another voter may take to say where its log ends.
@@ -118,7 +118,8 @@ impl Group {
         asked: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, String> {
-        let is_admitted = self.doubt.admits(&asked);
+        let last_term = asked.last_log_id.map_or(0, |last| from_log_id(&last).term);
+        let is_admitted = self.doubt.admits(&asked) && !self.is_before_recovery(last_term);
         let answered = if is_admitted && !is_pre_vote {
             self.raft.vote(asked).await
         } else {

@@ -56,10 +56,8 @@ impl State {
             self.catalog_is_changed = true;
         }
         if let Some(keys) = note.forgets {
-            if self.catalog.phase(partition) != Phase::Gone {
-                return Err(format!(
-                    "partition {partition} is to forget its keys, and has not left"
-                ));
+            if self.catalog.phase(partition) != Phase::Gone && keys.last.is_none() {
+                return Err(format!("partition {partition} is to be removed, and has not left"));
             }
             // A later commit would put keys back into the index.
             self.abort_all(partition);

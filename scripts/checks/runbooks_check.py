@@ -1,0 +1,206 @@
+#!/usr/bin/env python3
+"""Causes the situations of docs/guide/runbooks.md, runs the commands of their sections, and checks that each ends.
+
+usage: runbooks_check.py PRKDB-BINARY [SITUATION...]
+
+The full disk needs root, and is in full-disk.sh.
+"""
+
+import json
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from lib.nodes import TIME_LIMIT_SECONDS, Cluster, Node, free_addresses
+
+BINARY = str(Path(sys.argv[1]).resolve())
+FLIGHTS = Path(__file__).resolve().parents[2] / "examples/data/flights.csv.zst"
+SMALL = ("--segment-bytes", "16MiB")
+
+
+def attempt(cluster: Cluster, line: str) -> subprocess.CompletedProcess[str]:
+    """Runs a command that may fail."""
+    return subprocess.run([BINARY, *shlex.split(line)], cwd=cluster.home, env=cluster.env, capture_output=True, text=True)
+
+
+def wait_until(what: str, holds: Callable[[], bool]) -> None:
+    """Waits for a condition, and fails after the time limit."""
+    deadline = time.monotonic() + TIME_LIMIT_SECONDS
+    while not holds():
+        if time.monotonic() > deadline:
+            raise SystemExit(f"FAILED: waited in vain until {what}")
+        time.sleep(0.2)
+
+
+def reasons(cluster: Cluster) -> set[str]:
+    """Returns the reasons of `status`, without that of the machine's own disk."""
+    document = json.loads(attempt(cluster, "status -o json").stdout or "{}")
+    return {reason["code"] for reason in document.get("reasons", [{"code": "no answer"}])} - {"disk_low"}
+
+
+def begins(cluster: Cluster, *codes: str) -> None:
+    """Waits until `status` has one of these reasons."""
+    wait_until(f"the status has one of {codes}", lambda: bool(reasons(cluster) & set(codes)))
+
+
+def ends(cluster: Cluster) -> None:
+    """Waits until `status` has no reason, and writes a key."""
+    wait_until("the status has no reason", lambda: not reasons(cluster))
+    cluster.run("put after the-end")
+
+
+def add_node(cluster: Cluster, number: int, *options: str) -> Node:
+    """Starts a node with an empty directory, and tells the command line of it."""
+    address = free_addresses(1)[0]
+    node = Node(BINARY, cluster.home, "--node-id", str(number), *SMALL, *options, name=f"new{number}", listen=address)
+    cluster.env["PRKDB_SERVER"] += f",{address}"
+    return cluster.enter_context(node)
+
+
+def recover(cluster: Cluster, lost: str) -> None:
+    """Runs the two commands of the runbook."""
+    plan = attempt(cluster, f"recover --lost {lost} --dry-run")
+    assert plan.returncode == 0, plan.stderr
+    cluster.run(f"recover --lost {lost} --confirm {plan.stderr.split()[-1]}")
+
+
+def node() -> None:
+    """A node is down, and then gone for good."""
+    with Cluster(BINARY, 3, *SMALL) as cluster:
+        third = cluster.nodes[2]
+        third.kill()
+        begins(cluster, "node_down")
+        third.start()
+        cluster.run(f"health --ready --node {third.server} --wait 2m")
+        ends(cluster)
+        third.kill()
+        begins(cluster, "node_down")
+        add_node(cluster, 4, "--join", cluster.addresses[0])
+        cluster.run("member remove 3 --yes --wait")
+        cluster.env["PRKDB_SERVER"] = cluster.addresses[0]
+        ends(cluster)
+
+
+def disk() -> None:
+    """A disk is lost."""
+    with Cluster(BINARY, 3, *SMALL) as cluster:
+        cluster.run("put k kept")
+        cluster.nodes[2].kill()
+        begins(cluster, "node_down")
+        third = add_node(cluster, 3, "--join", cluster.addresses[0])
+        cluster.run(f"health --ready --node {third.server} --wait 2m")
+        cluster.env["PRKDB_SERVER"] = third.server
+        ends(cluster)
+        assert cluster.run("get k --consistency stale").strip() == "kept"
+
+
+def rack() -> None:
+    """One rack has a majority; after the rebalance it is lost, and comes back."""
+    cluster = Cluster(BINARY, 5, *SMALL)
+    for one, name in zip(cluster.nodes, "aaabc", strict=True):
+        one.options += ["--rack", name]
+    with cluster:
+        begins(cluster, "rack_majority")
+        add_node(cluster, 6, "--join", cluster.addresses[0], "--rack", "b")
+        cluster.run("rebalance --replicas 3 --shards 2 --wait")
+        ends(cluster)
+        for one in cluster.nodes[:3]:
+            one.kill()
+        begins(cluster, "node_down")
+        cluster.run("put without-rack a")
+        for one in cluster.nodes[:3]:
+            one.start()
+        ends(cluster)
+
+
+def majority() -> None:
+    """Two of three disks are gone."""
+    with Cluster(BINARY, 3, *SMALL) as cluster:
+        cluster.run("put k kept")
+        cluster.run(f"-s {cluster.addresses[0]} get k --consistency follower")
+        for one in cluster.nodes[1:]:
+            one.kill()
+        begins(cluster, "no_quorum", "leaderless_shard")
+        recover(cluster, "2,3")
+        cluster.env["PRKDB_SERVER"] = cluster.addresses[0]
+        ends(cluster)
+        assert cluster.run("get k").strip() == "kept"
+
+
+def site() -> None:
+    """Three nodes and a standby have the flights, and the three are destroyed."""
+    with Cluster(BINARY, 3, *SMALL) as cluster:
+        voters, standby = cluster.env["PRKDB_SERVER"], add_node(cluster, 4, "--standby")
+        cluster.env["PRKDB_SERVER"] = voters
+        cluster.run(f"replication add {standby.server}")
+        cluster.run("collection create flights")
+        cluster.run(f"batch-put {FLIGHTS} -c flights --key-column year,month,day,carrier,flight,origin,sched_dep_time")
+        flights = cluster.run("scan -c flights -o csv --columns key,value")
+        cluster.run("consume flights --group billing --max-records 100000")
+        offsets = "consumer describe billing -o csv --columns partition,offset"
+        committed = cluster.run(offsets)
+        cluster.run("replication wait")
+        for one in cluster.nodes:
+            one.kill()
+            shutil.rmtree(one.dir)
+        cluster.env["PRKDB_SERVER"] = standby.server
+        begins(cluster, "no_quorum", "leaderless_shard")
+        began = time.monotonic()
+        recover(cluster, "1,2,3")
+        cluster.run("put first write")
+        print(f"the standby has taken a write {time.monotonic() - began:.1f} s after the dry run began")
+        assert cluster.run(offsets) == committed
+        cluster.env["PRKDB_SERVER"] = ",".join(add_node(cluster, number, "--join", standby.server).server for number in (5, 6))
+        ends(cluster)
+        standby.kill()
+        assert cluster.run("scan -c flights -o csv --columns key,value") == flights and cluster.run(offsets) == committed
+        print(f"two new nodes have all {cluster.run('scan -c flights --count').strip()} flights, and the group's offsets")
+
+
+def move() -> None:
+    """A replica is to move to a node that dies, and a partition falls behind its writers."""
+    with Cluster(BINARY, 4, *SMALL, "--move-rate", "1KiB") as cluster:
+        cluster.run("rebalance --replicas 3 --shards 2 --wait")
+        cluster.run("collection create events --no-index --partitions 1")
+        lines = ("x" * 200 + "\n") * 200
+        cluster.run("produce events --batch-size 5", lines)
+        shard = json.loads(cluster.run("collection describe events -o ndjson"))["shard"]
+        cluster.run(f"partition move events:0 --to-shard {3 - shard}")
+        wait_until("it falls behind", lambda: "partition_stuck" in (cluster.run("produce events", lines), *reasons(cluster)))
+        cluster.run(f"partition move events:0 --to-shard {shard}")
+        ends(cluster)
+        nodes = json.loads(cluster.run("shard list -o ndjson").splitlines()[shard])["nodes"]
+        (target,) = {1, 2, 3, 4} - set(nodes)
+        cluster.run(f"shard move {shard} --from {nodes[0]} --to {target}")
+        cluster.nodes[target - 1].kill()
+        begins(cluster, "move_stuck")
+        cluster.run(f"shard move {shard} --from {nodes[0]} --to {nodes[0]}")
+        wait_until("the move is cancelled", lambda: "move_stuck" not in reasons(cluster))
+
+
+def lag() -> None:
+    """A group has no members, and then records that nobody needs."""
+    with Cluster(BINARY, 1, *SMALL) as cluster:
+
+        def behind() -> int:
+            return sum(json.loads(row)["lag"] for row in cluster.run("consumer describe billing -o ndjson").splitlines())
+
+        cluster.run("collection create events --no-index --partitions 1")
+        cluster.run("produce events", "first\n")
+        cluster.run("consume events --group billing --exit-at-end")
+        for remedy in "consume events --group billing --exit-at-end", "reset-offset billing --all-topics --to-latest --execute":
+            cluster.run("produce events", "more\n" * 100)
+            assert behind() == 100
+            cluster.run(remedy)
+            assert behind() == 0
+
+
+SITUATIONS = {situation.__name__: situation for situation in (node, disk, rack, majority, site, move, lag)}
+for name in sys.argv[2:] or SITUATIONS:
+    SITUATIONS[name]()
+    print(f"{name}: ended", flush=True)

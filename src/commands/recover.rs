@@ -1,0 +1,144 @@
+//! `prkdb recover`: lets a cluster go on that has lost a majority for good.
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode};
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_proto::v1::{RecoverReply, RecoverRequest, recover_reply::Shard};
+
+use crate::support::{
+    output::{Cell, Column, Kind, Listing},
+    session::{self, Session},
+};
+
+const PLAN: Listing = Listing {
+    schema: "prkdb.recover/1",
+    columns: &[
+        Column::new("SHARD", "shard", Kind::Number),
+        Column::new("ACTION", "action", Kind::Text),
+        Column::new("FROM", "from", Kind::Number),
+        Column::new("LAST-WRITE", "last_write", Kind::Time),
+        Column::new("PARTITIONS", "partitions", Kind::Text),
+    ],
+    empty: "(every shard has a majority)",
+};
+
+/// Arguments of `recover`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Examples:\n  prkdb recover --lost 2,3 --dry-run\n  prkdb recover --lost 2,3 --confirm CLUSTER_ID\n\n\
+Each shard without a majority goes on from its best replica. Writes that only the lost nodes have are lost, so start those \
+nodes instead if you can. If the command is interrupted, run it again."
+)]
+pub struct Args {
+    /// Ids of the nodes that are gone for good; one that runs with an empty disk need not be named
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
+    lost: Vec<u64>,
+    /// Let these shards begin empty if no replica of them is left
+    #[arg(long, value_name = "SHARD,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    give_up: Vec<u32>,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// The id of the cluster, as --dry-run prints it
+    #[arg(long, value_name = "CLUSTER_ID", conflicts_with = "dry_run")]
+    confirm: Option<String>,
+}
+
+/// Runs `recover`.
+///
+/// # Errors
+/// 7 if a lost node answers, another member does not, or a shard has no replica left; 9 without `--confirm`.
+pub async fn run(session: &mut Session, args: Args) -> Result {
+    session.output.refuse_special_formats()?;
+    session.output.begin(PLAN)?;
+    let Args { lost, give_up, dry_run, confirm } = args;
+    let mut asks = RecoverRequest { lost, give_up, dry_run: true, ..RecoverRequest::default() };
+    let (client, plan) = find_plan(session, &asks).await?;
+    session.output.list(PLAN, plan.shards.iter().map(row).collect(), &session.stderr)?;
+    if plan.is_unchanged {
+        session.stderr.notice("nothing is left to do");
+        return Ok(());
+    }
+    let id = hex::encode(&plan.cluster_id);
+    if !plan.shards.is_empty() {
+        session.stderr.warning("writes that only the lost nodes have are lost, and other writes get their offsets and versions");
+    }
+    if plan.shards.iter().any(|shard| shard.shard == 0) {
+        session.stderr.warning("the last changes of collections, users and tokens may be undone: revoke again what you have revoked");
+    }
+    if !plan.removed.is_empty() {
+        let nodes = listed(&plan.removed);
+        session.stderr.warning(&format!(
+            "switch {nodes} off first: lost nodes that reach no other node can go on serving"
+        ));
+    }
+    if dry_run {
+        session.stderr.hint(&format!("to recover, replace --dry-run by: --confirm {id}"));
+        return Ok(());
+    }
+    session.confirmation.severe(&format!("recover cluster {id}"), &id, confirm.as_deref())?;
+    (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id);
+    let client = client.with_deadline(session.deadline());
+    let done =
+        session.writing(client.latest().recover(asks)).await.map_err(|error| unfinished(&error))?;
+    done.changes.iter().for_each(|change| session.stderr.warning(change));
+    session.stderr.notice(&format!("the cluster goes on with {}", listed(&done.survivors)));
+    if done.survivors.len() < 3 {
+        session.stderr.hint("to survive the next loss, add nodes with an empty directory and: prkdb serve --join HOST:PORT");
+    }
+    Ok(())
+}
+
+/// Asks for the plan at all servers at once: any of them may be lost, frozen or empty. Returns a client of the one that has it.
+async fn find_plan(session: &Session, asks: &RecoverRequest) -> Result<(Client, RecoverReply)> {
+    let (options, deadline) = (&session.options, session.deadline());
+    let ask = async |options: ClientOptions| {
+        let client = Client::connect(options).await?.with_deadline(deadline);
+        let plan = client.latest().recover(asks.clone()).await?;
+        Ok::<_, ClientError>((client, plan))
+    };
+    let mut asking: FuturesUnordered<_> =
+        options.servers.iter().map(|server| ask(options.for_server(server))).collect();
+    let mut failure = None::<ClientError>;
+    while let Some(answer) = asking.next().await {
+        match answer {
+            Ok(found) => return Ok(found),
+            Err(error)
+                if error.code().exit_code() == ErrorCode::Unreachable.exit_code()
+                    || error.code() == ErrorCode::Deadline =>
+            {
+                // A node that says why it waits is more useful than one that is down.
+                failure =
+                    failure.filter(|_| error.code() == ErrorCode::Unreachable).or(Some(error));
+            }
+            Err(error) => return Err(session::failure(&error).into()),
+        }
+    }
+    Err(failure
+        .map_or_else(|| Failure::usage("no server is named"), |error| session::failure(&error))
+        .into())
+}
+
+fn unfinished(error: &ClientError) -> Failure {
+    let failure = session::failure(error);
+    if error.code() == ErrorCode::MemberRefused {
+        failure
+    } else {
+        failure.hint("the recovery may have begun: run the command again")
+    }
+}
+
+fn listed(nodes: &[u64]) -> String {
+    let ids = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    format!("{} {ids}", if nodes.len() == 1 { "node" } else { "nodes" })
+}
+
+fn row(shard: &Shard) -> Vec<Cell> {
+    vec![
+        Cell::Number(shard.shard.into()),
+        Cell::from(if shard.is_given_up { "give-up" } else { "force" }),
+        if shard.from == 0 { Cell::Absent } else { Cell::Number(shard.from) },
+        shard.last_write_ms.map_or(Cell::Absent, Cell::Time),
+        Cell::List(shard.partitions.clone()),
+    ]
+}

@@ -1,0 +1,281 @@
+//! `prkdb recover`: shards without a majority go on from their best replicas, and the lost nodes are removed.
+//!
+//! The node that is asked runs it, and keeps no state. In each round it asks all members for their replicas, and takes the
+//! first step that is missing (`plan`), at the node that it concerns (`steps`):
+//!
+//! 1. Every survivor stores a [fence](crate::fence).
+//! 2. Each shard without a majority gets a membership in which its best replica votes alone. Shard 0 is the first.
+//! 3. The leaders remove the lost nodes.
+//! 4. The leader of shard 0 makes catalogue, shards and groups agree (`settle`, `rows`), and stores that the recovery has ended.
+//!
+//! Joins, repairs and moves then restore the votes and the copies, as at any other time.
+
+mod plan;
+mod rows;
+mod settle;
+mod steps;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::{join_all, try_join_all};
+use prkdb_proto::v1::{
+    self, log_entry,
+    recovery_step_request::{Look, Plain, Probe, Step},
+};
+use prkdb_types::ErrorCode;
+use prost::Message as _;
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::warn;
+
+pub(crate) use self::steps::answer;
+use self::{
+    plan::{Action, Plan, Survivor, Survivors},
+    steps::ask,
+};
+use super::changes::refused;
+use crate::{Node, outcome::Failure, raft::Member};
+
+/// Pause before the next round, if a step has to wait.
+const PAUSE: Duration = Duration::from_millis(100);
+/// So long before its deadline, a recovery says what it waits for.
+const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// Elections among the lost nodes that cannot make the leader epochs fall which Kafka clients have seen.
+const TERMS_MARGIN: u64 = 64;
+
+fn waiting(message: String) -> Failure {
+    Failure::new(ErrorCode::NoLeader, message)
+}
+
+/// One call of `Members.Recover`.
+struct Recovery<'a> {
+    node: &'a Arc<Node>,
+    asks: &'a v1::RecoverRequest,
+    lost: BTreeSet<u64>,
+    /// Set by the first plan.
+    reply: Option<v1::RecoverReply>,
+}
+
+/// Recovers the cluster, or returns the plan of a dry run.
+///
+/// # Errors
+/// [`ErrorCode::MemberRefused`] if a lost node answers, another member does not, or a shard has no replica left;
+/// [`ErrorCode::NodeNotFound`]; [`ErrorCode::NoLeader`] if a step has not ended by the deadline.
+///
+/// Cancel safety: the next call goes on.
+pub async fn recover(
+    node: &Arc<Node>,
+    asks: &v1::RecoverRequest,
+    deadline: Instant,
+) -> Result<v1::RecoverReply, Failure> {
+    if node.shard(0)?.shard.log_state().last.is_none() {
+        let message =
+            format!("node {} has lost shard 0, and does not know the members", node.node_id());
+        return Err(Failure::new(ErrorCode::Replaying, message)
+            .with_hint("name a node with data: prkdb --server HOST:PORT"));
+    }
+    if !asks.dry_run && *asks.cluster_id != node.cluster_id() {
+        let message = "the request does not have the id of this cluster";
+        return Err(Failure::new(ErrorCode::IdentityMismatch, message)
+            .with_hint("prkdb recover --dry-run shows it"));
+    }
+    let mut recovery =
+        Recovery { node, asks, lost: asks.lost.iter().copied().collect(), reply: None };
+    let mut reason = "the members have not answered yet".into();
+    let rounds = async {
+        loop {
+            match recovery.round().await {
+                Ok(Some(reply)) => return Ok(reply),
+                Ok(None) => {}
+                Err(failure) if failure.code == ErrorCode::NoLeader => {
+                    reason = failure.message;
+                    sleep(PAUSE).await;
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    };
+    let margin = ANSWER_TIME.min(deadline.saturating_duration_since(Instant::now()) / 4);
+    let ended = timeout_at(deadline - margin, Box::pin(rounds)).await;
+    ended.unwrap_or_else(|_| {
+        Err(waiting(format!("the recovery has not ended: {reason}"))
+            .with_hint("run the command again"))
+    })
+}
+
+impl Recovery<'_> {
+    /// Takes the next step; returns the reply after the last one.
+    async fn round(&mut self) -> Result<Option<v1::RecoverReply>, Failure> {
+        let (survivors, silent) = self.survey().await?;
+        if self.reply.is_none() {
+            self.probe(&survivors).await?;
+        }
+        let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up)?;
+        let (node, fence) = (self.node, survivors.fence().number);
+        let reply = self.reply.get_or_insert_with(|| describe(node, &survivors, &plan));
+        if self.asks.dry_run || plan.is_done {
+            return Ok(Some(std::mem::take(reply)));
+        }
+        if let Some(new) = plan.fence {
+            let step = Step::SetFence(new);
+            let keepers = survivors.all().filter(|it| it.state.has_directory);
+            try_join_all(keepers.map(|it| ask(node, &it.member, (0, 0), step.clone()))).await?;
+        } else if let Some((shard, action)) = plan.actions.first_key_value() {
+            match action {
+                Action::Begin(member) => {
+                    ask(node, member, (fence, *shard), Step::Begin(Plain {})).await?;
+                }
+                Action::Force { .. } => force(node, &survivors, &self.lost, *shard).await?,
+            }
+        } else if let Some((shard, tidy)) = plan.untidy {
+            ask(node, survivors.leader(shard)?, (fence, shard), Step::Tidy(tidy)).await?;
+        } else {
+            (1..survivors.shards()).try_for_each(|shard| survivors.leader(shard).map(drop))?;
+            reply.changes =
+                ask(node, survivors.leader(0)?, (fence, 0), Step::Settle(Plain {})).await?.changes;
+            return Ok(Some(std::mem::take(reply)));
+        }
+        Ok(None)
+    }
+
+    /// Asks all members but the lost ones, and those that their logs name. Returns also why some have not answered.
+    async fn survey(&self) -> Result<(Survivors, BTreeMap<u64, String>), Failure> {
+        let (node, mut answers, mut silent) = (self.node, Vec::new(), BTreeMap::new());
+        if self.lost.contains(&node.node_id()) {
+            return Err(answers_still(node.node_id()));
+        }
+        // This node's logs may be too old to name those that call it.
+        let mut next = node.cluster().reporting_nodes();
+        next.push(node.cluster().own_member());
+        let mut asked = self.lost.clone();
+        loop {
+            next.retain(|member| asked.insert(member.node_id));
+            let survivors = Survivors::new(answers.clone());
+            if next.is_empty() {
+                return Ok((survivors, silent));
+            }
+            let replies =
+                join_all(next.iter().map(|it| ask(node, it, (0, 0), Step::Look(Look {})))).await;
+            for (member, reply) in next.into_iter().zip(replies) {
+                let id = member.node_id;
+                match reply.and_then(|reply| Survivor::new(member, reply.state.unwrap_or_default()))
+                {
+                    Ok(survivor) => answers.push(survivor),
+                    Err(failure) => drop(silent.insert(id, failure.message.into_owned())),
+                }
+            }
+            next = Survivors::new(answers.clone()).members().into_values().collect();
+        }
+    }
+
+    /// Refuses to declare a node lost that some survivor reaches, unless a fence has done so already.
+    async fn probe(&self, survivors: &Survivors) -> Result<(), Failure> {
+        let (fence, mut named) = (survivors.fence(), survivors.members());
+        let is_fenced =
+            |id: u64| survivors.is_unsettled() && fence.lost.iter().any(|it| it.node == id);
+        named.retain(|id, _| self.lost.contains(id) && !is_fenced(*id));
+        let member = |Member { address, node_id, .. }| v1::Member {
+            address,
+            node_id,
+            ..v1::Member::default()
+        };
+        let step = Step::Probe(Probe { members: named.into_values().map(member).collect() });
+        let replies = try_join_all(
+            survivors.all().map(|it| ask(self.node, &it.member, (0, 0), step.clone())),
+        )
+        .await?;
+        replies
+            .iter()
+            .find_map(|reply| reply.nodes.first())
+            .map_or(Ok(()), |id| Err(answers_still(*id)))
+    }
+}
+
+fn answers_still(id: u64) -> Failure {
+    refused(format!("node {id} answers, so it is not lost"))
+        .with_hint("leave it out of --lost, also if its disk is empty")
+}
+
+/// Lets all replicas of a shard vote for the best log, and then makes its replica the only voter.
+async fn force(
+    node: &Arc<Node>,
+    survivors: &Survivors,
+    lost: &BTreeSet<u64>,
+    shard: u32,
+) -> Result<(), Failure> {
+    let (winner, best) = survivors.best(shard).expect("a shard is forced from a replica");
+    let (at, replicas) = ((survivors.fence().number, shard), survivors.replicas(shard));
+    let term = replicas.iter().map(|(_, it)| it.state.term).fold(0, u64::max) + TERMS_MARGIN;
+    let candidate = getrandom::u64()
+        .map_err(|error| Failure::new(ErrorCode::Internal, format!("draw an id: {error}")))?;
+    let ballot = v1::Ballot { term, replica: candidate, is_committed: false };
+    let to = |replica| {
+        Some(v1::ReplicaAddress { cluster_id: node.cluster_id().to_vec().into(), shard, replica })
+    };
+    let last = best.state.last;
+    let votes = replicas.iter().map(|(survivor, replica)| {
+        let vote = v1::VoteRequest {
+            to: to(replica.state.id),
+            ballot: Some(ballot),
+            last,
+            ..Default::default()
+        };
+        ask(node, &survivor.member, at, Step::Vote(vote))
+    });
+    try_join_all(votes).await?;
+    let mut membership = survivors.forced_membership(shard, lost);
+    membership.cluster_id = node.cluster_id().to_vec().into();
+    let entry = v1::LogEntry {
+        id: Some(v1::EntryId { term, index: last.map_or(0, |last| last.index + 1) }),
+        payload: Some(log_entry::Payload::Membership(membership.encode_to_vec().into())),
+    };
+    let append = v1::AppendRequest {
+        to: to(best.state.id),
+        ballot: Some(v1::Ballot { is_committed: true, ..ballot }),
+        previous: last,
+        committed: None,
+        entries: vec![entry],
+    };
+    ask(node, &winner.member, at, Step::Append(append)).await?;
+    warn!(shard, node = winner.member.node_id, "recovery: a shard goes on without its majority");
+    Ok(())
+}
+
+/// Returns a plan for the operator.
+fn describe(node: &Node, survivors: &Survivors, plan: &Plan) -> v1::RecoverReply {
+    let catalog = node.catalog();
+    let shard = |(shard, action): (&u32, &Action)| {
+        let best = survivors.best(*shard).filter(|(_, replica)| replica.state.last.is_some());
+        let rows = catalog.live().filter(|row| {
+            *shard != 0 && (!row.name.is_hidden() || row.name.as_str() == crate::groups::COLLECTION)
+        });
+        let partitions = rows.flat_map(|row| {
+            let here = row.partitions.iter().filter(|place| place.shard == *shard);
+            here.map(|place| format!("{}:{}", row.name, place.number))
+        });
+        v1::recover_reply::Shard {
+            shard: *shard,
+            is_given_up: !matches!(action, Action::Force { is_given_up: false }),
+            from: best.map_or(0, |(survivor, _)| survivor.member.node_id),
+            last_write_ms: best
+                .map(|(_, replica)| replica.state.last_write_ms)
+                .filter(|ms| *ms > 0),
+            partitions: partitions.collect(),
+        }
+    };
+    v1::RecoverReply {
+        cluster_id: node.cluster_id().to_vec().into(),
+        shards: plan.actions.iter().map(shard).collect(),
+        removed: plan.removed.clone(),
+        survivors: survivors
+            .members()
+            .into_keys()
+            .filter(|id| !plan.removed.contains(id))
+            .collect(),
+        is_unchanged: plan.is_done,
+        changes: Vec::new(),
+    }
+}

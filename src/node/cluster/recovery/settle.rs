@@ -1,0 +1,129 @@
+//! The last step of a recovery, at the leader of shard 0. Each shard has gone back to another moment, so catalogue, shards
+//! and groups are made to agree before the forced shards take records again.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures_util::future::try_join_all;
+use prkdb_proto::v1::{
+    RecoveryStepReply,
+    recovery_step_request::{Plain, Step},
+};
+use prkdb_types::ErrorCode;
+use prost::Message as _;
+use tracing::{debug, info, warn};
+
+use super::{
+    rows::{self, Hosted},
+    steps::ask,
+    waiting,
+};
+use crate::{
+    Node,
+    catalog::Turn,
+    cluster::{Cluster, levels::LEVEL},
+    fence, groups,
+    layout::{Layout, Row},
+    outcome::Failure,
+    raft::Member,
+};
+
+/// Returns what was changed, for the operator.
+pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
+    let (mut turn, cluster) = (Turn::for_recovery(node).await?, node.cluster());
+    // No write of an earlier holder is pending afterwards.
+    node.catch_up_catalog().await?;
+    let (number, forced) = (node.fencing().number(), BTreeSet::from_iter(node.forced_shards()));
+    if !node.is_recovering() {
+        return Ok(Vec::new());
+    }
+    // An older release would ignore the fence. If a member has no data yet, the level is raised later.
+    if let Err(failure) = cluster.require_level(&turn, LEVEL, "a recovery").await {
+        debug!(%failure, "cannot raise the level of the cluster yet");
+    }
+    let survey = cluster.survey().await;
+    let shards = 1..survey.shards();
+    let lists =
+        try_join_all(shards.clone().map(|shard| at_leader(node, shard, Step::List(Plain {}))))
+            .await?;
+    let last_partition = lists.iter().map(|list| list.last_partition).fold(0, u32::max);
+    let mut hosted = Vec::new();
+    for (shard, list) in shards.clone().zip(lists) {
+        for one in list.partitions {
+            let unreadable = |error| {
+                Failure::new(ErrorCode::Internal, format!("a partition of shard {shard}: {error}"))
+            };
+            let (put, role) =
+                (prost::Message::decode(one.put), prkdb_storage::kv::role::Role::decode(one.role));
+            let (put, role) = (put.map_err(unreadable)?, role.map_err(unreadable)?);
+            hosted.push(Hosted { shard, put, role, version: one.version, log_end: one.log_end });
+        }
+    }
+    if survey.nodes().any(|it| it.is_placed) {
+        cluster.settle_layout(&turn, shards.end, &forced, &hosted).await?;
+    }
+    let rows::Agreement { rows, strays, mut changes } =
+        rows::agree(&node.catalog(), &hosted, &forced, (last_partition, node.clock().wall_ms()));
+    for (shard, keys) in strays {
+        at_leader(node, shard, Step::Disown(keys)).await?;
+    }
+    for row in &rows {
+        turn.write(vec![row.record()]).await?;
+    }
+    changes.iter().for_each(|change| warn!("recovery: {change}"));
+    info!(rows = rows.len(), "recovery: the catalogue follows the shards");
+    turn.finish_changes().await?;
+    for shard in node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default() {
+        changes.extend(at_leader(node, shard, Step::LowerOffsets(Plain {})).await?.changes);
+    }
+    turn.write(vec![fence::settled_record(&node.catalog(), number)]).await?;
+    warn!(number, "recovery: it has ended");
+    Ok(changes)
+}
+
+async fn at_leader(node: &Arc<Node>, shard: u32, step: Step) -> Result<RecoveryStepReply, Failure> {
+    let leader = match node.leader_elsewhere(shard) {
+        Some(leader) => {
+            Member { address: leader.address, node_id: leader.node_id, is_standby: false }
+        }
+        None => node.cluster().own_member(),
+    };
+    ask(node, &leader, (node.fencing().number(), shard), step).await
+}
+
+impl Cluster<'_> {
+    /// Stores a layout that has only members, and gives each shard its number of replicas as far as nodes are left.
+    async fn settle_layout(
+        self,
+        turn: &Turn<'_>,
+        shards: u32,
+        forced: &BTreeSet<u32>,
+        hosted: &[Hosted],
+    ) -> Result<(), Failure> {
+        let stored = self.node.shards().layout();
+        let mut layout = stored
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| Layout { replicas: 1, ..self.first_layout() });
+        let is_member = |node: &u64| self.replicas_of(*node).is_ok();
+        layout.leaving.retain(is_member);
+        for shard in 1..shards {
+            let Row { nodes, founder } = layout.rows.entry(shard).or_default();
+            nodes.retain(is_member);
+            if nodes.is_empty() || forced.contains(&shard) {
+                let voters = self.shard_view(shard).replicas.into_iter().filter(|it| it.is_voter);
+                nodes.extend(voters.map(|it| it.node).filter(is_member));
+            }
+            if nodes.is_empty() {
+                return Err(waiting(format!("the leader of shard {shard} has not reported yet")));
+            }
+            if forced.contains(&shard) || hosted.iter().any(|it| it.shard == shard) {
+                *founder = None;
+            }
+            if stored.is_none() {
+                layout.replicas = layout.replicas.max(u32::try_from(nodes.len()).unwrap_or(0));
+            }
+        }
+        let picture = self.without(self.picture(&layout), &layout.leaving);
+        self.store_layout(turn, layout, &picture).await
+    }
+}

@@ -1,0 +1,193 @@
+//! `prkdb recover` with real processes, as the runbooks use it. `tests/world/disaster.rs` interrupts it at each step.
+
+use std::{fs, process::Command};
+
+use prkdb_testkit::wait_until;
+use serde_json::json;
+
+use crate::{nodes::Cluster, shell::Follower};
+
+const ALL: [usize; 3] = [0, 1, 2];
+
+impl Cluster {
+    /// Waits until a dry run succeeds; returns the line that carries its plan out.
+    #[track_caller]
+    fn planned(&self, node: usize, options: &str) -> String {
+        let line = format!("recover {options}").trim_end().to_owned();
+        self.insist(node, &format!("{line} --dry-run"));
+        let said = self.says(node, 0, &format!("{line} --dry-run"));
+        format!("{line} {}", said.rsplit_once("by: ").unwrap().1.trim())
+    }
+
+    fn consumed(&self, node: usize, options: &str) -> String {
+        self.must(node, &format!("consume {options} --exit-at-end -f %v,"))
+    }
+
+    /// Waits until a node has every write that was acknowledged.
+    fn catch_up(&self, node: usize) {
+        self.insist(node, "scan --count --consistency follower");
+    }
+}
+
+#[test]
+fn the_last_node_goes_on_alone_and_the_old_majority_cannot_come_back() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "put k kept");
+    cluster.catch_up(2);
+    assert!(
+        cluster.says(2, 7, "recover --lost 1,2 --dry-run").contains("answers, so it is not lost")
+    );
+    assert!(cluster.says(2, 3, "recover --lost 9 --dry-run").contains("node 9 is no member"));
+    assert!(cluster.says(2, 0, "recover").contains("nothing is left to do"));
+    cluster.kill(&ALL);
+    cluster.spawn(2, &[]);
+    wait_until("the node names the command", || {
+        cluster.has_logged(2, "prkdb recover --lost 1,2 --dry-run")
+    });
+
+    let line = cluster.planned(2, "--lost 1,2");
+    let plan = cluster.rows(2, "recover --lost 1,2 --dry-run");
+    let plan: Vec<_> =
+        plan.iter().map(|row| json!([row["shard"], row["action"], row["from"]])).collect();
+    assert_eq!(plan, [json!([0, "force", 3]), json!([1, "force", 3])]);
+    assert!(cluster.says(2, 7, "recover --lost 1 --dry-run").contains("--lost 1,2"));
+    cluster.says(2, 9, "recover --lost 1,2 --yes");
+    cluster.says(2, 9, "recover --lost 1,2 --confirm 0123");
+    assert!(!cluster.data(2).join("FENCE").exists(), "nothing has begun");
+    cluster.must(2, &line);
+    assert!(cluster.says(2, 0, &line).contains("nothing is left to do"));
+    cluster.await_ready(2);
+    cluster.must(2, "put after v");
+
+    cluster.kill(&[2]);
+    cluster.start_again(&[2]);
+    for lost in [0, 1] {
+        cluster.spawn(lost, &[]);
+    }
+    assert_eq!([0, 1].map(|lost| cluster.ended(lost)), [Some(7); 2]);
+    assert!(cluster.has_logged(0, "node 1 was declared lost"));
+    assert_eq!(cluster.keys(2, "default"), "after,v k,kept");
+}
+
+#[test]
+fn a_standby_takes_over_with_the_offsets_of_groups_and_grows_to_three_nodes() {
+    let mut cluster = Cluster::new(4);
+    let address = |node: usize| cluster.addresses[node].to_string();
+    let (first, standby) = (address(0), address(3));
+    cluster.start_alone(0, &[]);
+    [1, 2].into_iter().for_each(|node| cluster.start_alone(node, &["--join", &first]));
+    cluster.start_alone(3, &["--standby"]);
+    cluster.insist(0, &format!("replication add {standby}"));
+    cluster.insist(0, "collection create events --no-index --partitions 1 --if-not-exists");
+    cluster.append(0, "events", "a\nb\n");
+    assert_eq!(cluster.consumed(0, "events --group g"), "a,b,");
+    cluster.append(0, "events", "c\n");
+    cluster.catch_up(3);
+    cluster.kill(&ALL);
+    ALL.into_iter().for_each(|node| fs::remove_dir_all(cluster.data(node)).unwrap());
+    wait_until("the status names the command", || {
+        let status = cluster.line(3, "status -o json").output().unwrap();
+        crate::shell::text(&status).contains("prkdb recover --lost 1,2,3 --dry-run")
+    });
+
+    cluster.must(3, &cluster.planned(3, "--lost 1,2,3"));
+    cluster.append(3, "events", "d\n");
+    assert_eq!(cluster.consumed(3, "events --group g"), "c,d,");
+    [0, 1].into_iter().for_each(|node| cluster.start_alone(node, &["--join", &standby]));
+    cluster.await_healthy(3);
+    cluster.kill(&[3]);
+    cluster.insist(0, "put k v");
+    assert_eq!(cluster.consumed(1, "events"), "a,b,c,d,");
+}
+
+#[test]
+fn nodes_that_are_back_with_empty_disks_need_not_be_named() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "put k kept");
+    cluster.catch_up(2);
+    cluster.kill(&[0, 1]);
+    for node in [0, 1] {
+        fs::remove_dir_all(cluster.data(node)).unwrap();
+        cluster.spawn(node, &[]);
+    }
+    cluster.must(2, &cluster.planned(2, ""));
+    [0, 1].into_iter().for_each(|node| cluster.await_ready(node));
+    cluster.await_healthy(0);
+    cluster.kill(&[2]);
+    cluster.insist(0, "put after v");
+    assert_eq!(cluster.keys(1, "default"), "after,v k,kept");
+}
+
+#[test]
+fn a_shard_without_a_replica_begins_empty_only_if_it_is_given_up_and_no_reader_skips_its_records() {
+    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
+    cluster.start_again(&ALL);
+    cluster.insist(0, "rebalance --replicas 1 --shards 3");
+    let shards = cluster.await_placed(&ALL);
+    // Shard 1 has the groups.
+    let (lost, left) = (*shards[2].nodes.first().unwrap(), *shards[1].nodes.first().unwrap());
+    cluster.insist(left, "collection create events --no-index --partitions 3 --if-not-exists");
+    let places = cluster.rows(left, "collection describe events");
+    let partition = places.iter().position(|row| row["shard"] == 2).unwrap();
+    (0..3).for_each(|number| {
+        cluster.append(left, &format!("events --partition {number}"), "old\nold\n")
+    });
+    assert_eq!(cluster.consumed(left, "events --group g"), "old,".repeat(6));
+    let mut reader = Follower::start(
+        &mut cluster.line(left, &format!("consume events --partition {partition} --from earliest")),
+    );
+    reader.wait_for("old");
+    cluster.kill(&[lost]);
+
+    let options = format!("--lost {}", lost + 1);
+    let line = cluster.planned(left, &format!("{options} --give-up 2"));
+    assert!(cluster.says(left, 7, &format!("recover {options} --dry-run")).contains("--give-up 2"));
+    let said = cluster.says(left, 0, &line);
+    assert!(said.contains(&format!("partition events:{partition} begins empty")), "{said}");
+    assert!(
+        said.contains(&format!("group 'g' goes back from offset 2 to 0 in events:{partition}")),
+        "{said}"
+    );
+    cluster.append(left, &format!("events --partition {partition}"), "new\nnew\nnew\n");
+    assert_eq!(cluster.consumed(left, "events --group g"), "new,".repeat(3));
+    assert_eq!(cluster.consumed(left, "events").matches("old").count(), 4);
+    let (code, error) = reader.end();
+    assert!(
+        code == Some(3) && error.contains("a recovery may have lost records"),
+        "{code:?}: {error}"
+    );
+}
+
+#[test]
+fn a_catalogue_that_is_older_than_the_shards_follows_them() {
+    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "2"]);
+    cluster.start_again(&ALL);
+    cluster.insist(0, "collection create users --partitioner range --if-not-exists");
+    cluster.put_all(0, "users", "ann,1\nzoe,2\n");
+    cluster.catch_up(2);
+    cluster.kill(&[2]);
+    let (catalogue, old) = (cluster.data(2).join("shard-0000000000"), cluster.home().join("old"));
+    assert!(Command::new("cp").arg("-a").args([&catalogue, &old]).status().unwrap().success());
+    cluster.start_again(&[2]);
+    cluster.insist(0, "partition split users:0 --at m");
+    wait_until("the child has moved", || {
+        let rows = cluster.rows(0, "collection describe users");
+        rows.iter().all(|row| row["state"] == "ok") && rows[0]["shard"] != rows[1]["shard"]
+    });
+    cluster.put_all(0, "users", "zoe,3\n");
+    cluster.insist(0, "collection create later --no-index --partitions 2 --if-not-exists");
+    cluster.append(0, "later --partition 1", "kept\n");
+    cluster.catch_up(2);
+    cluster.kill(&ALL);
+    fs::remove_dir_all(&catalogue).unwrap();
+    fs::rename(old, catalogue).unwrap();
+    cluster.spawn(2, &[]);
+
+    let said = cluster.says(2, 0, &cluster.planned(2, "--lost 1,2"));
+    cluster.await_ready(2);
+    assert_eq!(cluster.keys(2, "users"), "ann,1 zoe,3", "{said}");
+    let name = said.split('\'').find(|word| word.starts_with("recovered-")).unwrap();
+    assert_eq!(cluster.consumed(2, name), "kept,");
+    cluster.must(2, "collection create later --no-index --partitions 2");
+    assert_eq!(cluster.consumed(2, "later"), "", "ids are not given out again");
+}

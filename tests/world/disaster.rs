@@ -1,0 +1,417 @@
+//! Another kind of run: most nodes are lost for good, and an operator runs `prkdb recover`.
+//!
+//! Survivors lag or restart, the recovery is interrupted at its steps, and the lost nodes return at its steps.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use prkdb::storage::disk::sim::Loss;
+use prkdb_client::{Client, ErrorCode, latest::wire};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    chance, faults,
+    hosts::{self, Hosts},
+    keys,
+    ledger::{self, Ledger, Place},
+    log, network, operator,
+    run::{Run, refuse_internal},
+    streams,
+};
+
+/// What nodes log at the steps of a recovery, and the names under which a run counts faults there.
+const STEPS: [(&str, &str, &str); 7] = [
+    ("recovery: the fence is stored", "stopped_at_fence", "returned_at_fence"),
+    ("recovery: a shard begins empty", "stopped_at_begin", "returned_at_begin"),
+    ("recovery: a replica has voted", "stopped_at_vote", "returned_at_vote"),
+    ("recovery: the shard goes on", "stopped_at_append", "returned_at_append"),
+    ("recovery: a lost node is removed", "stopped_at_removal", "returned_at_removal"),
+    ("recovery: the catalogue follows", "stopped_at_settle", "returned_at_settle"),
+    ("recovery: it has ended", "stopped_at_end", "returned_at_end"),
+];
+const TIME_MAX: Duration = Duration::from_secs(120);
+/// A lost node that reaches a survivor ends within this time.
+const END_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// What has become of each host.
+#[derive(Debug, Default)]
+struct Fates {
+    /// They have their disks.
+    survivors: Vec<u8>,
+    /// The operator names them. They are switched off, or go on behind a broken network.
+    lost: Vec<u8>,
+    /// They run again with an empty disk.
+    emptied: Vec<u8>,
+    are_lost_running: bool,
+}
+
+struct Disaster<'a> {
+    run: &'a Run,
+    ledger: Ledger,
+    /// By collection and partition, the shard from which it may have moved.
+    sources: RefCell<BTreeMap<(&'static str, u32), u32>>,
+    awaited: Cell<&'static str>,
+}
+
+pub(crate) async fn live(run: &Run) {
+    let disaster = Disaster {
+        run,
+        ledger: Ledger::default(),
+        sources: RefCell::default(),
+        awaited: Cell::new("the cluster is set up"),
+    };
+    let ended = timeout(TIME_MAX, Box::pin(disaster.happen())).await;
+    assert!(ended.is_ok(), "waited in vain until {}", disaster.awaited.get());
+}
+
+/// Waits until a node logs a step of the recovery, if it comes to that one; returns the node.
+async fn await_step(words: &str, mut seen: usize) -> u8 {
+    let mut left = chance::one_of(&[1, 1, 2, 3]);
+    loop {
+        sleep(Duration::from_millis(1)).await;
+        for line in log::lines(std::mem::replace(&mut seen, log::len()))
+            .iter()
+            .filter(|line| line.contains(words))
+        {
+            left -= 1;
+            if left == 0 || chance::one_in(3) {
+                return line.split_whitespace().nth(2).unwrap().parse().unwrap();
+            }
+        }
+    }
+}
+
+impl Disaster<'_> {
+    async fn happen(&self) {
+        let (run, hosts) = (self.run, &self.run.hosts);
+        let replicas = self.set_up().await;
+        let fates = self.work_and_lose().await;
+        let kept = self.what_survivors_have(&fates);
+        let first_of_the_lost = self.ledger.next();
+        self.strike(&fates).await;
+
+        self.awaited.set("the recovery ends");
+        let (seen, has_returned, is_fenced_first) = (log::len(), Cell::new(false), Cell::new(true));
+        let come_back = || {
+            if !has_returned.replace(true) {
+                log::note("the lost nodes return");
+                network::cut([]);
+                fates.lost.iter().for_each(|host| hosts.start(*host, false));
+            }
+        };
+        let returns = async {
+            let (words, _, name) = chance::one_of(&STEPS);
+            await_step(words, seen).await;
+            run.count(name);
+            is_fenced_first.set(!words.contains("fence"));
+            come_back();
+            std::future::pending::<()>().await;
+        };
+        let old_side = async {
+            if fates.are_lost_running {
+                tokio::select! {
+                    () = self.ledger.work(run, &fates.lost) => {}
+                    _ = await_step("recovery: the fence", seen) => {}
+                }
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = self.recover_despite_faults(&fates, seen) => {}
+            () = returns => {}
+            () = old_side => {}
+        }
+
+        self.awaited.set("the survivors serve");
+        let (first_after, client) = (self.ledger.next(), hosts.client(None).await);
+        let found = self.ledger.check(&client, &kept).await;
+        run.count_up("kept", kept.len());
+        run.count_up(
+            "lost",
+            self.ledger.acknowledged.borrow().keys().filter(|it| !found.contains(it)).count(),
+        );
+        self.write_some(&client).await;
+        come_back();
+        self.await_ends(&fates.lost).await;
+        for host in fates.survivors.iter().filter(|_| is_fenced_first.get()) {
+            let mut writes =
+                ledger::writes_on(&hosts.synced(*host), &hosts::data_dir()).into_iter();
+            let of_the_lost =
+                writes.find(|(_, number)| (first_of_the_lost..first_after).contains(number));
+            assert_eq!(of_the_lost, None, "node {host} has followed a lost node");
+        }
+        self.heal(&fates, replicas).await;
+        let later: Vec<u64> = self
+            .ledger
+            .acknowledged
+            .borrow()
+            .range(first_after..)
+            .map(|(number, _)| *number)
+            .collect();
+        self.ledger
+            .check(&hosts.client(None).await, &kept.into_iter().chain(later).collect())
+            .await;
+    }
+
+    /// Starts the cluster, perhaps with a standby; returns its number of replicas, or 0 if every node has every shard.
+    async fn set_up(&self) -> u32 {
+        let (run, hosts) = (self.run, &self.run.hosts);
+        hosts.all().into_iter().for_each(|host| hosts.start(host, false));
+        operator::create_collections(run).await;
+        let client = hosts.client(None).await;
+        operator::await_healthy(run).await;
+        let replicas = chance::one_of(&[0, 0, 0, 1, 2, 3, 3]);
+        if replicas > 0 {
+            let shards = chance::one_of(&[2, 3]);
+            log::note(&format!(
+                "the operator runs: rebalance --replicas {replicas} --shards {shards}"
+            ));
+            client
+                .latest()
+                .rebalance(wire::RebalanceRequest { dry_run: false, replicas, shards })
+                .await
+                .unwrap();
+        }
+        if chance::one_in(3) {
+            let standby = hosts.add_standby();
+            sleep(Duration::from_millis(200)).await;
+            client.start_replication(&hosts::address(standby), false).await.unwrap();
+        }
+        operator::await_healthy(run).await;
+        self.write_some(&client).await;
+        replicas
+    }
+
+    async fn write_some(&self, client: &Client) {
+        for _ in 0..8 {
+            self.ledger.write(client).await.unwrap();
+        }
+    }
+
+    /// Writes, splits and moves, while one of the later survivors may fall behind. Returns who is to survive.
+    async fn work_and_lose(&self) -> Fates {
+        let (hosts, mut fates) = (&self.run.hosts, Fates::default());
+        let mut all = hosts.all();
+        let left = chance::one_of(&[1, 1, 2, 2, all.len() - 2]).min(all.len() - 2);
+        if hosts.has_standby() && chance::one_in(2) {
+            fates.survivors.extend(all.pop());
+        }
+        while fates.survivors.len() < left {
+            fates.survivors.push(all.remove(chance::below(all.len() as u64).try_into().unwrap()));
+        }
+        (fates.emptied, fates.lost) = all.into_iter().partition(|_| chance::one_in(6));
+        fates.are_lost_running = !fates.lost.is_empty() && chance::one_in(3);
+        let falls_behind = async {
+            sleep(chance::millis(0..3000)).await;
+            let host = chance::one_of(&fates.survivors);
+            log::note(&format!("node {host} falls behind"));
+            network::cut(
+                hosts.all().into_iter().chain([0]).flat_map(|other| [(host, other), (other, host)]),
+            );
+        };
+        let all = hosts.all();
+        let working = async {
+            tokio::join!(
+                self.ledger.work(self.run, &all),
+                self.ledger.work(self.run, &all),
+                self.reshape(),
+                falls_behind
+            )
+        };
+        let _over = timeout(chance::millis(500..4000), working).await;
+        fates
+    }
+
+    /// Splits the first range, and moves each other partition at most once.
+    async fn reshape(&self) {
+        let client = self.run.hosts.client(Some(Duration::from_secs(1))).await;
+        let Ok(list) = client.latest().list_shards().await else { return };
+        let shards: Vec<u32> = list.shards.iter().skip(1).map(|it| it.shard).collect();
+        for name in [keys::COLLECTION, streams::COLLECTION] {
+            let Ok(described) = client.latest().describe_collection(name).await else { return };
+            let places = described.partitions.iter().filter_map(|it| it.place);
+            self.sources
+                .borrow_mut()
+                .extend((0..).zip(places).map(|(number, place)| ((name, number), place.shard)));
+        }
+        let of_parent = self.sources.borrow()[&(keys::COLLECTION, 0)];
+        self.sources.borrow_mut().insert((keys::COLLECTION, 2), of_parent);
+        let mut steps = vec![
+            (keys::COLLECTION, 0),
+            (keys::COLLECTION, 1),
+            (streams::COLLECTION, 0),
+            (streams::COLLECTION, 1),
+        ];
+        while !steps.is_empty() {
+            sleep(chance::millis(0..700)).await;
+            let done = match steps.remove(chance::below(steps.len() as u64).try_into().unwrap()) {
+                (keys::COLLECTION, 0) => {
+                    client.split_partition(keys::COLLECTION, 0, Some(b"b")).await.map(drop)
+                }
+                (name, number) => {
+                    client.move_partition(name, number, chance::one_of(&shards)).await.map(drop)
+                }
+            };
+            let _refused = done.inspect_err(refuse_internal);
+        }
+    }
+
+    /// Returns the acknowledged writes that the survivors have synced. The source of a finished move has given its copies up.
+    fn what_survivors_have(&self, fates: &Fates) -> BTreeSet<u64> {
+        let (acknowledged, lines) = (self.ledger.acknowledged.borrow(), log::lines(0));
+        let has_left = |name: &'static str, number: u32, shard: u32| {
+            let words = format!("the copy is complete collection={name} partition={number}");
+            self.sources.borrow().get(&(name, number)) == Some(&shard)
+                && lines.iter().any(|line| line.contains(&words))
+        };
+        let disks = fates.survivors.iter().map(|host| self.run.hosts.synced(*host));
+        let writes = disks.flat_map(|disk| ledger::writes_on(&disk, &hosts::data_dir()));
+        let held = writes.filter(|(shard, number)| match acknowledged.get(number) {
+            Some(Place::Event { partition, .. }) => {
+                !has_left(streams::COLLECTION, *partition, *shard)
+            }
+            Some(Place::Key(key)) if key.starts_with('a') => true,
+            Some(Place::Key(key)) => {
+                !has_left(keys::COLLECTION, if key.starts_with('b') { 2 } else { 1 }, *shard)
+            }
+            None => false,
+        });
+        held.map(|(_, number)| number).collect()
+    }
+
+    async fn strike(&self, fates: &Fates) {
+        let hosts = &self.run.hosts;
+        log::note(&format!("the disaster: {fates:?}"));
+        let left = [fates.survivors.as_slice(), &fates.emptied].concat();
+        let links = left
+            .iter()
+            .flat_map(|host| fates.lost.iter().flat_map(|lost| [(*host, *lost), (*lost, *host)]));
+        network::cut(links.filter(|_| fates.are_lost_running));
+        for host in fates.lost.iter().filter(|_| !fates.are_lost_running) {
+            hosts.kill(*host, chance::one_in(2).then_some(Loss::All));
+        }
+        hosts.set_apart(&fates.lost);
+        fates.emptied.iter().for_each(|host| hosts.renew_beside(*host, fates.survivors[0]));
+        for host in fates.survivors.iter().filter(|_| chance::one_in(3)) {
+            hosts.kill(*host, chance::one_in(2).then(faults::draw_loss));
+            hosts.start(*host, false);
+        }
+        sleep(chance::millis(300..2500)).await;
+    }
+
+    /// Runs the command until it has succeeded after the last fault, sometimes beside a second operator.
+    async fn recover_despite_faults(&self, fates: &Fates, seen: usize) {
+        let hosts = &self.run.hosts;
+        let interrupt = async || {
+            let (words, name, _) = chance::one_of(&STEPS);
+            let host = await_step(words, seen).await;
+            self.run.count(name);
+            let struck = match chance::below(4) {
+                0 => Vec::new(),
+                1 => fates.survivors.clone(),
+                _ => vec![chance::one_of(&[host, chance::one_of(&fates.survivors)])],
+            };
+            log::note(&format!("the command is stopped, and nodes {struck:?} restart"));
+            struck
+                .iter()
+                .for_each(|host| hosts.kill(*host, chance::one_in(2).then(faults::draw_loss)));
+            struck
+        };
+        let second = async {
+            if chance::one_in(3) {
+                self.recover(fates).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        let struck = tokio::select! {
+            biased;
+            struck = interrupt() => struck,
+            () = self.recover(fates) => return,
+            () = second => return,
+        };
+        sleep(chance::millis(0..1000)).await;
+        struck.into_iter().for_each(|host| hosts.start(host, false));
+        self.recover(fates).await;
+    }
+
+    /// Runs the command at one survivor after the other, and follows its hints, until it succeeds.
+    async fn recover(&self, fates: &Fates) {
+        let lost = fates.lost.iter().map(|host| u64::from(*host)).collect();
+        let mut asks = wire::RecoverRequest { lost, dry_run: true, ..Default::default() };
+        loop {
+            let host = chance::one_of(&fates.survivors);
+            let Some(client) = Hosts::hasty_client_of(host, Duration::from_secs(10)).await else {
+                sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            match client.latest().recover(asks.clone()).await {
+                Ok(plan) if asks.dry_run => {
+                    (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id)
+                }
+                Ok(done) => {
+                    self.run.count_up("changes", done.changes.len());
+                    return log::note(&format!("the recovery has ended: {done:?}"));
+                }
+                Err(error) => {
+                    let said = error.to_string();
+                    log::note(&format!("the operator is told: {said}"));
+                    refuse_internal(&error);
+                    let shard = said
+                        .split_once("no replica of shard ")
+                        .filter(|_| error.code() == ErrorCode::MemberRefused);
+                    asks.give_up.extend(
+                        shard.and_then(|(_, rest)| rest.split(' ').next()?.parse::<u32>().ok()),
+                    );
+                    sleep(Duration::from_millis(200)).await;
+                }
+            }
+        }
+    }
+
+    async fn await_ends(&self, lost: &[u8]) {
+        for host in lost {
+            let ending = async {
+                loop {
+                    match self.run.hosts.end_of(*host) {
+                        Some(end) => return end,
+                        None => sleep(Duration::from_millis(50)).await,
+                    }
+                }
+            };
+            let end = timeout(END_TIME_MAX, ending).await.unwrap_or_default();
+            assert!(end.contains("was declared lost"), "lost node {host} is not shut out: '{end}'");
+        }
+    }
+
+    /// Waits until the survivors are healthy, mostly after the lost nodes have joined again with empty disks.
+    async fn heal(&self, fates: &Fates, replicas: u32) {
+        let (run, hosts) = (self.run, &self.run.hosts);
+        self.awaited.set("the cluster is healthy");
+        let grows = hosts.all().len() - usize::from(hosts.has_standby()) < replicas as usize
+            || chance::one_in(4);
+        if grows {
+            hosts.set_apart(&[]);
+            fates.lost.iter().for_each(|host| hosts.renew_beside(*host, fates.survivors[0]));
+        }
+        let client = hosts.client(Some(Duration::from_secs(5))).await;
+        let rebalancing = async {
+            loop {
+                sleep(Duration::from_secs(1)).await;
+                if grows && replicas > 0 {
+                    let _too_early =
+                        client.latest().rebalance(wire::RebalanceRequest::default()).await;
+                }
+            }
+        };
+        tokio::select! {
+            () = operator::await_healthy(run) => {}
+            () = rebalancing => {}
+        }
+        for host in hosts.all() {
+            assert_eq!(hosts.end_of(host), None, "node {host} has ended");
+        }
+    }
+}
