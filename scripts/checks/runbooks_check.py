@@ -141,7 +141,7 @@ def site() -> None:
         cluster.run("collection create flights")
         cluster.run(f"batch-put {FLIGHTS} -c flights --key-column year,month,day,carrier,flight,origin,sched_dep_time")
         flights = cluster.run("scan -c flights -o csv --columns key,value")
-        cluster.run("consume flights --group billing --max-records 100000")
+        cluster.run("consume flights --group billing --count 100000")
         offsets = "consumer describe billing -o csv --columns partition,offset"
         committed = cluster.run(offsets)
         cluster.run("replication wait")

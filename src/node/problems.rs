@@ -272,7 +272,7 @@ fn report_layout(
                 let hint = if up < row.nodes.len() {
                     "start the nodes that are down, or wait until others have their replicas"
                 } else {
-                    "add nodes, and run: prkdb rebalance"
+                    "add nodes, or keep fewer replicas: prkdb rebalance --replicas N"
                 };
                 report(Degraded, "under_replicated", message, hint);
             }

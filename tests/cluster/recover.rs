@@ -169,7 +169,7 @@ fn a_catalogue_that_is_older_than_the_shards_follows_them() {
     let (catalogue, old) = (cluster.data(2).join("shard-0000000000"), cluster.home().join("old"));
     assert!(Command::new("cp").arg("-a").args([&catalogue, &old]).status().unwrap().success());
     cluster.start_again(&[2]);
-    cluster.insist(0, "partition split users:0 --at m");
+    cluster.insist(0, "partition split users:0 --at m --yes");
     wait_until("the child has moved", || {
         let rows = cluster.rows(0, "collection describe users");
         rows.iter().all(|row| row["state"] == "ok") && rows[0]["shard"] != rows[1]["shard"]

@@ -110,19 +110,9 @@ impl Disaster<'_> {
             come_back();
             std::future::pending::<()>().await;
         };
-        let old_side = async {
-            if fates.are_lost_running {
-                tokio::select! {
-                    () = self.ledger.work(run, &fates.lost) => {}
-                    _ = await_step("recovery: the fence", seen) => {}
-                }
-            }
-            std::future::pending::<()>().await;
-        };
         tokio::select! {
             () = self.recover_despite_faults(&fates, seen) => {}
             () = returns => {}
-            () = old_side => {}
         }
 
         self.awaited.set("the survivors serve");
@@ -232,7 +222,7 @@ impl Disaster<'_> {
         let shards: Vec<u32> = list.shards.iter().skip(1).map(|it| it.shard).collect();
         for name in [keys::COLLECTION, streams::COLLECTION] {
             let Ok(described) = client.latest().describe_collection(name).await else { return };
-            let places = described.partitions.iter().filter_map(|it| it.place);
+            let places = described.partitions.iter().filter_map(|it| it.place.as_ref());
             self.sources
                 .borrow_mut()
                 .extend((0..).zip(places).map(|(number, place)| ((name, number), place.shard)));
@@ -289,7 +279,11 @@ impl Disaster<'_> {
         let links = left
             .iter()
             .flat_map(|host| fates.lost.iter().flat_map(|lost| [(*host, *lost), (*lost, *host)]));
-        network::cut(links.filter(|_| fates.are_lost_running));
+        let links: Vec<_> = links.filter(|_| fates.are_lost_running).collect();
+        // For a while, the clients reach only the lost nodes.
+        network::cut(
+            links.iter().copied().chain(left.iter().flat_map(|host| [(0, *host), (*host, 0)])),
+        );
         for host in fates.lost.iter().filter(|_| !fates.are_lost_running) {
             hosts.kill(*host, chance::one_in(2).then_some(Loss::All));
         }
@@ -299,7 +293,15 @@ impl Disaster<'_> {
             hosts.kill(*host, chance::one_in(2).then(faults::draw_loss));
             hosts.start(*host, false);
         }
-        sleep(chance::millis(300..2500)).await;
+        let time = chance::millis(300..2500);
+        if fates.are_lost_running {
+            let _over = timeout(time, self.ledger.work(self.run, &fates.lost)).await;
+        } else {
+            sleep(time).await;
+        }
+        network::reset(0);
+        sleep(Duration::from_millis(10)).await;
+        network::cut(links);
     }
 
     /// Runs the command until it has succeeded after the last fault, sometimes beside a second operator.
@@ -396,20 +398,7 @@ impl Disaster<'_> {
             hosts.set_apart(&[]);
             fates.lost.iter().for_each(|host| hosts.renew_beside(*host, fates.survivors[0]));
         }
-        let client = hosts.client(Some(Duration::from_secs(5))).await;
-        let rebalancing = async {
-            loop {
-                sleep(Duration::from_secs(1)).await;
-                if grows && replicas > 0 {
-                    let _too_early =
-                        client.latest().rebalance(wire::RebalanceRequest::default()).await;
-                }
-            }
-        };
-        tokio::select! {
-            () = operator::await_healthy(run) => {}
-            () = rebalancing => {}
-        }
+        operator::await_healthy(run).await;
         for host in hosts.all() {
             assert_eq!(hosts.end_of(host), None, "node {host} has ended");
         }

@@ -123,10 +123,8 @@ impl Hosts {
 
     /// Starts one more node, which waits for a cluster. Returns its number.
     pub(crate) fn add_standby(&self) -> u8 {
-        let (number, first) = (
-            u8::try_from(self.0.borrow().len()).unwrap() + 1,
-            self.with(1, |host| host.config.clone()),
-        );
+        let number = u8::try_from(self.0.borrow().len()).unwrap() + 1;
+        let first = self.with(1, |host| host.config.clone());
         let listen = network::address(number, 9090).into();
         let config = Config {
             node_id: number.into(),

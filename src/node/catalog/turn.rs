@@ -180,7 +180,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Sends the shards the commands for a row that they have not applied yet.
-    pub(super) async fn update_shards(&self, row: &CollectionEntry) -> Result<(), Failure> {
+    pub(crate) async fn update_shards(&self, row: &CollectionEntry) -> Result<(), Failure> {
         let failed = if row.partitions.iter().any(|place| place.shard == 0) {
             let written = self.write(shards::missing_commands(self.node, row, 0)).await;
             written.err().map(|failure| (0, failure)).into_iter().collect()

@@ -126,7 +126,11 @@ impl Cluster<'_> {
 
     /// Returns the layout and its picture if they have to change.
     fn next_layout(self, layout: &Layout, dead: &BTreeSet<u64>) -> Option<(Layout, Picture)> {
-        let is_quiet = layout.rows.values().all(|row| row.founder.is_none());
+        // A recovery leaves rows short if too few nodes are left.
+        let is_quiet = layout
+            .rows
+            .values()
+            .all(|row| row.founder.is_none() && row.nodes.len() >= layout.replicas as usize);
         if is_quiet && dead.is_empty() && layout.leaving.is_empty() {
             return None;
         }

@@ -249,13 +249,18 @@ fn describe(node: &Node, survivors: &Survivors, plan: &Plan) -> v1::RecoverReply
     let catalog = node.catalog();
     let shard = |(shard, action): (&u32, &Action)| {
         let best = survivors.best(*shard).filter(|(_, replica)| replica.state.last.is_some());
-        let rows = catalog.live().filter(|row| {
-            *shard != 0 && (!row.name.is_hidden() || row.name.as_str() == crate::groups::COLLECTION)
-        });
-        let partitions = rows.flat_map(|row| {
+        let partitions = catalog.live().filter(|_| *shard != 0).flat_map(|row| {
             let here = row.partitions.iter().filter(|place| place.shard == *shard);
-            here.map(|place| format!("{}:{}", row.name, place.number))
+            here.map(|place| {
+                if row.name.is_hidden() {
+                    row.name.to_string()
+                } else {
+                    format!("{}:{}", row.name, place.number)
+                }
+            })
         });
+        let mut partitions: Vec<String> = partitions.collect();
+        partitions.dedup();
         v1::recover_reply::Shard {
             shard: *shard,
             is_given_up: !matches!(action, Action::Force { is_given_up: false }),
@@ -263,7 +268,7 @@ fn describe(node: &Node, survivors: &Survivors, plan: &Plan) -> v1::RecoverReply
             last_write_ms: best
                 .map(|(_, replica)| replica.state.last_write_ms)
                 .filter(|ms| *ms > 0),
-            partitions: partitions.collect(),
+            partitions,
         }
     };
     v1::RecoverReply {

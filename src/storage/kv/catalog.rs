@@ -186,13 +186,13 @@ impl Catalog {
         self.versions.contains_key(&Subject::Partition(partition.into()))
     }
 
-    /// Returns the highest number in frames that this shard hosts, or did, without annexes.
+    /// Returns the highest number in frames that this shard knows of, without annexes.
     pub fn last_hosted(&self) -> u32 {
         let mut numbers = self.versions.keys().rev().filter_map(|subject| match subject {
             Subject::Partition(number) => u32::try_from(*number).ok(),
             Subject::Collection(_) => None,
         });
-        numbers.find(|number| !is_annex(*number)).unwrap_or_default()
+        numbers.find(|number| !is_annex(*number)).unwrap_or_default().max(self.last_partition)
     }
 
     /// Returns the role of a hosted partition, if it has one.

@@ -117,6 +117,7 @@ pub(super) fn agree(
         // A catalogue without rows gets its first collection after the recovery.
         follower.agreement.rows.extend((!by_collection.is_empty()).then_some(row));
     }
+    follower.agreement.changes.dedup();
     follower.agreement
 }
 
@@ -363,9 +364,12 @@ impl Follower<'_> {
                 if let Some(parent) = parent_place.filter(|_| range.is_inheriting) {
                     place.shard = parent.shard;
                 }
-                self.agreement
-                    .changes
-                    .push(format!("partition {name} begins empty: no shard has it"));
+                let what = if row.name.is_hidden() {
+                    format!("a part of {}", row.name)
+                } else {
+                    format!("partition {name}")
+                };
+                self.agreement.changes.push(format!("{what} begins empty: no shard has it"));
             }
         }
     }

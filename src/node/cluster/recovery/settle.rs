@@ -71,6 +71,10 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     }
     changes.iter().for_each(|change| warn!("recovery: {change}"));
     info!(rows = rows.len(), "recovery: the catalogue follows the shards");
+    // The catalogue does not store the row of a dropped collection that it has forgotten.
+    for row in rows.iter().filter(|row| row.is_dropped) {
+        turn.update_shards(row).await?;
+    }
     turn.finish_changes().await?;
     for shard in node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default() {
         changes.extend(at_leader(node, shard, Step::LowerOffsets(Plain {})).await?.changes);

@@ -143,7 +143,13 @@ impl Group {
 
     async fn own_read_index(&self) -> Result<ReadIndex, String> {
         let read = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
-        let (id, _) = read.map_err(|error| error.to_string())?;
+        let (id, _) = read.map_err(|error| match error.api_error() {
+            // Its own text lists the whole membership.
+            Some(openraft::errors::LinearizableReadError::QuorumNotEnough(_)) => {
+                "no majority answered in time".to_owned()
+            }
+            _ => error.to_string(),
+        })?;
         Ok(ReadIndex { index: id.index(), own_term: Some(**id.committed_leader_id()) })
     }
 
