@@ -8,6 +8,7 @@
 #   groups  lets readers of a consumer group come, go, die and freeze for a minute, or --seconds N.
 #   power   cuts the power under a node, 500 times or --cuts N; needs root. --budget does not end it.
 #   world   simulates whole clusters under faults, from 300 new seeds or --seeds N. --budget does not end it.
+#   soak    runs three nodes under steady churn for an hour or [MINUTES], and fails if they keep growing. [BINARY] saves the build.
 #   seeds   runs all tests, those of clusters too, with 3 new seeds or --rounds N.
 # Every run has a new seed, which it prints; PRKDB_SEED=N repeats a run.
 # A tier is a file in tests/long, which gets the budget in seconds and the other options.
