@@ -127,7 +127,8 @@ impl CleanerParts {
                 Ok(()) => Ok(Duration::ZERO),
                 Err(reason) => {
                     debug!(shard = self.number, reason, "cannot purge the log; will retry");
-                    Ok(CHECK_INTERVAL)
+                    let earlier = self.shard.next_cleaning_without_purge();
+                    earlier.map_or(Ok(CHECK_INTERVAL), |job| self.clean(job, stop))
                 }
             },
             Some(CleanStep::Clean(job)) => self.clean(job, stop),

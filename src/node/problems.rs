@@ -7,7 +7,13 @@ use std::{cell::LazyCell, time::Duration};
 
 use prkdb_proto::v1;
 
-use super::{Node, cluster::Repair, condition::lacks_room, raft::Replica, shards::ShardHandle};
+use super::{
+    Node,
+    cluster::Repair,
+    condition::lacks_room,
+    raft::Replica,
+    shards::{Cause, ShardHandle},
+};
 
 /// `status` reports a disk with less free space than this.
 const DISK_LOW_PERCENT: u64 = 10;
@@ -57,6 +63,7 @@ pub const PROBLEMS: &[Problem] = &[
         advice: "Free space on the node's disk. One full follower only degrades the cluster.",
     },
     degraded("repairing", "Wait: the node [rebuilds a replica](../guide/repair.md). `prkdb status` names the cause."),
+    degraded("no_room", "A replica has no room for [the copy that it needs](../guide/repair.md#when-two-copies-do-not-fit): free space, or mend what `prkdb status` names."),
     degraded("under_replicated", "Start the node that is down. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
     degraded("rack_majority", "The loss of one rack would stop a shard: [spread the votes](../guide/grow.md#racks) over three racks."),
     degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck): `prkdb status` says why, and what helps."),
@@ -177,11 +184,16 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
 /// Returns the problems of the logs that keep a starting node from serving.
 pub fn of_lost_logs(node: &Node) -> Vec<v1::Reason> {
     let is_lost = |handle: &ShardHandle| {
-        !node.shards().has_row(handle.number)
-            && (handle.group.is_in_doubt() || node.cluster().repairs.is_filling(handle))
+        handle.group.is_in_doubt()
+            || node.cluster().repairs.is_filling(handle)
+            || node
+                .cluster()
+                .repairs
+                .finding(handle.number)
+                .is_some_and(|it| it.cause == Cause::NoRoom)
     };
-    node.shards()
-        .local()
+    let first = node.shards().numbers_everywhere().filter_map(|it| node.shards().both(it).next());
+    first
         .filter(|handle| is_lost(handle))
         .filter_map(|handle| of_log(node, handle.number, Some(&handle)))
         .collect()
@@ -197,12 +209,16 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
         Some(Repair { finding, obstacle: None, .. }) => {
             let message =
                 format!("shard {number} is being rebuilt from the other nodes: {}", finding.detail);
-            (
-                Degraded,
-                "repairing",
-                message,
-                "wait; if it happens again and again, replace the disk".to_owned(),
-            )
+            let verb = if finding.cause == Cause::NoRoom { "enlarge" } else { "replace" };
+            let hint = format!("wait; if it happens again and again, {verb} the disk");
+            (Degraded, "repairing", message, hint)
+        }
+        Some(Repair { finding, obstacle: Some(obstacle), .. })
+            if finding.cause == Cause::NoRoom =>
+        {
+            let message =
+                format!("shard {number} cannot catch up on this node: {}", finding.detail);
+            (Degraded, "no_room", message, obstacle)
         }
         Some(Repair { finding, obstacle: Some(obstacle), .. }) => {
             let lost = || format!("shard {number} is lost on this node: {}", finding.detail);

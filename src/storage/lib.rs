@@ -38,6 +38,7 @@ pub use shard::{
     Install, Installed, JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention,
     Piece, PieceCursor, PreparedSnapshot, SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, Shard, ShardCopy,
     ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint, TrimmedKeys, adopt,
+    room_for_copy,
 };
 pub use stream::{Bounds, SidecarDone, SidecarJob};
 pub use values::ValueReader;

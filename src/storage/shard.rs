@@ -48,7 +48,7 @@ pub use self::{
     clean::{CleanDone, CleanJob, CleanStep, Marked, NotCleaned, PASS_KEYS_MAX},
     copy::{CopyPart, ShardCopy, adopt},
     damage::LogRead,
-    install::{Install, Installed, PreparedSnapshot},
+    install::{Install, Installed, PreparedSnapshot, room_for_copy},
     read::{Found, Snapshot},
     reshape::{Piece, PieceCursor},
     retention::{PastRetention, TrimPoint},

@@ -22,23 +22,28 @@ fn has_cleaned(data: &Path) -> bool {
 fn write_until_cleaned(cluster: &Cluster, node: usize) -> String {
     let create = ["collection", "create", "c", "--partitions", "1", "--cleanup", "compact"];
     assert!(cluster.prkdb(node, &create).status.success());
-    let file = cluster.data(node).with_extension("tsv");
     let (mut round, mut value) = (0, String::new());
     wait_until("the log is cleaned", || {
         round += 1;
-        value = format!("{round}-{}", "x".repeat(500));
-        let mut text = String::new();
-        for number in 0..5000 {
-            writeln!(text, "k{}\t{value}", number % 100).unwrap();
-        }
-        fs::write(&file, text).unwrap();
-        let put = cluster.prkdb(
-            node,
-            &["batch-put", file.to_str().unwrap(), "--format", "tsv", "--collection", "c"],
-        );
-        assert!(put.status.success(), "{put:?}");
+        value = overwrite(cluster, node, round);
         has_cleaned(&cluster.data(node))
     });
+    value
+}
+
+/// Writes 2.5 MB to 100 keys; returns their value.
+fn overwrite(cluster: &Cluster, node: usize, round: u32) -> String {
+    let file = cluster.data(node).with_extension("tsv");
+    let (value, mut text) = (format!("{round}-{}", "x".repeat(500)), String::new());
+    for number in 0..5000 {
+        writeln!(text, "k{}\t{value}", number % 100).unwrap();
+    }
+    fs::write(&file, text).unwrap();
+    let put = cluster.prkdb(
+        node,
+        &["batch-put", file.to_str().unwrap(), "--format", "tsv", "--collection", "c"],
+    );
+    assert!(put.status.success(), "{put:?}");
     value
 }
 
@@ -69,6 +74,31 @@ async fn a_node_that_missed_what_is_gone_gets_a_snapshot() {
     cluster.start_again(&[behind]);
     let read = cluster.prkdb(behind, &["get", "--collection", "c", "k0"]);
     assert_eq!(read.stdout, b"new\n", "{read:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_is_kept_for_an_absent_voter_also_by_the_next_leader() {
+    let mut cluster = Cluster::new(3).with(&SMALL).without("--catch-up-bytes");
+    cluster.start_again(&[0, 1, 2]);
+    let leader = cluster.leader_among(&[0, 1, 2]).await;
+    let (behind, witness) = ((leader + 1) % 3, (leader + 2) % 3);
+    write_until_cleaned(&cluster, leader);
+    cluster.kill(&[behind]);
+    let mut value = String::new();
+    for round in 1000..1004 {
+        value = overwrite(&cluster, leader, round);
+        if round == 1001 {
+            // No leader of a later term has heard of the absent node.
+            cluster.signal(leader, "TERM");
+            assert_eq!(cluster.ended(leader), Some(0));
+            cluster.start_again(&[leader]);
+        }
+    }
+    let installed = cluster.count_logged(behind, INSTALLED);
+    cluster.start_again(&[behind]);
+    cluster.kill(&[witness]);
+    check(&cluster, behind, &value);
+    assert_eq!(cluster.count_logged(behind, INSTALLED), installed);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

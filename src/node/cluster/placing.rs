@@ -269,10 +269,11 @@ impl<'a> Cluster<'a> {
                 format!("node {to} takes no replicas: it is down, leaves, or is a standby");
             return Err(refused(message).with_hint("prkdb status"));
         };
-        if host.free < placed.bytes && !voters.contains(&to) {
-            let (bytes, free) = (placed.bytes, host.free);
+        let (bytes, free) = (placed.bytes, host.free);
+        let needed = prkdb_storage::room_for_copy(bytes, self.node.config().segment_bytes);
+        if free < needed && !voters.contains(&to) {
             return Err(refused(format!(
-                "shard {shard} has {bytes} bytes, and node {to} has room for {free}"
+                "shard {shard} has {bytes} bytes and needs {needed}, and node {to} has room for {free}"
             )));
         }
         placed.nodes.remove(&from);

@@ -1,10 +1,12 @@
 //! A node rebuilds a damaged or lost replica from the other nodes.
 //!
 //! It starts an empty replica with a new id, and asks the shard's leader to put that in the old one's place. A damaged
-//! replica serves and votes meanwhile. Only when a majority has stored the change are the old files deleted.
+//! replica serves and votes meanwhile. Only when a majority has stored the change are the old files deleted, unless the
+//! disk has no room for both (`room`).
 //!
 //! A replica that moves to this node is filled in the same way, and has no old one beside it.
 
+mod room;
 mod state;
 
 use std::{sync::Arc, time::Duration};
@@ -42,6 +44,8 @@ pub(super) enum Question {
     /// The next step for this new replica; 0 only asks whether the leader would fill one.
     Fill(u64),
     IsRemoved,
+    /// Whether the shard can do without the old replica until this new one votes.
+    IsSpare(u64),
 }
 
 /// Repairs, starts and deletes replicas as they need it, until the node stops.
@@ -128,6 +132,9 @@ async fn step(
     };
     if let Some(reason) = cluster.own_obstacle(shard, finding.cause, new.as_deref()) {
         return blocked(reason);
+    }
+    if let Some(pause) = room::make(node, shard, finding.cause, new.as_ref(), stop).await? {
+        return Ok(pause);
     }
     let id = new.as_ref().map_or(0, |new| new.group.replica());
     let Some(reply) =
@@ -284,7 +291,8 @@ impl Cluster<'_> {
             drop(handle.checkpointer.ask());
         }
         if !handle.group.is_damaged() {
-            self.repairs.forget_unbegun(handle.number);
+            self.repairs.forget_unbegun(handle.number, Cause::DamagedRecord);
+            self.watch_room(handle);
             return;
         }
         if handle.note_damage(|| handle.group.unreadable().unwrap_or_default()) {
@@ -332,31 +340,19 @@ impl Cluster<'_> {
     fn own_obstacle(self, shard: u32, cause: Cause, new: Option<&ShardHandle>) -> Option<String> {
         let config = self.node.config();
         if cause == Cause::Moved {
-            let needed =
-                self.reported_shard(shard, |_, led| led.log_bytes).filter(|_| new.is_none())?;
-            let (free, _) = self.disk_space();
-            return (needed > free)
-                .then(|| format!("it needs {needed} bytes, and {free} are free: free space"));
+            return None;
         }
         if new.is_none() && !config.repairs {
             return Some("the node runs with --no-repair".to_owned());
         }
-        // Whatever a leader has begun to fill is finished.
-        if new.is_some_and(|new| new.shard.log_state().last.is_some()) {
+        // A lack of room says nothing against the disk, and whatever a leader has begun to fill is finished.
+        if cause == Cause::NoRoom || new.is_some_and(|new| new.shard.log_state().last.is_some()) {
             return None;
         }
         let count = self.repairs.earlier_today(shard, self.node.clock().wall_ms());
-        if count >= config.repairs_per_day {
-            return Some(format!(
-                "the node has had {count} repairs in 24 hours (--repairs-per-day): replace its disk"
-            ));
-        }
-        let (needed, taken) =
-            files::sizes(self.node.disk(), &config.data_dir, shard, new.map(|new| &new.dir));
-        let free = self.node.disk().space(&config.data_dir).map_or(u64::MAX, |space| space.free);
-        (needed.saturating_sub(taken) > free).then(|| {
+        (count >= config.repairs_per_day).then(|| {
             format!(
-                "a second copy needs {needed} bytes: free space, or stop the node and empty its data directory"
+                "the node has had {count} repairs in 24 hours (--repairs-per-day): replace its disk"
             )
         })
     }
@@ -370,6 +366,7 @@ impl Cluster<'_> {
         let (new, asks_if_removed) = match question {
             Question::Fill(new) => (new, false),
             Question::IsRemoved => (0, true),
+            Question::IsSpare(new) => (new, true),
         };
         let from = Some(self.introduction());
         let request = v1::ReplaceRequest { from, shard, replica: new, asks_if_removed };

@@ -1,5 +1,7 @@
 //! The leader's side of a repair or a move: it checks the node that asks, and takes the next step in its shard.
 
+mod soundness;
+
 use std::time::Duration;
 
 use prkdb_proto::v1::{self, replace_reply::State};
@@ -32,6 +34,14 @@ impl Cluster<'_> {
             let leader = self.node.leader_elsewhere(asks.shard).map(|leader| leader.advertised);
             return v1::ReplaceReply { leader: leader.unwrap_or_default(), ..Default::default() };
         };
+        if asks.asks_if_removed && asks.replica != 0 {
+            let checked =
+                timeout(STEP_TIME_MAX, self.check_others_sound(&handle, &from, asks.replica)).await;
+            return match checked.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
+                Ok(()) => reply(State::Removed, String::new()),
+                Err(reason) => reply(State::Blocked, reason),
+            };
+        }
         let member =
             Member { address: from.address.clone(), node_id: from.node_id, is_standby: false };
         let is_own = |it: &Replica| node_of(self.node, it) == from.node_id && it.id != asks.replica;

@@ -30,6 +30,8 @@ const FILES_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum SnapshotData {
     /// The files of a shard at its last checkpoint.
     Taken(ShardCopy),
+    /// Such files that another replica has sent. Each is deleted when it is rewritten.
+    Received(ShardCopy),
     /// One that waits for its turn on another replica: verified, loaded, synced.
     Prepared(Arc<SnapshotVersion>, Box<PreparedSnapshot>),
 }
@@ -37,7 +39,7 @@ pub(super) enum SnapshotData {
 impl SnapshotData {
     fn version(&self) -> &SnapshotVersion {
         match self {
-            Self::Taken(copy) => &copy.version,
+            Self::Taken(copy) | Self::Received(copy) => &copy.version,
             Self::Prepared(version, _) => version,
         }
     }
@@ -123,8 +125,9 @@ impl Installer {
     ///
     /// Cancel safety: it is given up, and nothing was changed.
     pub(super) async fn prepare(&self, data: SnapshotData) -> Result<SnapshotData, io::Error> {
-        let copy = match data {
-            SnapshotData::Taken(copy) => copy,
+        let (copy, is_received) = match data {
+            SnapshotData::Taken(copy) => (copy, false),
+            SnapshotData::Received(copy) => (copy, true),
             prepared @ SnapshotData::Prepared(..) => return Ok(prepared),
         };
         // The clone counts a reference.
@@ -132,10 +135,15 @@ impl Installer {
         let waits = Arc::new(());
         let somebody = Arc::downgrade(&waits);
         let prepared = self.run(move |shard| {
-            shard.prepare_snapshot(&copy, &mut |_| match somebody.strong_count() {
+            let pace = &mut |_| match somebody.strong_count() {
                 0 => ControlFlow::Break(()),
                 _ => ControlFlow::Continue(()),
-            })
+            };
+            if is_received {
+                shard.prepare_received(copy, pace)
+            } else {
+                shard.prepare_snapshot(&copy, pace)
+            }
         });
         let prepared = prepared.await?;
         drop(waits);
@@ -159,7 +167,9 @@ impl Installer {
         }
         let mut prepared = match self.prepare(data).await? {
             SnapshotData::Prepared(_, prepared) => prepared,
-            SnapshotData::Taken(_) => return Err(io::Error::other("it was not prepared")),
+            SnapshotData::Taken(_) | SnapshotData::Received(_) => {
+                return Err(io::Error::other("it was not prepared"));
+            }
         };
         loop {
             let mark = self.shard.mark().map_err(io::Error::other)?;

@@ -25,13 +25,26 @@ pub(super) async fn serves(node: &Node) {
     }
     for number in node.shards().numbers_everywhere() {
         // Catch up on missed writes before serving requests. A repair may exchange the replica meanwhile.
-        while let Some(handle) = node.shards().get(number)
-            && let Err(reason) = handle.group.read_barrier().await
-        {
-            node.waits(format!("catching up with shard {number}: {reason}"));
+        while let Some(reason) = lag(node, number).await {
+            node.waits(
+                lost(node).unwrap_or_else(|| format!("catching up with shard {number}: {reason}")),
+            );
             tokio::time::sleep(PAUSE).await;
         }
     }
+}
+
+/// Returns why a shard that is on every node has not caught up here.
+async fn lag(node: &Node, number: u32) -> Option<String> {
+    match node.shards().get(number) {
+        Some(handle) => handle.group.read_barrier().await.err(),
+        None => (!node.shards().has_row(number)).then(|| "it is being rebuilt".to_owned()),
+    }
+}
+
+fn lost(node: &Node) -> Option<String> {
+    let reason = problems::of_lost_logs(node).into_iter().next()?;
+    Some(format!("{}; {}", reason.message, reason.hint))
 }
 
 /// Notes when this node has caught up in the shards that are on some nodes only: then the next node may stop.
@@ -77,8 +90,8 @@ fn begins(handle: &ShardHandle) -> bool {
 }
 
 fn missing(node: &Node) -> Option<String> {
-    if let Some(reason) = problems::of_lost_logs(node).into_iter().next() {
-        return Some(format!("{}; {}", reason.message, reason.hint));
+    if let Some(reason) = lost(node) {
+        return Some(reason);
     }
     for handle in node.shards().local().filter(|handle| !node.shards().has_row(handle.number)) {
         let number = handle.number;

@@ -142,24 +142,54 @@ pub(super) fn report_recovery(node: &Node, found: &Found<Open>) {
     }
 }
 
-/// Returns the bytes of the largest replica of a shard in a data directory, and those of the replica that is filled.
+/// The bytes of the replicas of one shard in a data directory, with the parts of snapshots that they have received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    /// The replica that is being filled.
+    pub(crate) new: u64,
+    /// All others.
+    pub(crate) old: u64,
+    /// The largest of the others, without a snapshot.
+    pub(crate) largest_old: u64,
+}
+
 pub(crate) fn sizes(
     disk: &dyn Disk,
     data_dir: &Path,
     shard: u32,
     filling: Option<&ReplicaDir>,
-) -> (u64, u64) {
+) -> Sizes {
     let size = |path: &Path| -> u64 {
         let names = disk.list(path).into_iter().flatten();
         names.filter_map(|name| disk.open(&path.join(name), Access::Read).ok()?.len().ok()).sum()
     };
-    let dirs = ReplicaDir::list(disk, data_dir).unwrap_or_default();
-    let largest = dirs.iter().filter(|dir| dir.shard() == shard).map(|dir| size(dir.path())).max();
-    (largest.unwrap_or(0), filling.map_or(0, |dir| size(dir.path()) + size(&dir.incoming())))
+    let (dirs, mut sizes) =
+        (ReplicaDir::list(disk, data_dir).unwrap_or_default(), Sizes::default());
+    for dir in dirs.iter().filter(|dir| dir.shard() == shard) {
+        let (own, received) = (size(dir.path()), size(&dir.incoming()));
+        if Some(dir) == filling {
+            sizes.new = own + received;
+        } else {
+            sizes.old += own + received;
+            sizes.largest_old = sizes.largest_old.max(own);
+        }
+    }
+    sizes
 }
 
 /// Deletes the replicas of a shard, except a new one that has taken their place: that one loses its note.
 pub(crate) fn remove_replicas(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    shard: u32,
+    new: Option<&ReplicaDir>,
+) -> Result<(), NodeError> {
+    remove_other_replicas(disk, data_dir, shard, new)?;
+    Ok(new.map_or(Ok(()), |new| new.erase(disk, Note::Filling))?)
+}
+
+/// Deletes the replicas of a shard, except one. After a power cut, each is whole or gone.
+pub(crate) fn remove_other_replicas(
     disk: &dyn Disk,
     data_dir: &Path,
     shard: u32,
@@ -172,7 +202,6 @@ pub(crate) fn remove_replicas(
         disk.rename(old.path(), &old.sibling(REMOVED)).map_err(failed("remove", old.path()))?;
     }
     disk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
-    new.map_or(Ok(()), |new| new.erase(disk, Note::Filling))?;
     remove_leftovers(disk, data_dir);
     Ok(())
 }

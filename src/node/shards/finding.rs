@@ -15,18 +15,21 @@ pub enum Cause {
     Missing,
     /// The replica lacks entries that it has acknowledged, or has been replaced before.
     OldCopy,
+    /// The replica needs a snapshot, and the disk has no room for that beside its files.
+    NoRoom,
     /// Nothing is wrong: the layout gives the node a replica that it has not had.
     Moved,
 }
 
 impl Cause {
     /// The causes of repairs.
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::DamagedRecord,
         Self::DamagedLog,
         Self::DamagedIdentity,
         Self::Missing,
         Self::OldCopy,
+        Self::NoRoom,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -36,6 +39,7 @@ impl Cause {
             Self::DamagedIdentity => "damaged_identity",
             Self::Missing => "missing",
             Self::OldCopy => "old_copy",
+            Self::NoRoom => "no_room",
             Self::Moved => "moved",
         }
     }

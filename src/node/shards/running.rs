@@ -123,6 +123,7 @@ impl Running {
             disk: Arc::clone(&node.disk),
             incoming: dir.incoming(),
             catch_up_bytes: config.catch_up_bytes,
+            segment_bytes: config.segment_bytes,
             heartbeat: config.heartbeat,
             election_timeout,
             cut_tail,

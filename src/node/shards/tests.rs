@@ -1,9 +1,20 @@
-//! One shard stops and starts while the others serve.
+//! One shard stops and starts while the others serve, and one is deleted.
+
+use std::{collections::BTreeSet, path::Path};
 
 use bytes::Bytes;
-use prkdb_storage::sequencer::{Condition, WriteRequest};
+use prkdb_storage::{
+    clock::SeededRng,
+    dir::{Note, ReplicaDir},
+    disk::{
+        Disk as _,
+        sim::{Loss, SimDisk},
+    },
+    sequencer::{Condition, WriteRequest},
+};
 use prkdb_types::{CollectionName, CollectionSettings, ErrorCode, Placement};
 
+use super::files;
 use crate::{
     Config, Node, catalog,
     condition::not_ready,
@@ -28,6 +39,35 @@ async fn put(node: &Node, number: u32) -> Result<u64, Failure> {
         headers: Vec::new(),
     };
     node.write(place.shard, request, None).await.map(|written| written.base_offset)
+}
+
+#[test]
+fn a_replica_that_makes_room_is_whole_or_gone_after_any_power_cut() {
+    let (disk, root) = (SimDisk::new(), Path::new("/"));
+    let old = ReplicaDir::first(root, 1);
+    for dir in [old.path(), &old.incoming()] {
+        disk.create_dir(dir).unwrap();
+        for name in ["a", "b", "c"] {
+            disk.create(&dir.join(name)).unwrap().sync_all().unwrap();
+        }
+        disk.sync_dir(dir).unwrap();
+    }
+    let new = ReplicaDir::create(&disk, root, 1, "", &mut SeededRng::new(1)).unwrap();
+    disk.record();
+    files::remove_other_replicas(&disk, root, 1, Some(&new)).unwrap();
+    let mut outcomes = BTreeSet::new();
+    for image in disk.take_recording().into_iter().chain([disk.image()]) {
+        for loss in Loss::every(image.unsynced_count(), 0..8) {
+            let crashed = image.crash(loss);
+            assert!(
+                new.has(&crashed, Note::Filling).unwrap(),
+                "the new replica is not trusted yet"
+            );
+            outcomes.insert(crashed.list(old.path()).ok().map(|names| names.len()));
+        }
+    }
+    assert_eq!(outcomes, [None, Some(3)].into());
+    assert_eq!(disk.list(root).unwrap().len(), 1, "only the new replica is left");
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.segment_bytes, args.segment_bytes);
     config.writes_directly = args.direct_writes;
     set(&mut config.checkpoint_bytes, args.checkpoint_bytes);
-    set(&mut config.catch_up_bytes, args.catch_up_bytes);
+    config.catch_up_bytes = args.catch_up_bytes;
     set(&mut config.heartbeat, args.heartbeat);
     set(&mut config.election_timeout, args.election_timeout);
     set(&mut config.shutdown_timeout, args.shutdown_timeout);

@@ -108,7 +108,7 @@ fn limits(config: &Config) -> Keys {
         ("segment_bytes", number(config.segment_bytes)),
         ("direct_writes", Some(config.writes_directly.into())),
         ("checkpoint_bytes", number(config.checkpoint_bytes)),
-        ("catch_up_bytes", number(config.catch_up_bytes)),
+        ("catch_up_bytes", config.catch_up_bytes.and_then(number)),
         ("election_timeout", text(format_args!("{}..{}", time(shortest), time(longest)))),
         ("heartbeat", text(time(config.heartbeat))),
         ("max_key", number(config.max_key)),

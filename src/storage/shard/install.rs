@@ -2,7 +2,7 @@
 //!
 //! 1. *Prepare*, concurrently with the writer: the segments of the copy are written as history segments of this log,
 //!    each byte where it was; the checkpoint is loaded, pointed at them, and written as one of this shard. All of it is
-//!    verified and synced, but no manifest names it yet.
+//!    verified and synced, but no manifest names it yet. A received file is deleted as soon as it is rewritten.
 //! 2. *Install*, in one short step: a manifest names the history segments, and from where on the own log is
 //!    read. Its rename commits, as that of a cleaning does. Then the state is exchanged.
 //!
@@ -12,6 +12,7 @@
 mod reseed;
 
 use std::{
+    borrow::Borrow,
     ops::ControlFlow,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
@@ -22,8 +23,8 @@ use crate::{
     StorageError,
     bug::bug,
     checkpoint::{
-        Loaded, MANIFEST, Manifest, Renumber, checkpoint_name, checkpoint_room, commit, load_copy,
-        stage, write_checkpoint,
+        Loaded, MANIFEST, Manifest, Renumber, checkpoint_name, commit, load_copy, stage,
+        write_checkpoint,
     },
     disk::Disk,
     kv::state::State,
@@ -35,6 +36,19 @@ use crate::{
     },
     stream::StreamIndex,
 };
+
+/// The sidecars of a log of single puts take up to this part of its size.
+const SIDECAR_DIVISOR: u64 = 16;
+/// Free space that remains after a copy, for the first segments of the log.
+const SPARE_BYTES: u64 = 16 << 20;
+
+/// Returns the free space that a node needs to take a copy of a shard of `bytes`: the copy with its sidecars, and one
+/// segment that is being rewritten.
+pub fn room_for_copy(bytes: u64, segment_bytes: u64) -> u64 {
+    bytes
+        .saturating_add(bytes / SIDECAR_DIVISOR + SPARE_BYTES)
+        .saturating_add(bytes.min(segment_bytes))
+}
 
 /// A snapshot that was verified, loaded and synced, and not installed. Dropping it discards its files.
 #[derive(Debug)]
@@ -136,6 +150,32 @@ impl Shard {
         copy: &ShardCopy,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<PreparedSnapshot, StorageError> {
+        self.prepare(copy, pace, &|_| {})
+    }
+
+    /// As [`Shard::prepare_snapshot`], for files that were received on this shard's disk. It deletes each of them once it is
+    /// rewritten, so the disk never holds the copy twice.
+    ///
+    /// # Errors
+    /// As [`Shard::prepare_snapshot`]. Some of the received files may be gone then.
+    pub fn prepare_received(
+        &self,
+        copy: ShardCopy,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<PreparedSnapshot, StorageError> {
+        let disk = self.home().disk;
+        // The caller removes what is left of the directory.
+        self.prepare(copy, pace, &|path| drop(disk.remove(path)))
+    }
+
+    /// `used` is called with each file of the copy that is no longer needed.
+    fn prepare(
+        &self,
+        held: impl Borrow<ShardCopy>,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+        used: &dyn Fn(&Path),
+    ) -> Result<PreparedSnapshot, StorageError> {
+        let copy = held.borrow();
         let applied = copy.version.applied;
         let home = self.home();
         let manifest = self.manifest_of(copy, &home)?;
@@ -147,10 +187,13 @@ impl Shard {
         }
         let checkpoint =
             copy.part(&checkpoint_name(manifest.resume.log_id, manifest.generation))?;
-        let other = manifest.resume.hard_state;
+        let (other, checkpoint_path) = (manifest.resume.hard_state, checkpoint.1.to_path_buf());
         let disk_and_dir = (&home.disk, home.dir.as_path());
         let loaded =
             load_copy(checkpoint, manifest, disk_and_dir, self.producer_bytes_max, &renumber)?;
+        // A deleted file keeps its space while it is open.
+        drop(held);
+        used(&checkpoint_path);
         let Loaded { state, streams, .. } = loaded;
         let mut contents = Contents { state, streams: streams.moved_to(home.log_id) };
         let mut files = Files { disk: Arc::clone(&home.disk), paths: Vec::new() };
@@ -158,7 +201,9 @@ impl Shard {
         for source in sources {
             let path = home.path(source.new);
             files.paths.extend([path.with_extension("index"), path]);
+            let received = source.path().to_path_buf();
             let (segment, tracks) = source.write(&home, pace)?;
+            used(&received);
             contents.streams.restored(segment.number, tracks);
             contents.write_sidecars();
             segments.push(segment);
@@ -190,10 +235,6 @@ impl Shard {
             return Err(refuse("its manifest names another entry"));
         }
         self.check_newer(applied, self.applied().0)?;
-        let space = home.disk.space(&home.dir).map_err(StorageError::io("measure", &home.dir))?;
-        if space.free < copy.version.bytes.saturating_add(checkpoint_room()) {
-            return Err(refuse("the disk has no room for it"));
-        }
         Ok(manifest)
     }
 

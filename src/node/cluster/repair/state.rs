@@ -70,13 +70,13 @@ impl Repairs {
         });
     }
 
-    /// Forgets a repair of damage that a later reading has not found, if there is no new replica yet.
-    pub(super) fn forget_unbegun(&self, shard: u32) {
-        let is_unbegun = |it: &Repair| it.new.is_none() && it.finding.cause == Cause::DamagedRecord;
+    /// Forgets a repair whose cause has gone, if there is no new replica yet.
+    pub(super) fn forget_unbegun(&self, shard: u32, cause: Cause) {
+        let is_unbegun = |it: &Repair| it.new.is_none() && it.finding.cause == cause;
         lock(&self.0).open.retain(|number, repair| *number != shard || !is_unbegun(repair));
     }
 
-    /// Forgets the repair of a shard that has left the node.
+    /// Forgets the repair of a shard that has left the node, or needs none any more.
     pub(crate) fn cancel(&self, shard: u32) {
         lock(&self.0).open.remove(&shard);
     }
@@ -91,7 +91,10 @@ impl Repairs {
     /// Sets why a repair does not go on; `None` if it does.
     pub(super) fn block(&self, shard: u32, obstacle: Option<String>) {
         if let Some(repair) = lock(&self.0).open.get_mut(&shard) {
-            if let Some(reason) = obstacle.as_ref().filter(|_| repair.obstacle != obstacle) {
+            // Free space changes all the time.
+            let words = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "");
+            let known = repair.obstacle.as_deref().map(words);
+            if let Some(reason) = obstacle.as_ref().filter(|it| known != Some(words(it))) {
                 warn!(shard, reason, "a new replica has to wait");
             }
             repair.obstacle = obstacle;
@@ -107,7 +110,7 @@ impl Repairs {
         }
         *known.ended.entry((shard, finding.cause)).or_default() += 1;
         known.history.retain(|at| at.abs_diff(now_ms) < DAY_MS);
-        known.history.insert(began_ms);
+        known.history.extend((finding.cause != Cause::NoRoom).then_some(began_ms));
         let lines: Vec<String> = known.history.iter().map(i64::to_string).collect();
         drop(known);
         info!(shard, cause = finding.cause.name(), ms = now_ms - began_ms, "a replica is repaired");

@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use prkdb_proto::v1;
 use prkdb_storage::log::entry::LogId;
 
-use super::{Group, Leadership};
+use super::{Group, Leadership, Replica};
 use crate::{
     NodeError,
     raft::{connections::Purpose, transfer::Transfer},
@@ -15,6 +15,8 @@ use crate::{
 const PURGE_LIMIT: Duration = Duration::from_secs(10);
 /// Time limit for asking the leader which entries are needed.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+/// Garbage that may be kept for a replica of a small shard, if the disk has room.
+const KEPT_GARBAGE_BYTES_MIN: u64 = 1 << 30;
 
 impl Group {
     /// Moves the purge mark to an entry that a checkpoint covers.
@@ -45,15 +47,25 @@ impl Group {
         purged.await.map(drop).map_err(|error| failed(error.to_string()))
     }
 
-    /// Moves the purge mark to an entry that a checkpoint covers, unless a replica that is not far
-    /// behind needs earlier entries.
+    /// Moves the purge mark to an entry that a checkpoint covers, unless earlier entries are kept for
+    /// a replica that is behind. Then it moves the mark as far as that replica allows.
     ///
     /// # Errors
     /// As [`Group::purge`]; also if the entries are needed, or may be.
     pub(crate) async fn purge_shared(&self, up_to: LogId) -> Result<(), String> {
         if self.replicas().iter().any(|one| one.id != self.replica()) {
             let shared = self.shared_index().await?;
-            if up_to.index > shared {
+            // A follower keeps the entries in case it becomes the leader, and its disk may be smaller.
+            let is_kept = || {
+                self.options.catch_up_bytes.is_some()
+                    || matches!(self.leadership(), Leadership::Leading(_))
+                    || self.keeps_after(shared.max(self.purged_index()))
+            };
+            if up_to.index > shared && is_kept() {
+                let allowed = self.shard.log_id_at(shared).filter(|_| shared > self.purged_index());
+                if let Some(allowed) = allowed {
+                    self.purge(allowed).await.map_err(|error| error.to_string())?;
+                }
                 return Err(format!("another replica needs the log from entry {shared} on"));
             }
         }
@@ -116,19 +128,37 @@ impl Group {
         if !matches!(self.leadership(), Leadership::Leading(_)) {
             return Err("this replica does not lead".to_owned());
         }
-        let has =
-            self.replicas().into_iter().filter(|one| one.id != self.replica()).filter_map(|one| {
-                let matched = one.matched.unwrap_or(0);
-                let has = match self.links.transfers.of(one.id) {
-                    // The replica needs the entries after its snapshot, however long the transfer takes.
-                    Some(Transfer::Underway(index)) => return Some(index.max(matched)),
-                    Some(Transfer::Done(index)) => index.max(matched),
-                    None => matched,
-                };
-                let is_near =
-                    self.shard.bytes_after(has).is_some_and(|it| it <= self.options.catch_up_bytes);
-                is_near.then_some(has)
-            });
-        Ok(has.min().unwrap_or(u64::MAX))
+        let others = self.replicas().into_iter().filter(|one| one.id != self.replica());
+        Ok(others.filter_map(|one| self.kept_for(&one)).min().unwrap_or(u64::MAX))
+    }
+
+    /// Returns the entry after which the log is kept for a replica; `None` if it will get a snapshot.
+    fn kept_for(&self, replica: &Replica) -> Option<u64> {
+        // A new leader does not know what an absent voter has. The leader before it has not purged beyond that.
+        let unknown = || if replica.is_voter { self.purged_index() } else { 0 };
+        let matched = replica.matched.unwrap_or_else(unknown);
+        let has = match self.links.transfers.of(replica.id) {
+            // The replica needs the entries after its snapshot, however long the transfer takes.
+            Some(Transfer::Underway(index)) => return Some(index.max(matched)),
+            Some(Transfer::Done(index)) => index.max(matched),
+            None => matched,
+        };
+        // A full disk is no reason to send a snapshot to a replica that follows closely.
+        let follows = self.options.catch_up_bytes.is_none()
+            && replica.silence.is_some_and(|time| time <= self.options.silence_max())
+            && self.is_near(replica);
+        (follows || self.keeps_after(has)).then_some(has)
+    }
+
+    /// Returns whether this replica can keep the entries after one for another replica.
+    fn keeps_after(&self, index: u64) -> bool {
+        match self.options.catch_up_bytes {
+            Some(limit) => self.shard.bytes_after(index).is_some_and(|bytes| bytes <= limit),
+            None => self.shard.can_keep_after(index, KEPT_GARBAGE_BYTES_MIN),
+        }
+    }
+
+    fn purged_index(&self) -> u64 {
+        self.shard.log_state().purged.map_or(0, |mark| mark.index)
     }
 }

@@ -17,7 +17,7 @@ use crate::raft::{
     snapshot::{SnapshotData, meta},
     transfer::{
         WORKING_EVERY,
-        inbox::{self, Inbox},
+        inbox::{self, Inbox, Offered},
     },
     types::{TypeConfig, to_vote},
 };
@@ -69,7 +69,10 @@ impl Group {
             let end = match end {
                 Ok(ballot) => Ok(reply(snapshot_reply::Result::Installed(ballot))),
                 Err(error) => {
-                    warn!(shard, %error, "a snapshot of the leader was not installed");
+                    // The leader repeats its offer many times a second, and the repair logs a lack of room once.
+                    if group.refused_snapshot().is_none() {
+                        warn!(shard, %error, "a snapshot of the leader was not installed");
+                    }
                     Err(error.to_string())
                 }
             };
@@ -94,6 +97,7 @@ impl Group {
         }
         let (disk, dir) = (Arc::clone(&self.options.disk), self.options.incoming.clone());
         let mut inbox = off_runtime(move || Inbox::open(disk, dir, &offer.files)).await??;
+        self.check_room(inbox.offered())?;
         say_held(inbox.held()).await;
         while !inbox.is_whole() {
             let request = requests.next().await.transpose().map_err(io::Error::other)?;
@@ -109,6 +113,8 @@ impl Group {
             written?;
             inbox = back;
         }
+        // The transfer may have taken hours.
+        self.check_room(inbox.offered())?;
         let dir = inbox.dir().to_path_buf();
         drop(inbox);
         let installed = self.install(&dir, vote).await;
@@ -119,6 +125,24 @@ impl Group {
             off_runtime(move || inbox::remove(disk.as_ref(), &dir)).await??;
         }
         installed
+    }
+
+    fn check_room(&self, offered: Offered) -> io::Result<()> {
+        let needed = offered.needed_bytes(self.options.segment_bytes);
+        let free = self.options.disk.space(&self.options.incoming)?.free;
+        self.refused.store((needed > free).then(|| Arc::new((offered, self.shard.revision()))));
+        if needed > free {
+            let reason = format!("a snapshot needs {needed} bytes, and {free} are free");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
+        }
+        Ok(())
+    }
+
+    /// Returns the snapshot that this replica needs, and has refused for lack of room.
+    pub(crate) fn refused_snapshot(&self) -> Option<Offered> {
+        let (offered, applied) = **self.refused.load().as_ref()?;
+        // Another leader may still have the entries.
+        (applied == self.shard.revision()).then_some(offered)
     }
 
     /// Verifies the files and makes them the state of this replica.
@@ -136,7 +160,7 @@ impl Group {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         // A failed installation ends consensus, so do all fallible steps before it.
-        let prepared = self.installer.prepare(SnapshotData::Taken(copy)).await;
+        let prepared = self.installer.prepare(SnapshotData::Received(copy)).await;
         let snapshot = prepared.map_err(|error| {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<StorageError>());
             match cause {

@@ -8,7 +8,10 @@ use std::{
 };
 
 use prkdb_proto::v1::snapshot_request::{File, Piece};
-use prkdb_storage::disk::{Access, Disk, DiskFile};
+use prkdb_storage::{
+    disk::{Access, Disk, DiskFile},
+    room_for_copy,
+};
 
 /// The one file whose content changes under its name: it is always sent.
 const MANIFEST: &str = "MANIFEST";
@@ -30,6 +33,20 @@ struct Arriving {
     held: u64,
 }
 
+/// The size of a snapshot, and how much of it has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Offered {
+    pub(crate) bytes: u64,
+    pub(crate) held: u64,
+}
+
+impl Offered {
+    /// Returns the free space that is still needed to install it.
+    pub(crate) fn needed_bytes(self, segment_bytes: u64) -> u64 {
+        room_for_copy(self.bytes, segment_bytes).saturating_sub(self.held)
+    }
+}
+
 fn refused(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
@@ -44,7 +61,7 @@ impl Inbox {
     /// Opens the directory for an offer. Removes the files of other offers, and keeps the rest.
     ///
     /// # Errors
-    /// `InvalidInput` for invalid names, `StorageFull`, and the errors of the disk.
+    /// `InvalidInput` for invalid names, and the errors of the disk.
     pub(in crate::raft) fn open(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -81,21 +98,12 @@ impl Inbox {
             // The list needs its own copy.
             files.push(Arriving { name: name.clone(), bytes: *bytes, held });
         }
-        let inbox = Self { disk, dir, files, open: None };
-        inbox.check_room()?;
-        Ok(inbox)
+        Ok(Self { disk, dir, files, open: None })
     }
 
-    /// Installation needs space for a second copy of the files.
-    fn check_room(&self) -> io::Result<()> {
-        let all: u64 = self.files.iter().map(|file| file.bytes).sum();
-        let missing = all - self.held().iter().sum::<u64>();
-        let free = self.disk.space(&self.dir)?.free;
-        if free < all.saturating_add(missing) {
-            let reason = format!("a snapshot of {all} bytes has no room: {free} bytes are free");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
-        }
-        Ok(())
+    pub(in crate::raft) fn offered(&self) -> Offered {
+        let bytes = self.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+        Offered { bytes, held: self.files.iter().map(|file| file.held).sum() }
     }
 
     /// Returns how many bytes of each file are here.
@@ -201,9 +209,20 @@ mod tests {
         }
         let twice = [file("a", 1), file("a", 1)];
         assert!(Inbox::open(Arc::new(RealDisk), home.path().join("incoming"), &twice).is_err());
-        let huge = [file("a", u64::MAX / 4)];
-        let full =
-            Inbox::open(Arc::new(RealDisk), home.path().join("incoming"), &huge).unwrap_err();
-        assert_eq!(full.kind(), io::ErrorKind::StorageFull);
+    }
+
+    #[test]
+    fn a_snapshot_needs_room_for_one_copy_less_what_has_arrived() {
+        let home = tempfile::tempdir().unwrap();
+        let open = |offer: &[File]| {
+            Inbox::open(Arc::new(RealDisk), home.path().join("incoming"), offer).unwrap()
+        };
+        let mut inbox = open(&[file("a", 60 << 30), file("b", 40 << 30)]);
+        let needed = inbox.offered().needed_bytes(256 << 20);
+        assert!((100 << 30..107 << 30).contains(&needed), "{needed}");
+        inbox.write(&piece(0, 0, "abcd")).unwrap();
+        assert_eq!(inbox.offered().needed_bytes(256 << 20), needed - 4);
+        let huge = open(&[file("c", u64::MAX), file("d", u64::MAX)]);
+        assert_eq!(huge.offered().needed_bytes(u64::MAX), u64::MAX);
     }
 }

@@ -1,8 +1,8 @@
 //! Snapshots on their way from a leader to a replica, as files.
 //!
 //! The leader offers its files, the replica says which bytes it has, and gets the rest ([`send`]).
-//! They lie in a directory beside the shard's ([`inbox`]) until all are there; then they are
-//! verified, made durable and installed as one ([`Group::receive`](super::Group::receive)). After a
+//! They lie in a directory beside the shard's ([`inbox`]) until all are there; then each is
+//! verified, rewritten and deleted, and all are installed as one ([`Group::receive`](super::Group::receive)). After a
 //! break the next offer continues: a file's name says which log it is of, and what is written in a
 //! log never changes.
 

@@ -8,7 +8,8 @@ use super::{
     remaining::keeps_tombstones,
 };
 use crate::{
-    log::segment::SEGMENT_HEADER_BYTES,
+    checkpoint::checkpoint_room,
+    log::{is_history, segment::SEGMENT_HEADER_BYTES},
     stream::{StreamIndex, Tombstones},
 };
 
@@ -27,12 +28,42 @@ impl Shard {
 
     /// Returns the next step of cleaning; `None` if none pays off.
     pub fn next_cleaning(&self) -> Option<CleanStep> {
-        let step = self.plan_cleaning();
+        let step = self.plan_cleaning(true);
         let mut known = self.checkpoints();
         known.is_beyond_bound = step.is_none()
             && !known.retired.is_empty()
             && self.is_beyond_bound(known.retired_bytes());
         step
+    }
+
+    /// As [`Shard::next_cleaning`], while the purge mark cannot move: it looks only at the segments before the mark.
+    pub fn next_cleaning_without_purge(&self) -> Option<CleanJob> {
+        match self.plan_cleaning(false)? {
+            CleanStep::Clean(job) => Some(job),
+            CleanStep::Purge(_) => None,
+        }
+    }
+
+    /// Returns whether the entries after an index are worth keeping for a replica that lacks them.
+    ///
+    /// Their garbage cannot be cleaned meanwhile. It may take as much space as is still free. It may also be as large as the live
+    /// data, beyond which a copy of the shard is the shorter way, or as `garbage_bytes_min`.
+    pub fn can_keep_after(&self, index: u64, garbage_bytes_min: u64) -> bool {
+        if self.bytes_after(index).is_none() || self.lacks_room_to_wait() {
+            return false;
+        }
+        let Some(first) = self.log().segment_of(index + 1) else { return true };
+        let (mut kept, mut live) = (0, 0);
+        let (sealed, stream) = (self.entry_bytes_before(u64::MAX), self.stream());
+        for (number, bytes) in sealed.into_iter().filter(|(it, _)| stream.is_finished(*it)) {
+            let garbage = stream.garbage_of(number, bytes).bytes;
+            live += bytes.saturating_sub(garbage);
+            if number >= first && !is_history(number) {
+                kept += garbage;
+            }
+        }
+        drop(stream);
+        kept <= live.max(garbage_bytes_min) && kept <= self.free_bytes()
     }
 
     /// Returns whether the log is larger than its live data allow, with the files that wait for a checkpoint.
@@ -45,7 +76,7 @@ impl Shard {
         garbage + retired_bytes > live + SPARE_SEGMENTS * self.segment_bytes_max
     }
 
-    fn plan_cleaning(&self) -> Option<CleanStep> {
+    fn plan_cleaning(&self, may_purge: bool) -> Option<CleanStep> {
         let has_retired = !self.checkpoints().retired.is_empty();
         let is_short_of_room = has_retired && self.lacks_room_to_wait();
         let installs = {
@@ -58,7 +89,7 @@ impl Shard {
         };
         self.follow_rules()?;
         self.weigh();
-        let (mut candidates, tombstones) = self.candidates()?;
+        let (mut candidates, tombstones) = self.candidates(may_purge)?;
         postpone(&mut candidates, self.segment_bytes_max, || self.lacks_room_to_wait());
         let run = choose(&candidates, self.segment_bytes_max)
             .or_else(|| Some(vec![make_way(&candidates, &tombstones)?]))?;
@@ -91,9 +122,18 @@ impl Shard {
     /// Returns whether space must be freed now, even if that takes more writes.
     fn lacks_room_to_wait(&self) -> bool {
         let bytes = self.checkpoints().bytes.saturating_add(self.segment_bytes_max);
+        self.free_bytes() < bytes.saturating_mul(ROOM_FOR) || self.disk_is_full()
+    }
+
+    /// Returns whether the disk has room for a checkpoint that frees no space, such as that of a snapshot.
+    pub fn has_room_for_checkpoint(&self) -> bool {
+        let bytes = self.checkpoints().bytes;
+        self.free_bytes() >= bytes.saturating_add(checkpoint_room())
+    }
+
+    fn free_bytes(&self) -> u64 {
         let home = self.home();
-        let free = home.disk.space(&home.dir).map_or(0, |space| space.free);
-        free < bytes.saturating_mul(ROOM_FOR) || self.disk_is_full()
+        home.disk.space(&home.dir).map_or(0, |space| space.free)
     }
 
     /// Returns the sealed segments before one, each with the bytes of its entries.
@@ -127,7 +167,7 @@ impl Shard {
     }
 
     /// Returns the segments that may be cleaned, in the order of the log, and the state of their tombstones.
-    fn candidates(&self) -> Option<(Vec<Candidate>, Tombstones)> {
+    fn candidates(&self, may_purge: bool) -> Option<(Vec<Candidate>, Tombstones)> {
         let (applied, _) = self.last_checkpoint()?;
         let keep_from = self.keep_from.load(Ordering::Acquire);
         if keep_from == 0 {
@@ -137,6 +177,11 @@ impl Shard {
             let log = self.log();
             (log.segment_of(applied.index)?, log.segment_of(keep_from))
         };
+        let mut sealed = self.entry_bytes_before(resume);
+        if !may_purge {
+            let log = self.log();
+            sealed.truncate(sealed.iter().take_while(|(it, _)| log.is_retired(*it)).count());
+        }
         let mut unreadable = self.checkpoints().unreadable.clone();
         unreadable.append(&mut self.held_segments());
         let now_ms = self.log_time_ms();
@@ -144,7 +189,7 @@ impl Shard {
         let mut stream = self.stream();
         stream.age_spared(now_ms, self.tombstone_grace_ms);
         let (mut candidates, mut old) = (Vec::new(), BTreeSet::new());
-        for (number, bytes) in self.entry_bytes_before(resume) {
+        for (number, bytes) in sealed {
             if Some(number) == kept || !stream.is_finished(number) {
                 break;
             }

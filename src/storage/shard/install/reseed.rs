@@ -84,6 +84,10 @@ impl Source {
         Ok(Some(Self { segment, number, new: new(), len, live, first, last }))
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.segment.path
+    }
+
     /// Writes and syncs the segment, and returns it with the positions of its frames.
     pub(super) fn write(
         self,

@@ -3,14 +3,16 @@
 
 use std::{
     collections::HashSet,
+    io::IoSlice,
     ops::{ControlFlow, Range},
+    path::Path,
     sync::Arc,
 };
 
 use prkdb_storage::{
     Install, PreparedSnapshot, Shard, ShardCopy, StorageError,
     bug::{self, Bug},
-    disk::sim::SimDisk,
+    disk::{Disk as _, sim::SimDisk},
     log::entry::{Entry, Frame, LogId, Payload, Vote, Write},
 };
 use prkdb_types::{ProducerStamp, batch::Batch};
@@ -29,6 +31,7 @@ use super::{
 const ENTRIES: usize = 140;
 /// Entries in the snapshot.
 const TAKEN: usize = 100;
+const INCOMING: &str = "/incoming";
 
 /// What the replica has that the snapshot is installed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -230,7 +233,25 @@ impl Replicated {
 
 /// Installs a snapshot and removes what it replaced.
 pub(crate) fn install(shard: &Shard, copy: &ShardCopy) -> Result<(), StorageError> {
-    let mut prepared = prepare(shard, copy)?;
+    install_prepared(shard, prepare(shard, copy)?)
+}
+
+/// Writes the files of a snapshot beside the shard, as a transfer does.
+fn receive(disk: &SimDisk, copy: &ShardCopy) -> ShardCopy {
+    let dir = Path::new(INCOMING);
+    disk.create_dir(dir).unwrap();
+    for part in &copy.parts {
+        let file = disk.create(&dir.join(&part.name)).unwrap();
+        file.write_at(0, &[IoSlice::new(&part.read(0, usize::MAX).unwrap())]).unwrap();
+        // Otherwise most power cuts would differ only in these files, which no start reads.
+        file.sync_all().unwrap();
+    }
+    disk.sync_dir(dir).unwrap();
+    disk.sync_dir(Path::new("/")).unwrap();
+    ShardCopy::open(disk, dir, 1, [5; 16]).unwrap().unwrap()
+}
+
+fn install_prepared(shard: &Shard, mut prepared: PreparedSnapshot) -> Result<(), StorageError> {
     loop {
         let mark = shard.mark()?;
         drive(shard);
@@ -325,9 +346,15 @@ fn check_images(
 fn check_installing(seed: u64, own: Own, tally: &mut Tally) -> Result<(), String> {
     let log = Replicated::new(seed);
     let (disk, shard) = log.replica(own);
+    // The deletions of received files multiply the power cuts, and are the same for every replica.
+    let received = (own == Own::Less).then(|| receive(&disk, &log.copy));
     disk.record();
     let start = disk.boundary_count();
-    install(&shard, &log.copy).map_err(|error| error.to_string())?;
+    let prepared = match received {
+        Some(received) => shard.prepare_received(received, &mut |_| ControlFlow::Continue(())),
+        None => prepare(&shard, &log.copy),
+    };
+    prepared.and_then(|it| install_prepared(&shard, it)).map_err(|error| error.to_string())?;
     let during = start..disk.boundary_count();
     if !check_replica(&shard, &log, own)? {
         return Err("it is not installed".to_owned());
@@ -349,6 +376,24 @@ fn a_replica_is_what_it_was_or_what_the_snapshot_says_after_any_power_cut() {
     let Tally { crashes, before, after } = tally;
     say(&format!("installing: {crashes} crashes, {before} disks before, {after} after"));
     assert!(before >= 100 && after >= 10, "{before} disks before, {after} after");
+}
+
+#[test]
+fn a_received_snapshot_is_never_on_the_disk_twice() {
+    let log = Replicated::new(1);
+    let (disk, shard) = log.replica(Own::Less);
+    disk.set_capacity(Some(1 << 30));
+    let received = receive(&disk, &log.copy);
+    let free = || disk.space(Path::new("/")).unwrap().free;
+    let (before, mut least) = (free(), u64::MAX);
+    let prepared = shard.prepare_received(received, &mut |_| {
+        least = least.min(free());
+        ControlFlow::Continue(())
+    });
+    let (grown, bytes) = (before.saturating_sub(least.min(free())), log.copy.version.bytes);
+    assert!(grown < bytes / 2, "{grown} bytes more for a snapshot of {bytes}");
+    install_prepared(&shard, prepared.unwrap()).unwrap();
+    assert_eq!(check_replica(&shard, &log, Own::Less), Ok(true));
 }
 
 #[test]
