@@ -14,6 +14,7 @@ import json
 import os
 import random
 import shutil
+import signal
 import socket
 import struct
 import subprocess
@@ -30,7 +31,7 @@ DISK_MIB = int(os.environ.get("PRKDB_DISK_MIB", "128"))
 # 64 MiB of each disk are the node's reserve. The leader keeps an eighth of the disk for the follower: half of what is free.
 KEPT_MIB, SHORT_MIB, LONG_MIB = DISK_MIB * 3 // 4 - 65, DISK_MIB // 16, DISK_MIB * 3 // 16
 RECEIVED_RATIO_MAX = 1.2
-OPTIONS = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB")
+OPTIONS = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB", "--election-timeout=2s..3s")
 DELETED, INSTALLED = "the old replica is deleted to make room", "a snapshot of the leader is installed"
 SET_INTERFACE_FLAGS, INTERFACE_UP = 0x8914, 1
 
@@ -208,4 +209,6 @@ def main(binary: str) -> None:
 if __name__ == "__main__":
     if sys.argv[2:] != ["inside"]:
         os.execvp("unshare", ["unshare", "--mount", "--net", sys.executable, "-B", __file__, sys.argv[1], "inside"])
+    # Stops the nodes, too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     main(sys.argv[1])

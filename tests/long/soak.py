@@ -46,6 +46,8 @@ STATE_KEYS, CHANGED_KEYS, WORKERS = 2000, 500, 20
 RESTING_MIB = 8
 # More than the tail cache of a shard holds.
 BURST_MIB = 80
+# These fill several segments of shard 0, which would otherwise reach its steady number of files only in the last third.
+FIRST_TRANSACTIONS, LONG_NAME = 1000, "w" * 1000
 COUNTED = "checkpoints, MiB"
 Sample = dict[str, float]
 
@@ -90,6 +92,8 @@ class Load:
         for _ in range(BURST_MIB):
             self.produce("sized", 8, large)
         self.produce("state", 1, batch([(b"%d" % key, bytes(100)) for key in range(STATE_KEYS)]))
+        for _ in range(FIRST_TRANSACTIONS):
+            self.at_leader(lambda connection: connection.transact(LONG_NAME, "paid", 1, [(None, b"")], commits=True))
 
     def streams(self, _: int) -> None:
         """Appends events that leave by their age, and others that leave by the size of their partition."""
