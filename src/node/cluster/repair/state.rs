@@ -81,9 +81,15 @@ impl Repairs {
         lock(&self.0).open.remove(&shard);
     }
 
-    /// Notes the new replica of a repair.
+    /// Notes the new replica of a repair. A repair that was forgotten while the replica started is open again.
     pub(crate) fn fills(&self, new: &ShardHandle) {
-        if let Some(repair) = lock(&self.0).open.get_mut(&new.number) {
+        let (began_ms, mut known) = (new.log_time.now().ms, lock(&self.0));
+        if let Some(finding) = &new.begun_for {
+            let repair =
+                || Repair { finding: finding.clone(), obstacle: None, new: None, began_ms };
+            known.open.entry(new.number).or_insert_with(repair);
+        }
+        if let Some(repair) = known.open.get_mut(&new.number) {
             (repair.new, repair.obstacle) = (Some(new.group.replica()), None);
         }
     }
