@@ -37,6 +37,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
 /// A repair that finds no leader for this long waits for more than an election.
 const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(10);
+/// The remedy if two processes run as one node.
+const TWIN_HINT: &str = "stop one of the two";
 
 /// A question to the leader of a shard.
 #[derive(Clone, Copy, Debug)]
@@ -151,8 +153,7 @@ async fn step(
         (State::Removed, _) => moving::delete(node, shard).await?,
         (State::Blocked, _) => return blocked(reply.reason),
         (State::Refused, _) => {
-            let hint = "stop one of the two".to_owned();
-            return Err(refuse(ErrorCode::IdentityMismatch, reply.reason, hint));
+            return Err(refuse(ErrorCode::IdentityMismatch, reply.reason, TWIN_HINT.to_owned()));
         }
         (State::Underway, Some(_)) => cluster.repairs.block(shard, None),
         (State::Underway, None) => match shards.start_second(node, shard, finding).await {
