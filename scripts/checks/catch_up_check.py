@@ -191,6 +191,7 @@ def main(binary: str) -> None:
     with socket.socket() as any_socket:
         fcntl.ioctl(any_socket, SET_INTERFACE_FLAGS, struct.pack("16sH22x", b"lo", INTERFACE_UP))
     cluster = Cluster(binary, 3, *OPTIONS)
+    cluster.env["PRKDB_TIMEOUT"] = f"{TIME_LIMIT_SECONDS}s"
     for node in cluster.nodes:
         node.dir.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m,mode=700", "none", node.dir], check=True)
