@@ -70,20 +70,26 @@ impl Repairs {
         });
     }
 
-    /// Forgets a repair of damage that a later reading has not found, if there is no new replica yet.
-    pub(super) fn forget_unbegun(&self, shard: u32) {
-        let is_unbegun = |it: &Repair| it.new.is_none() && it.finding.cause == Cause::DamagedRecord;
+    /// Forgets a repair whose cause has gone, if there is no new replica yet.
+    pub(super) fn forget_unbegun(&self, shard: u32, cause: Cause) {
+        let is_unbegun = |it: &Repair| it.new.is_none() && it.finding.cause == cause;
         lock(&self.0).open.retain(|number, repair| *number != shard || !is_unbegun(repair));
     }
 
-    /// Forgets the repair of a shard that has left the node.
+    /// Forgets the repair of a shard that has left the node, or needs none any more.
     pub(crate) fn cancel(&self, shard: u32) {
         lock(&self.0).open.remove(&shard);
     }
 
-    /// Notes the new replica of a repair.
+    /// Notes the new replica of a repair. A repair that was forgotten while the replica started is open again.
     pub(crate) fn fills(&self, new: &ShardHandle) {
-        if let Some(repair) = lock(&self.0).open.get_mut(&new.number) {
+        let (began_ms, mut known) = (new.log_time.now().ms, lock(&self.0));
+        if let Some(finding) = &new.begun_for {
+            let repair =
+                || Repair { finding: finding.clone(), obstacle: None, new: None, began_ms };
+            known.open.entry(new.number).or_insert_with(repair);
+        }
+        if let Some(repair) = known.open.get_mut(&new.number) {
             (repair.new, repair.obstacle) = (Some(new.group.replica()), None);
         }
     }
@@ -91,7 +97,10 @@ impl Repairs {
     /// Sets why a repair does not go on; `None` if it does.
     pub(super) fn block(&self, shard: u32, obstacle: Option<String>) {
         if let Some(repair) = lock(&self.0).open.get_mut(&shard) {
-            if let Some(reason) = obstacle.as_ref().filter(|_| repair.obstacle != obstacle) {
+            // Free space changes all the time.
+            let words = |text: &str| text.replace(|it: char| it.is_ascii_digit(), "");
+            let known = repair.obstacle.as_deref().map(words);
+            if let Some(reason) = obstacle.as_ref().filter(|it| known != Some(words(it))) {
                 warn!(shard, reason, "a new replica has to wait");
             }
             repair.obstacle = obstacle;
@@ -107,7 +116,7 @@ impl Repairs {
         }
         *known.ended.entry((shard, finding.cause)).or_default() += 1;
         known.history.retain(|at| at.abs_diff(now_ms) < DAY_MS);
-        known.history.insert(began_ms);
+        known.history.extend((finding.cause != Cause::NoRoom).then_some(began_ms));
         let lines: Vec<String> = known.history.iter().map(i64::to_string).collect();
         drop(known);
         info!(shard, cause = finding.cause.name(), ms = now_ms - began_ms, "a replica is repaired");
