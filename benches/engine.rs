@@ -125,7 +125,7 @@ impl DiskFile for FileOf {
     fn will_need(&self, position: u64, len: u64) {
         self.file.will_need(position, len);
     }
-    fn map_source(&self) -> Option<&File> {
+    fn map_source(&self) -> Option<Arc<File>> {
         self.file.map_source()
     }
 }

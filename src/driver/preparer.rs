@@ -52,7 +52,9 @@ pub(super) fn run(shared: &Shared) {
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
             let result = job.run_paced(mode, pace(shared, &mut rate));
             let reason = result.as_ref().err().map(ToString::to_string);
-            room.lacks_files |= result.as_ref().is_err_and(is_out_of_files);
+            if let Err(error) = &result {
+                shared.shard.set_lacks_files(is_out_of_files(error));
+            }
             let prepared = shared.shard.prepared(job, result);
             shared
                 .has_no_segment
@@ -85,7 +87,9 @@ pub(super) fn run(shared: &Shared) {
         }
         if is_on_reserve && retry.is_none() {
             let restored = shared.reserve.restore();
-            room.lacks_files |= restored.as_ref().is_err_and(is_out_of_files);
+            if restored.as_ref().is_err_and(is_out_of_files) {
+                shared.shard.set_lacks_files(true);
+            }
             is_on_reserve = restored.is_err();
             shared.shard.on_reserve(is_on_reserve);
             retry = is_on_reserve.then_some(FULL_DISK_RETRY);

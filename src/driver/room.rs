@@ -9,14 +9,12 @@ use super::{sidecars, threads::Shared};
 #[derive(Debug, Default)]
 pub(super) struct Room {
     is_full: bool,
-    /// Since the last check, a segment or the reserve has lacked a file descriptor.
-    pub(super) lacks_files: bool,
 }
 
 impl Room {
     /// Checks the state again.
     pub(super) fn check(&mut self, number: u32, shard: &Shard) {
-        let (is_full, lacks_files) = (shard.disk_is_full(), std::mem::take(&mut self.lacks_files));
+        let (is_full, lacks_files) = (shard.disk_is_full(), shard.lacks_files());
         if is_full == self.is_full {
             return;
         }
@@ -26,6 +24,7 @@ impl Room {
         } else if is_full {
             error!(shard = number, "the disk is full: shard {number} refuses writes");
         } else {
+            shard.set_lacks_files(false);
             info!(shard = number, "the disk has room again: shard {number} takes writes");
         }
     }
@@ -35,7 +34,9 @@ impl Room {
 pub(super) fn release(shared: &Shared) -> bool {
     let shard = shared.number;
     if !shared.reserve.is_in_use() {
-        warn!(shard, "the disk is full: releasing the reserve for admitted writes");
+        let reason =
+            if shared.shard.lacks_files() { "too many open files" } else { "the disk is full" };
+        warn!(shard, "{reason}: releasing the reserve for admitted writes");
     }
     let released = shared.reserve.release();
     released.inspect_err(|error| error!(shard, %error, "cannot release the disk reserve")).is_ok()

@@ -31,8 +31,10 @@ pub(crate) fn not_ready_for_reads(node: &Node) -> Option<String> {
     }
 }
 
-/// Returns a message if a shard refuses writes because the disk is full.
+/// Returns a message if a shard refuses writes because it cannot create a segment.
 pub fn lacks_room(handle: &ShardHandle) -> Option<String> {
-    let message = || format!("the disk is full: shard {} refuses writes", handle.number);
+    let reason =
+        if handle.shard.lacks_files() { "too many open files" } else { "the disk is full" };
+    let message = || format!("{reason}: shard {} refuses writes", handle.number);
     handle.shard.disk_is_full().then(message)
 }

@@ -17,6 +17,7 @@
 
 pub mod append_notifier;
 pub mod batches;
+mod budget;
 pub mod catalog;
 mod clock_offset;
 mod cluster;

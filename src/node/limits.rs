@@ -351,7 +351,7 @@ mod tests {
     const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 
     fn limits(max_connections: usize) -> Limits {
-        Limits::new(&Config { max_connections, ..Config::new(PathBuf::from("d"), 1 << 30) })
+        Limits::new(&Config { max_connections, ..Config::new(PathBuf::from("d"), 1 << 28) })
     }
 
     #[test]

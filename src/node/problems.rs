@@ -68,7 +68,12 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
-    degraded("index_memory", "Delete keys, or raise `serve --index-memory`."),
+    degraded("index_memory", "Keys take 80 % of their memory: delete keys, or raise `serve --index-memory`."),
+    degraded("memory", "Keys, producers and streams take 80 % of their memory: delete keys, move shards away, or raise `serve --memory`."),
+    degraded("memory_maps", "Segments take 80 % of their maps: raise `vm.max_map_count`, and restart the node."),
+    degraded("open_files", "The node has 80 % of its files open: raise `LimitNOFILE=` or `ulimit -n`."),
+    degraded("partitions", "The cluster has 80 % of its million partitions: drop collections."),
+    degraded("partition_numbers", "The cluster has assigned 80 % of its numbers for partitions: plan a new cluster."),
     degraded("clock_skew", "Check the machine's clock. [Values expire on time](../guide/expiry.md#what-you-can-rely-on)."),
     degraded("certificate_expiring", "Renew the certificate that `prkdb status` names."),
     degraded("certificate_refused", "Clients would refuse the chain of `serve --tls-cert`: `prkdb status` says why."),
@@ -143,7 +148,9 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             let is_needed =
                 handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
             let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
-            report(severity, "disk_full", shard, message, &space_hint);
+            let hint =
+                if handle.shard.lacks_files() { crate::budget::FILES_HINT } else { &space_hint };
+            report(severity, "disk_full", shard, message, hint);
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {
@@ -156,11 +163,10 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
                         stop the node, remove the file CLOCK in its data directory, and start it";
             report(v1::Severity::Degraded, "clock_skew", shard, message, hint);
         }
-        let index_bytes = handle.shard.stats().index_bytes;
-        if index_bytes > node.config().index_memory {
-            let message = format!("the key index of shard {number} has {index_bytes} bytes");
-            let hint = "prkdb serve --index-memory SIZE";
-            report(v1::Severity::Degraded, "index_memory", shard, message, hint);
+    }
+    for usage in crate::budget::usages(node) {
+        if let Some((message, hint)) = usage.warning() {
+            report(v1::Severity::Degraded, usage.resource, None, message, hint);
         }
     }
     report_node(node, space, &mut report);

@@ -5,6 +5,7 @@
 //!
 //! Does not know: Raft, gRPC, terminals.
 
+pub mod budget;
 #[doc(hidden)]
 pub mod bug;
 mod checkpoint;

@@ -12,7 +12,7 @@
 //! - `copy`: the files of the last checkpoint, for a backup. `install`: installs those of another replica.
 //! - `damage`: reads the whole log to find damage.
 //! - `read`: reads keys. `renewal`: changes a key's time to live.
-//! - `reshape`: reads what a split or a move copies.
+//! - `reshape`: reads what a split or a move copies. `share`: the shard's part in the node's budget.
 //!
 //! Owns the order of the locks (relocation, checkpoints, log, state, streams). Does not know its driver.
 
@@ -27,6 +27,7 @@ mod read;
 mod renewal;
 mod reshape;
 mod retention;
+mod share;
 mod split;
 mod stream;
 mod transactions;
@@ -36,8 +37,8 @@ mod vacant;
 use std::{
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicI64, AtomicU32, AtomicU64},
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64},
     },
 };
 
@@ -58,6 +59,7 @@ pub use self::{
 };
 use super::{
     StorageError,
+    budget::Share,
     checkpoint::{Loaded, Opened, find, refuse_history},
     clock::Rng,
     disk::Disk,
@@ -156,6 +158,8 @@ impl JudgedShard {
             log_time_ms: AtomicI64::new(i64::MIN),
             catalog: ArcSwap::default(),
             metadata: ArcSwapOption::empty(),
+            share: OnceLock::new(),
+            lacks_files: AtomicBool::new(false),
         };
         shard.restore_streams()?;
         shard.fold_committed()?;
@@ -213,6 +217,8 @@ pub struct Shard {
     catalog: ArcSwap<Catalog>,
     /// The catalogue of the metadata shard. An embedded database has none.
     metadata: ArcSwapOption<Catalog>,
+    share: OnceLock<Share>,
+    lacks_files: AtomicBool,
 }
 
 /// Figures of a shard.

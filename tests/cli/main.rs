@@ -8,6 +8,7 @@ mod apply;
 mod backup;
 mod batch;
 mod broken;
+mod budget;
 mod cases;
 mod changes;
 mod client_file;

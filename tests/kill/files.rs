@@ -12,7 +12,9 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_may_open_no_more_files_refuses_writes_and_reads_on() {
-    let mut server = Server::start_with(Some(256));
+    // By default the node would close segments long before.
+    let mut server =
+        Server::start_with(256, &["--segment-bytes", "1MiB", "--open-segments", "1000"]);
     let hasty = client_with(server.address, Transport::Stream, 0).await;
     hasty.put(Put::new(COLLECTION, "first", "1")).await.unwrap();
     let value = Bytes::from(vec![b'v'; 1_000_000]);
@@ -28,6 +30,7 @@ async fn a_node_that_may_open_no_more_files_refuses_writes_and_reads_on() {
     let ClientError::Refused(refusal) = &refused else { panic!("{refused:?}") };
     assert_eq!(refusal.code, ErrorCode::DiskFull);
     assert!(refusal.hint.contains("LimitNOFILE"), "{refusal:?}");
+    assert!(refusal.message.contains("(open-files)"), "{refusal:?}");
     let read = hasty.get(Get::new(COLLECTION, "first")).await.unwrap();
     assert_eq!(read.value.unwrap().value, "1");
     wait_until_async("the log names the open files", async || {
@@ -38,10 +41,15 @@ async fn a_node_that_may_open_no_more_files_refuses_writes_and_reads_on() {
     .await;
 
     server.kill();
-    server.allow_files(None);
+    server.set_options(&["--segment-bytes", "1MiB"]);
     server.start_again();
     let patient = client(server.address, Transport::Stream).await;
-    let last = Get::new(COLLECTION, format!("k{}", written - 1));
-    assert_eq!(patient.get(last).await.unwrap().value.unwrap().value, value);
-    patient.put(Put::new(COLLECTION, "first", "2")).await.unwrap();
+    // Under the same limit, it now has more segments than it may open files.
+    for number in written..270 {
+        patient.put(Put::new(COLLECTION, format!("k{number}"), value.clone())).await.unwrap();
+    }
+    for number in 0..270 {
+        let found = patient.get(Get::new(COLLECTION, format!("k{number}"))).await.unwrap();
+        assert!(found.value.unwrap().value == value, "k{number}");
+    }
 }

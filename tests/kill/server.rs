@@ -31,7 +31,7 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a node in a new directory.
     pub(crate) fn start() -> Self {
-        Self::start_with(None)
+        Self::start_as(None, 1, SMALL)
     }
 
     /// Starts a node with so many data shards.
@@ -40,8 +40,8 @@ impl Server {
     }
 
     /// Starts a node that may open so many files.
-    pub(crate) fn start_with(files: Option<u32>) -> Self {
-        Self::start_as(files, 1, SMALL)
+    pub(crate) fn start_with(files: u32, options: &'static [&'static str]) -> Self {
+        Self::start_as(Some(files), 1, options)
     }
 
     /// Starts a node with these options in place of the small sizes.
@@ -61,11 +61,6 @@ impl Server {
     pub(crate) fn start_again(&mut self) {
         let process = Process::spawn(&mut self.command());
         self.address = self.process.insert(process).ready();
-    }
-
-    /// Lets its next life open so many files.
-    pub(crate) fn allow_files(&mut self, files: Option<u32>) {
-        self.files = files;
     }
 
     /// Gives its next life other options.

@@ -29,6 +29,10 @@ pub(crate) const BEGAN: u64 = 30 * 365 * DAY;
 /// The first timestamp. It is later than those of the node's own tombstones, which a search by time thus passes over.
 pub(crate) const FIRST_STAMP: i64 = 9_000_000_000_000;
 
+/// The shards of the node with shard 0, and the size of their segments, for comparisons with metrics.
+pub(crate) const SHARDS: f64 = 3.0;
+pub(crate) const SEGMENT_BYTES: f64 = 65_536.0;
+
 /// The clock of the clients, which gives each write its own timestamp.
 #[derive(Debug, Default)]
 pub(crate) struct Stamps(AtomicI64);
@@ -51,6 +55,7 @@ pub(crate) struct Node {
     home: TempDir,
     binary: String,
     bug: Option<String>,
+    options: &'static str,
     pub(crate) grpc: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) kafka: SocketAddr,
@@ -62,6 +67,11 @@ pub(crate) struct Node {
 impl Node {
     /// Starts a node with two data shards and the smallest segments.
     pub(crate) fn new(bug: Option<&str>) -> Self {
+        Self::with_options(bug, "")
+    }
+
+    /// As [`Node::new`], with further options of `serve`.
+    pub(crate) fn with_options(bug: Option<&str>, options: &'static str) -> Self {
         let [grpc, http, kafka] = free_addresses(3).try_into().unwrap();
         let mut node = Self {
             process: None,
@@ -69,6 +79,7 @@ impl Node {
             binary: std::env::var("PRKDB_BIN")
                 .unwrap_or_else(|_| env!("CARGO_BIN_EXE_prkdb").into()),
             bug: bug.map(String::from).or_else(|| std::env::var("PRKDB_PLANTED_BUG").ok()),
+            options,
             grpc,
             http,
             kafka,
@@ -96,6 +107,7 @@ impl Node {
         // Heartbeats are most of the work of an idle node, and a single node needs none.
         let options = options + " --heartbeat 1s --election-timeout 5s..6s";
         let mut command = serve(&self.binary, home.path(), &home.path().join("log"));
+        command.args(self.options.split_whitespace());
         command.args(options.split(' ')).envs(self.bug.iter().map(|it| ("PRKDB_PLANTED_BUG", it)));
         self.process.insert(Process::spawn(&mut command)).ready();
     }
@@ -135,7 +147,11 @@ impl Drop for Node {
 
 /// Returns the sum of the series of a metric.
 pub(crate) async fn metric(client: &Client, name: &str) -> f64 {
-    let page = client.metrics().await.unwrap();
+    sum(&client.metrics().await.unwrap(), name)
+}
+
+/// Returns the sum of the series of a page that begin so.
+pub(crate) fn sum(page: &str, name: &str) -> f64 {
     let series = page.lines().filter(|line| line.starts_with(name));
     series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }

@@ -16,6 +16,7 @@ use prkdb_testkit::{
 };
 
 use crate::{
+    bounds::TIGHT,
     checks::SlowScan,
     node::{BEGAN, Node},
     plan::{DAY, KINDS, Kind, Plan, Reset, Step},
@@ -79,9 +80,9 @@ pub(crate) fn seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
 }
 
 /// Starts a node whose logs stay in the past.
-async fn start(bug: Option<&str>) -> (Node, Client) {
+async fn start(bug: Option<&str>, options: &'static str) -> (Node, Client) {
     loop {
-        let node = Node::new(bug);
+        let node = Node::with_options(bug, options);
         let client = node.client().await;
         let probe = CollectionSettings {
             partitions: 2,
@@ -101,7 +102,7 @@ async fn start(bug: Option<&str>) -> (Node, Client) {
 
 impl Run {
     async fn begin(seed: u64, create: CreateCollectionRequest, bug: Option<&str>) -> Self {
-        let (node, client) = start(bug).await;
+        let (node, client) = start(bug, if seed % 2 == 1 { TIGHT } else { "" }).await;
         let mut output = CollectionSettings { partitions: 1, ..CollectionSettings::default() };
         output.set_placement(Placement::Colocated);
         client.create_collection(OUTPUT, output).await.unwrap();
@@ -172,6 +173,7 @@ impl Run {
             self.scan_on(usize::MAX).await;
         }
         self.check_output().await;
+        self.check_bounds().await;
     }
 }
 

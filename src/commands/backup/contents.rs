@@ -68,7 +68,7 @@ impl Contents {
             let hosted = self.catalog(shard)?;
             // A shard is one version behind while a change is under way.
             let names = self.partitions(shard, |row, partition| {
-                hosted.partition_version(partition) + 1 < row.version
+                hosted.partition_version(partition).saturating_add(1) < row.version
                     && (!hosted.has_hosted(partition) || hosted.phase(partition) == Phase::Arriving)
             })?;
             Some(format!(

@@ -12,7 +12,7 @@ use prkdb_documents::failure::{Failure, Result, without_numbers};
 use prkdb_storage::{
     StorageError,
     dir::{DirError, OfflineDir, Use},
-    disk::{Disk, ReadOnlyDisk, RealDisk},
+    disk::{Disk, FilePool, ReadOnlyDisk, RealDisk},
     log::inspect::{self, Depth, LogOwner, LogReport, Visited},
 };
 use prkdb_types::ErrorCode;
@@ -49,7 +49,7 @@ impl OpenDirectory {
     /// # Errors
     /// 15 if a node uses it; the errors of a directory that does not belong to PrkDB.
     pub(super) fn read(session: &Session, args: &ReadArgs) -> Result<Self> {
-        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk)));
+        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(FilePool::alone(Arc::new(RealDisk))));
         let usage = if args.allow_live { Use::ReadLive } else { Use::Read };
         let dir = OfflineDir::open(disk.as_ref(), &args.data_dir, usage)
             .map_err(|error| opening(&error, "stop the node, or pass --allow-live"))?;
@@ -66,7 +66,7 @@ impl OpenDirectory {
     /// # Errors
     /// As [`OpenDirectory::read`].
     pub(super) fn copy(path: &Path) -> Result<Self> {
-        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk)));
+        let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(FilePool::alone(Arc::new(RealDisk))));
         let dir = OfflineDir::open(disk.as_ref(), path, Use::Read);
         Ok(Self { dir: dir.map_err(|error| opening(&error, "stop the node"))?, disk })
     }
@@ -76,7 +76,7 @@ impl OpenDirectory {
     /// # Errors
     /// As [`OpenDirectory::read`].
     pub(super) fn change(session: &Session, path: &Path) -> Result<Self> {
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+        let disk = FilePool::alone(Arc::new(RealDisk));
         if let Some(owner) = fs::metadata(path).ok().map(|metadata| metadata.uid())
             && owner != geteuid().as_raw()
         {

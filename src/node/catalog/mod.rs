@@ -4,12 +4,14 @@
 //! then the commands for the shards with its partitions (`turn`, `shards`). Each command is idempotent by subject and version,
 //! so a repeated request or the leader's `upkeep` can finish an interrupted change.
 //!
-//! `partitions` begins splits and moves, and `mover` takes them to their end.
+//! `partitions` begins splits and moves, and `mover` takes them to their end. `forget` removes the rows of dropped
+//! collections.
 
 mod backlog;
 mod decide;
 mod declaration;
 mod definition;
+mod forget;
 mod mover;
 mod partitions;
 mod shards;
@@ -158,13 +160,17 @@ pub(crate) async fn preview_level(
     level: u32,
     what: &'static str,
 ) -> Result<(), Failure> {
-    let own = [0, node.node_id()];
-    let is_single = node.shard(0)?.replicas().iter().all(|it| own.contains(&it.member.node_id));
-    if is_single || node.cluster().has_level(level) {
+    if is_single(node)? || node.cluster().has_level(level) {
         return Ok(());
     }
     node.check_leads(0)?;
     require_level(node, level, what).await
+}
+
+/// Returns whether the cluster has no other node.
+fn is_single(node: &Node) -> Result<bool, Failure> {
+    let own = [0, node.node_id()];
+    Ok(node.shard(0)?.replicas().iter().all(|it| own.contains(&it.member.node_id)))
 }
 
 /// Creates a collection; returns its row, and whether it is new.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_storage::{
-    kv::catalog::CollectionEntry,
+    kv::catalog::{Catalog, CollectionEntry},
     sequencer::{Reshape, WriteRequest},
 };
 use prkdb_types::{ShardCommand, command::PartitionPlace};
@@ -24,6 +24,13 @@ const COMMANDS_AT_ONCE: usize = 4096;
 /// By shard and collection, the version of the row that a shard on other nodes has confirmed.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmed(Mutex<BTreeMap<(u32, u32), u64>>);
+
+impl Confirmed {
+    /// Removes the collections that the catalogue has forgotten.
+    pub(super) fn follow(&self, catalog: &Catalog) {
+        lock(&self.0).retain(|(_, id), _| catalog.collections.contains_key(id));
+    }
+}
 
 /// Returns the commands of a row for a shard, without those that it is known to have applied.
 pub(super) fn missing_commands(node: &Node, row: &CollectionEntry, shard: u32) -> Vec<Bytes> {
@@ -48,12 +55,7 @@ pub(super) async fn update_one(
     shard: u32,
 ) -> Result<(), Failure> {
     for some in missing_commands(node, row, shard).chunks(COMMANDS_AT_ONCE) {
-        match node.leader_elsewhere(shard) {
-            Some(leader) => forward::catalog::commands(node, &leader, shard, some.to_vec()).await?,
-            None => {
-                write_commands(node, shard, some.to_vec(), Instant::now() + WRITE_TIME_MAX).await?;
-            }
-        }
+        send(node, shard, some.to_vec()).await?;
     }
     if node.shards().get(shard).is_none() {
         let mut confirmed = lock(&node.confirmed_rows.0);
@@ -61,6 +63,14 @@ pub(super) async fn update_one(
         *version = row.version.max(*version);
     }
     Ok(())
+}
+
+/// Lets a shard apply commands, here or at its leader.
+pub(super) async fn send(node: &Node, shard: u32, records: Vec<Bytes>) -> Result<(), Failure> {
+    match node.leader_elsewhere(shard) {
+        Some(leader) => forward::catalog::commands(node, &leader, shard, records).await,
+        None => write_commands(node, shard, records, Instant::now() + WRITE_TIME_MAX).await,
+    }
 }
 
 /// Lets some shards apply a row, all at once. Fails only for a shard that serves a partition of the row: the target of

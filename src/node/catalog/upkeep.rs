@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{Turn, create};
+use super::{Turn, create, forget::forget_dropped};
 use crate::{Node, append_notifier::Subscriber, outcome::Failure, shards::ShardHandle};
 
 /// Interval of checks of the catalogue.
@@ -58,7 +58,7 @@ async fn keep_with(node: &Arc<Node>, mut leading: watch::Receiver<u64>) {
     }
 }
 
-/// Creates the collection `default` in a new cluster, and makes the shards match the catalogue.
+/// Creates the collection `default` in a new cluster, makes the shards match the catalogue, and forgets dropped rows.
 async fn reconcile(node: &Arc<Node>) -> Result<(), Failure> {
     if node.catalog().collections.is_empty() {
         let settings = CollectionSettings {
@@ -68,7 +68,10 @@ async fn reconcile(node: &Arc<Node>) -> Result<(), Failure> {
         settings.check().map_err(|error| Failure::new(error.code(), error.to_string()))?;
         create(node, CollectionName::default_name(), settings).await?;
     }
-    Turn::take(node).await?.finish_changes().await
+    node.confirmed_rows.follow(&node.catalog());
+    let mut turn = Turn::take(node).await?;
+    turn.finish_changes().await?;
+    forget_dropped(node, &turn).await
 }
 
 /// Makes open streams check their collection after each rename, until `stop`.

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The level of this release.
-pub(super) const LEVEL: u32 = 5;
+pub(super) const LEVEL: u32 = 6;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.

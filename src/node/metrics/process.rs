@@ -19,7 +19,7 @@ pub(super) fn resident_bytes() -> Option<u64> {
     Some(kib << 10)
 }
 
-pub(super) fn open_files() -> Option<u64> {
+pub(crate) fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
 }
 

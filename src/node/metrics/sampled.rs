@@ -117,6 +117,10 @@ const TABLE: &[(Description, Read)] = &[
         |it| it.by_shard(|shard| shard.damage().places)),
     counter("prkdb_repairs", &["shard", "cause"], "Replicas that this node has rebuilt from the others", repair_samples),
 
+    gauge("prkdb_budget_used", &["resource"], "Use of a limit of the node, in bytes for memory",
+        |it| labelled(crate::budget::usages(it.node).iter().map(|usage| ([usage.resource], usage.used)))),
+    gauge("prkdb_budget_limit", &["resource"], "That limit",
+        |it| labelled(crate::budget::usages(it.node).iter().map(|usage| ([usage.resource], usage.limit)))),
     gauge("prkdb_open_connections", &[], "gRPC and Kafka connections", |it| single(Some(it.node.limits().open_connections()))),
     gauge("prkdb_kafka_connections", &[], "Kafka connections", |it| single(Some(it.node.cluster().kafka_connections().load(Relaxed)))),
     gauge("prkdb_in_flight_bytes", &[], "Bytes of requests in flight", |it| single(Some(it.node.limits().in_flight_bytes()))),

@@ -134,7 +134,7 @@ pub(super) fn problem_samples(scrape: &Scrape<'_>) -> Samples {
 
 fn collections(node: &Node) -> BTreeMap<String, CollectionFigures> {
     let catalog = node.catalog();
-    let is_dropped = |id| catalog.collections.get(&id).is_some_and(|entry| entry.is_dropped);
+    let is_dropped = |id| catalog.is_dropped(id);
     let appended: Vec<_> =
         node.shards().local().map(|handle| handle.group.appended.sums(is_dropped)).collect();
     let fetched = node.metrics().fetched.sums(is_dropped);

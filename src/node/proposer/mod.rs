@@ -16,7 +16,7 @@ mod tests;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -36,6 +36,7 @@ use self::{
     term::{BYTES_WAITING, Blocked, Term, reply},
 };
 use super::{
+    budget::{FILES_HINT, MAPS_HINT},
     core::Submission,
     fatal::Fatal,
     log_time::SharedLogTime,
@@ -66,8 +67,6 @@ pub(super) struct Proposer {
     pub(super) directory: Option<Arc<DataDir>>,
     pub(super) metadata: Metadata,
     pub(super) limits: SequencerLimits,
-    /// The present limit of the key index, which replaces that in `limits`.
-    pub(super) index_limit: Arc<AtomicU64>,
     pub(super) queue: QueueReceiver,
     pub(super) stop: CancellationToken,
     /// The term the sequencer is open in; 0 = closed.
@@ -167,7 +166,6 @@ impl Proposer {
                     }
                 }
                 _ = quorum.tick() => {
-                    term.sequencer.limit_index(self.index_limit.load(Ordering::Relaxed));
                     let is_full = self.shard.disk_is_full();
                     self.full_since =
                         is_full.then(|| self.full_since.unwrap_or_else(Instant::now));
@@ -214,6 +212,9 @@ impl Proposer {
     fn decide_queued(&mut self, term: &mut Term, first: Submission) {
         let mut next = Some(first);
         let mut count = 0;
+        if let Some(room) = self.shard.index_room() {
+            term.sequencer.limit_index(room);
+        }
         let is_full = self.shard.disk_is_full();
         while let Some(write) = next.take() {
             self.decide_write(term, write, is_full);
@@ -244,7 +245,7 @@ impl Proposer {
     /// Returns why the full disk refuses a write. If there are other nodes, one of them is about to lead.
     fn no_room(&self) -> Failure {
         let is_new = self.full_since.is_none_or(|since| since.elapsed() < TAKE_OVER_TIME);
-        if is_new && !self.group.is_alone() { no_leader() } else { disk_full() }
+        if is_new && !self.group.is_alone() { no_leader() } else { disk_full(&self.shard) }
     }
 
     fn decide_write(&mut self, term: &mut Term, write: Submission, disk_is_full: bool) {
@@ -259,6 +260,12 @@ impl Proposer {
         }
         if disk_is_full && !goes_on_when_full(&write, || self.has_spare_room()) {
             (write.reply)(Err(self.no_room()));
+            return;
+        }
+        if let Some(limit) = self.shard.lacks_maps()
+            && !goes_on_when_full(&write, || true)
+        {
+            (write.reply)(Err(no_maps(limit)));
             return;
         }
         let check =
@@ -360,9 +367,17 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
     }
 }
 
-fn disk_full() -> Failure {
-    Failure::new(ErrorCode::DiskFull, "the disk has no room for more of the log").with_hint(
-        "free space on the disk of the data directory, or let the node open more files \
-             (LimitNOFILE=, ulimit -n); writes then go on by themselves",
-    )
+fn disk_full(shard: &Shard) -> Failure {
+    let (message, remedy) = if shard.lacks_files() {
+        ("the node may open no more files (open-files)", FILES_HINT)
+    } else {
+        ("the disk has no room for more of the log", "free space on the disk of the data directory")
+    };
+    let hint = format!("{remedy}; writes then go on by themselves");
+    Failure::new(ErrorCode::DiskFull, message).with_hint(hint)
+}
+
+fn no_maps(limit: u64) -> Failure {
+    let message = format!("the node's segments have all {limit} memory maps (vm.max_map_count)");
+    Failure::new(ErrorCode::DiskFull, message).with_hint(MAPS_HINT)
 }

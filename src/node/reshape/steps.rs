@@ -9,6 +9,7 @@ use prkdb_proto::v1::{
 };
 use prkdb_storage::{
     Piece, PieceCursor, Shard, StorageError,
+    budget::MemoryUse,
     kv::{layout::SPLIT_KEY_BYTES_MAX, lineage::annex_of, role::Phase},
 };
 use prkdb_types::ErrorCode;
@@ -122,7 +123,7 @@ fn separator(below: &[u8], mut key: Vec<u8>) -> Bytes {
 }
 
 fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
-    let (config, id, shard, number) = (node.config(), node.node_id(), &handle.shard, handle.number);
+    let (config, id, number) = (node.config(), node.node_id(), handle.number);
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
     if let Some(space) =
         node.disk().space(&config.data_dir).ok().filter(|space| space.free < needed)
@@ -134,11 +135,10 @@ fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
         return Err(Failure::new(ErrorCode::DiskFull, message)
             .with_hint("free space there, or choose another shard"));
     }
-    let share = handle.index_bytes_max();
-    let left = share.saturating_sub(shard.stats().index_bytes);
+    let left = node.budget.index_bytes_max().saturating_sub(node.budget.used(MemoryUse::Index));
     if size.index_bytes > left {
         let message = format!(
-            "shard {number} has no room: the keys need about {} bytes, and its key index on node {id} has {left} left (index-memory)",
+            "shard {number} has no room: the keys need about {} bytes, and node {id} has {left} left (index-memory)",
             size.index_bytes
         );
         return Err(Failure::new(ErrorCode::IndexMemory, message)

@@ -43,7 +43,6 @@ pub(crate) async fn start(
             "--trust-log: this node votes whatever its logs have lost; remove the option after this start"
         );
     }
-    let data_shards = opened.chunk_by(|one, next| one.dir.shard() == next.dir.shard()).count() - 1;
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
     let is_alone = is_alone(node, metadata)? && !node.config().has_other_peers();
     if node.config().pauses_retention && !is_alone {
@@ -73,12 +72,11 @@ pub(crate) async fn start(
         consensus: consensus.clone(),
         fatal: fatal.clone(),
         metadata: Arc::new(ArcSwap::new(Arc::clone(&metadata.log.shard))),
-        // The metadata shard has no keys: the others share the memory.
-        index_bytes_max: node.config().index_memory / data_shards.max(1) as u64,
         is_alone,
         election_timeout,
     };
     node.shards().start_all(node, host, opened).await?;
+    crate::budget::warn_at_start(node);
     if begins || is_alone {
         for handle in node.shards().local() {
             handle.group.initialize().await?;
@@ -91,6 +89,7 @@ pub(crate) async fn start(
         tokio::spawn(cluster::keep_layout(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::announce_changes(Arc::clone(node), stop.clone())),
         tokio::spawn(crate::groups::keep_remote_lags(Arc::clone(node), stop.clone())),
+        tokio::spawn(crate::groups::expire_idle(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::lead_as_last_resort(Arc::clone(node), stop.clone())),

@@ -64,7 +64,7 @@ pub fn check(config: &Config) -> Result<Checked, NodeError> {
             Err(DirError::Locked { holder, .. }) => return Ok(Checked::InUse(holder)),
             Err(error) => return Err(error.into()),
         };
-    let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk)));
+    let disk = config.file_pool().disk(Arc::new(ReadOnlyDisk::new(Arc::new(RealDisk))));
     let dirs = files::existing_shards(&RealDisk, &config.data_dir)?;
     let logs = dirs.iter().map(|dir| check_log(config, &disk, identity.cluster_id.0, dir));
     Ok(Checked::Read(logs.collect::<Result<_, _>>()?))

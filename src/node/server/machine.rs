@@ -47,7 +47,9 @@ pub(super) fn check(config: &Config, clock: &dyn Clock) -> Result<(), NodeError>
         max_message = config.max_message,
         max_connections = config.max_connections,
         window_bytes_max = u64::from(WINDOW_BYTES).saturating_mul(config.max_connections as u64),
+        memory = config.memory,
         index_memory = config.index_memory,
+        open_segments = config.open_segments_max(),
         "configuration"
     );
     Ok(())

@@ -4,7 +4,7 @@ use std::{
     fmt,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -56,8 +56,6 @@ pub struct ShardHandle {
     pub(crate) log_time: SharedLogTime,
     /// How far the wall clock is ahead of the log's time, where it is not followed.
     pub(crate) clock_skew_ms: Arc<AtomicI64>,
-    /// The bytes that its key index may have.
-    pub(super) index_limit: Arc<AtomicU64>,
     /// Whether this node has known no leader for longer than an election takes.
     pub(super) is_leaderless: AtomicBool,
     /// Cancelled when the shard stops.
@@ -128,11 +126,12 @@ impl ShardHandle {
         Ok(())
     }
 
-    /// Notes when the shard has had no leader for a while, and wakes its readers. Runs until the shard stops.
+    /// Notes when the shard has had no leader for a while, and wakes its readers. Also keeps the shard within the
+    /// node's budget. Runs until the shard stops.
     pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
         let mut last_seen = Instant::now();
         while self.stop.run_until_cancelled(sleep(LEADER_CHECK_INTERVAL)).await.is_some() {
-            self.share_index_memory(&node);
+            self.shard.fit_into_budget();
             if node.leader_of_shard(self.number).is_some() {
                 last_seen = Instant::now();
             }
@@ -140,21 +139,6 @@ impl ShardHandle {
             if !self.is_leaderless.swap(is_leaderless, Ordering::Relaxed) && is_leaderless {
                 self.append_notifier().changed();
             }
-        }
-    }
-
-    /// Returns the bytes that its key index may have at present.
-    pub(crate) fn index_bytes_max(&self) -> u64 {
-        self.index_limit.load(Ordering::Relaxed)
-    }
-
-    /// Where shards come and go, a key index may take the memory that the others leave.
-    fn share_index_memory(&self, node: &Node) {
-        if node.shards().has_row(self.number) {
-            let others = node.shards().local().filter(|other| other.number != self.number);
-            let taken: u64 = others.map(|other| other.shard.stats().index_bytes).sum();
-            let left = node.config().index_memory.saturating_sub(taken);
-            self.index_limit.store(left, Ordering::Relaxed);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicI64, AtomicU64},
+        atomic::{AtomicBool, AtomicI64},
     },
     time::Duration,
 };
@@ -44,8 +44,6 @@ pub(crate) struct Host {
     pub(crate) consensus: Handle,
     pub(crate) fatal: Fatal,
     pub(crate) metadata: Metadata,
-    /// Bytes of the key index of one shard.
-    pub(crate) index_bytes_max: u64,
     /// The node has been the only one, and names no peers.
     pub(crate) is_alone: bool,
     pub(crate) election_timeout: (Duration, Duration),
@@ -77,12 +75,12 @@ impl Running {
         report_recovery(node, &found);
         let Found { dir, id, filling, log: Open { shard, cut_tail, .. }, .. } = found;
         let number = dir.shard();
+        shard.draw_on(&node.budget);
         let Host {
             ref directory,
             ref consensus,
             ref fatal,
             ref metadata,
-            index_bytes_max,
             is_alone,
             election_timeout,
         } = *host;
@@ -138,9 +136,7 @@ impl Running {
         let (queue, writes) = queue::new();
         let (term, open_term) = watch::channel(0);
         let clock_skew_ms = Arc::new(AtomicI64::new(0));
-        let index_limit = Arc::new(AtomicU64::new(index_bytes_max));
         let proposer = Proposer {
-            index_limit: Arc::clone(&index_limit),
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
             directory: Some(Arc::clone(directory)),
@@ -149,7 +145,7 @@ impl Running {
                 entry_bytes_max: config.max_message as u64,
                 in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
                 in_flight_entries_max: IN_FLIGHT_ENTRIES_MAX,
-                index_bytes_max,
+                index_bytes_max: config.index_memory,
             },
             queue: writes,
             stop: stop.clone(),
@@ -192,7 +188,6 @@ impl Running {
             checkpointer,
             log_time,
             clock_skew_ms,
-            index_limit,
             is_leaderless: AtomicBool::new(false),
             stop,
         });

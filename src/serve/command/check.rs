@@ -50,7 +50,8 @@ pub(super) fn run(node: &Config, global: &Global) -> Result {
 /// Errors of a start; 12 if a log is damaged.
 pub(crate) fn read_logs(dir: &Path, node_id: u64) -> Result<Option<String>> {
     // The amount of memory makes no difference here.
-    let config = Config { node_id, ..Config::new(dir.to_owned(), 1 << 30) };
+    let mut config = Config { node_id, ..Config::new(dir.to_owned(), 1 << 30) };
+    config.follow_machine();
     let checked = check(&config).map_err(|error| config::failure(&error))?;
     let Checked::Read(logs) = checked else { return Ok(None) };
     judge(dir, &logs)?;

@@ -36,7 +36,8 @@ pub(super) fn config(args: &Args) -> Result<Config> {
         args.data_dir.clone().unwrap_or_else(|| format!("./prkdb-data/node-{new_id}").into());
     // A directory that is already in use stores the id of its node.
     let known_id = args.node_id.or_else(|| owner(&data_dir));
-    let mut config = Config::new(data_dir, memory::bytes());
+    let mut config = Config::new(data_dir, args.memory.unwrap_or_else(memory::bytes));
+    config.follow_machine();
     config.node_id = known_id.unwrap_or(new_id);
     config.peers = args.named_peers().cloned().collect();
     config.join.clone_from(&args.join);
@@ -62,6 +63,8 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.heartbeat, args.heartbeat);
     set(&mut config.election_timeout, args.election_timeout);
     set(&mut config.shutdown_timeout, args.shutdown_timeout);
+    config.open_segments = args.open_segments.map(u64::from);
+    set(&mut config.group_expiry, args.group_expiry);
     set(&mut config.index_memory, args.index_memory);
     set(&mut config.transactional_id_memory, args.transactional_id_memory);
     set(&mut config.scrub_every, args.scrub_every);

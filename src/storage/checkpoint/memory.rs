@@ -104,7 +104,7 @@ impl DiskFile for Buffer {
 
     fn will_need(&self, _: u64, _: u64) {}
 
-    fn map_source(&self) -> Option<&File> {
+    fn map_source(&self) -> Option<Arc<File>> {
         None
     }
 }

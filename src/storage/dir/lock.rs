@@ -81,7 +81,7 @@ pub(super) struct Lock(Arc<dyn DiskFile>);
 impl Drop for Lock {
     fn drop(&mut self) {
         // Closing the file is not enough: a child that this process is starting has it open for a moment, too.
-        let _unlocked = self.0.map_source().map(fs::File::unlock);
+        let _unlocked = self.0.map_source().as_deref().map(fs::File::unlock);
     }
 }
 
@@ -141,7 +141,7 @@ pub(super) fn share(disk: &dyn Disk, dir: &Path) -> Result<Option<Lock>, DirErro
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(failed)?,
     };
-    match file.map_source().map(fs::File::try_lock_shared) {
+    match file.map_source().as_deref().map(fs::File::try_lock_shared) {
         Some(Err(TryLockError::WouldBlock)) => {
             let holder = read_holder(&*file).map_err(failed)?;
             Err(DirError::Locked { path: dir.into(), holder })
@@ -159,7 +159,7 @@ pub(super) fn holder(disk: &dyn Disk, dir: &Path) -> Result<Option<Holder>, DirE
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(failed)?,
     };
-    match file.map_source().map(fs::File::try_lock_shared) {
+    match file.map_source().as_deref().map(fs::File::try_lock_shared) {
         Some(Err(TryLockError::WouldBlock)) => Ok(Some(read_holder(&*file).map_err(failed)?)),
         Some(Err(TryLockError::Error(source))) => Err(failed(source)),
         Some(Ok(())) => {

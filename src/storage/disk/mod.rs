@@ -10,6 +10,7 @@
 //!   a failed sync, any part may be durable. Neither is ever retried.
 //! - A handle stays valid when its file is renamed or removed.
 
+mod pooled;
 mod read_only;
 mod real;
 #[doc(hidden)]
@@ -21,9 +22,12 @@ use std::{
     fs::File,
     io::{self, IoSlice},
     path::Path,
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
+use bytes::Bytes;
+
+pub use pooled::FilePool;
 pub use read_only::ReadOnlyDisk;
 pub use real::{RealDisk, is_disk_full, is_out_of_files, raise_files};
 
@@ -182,5 +186,23 @@ pub trait DiskFile: Send + Sync + Debug {
     fn will_need(&self, position: u64, len: u64);
 
     /// Returns the file to map into memory; `None` if there is no file of the operating system.
-    fn map_source(&self) -> Option<&File>;
+    fn map_source(&self) -> Option<Arc<File>>;
+
+    /// Maps the first `len` bytes, which never change again. Without a map, the caller reads them.
+    fn map(&self, len: u64) -> Option<Bytes> {
+        crate::log::map_sealed(&*self.map_source()?, len).ok()
+    }
+
+    /// Announces that no write through this handle waits for a sync. Until its next write, the disk may close the file
+    /// between two uses, and then releases `views`.
+    fn rest(&self, _views: Option<Weak<dyn FileViews>>) {}
+}
+
+/// The memory that the owner of a file keeps only while the file is open.
+pub trait FileViews: Send + Sync + Debug {
+    /// Returns whether they were used since the last call.
+    fn take_used(&self) -> bool;
+
+    /// Frees them. The owner makes them again when it needs them.
+    fn release(&self);
 }

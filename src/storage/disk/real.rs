@@ -47,7 +47,7 @@ impl RealDisk {
     fn open_with(path: &Path, flags: OFlags) -> io::Result<Arc<dyn DiskFile>> {
         let flags = flags | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let file = retry_on_intr(|| rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR))?;
-        Ok(Arc::new(RealFile { file: File::from(file) }))
+        Ok(Arc::new(RealFile { file: Arc::new(File::from(file)) }))
     }
 }
 
@@ -128,7 +128,7 @@ impl Disk for RealDisk {
 
 #[derive(Debug)]
 struct RealFile {
-    file: File,
+    file: Arc<File>,
 }
 
 impl RealFile {
@@ -228,8 +228,8 @@ impl DiskFile for RealFile {
         let _heard = rustix::fs::fadvise(&self.file, position, len, advice);
     }
 
-    fn map_source(&self) -> Option<&File> {
-        Some(&self.file)
+    fn map_source(&self) -> Option<Arc<File>> {
+        Some(Arc::clone(&self.file))
     }
 }
 
@@ -238,8 +238,7 @@ fn byte_count(len: usize) -> u64 {
     u64::try_from(len).expect("a length in memory fits 64 bits")
 }
 
-/// Raises the soft limit of open files as far as allowed, and returns it: every segment of the log is a
-/// file, beside every connection.
+/// Raises the soft limit of open files as far as allowed, and returns it.
 pub fn raise_files() -> u64 {
     let mut limits = getrlimit(Resource::Nofile);
     let (current, allowed) = (limits.current, limits.maximum);
@@ -293,7 +292,8 @@ mod tests {
                     .read(true)
                     .write(true)
                     .open(dir.path().join(name))
-                    .unwrap(),
+                    .unwrap()
+                    .into(),
             };
             file.write_at(0, &[IoSlice::new(b"kept")]).unwrap();
             match name {

@@ -3,6 +3,7 @@
 //! It is the fold of the records of partition 0. A repeat of a command (same subject, version not
 //! above the one applied) changes nothing.
 
+mod forgotten;
 mod saved;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -17,6 +18,7 @@ use prkdb_types::{
 
 use prost::Message as _;
 
+pub use self::forgotten::Forgotten;
 use super::{
     layout::{Extension, Layout},
     lineage::{Lineage, is_annex},
@@ -44,7 +46,7 @@ pub struct CollectionEntry {
     pub created_ms: i64,
     /// The shards of its partitions, in the order of the partitions' numbers.
     pub partitions: Vec<PartitionPlace>,
-    /// The row is kept so that its id and partitions are not assigned again.
+    /// The row stays until every shard has dropped its partitions, and the catalogue forgets it.
     pub is_dropped: bool,
     /// Its ranges, and the splits and moves under way.
     pub layout: Layout,
@@ -96,10 +98,12 @@ impl CollectionEntry {
     }
 }
 
-/// Partition numbers are assigned once forever; the catalogue remembers each.
-const PARTITIONS_EVER_MAX: u64 = 1_000_000;
+/// Maximum number of partitions of all collections that are not dropped: every node has their rows in memory.
+pub const LIVE_PARTITIONS_MAX: u64 = 1_000_000;
+/// Each number of a partition is assigned only once, and the highest bit marks an annex.
+pub const PARTITIONS_EVER_MAX: u64 = (1 << 31) - 1;
 
-/// All ids or numbers are used up: each is assigned only once.
+/// The catalogue has no room for a collection or its partitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NumbersGone {
     /// Ids of collections.
@@ -108,6 +112,11 @@ pub enum NumbersGone {
     /// Numbers of partitions.
     #[error("partition numbers up to {PARTITIONS_EVER_MAX} are given out (partitions-ever)")]
     Partitions,
+    /// Room for partitions.
+    #[error(
+        "all collections together may have {LIVE_PARTITIONS_MAX} partitions (live-partitions): drop one"
+    )]
+    Room,
 }
 
 /// The object that a command's version refers to.
@@ -120,7 +129,7 @@ enum Subject {
 /// All rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// Collections by id, dropped ones too.
+    /// Collections by id, dropped ones too until they are forgotten.
     pub collections: PagedMap<u32, CollectionEntry>,
     /// Partitions that this shard hosts, by their number in frames.
     pub partitions: PagedMap<u32, PartitionPut>,
@@ -134,7 +143,8 @@ pub struct Catalog {
     lineages: PagedMap<u32, Arc<Lineage>>,
     by_name: PagedMap<String, u32>,
     versions: PagedMap<Subject, u64>,
-    /// The highest partition number in the rows of `collections`; [`CONTROL_PARTITION`] if there is none.
+    forgotten: Arc<Forgotten>,
+    /// The highest partition number that a row has had; [`CONTROL_PARTITION`] if there is none.
     last_partition: u32,
 }
 
@@ -147,13 +157,37 @@ impl Catalog {
         if self.next_collection() == u32::MAX { Err(NumbersGone::Collections) } else { Ok(()) }
     }
 
-    /// Checks that numbers for this many more partitions are left.
+    /// Checks that there are room and numbers for this many more partitions.
     ///
     /// # Errors
     /// [`NumbersGone`].
     pub fn check_partitions_left(&self, wanted: u32) -> Result<(), NumbersGone> {
+        if wanted > 0 && self.live_partitions() + u64::from(wanted) > LIVE_PARTITIONS_MAX {
+            return Err(NumbersGone::Room);
+        }
         let last = u64::from(self.next_partition()) + u64::from(wanted);
         if last > PARTITIONS_EVER_MAX { Err(NumbersGone::Partitions) } else { Ok(()) }
+    }
+
+    /// Counts the partitions of the collections that are not dropped.
+    pub fn live_partitions(&self) -> u64 {
+        let live = self.collections.values().filter(|row| !row.is_dropped);
+        live.map(|row| row.partitions.len() as u64).sum()
+    }
+
+    /// Returns whether a collection is known to be dropped. Its row may be forgotten.
+    pub fn is_dropped(&self, id: u32) -> bool {
+        self.collections
+            .get(&id)
+            .map_or_else(|| self.forgotten.has_collection(id), |row| row.is_dropped)
+    }
+
+    /// Returns the version of the last command about a subject. No command is newer than a forgotten one.
+    fn version(&self, subject: Subject) -> Option<u64> {
+        self.versions
+            .get(&subject)
+            .copied()
+            .or_else(|| self.forgotten.has(subject).then_some(u64::MAX))
     }
 
     /// Returns the collection of that name, ignoring case.
@@ -168,12 +202,13 @@ impl Catalog {
 
     /// Returns the version of the last command about a partition; 0 if there was none.
     pub fn partition_version(&self, partition: u32) -> u64 {
-        self.versions.get(&Subject::Partition(partition.into())).copied().unwrap_or_default()
+        self.version(Subject::Partition(partition.into())).unwrap_or_default()
     }
 
     /// Returns the first id that was never assigned.
     pub fn next_collection(&self) -> u32 {
-        self.collections.keys().next_back().map_or(1, |id| id.saturating_add(1))
+        let last = self.collections.keys().next_back().copied();
+        last.max(self.forgotten.last_collection()).map_or(1, |id| id.saturating_add(1))
     }
 
     /// Returns the first partition number that was never assigned.
@@ -181,9 +216,9 @@ impl Catalog {
         self.last_partition.saturating_add(1)
     }
 
-    /// Returns whether this shard hosts a partition, or did.
+    /// Returns whether this shard hosts a partition, or did. That holds for every forgotten one.
     pub fn has_hosted(&self, partition: u32) -> bool {
-        self.versions.contains_key(&Subject::Partition(partition.into()))
+        self.version(Subject::Partition(partition.into())).is_some()
     }
 
     /// Returns the role of a hosted partition, if it has one.
@@ -294,8 +329,12 @@ impl Catalog {
     fn apply_with(
         &mut self,
         command: &ShardCommand,
-        Extension { layout, role, .. }: Extension,
+        Extension { layout, role, forgotten, .. }: Extension,
     ) -> Result<Hosting, CommandError> {
+        if let Some(forgotten) = forgotten {
+            self.forget(forgotten);
+            return Ok(Hosting::Unchanged);
+        }
         let Some(change) = &command.change else { return Ok(Hosting::Unchanged) };
         let subject = match change {
             // The log start only rises, so a trim needs no version.
@@ -305,7 +344,7 @@ impl Catalog {
                 Subject::Partition(command.id)
             }
         };
-        if self.versions.get(&subject).is_some_and(|known| command.version <= *known) {
+        if self.version(subject).is_some_and(|known| command.version <= known) {
             return Ok(Hosting::Unchanged);
         }
         let hosting = match change {
@@ -380,55 +419,4 @@ pub(crate) enum Hosting {
 }
 
 #[cfg(test)]
-mod tests {
-    use prkdb_types::command::{CollectionPut, SettingsRecord};
-
-    use super::*;
-
-    fn put(id: u32, version: u64, name: &str, dropped: bool) -> ShardCommand {
-        let put = CollectionPut {
-            collection: id,
-            name: name.to_owned(),
-            settings: Some(SettingsRecord::from(&CollectionSettings::default())),
-            created_ms: 0,
-            partitions: vec![PartitionPlace { partition: u32::MAX, number: 0, shard: 1 }],
-            dropped,
-        };
-        ShardCommand { id: id.into(), version, change: Some(ShardChange::CollectionPut(put)) }
-    }
-
-    fn names(commands: &[ShardCommand]) -> Vec<(u32, String)> {
-        let mut catalog = Catalog::default();
-        for command in commands {
-            catalog.apply(command).unwrap();
-        }
-        catalog.live().map(|row| (row.id, row.name.as_str().to_owned())).collect()
-    }
-
-    #[test]
-    fn a_name_leads_to_a_row_that_has_it() {
-        assert_eq!(names(&[put(7, 1, "a", false), put(7, 2, "b", false)]), [(7, "b".to_owned())]);
-        assert_eq!(names(&[put(7, 1, "a", false), put(7, 2, "b", true)]), []);
-        let taken = [put(7, 1, "a", false), put(8, 1, "a", false), put(7, 2, "a", true)];
-        assert_eq!(names(&taken), [(8, "a".to_owned())]);
-    }
-
-    #[test]
-    fn a_new_collection_copies_few_rows_of_a_published_catalogue() {
-        let mut catalog = Catalog::default();
-        for id in 1..=2000 {
-            let published = catalog.clone();
-            catalog.apply(&put(id, 1, &format!("c{id}"), false)).unwrap();
-            let rows = published.collections.values().zip(catalog.collections.values());
-            let copied = rows.filter(|(before, now)| !std::ptr::eq(*before, *now)).count();
-            assert!(copied <= 64, "collection {id} copied {copied} rows");
-        }
-    }
-
-    #[test]
-    fn the_last_numbers_there_are_do_not_overflow() {
-        let mut catalog = Catalog::default();
-        catalog.apply(&put(u32::MAX, 1, "a", false)).unwrap();
-        assert_eq!((catalog.next_collection(), catalog.next_partition()), (u32::MAX, u32::MAX));
-    }
-}
+mod tests;

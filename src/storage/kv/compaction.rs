@@ -65,7 +65,11 @@ pub(crate) fn marked_partitions(
     for put in own.partitions.values().filter(|put| put.compact && !is_annex(put.partition)) {
         let mut properties = &none;
         if let Some(metadata) = metadata {
-            let row = metadata.collections.get(&put.collection)?;
+            let row = match metadata.collections.get(&put.collection) {
+                // A shard from an older backup may keep a partition of a forgotten collection.
+                None if metadata.is_dropped(put.collection) => continue,
+                row => row?,
+            };
             if row.version < own.partition_version(put.partition) {
                 return None;
             }

@@ -113,6 +113,8 @@ pub(super) struct Extension {
     /// Only in a checkpoint, beside a role. It needs level 3.
     #[prost(message, optional, tag = "16")]
     pub(super) lineage: Option<Lineage>,
+    #[prost(message, optional, tag = "17")]
+    pub(super) forgotten: Option<super::catalog::Forgotten>,
 }
 
 impl Extension {

@@ -113,6 +113,18 @@ impl<K: Clone + Ord, V: Clone> PagedMap<K, V> {
         }
     }
 
+    /// Removes the entries that `keeps` rejects. Pages that lose none stay shared.
+    pub fn retain(&mut self, keeps: impl Fn(&K, &V) -> bool) {
+        for page in &mut self.pages {
+            if !page.iter().all(|(key, value)| keeps(key, value)) {
+                let kept = page.iter().filter(|(key, value)| keeps(key, value));
+                *page = Arc::new(kept.cloned().collect());
+            }
+        }
+        self.pages.retain(|page| !page.is_empty());
+        self.pages.shrink_to_fit();
+    }
+
     /// Removes a key, and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let number = self.page_of(key);

@@ -5,17 +5,25 @@
 //! log.
 
 mod saved;
-
-use std::collections::{BTreeMap, VecDeque};
+mod table;
 
 use prkdb_types::{
     BatchHeader, command::AnsweredWrite, limits::PRODUCER_WINDOW_BATCHES, sequence_after,
 };
 
+use self::table::Table;
+
 /// A producer that has not written for this long, by the log's time, is forgotten.
 pub const PRODUCER_IDLE_MS: i64 = 7 * 24 * 60 * 60 * 1000;
 /// Default for the memory of all windows of a shard.
 pub const PRODUCER_BYTES_MAX: u64 = 64 << 20;
+
+/// What a window and each of its batches count towards that limit. These decide which producers are forgotten, so they
+/// are the same in every release, whatever the types take.
+const WINDOW_BYTES: u64 = 56;
+const BATCH_BYTES: u64 = 40;
+/// What the table and the allocator add to the counted bytes of a window.
+const OVERHEAD_BYTES: u64 = 40;
 
 /// A producer in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,13 +86,14 @@ pub enum WindowVerdict {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
     epoch: i16,
-    batches: VecDeque<Remembered>,
+    /// Oldest first, without spare room: most producers write once.
+    batches: Box<[Remembered]>,
 }
 
 impl Window {
     /// Returns an empty window.
     pub fn new(epoch: i16) -> Self {
-        Self { epoch, batches: VecDeque::new() }
+        Self { epoch, batches: Box::default() }
     }
 
     /// Compares a batch with `header` against `window`.
@@ -105,7 +114,7 @@ impl Window {
             let is_repeat = known.count == header.record_count() && known.crc == header.crc;
             return if is_repeat { WindowVerdict::Repeat(*known) } else { WindowVerdict::Reused };
         }
-        let expected = window.batches.back().map_or(0, |b| sequence_after(b.sequence, b.count));
+        let expected = window.batches.last().map_or(0, |b| sequence_after(b.sequence, b.count));
         if expected == header.base_sequence {
             WindowVerdict::Next
         } else {
@@ -126,12 +135,16 @@ impl Window {
     pub fn push(&mut self, epoch: i16, batch: Remembered) {
         if epoch != self.epoch {
             self.epoch = epoch;
-            self.batches.clear();
+            self.batches = Box::default();
         }
-        if self.batches.len() == PRODUCER_WINDOW_BATCHES {
-            self.batches.pop_front();
+        if self.batches.len() < PRODUCER_WINDOW_BATCHES {
+            self.batches = [&self.batches[..], &[batch]].concat().into();
+            return;
         }
-        self.batches.push_back(batch);
+        self.batches.copy_within(1.., 0);
+        if let Some(last) = self.batches.last_mut() {
+            *last = batch;
+        }
     }
 
     /// Returns the remembered batches, oldest first.
@@ -140,91 +153,73 @@ impl Window {
     }
 
     fn bytes(&self) -> u64 {
-        (size_of::<(ProducerKey, Self)>() + self.batches.len() * size_of::<Remembered>()) as u64
+        WINDOW_BYTES + self.batches.len() as u64 * BATCH_BYTES
+    }
+
+    /// Returns the time of the producer's last write.
+    fn at_ms(&self) -> i64 {
+        self.batches.last().map_or(0, |batch| batch.append_time_ms)
     }
 }
 
 /// All windows of a shard.
 #[derive(Debug)]
 pub struct Windows {
-    by_producer: BTreeMap<ProducerKey, Touched>,
-    /// Producers by their last write, oldest first: the order of eviction.
-    by_touch: BTreeMap<u64, ProducerKey>,
-    next_touch: u64,
+    table: Table,
     bytes: u64,
     bytes_max: u64,
-}
-
-#[derive(Debug)]
-struct Touched {
-    window: Window,
-    touch: u64,
-    at_ms: i64,
 }
 
 impl Windows {
     /// Returns no windows.
     pub fn new(bytes_max: u64) -> Self {
-        Self {
-            by_producer: BTreeMap::new(),
-            by_touch: BTreeMap::new(),
-            next_touch: 0,
-            bytes: 0,
-            bytes_max,
-        }
+        Self { table: Table::default(), bytes: 0, bytes_max }
     }
 
     /// Returns the window of a producer.
     pub fn get(&self, key: ProducerKey) -> Option<&Window> {
-        self.by_producer.get(&key).map(|touched| &touched.window)
+        self.table.get(key)
     }
 
     /// Returns the producers of a partition, each with its epoch and its last batch.
     pub fn of_partition(&self, partition: u32) -> Vec<(i64, i16, Remembered)> {
-        let key = |producer| ProducerKey { partition, producer };
-        let last = |(key, touched): (&ProducerKey, &Touched)| {
-            Some((key.producer, touched.window.epoch, *touched.window.batches.back()?))
+        let last = |(key, window): (ProducerKey, &Window)| {
+            Some((key.producer, window.epoch, *window.batches.last()?))
         };
-        self.by_producer.range(key(i64::MIN)..=key(i64::MAX)).filter_map(last).collect()
+        self.table.of_partition(partition, i64::MIN).filter_map(last).collect()
     }
 
     /// Returns how many there are.
     pub fn count(&self) -> usize {
-        self.by_producer.len()
+        self.table.len()
+    }
+
+    /// Returns the memory that they take.
+    pub fn allocated_bytes(&self) -> u64 {
+        self.bytes + self.count() as u64 * OVERHEAD_BYTES
     }
 
     /// Remembers a batch, and evicts the longest-idle producers beyond the limits of memory and age.
     pub fn push(&mut self, key: ProducerKey, epoch: i16, batch: Remembered) {
-        let touch = self.next_touch;
-        self.next_touch += 1;
-        let at_ms = batch.append_time_ms;
-        let touched = self.by_producer.entry(key).or_insert_with(|| {
-            let window = Window::new(epoch);
-            self.bytes += window.bytes();
-            Touched { window, touch, at_ms }
-        });
-        let before = touched.window.bytes();
-        touched.window.push(epoch, batch);
-        self.bytes = self.bytes + touched.window.bytes() - before;
-        self.by_touch.remove(&touched.touch);
-        touched.touch = touch;
-        touched.at_ms = at_ms;
-        self.by_touch.insert(touch, key);
-        self.forget(at_ms);
+        self.change(key, |window| window.push(epoch, batch));
+        self.forget(batch.append_time_ms);
+    }
+
+    /// Changes a window, which is empty if it is new, and makes it the last to be evicted.
+    fn change(&mut self, key: ProducerKey, change: impl FnOnce(&mut Window)) {
+        let (window, is_new) = self.table.touch(key);
+        let before = if is_new { 0 } else { window.bytes() };
+        change(window);
+        self.bytes = self.bytes + window.bytes() - before;
     }
 
     fn forget(&mut self, now_ms: i64) {
-        while let Some((_, key)) = self.by_touch.first_key_value()
-            && let key = *key
-            && self.by_producer.get(&key).is_some_and(|oldest| {
-                self.bytes > self.bytes_max
-                    || now_ms.saturating_sub(oldest.at_ms) > PRODUCER_IDLE_MS
-            })
+        while let Some(oldest) = self.table.oldest()
+            && (self.bytes > self.bytes_max
+                || now_ms.saturating_sub(oldest.at_ms()) > PRODUCER_IDLE_MS)
         {
-            self.by_touch.pop_first();
-            if let Some(gone) = self.by_producer.remove(&key) {
-                self.bytes -= gone.window.bytes();
-            }
+            self.bytes -= oldest.bytes();
+            self.table.remove_oldest();
         }
     }
 }
@@ -284,8 +279,8 @@ mod tests {
 
     #[test]
     fn the_longest_silent_is_forgotten_first() {
-        let one = Window::new(0).bytes() + size_of::<Remembered>() as u64;
-        let mut windows = Windows::new(2 * one + size_of::<Remembered>() as u64);
+        // Two windows with three batches, as the first release counted them.
+        let mut windows = Windows::new(2 * 56 + 3 * 40);
         let first = remembered(&header(0, 0, b"v"));
         for producer in [1, 2, 1, 3] {
             windows.push(ProducerKey { partition: 1, producer }, 0, first);

@@ -10,7 +10,7 @@ use prkdb_types::{
     limits::MAX_DECOMPRESSED_BATCH,
 };
 
-use super::{blocks::BLOCK_BYTES, header::array_at, segments::Segment};
+use super::{blocks::BLOCK_BYTES, header::array_at, segments::Segment, views::Views};
 use crate::{StorageError, bug::bug};
 
 const DECOMPRESS_LIMIT: DecompressLimit = DecompressLimit::new(MAX_DECOMPRESSED_BATCH);
@@ -32,28 +32,35 @@ impl Segment {
         let wrong = |error: BatchError| {
             self.corrupt(position, "a batch with the record", &error.to_string())
         };
-        let (header, len) = self.batch_header(position)?;
+        let views = self.views.load();
+        let (header, len) = self.batch_header(&views, position)?;
         if !matches!(header.compression(), Ok(Compression::None)) {
             let records = self.read_batch(position)?.records(DECOMPRESS_LIMIT).map_err(wrong)?;
             return Ok((visit(&records.get_at(start).map_err(wrong)?), Some(records)));
         }
-        let batch = self.bytes_at(position, len)?;
+        let batch = self.bytes_at(&views, position, len)?;
         let at = HEADER_LEN.saturating_add(usize::try_from(start).unwrap_or(usize::MAX));
         let rest = batch.get(at..).unwrap_or_default();
-        self.verify_record(position, &batch, at)?;
+        self.verify_record(&views, position, &batch, at)?;
         Ok((visit(&RecordView::first_of(&header, rest).map_err(wrong)?), None))
     }
 
     /// Verifies the header of a batch and the record that begins at `at`, or the whole batch if that is little more.
-    fn verify_record(&self, position: u64, batch: &[u8], at: usize) -> Result<(), StorageError> {
+    fn verify_record(
+        &self,
+        views: &Views,
+        position: u64,
+        batch: &[u8],
+        at: usize,
+    ) -> Result<(), StorageError> {
         let whole = || self.verify_batch(position, batch);
         if batch.len() <= 2 * BLOCK_BYTES {
             return whole();
         }
         match batch.get(at..).and_then(Records::first_len).filter(|len| *len < batch.len() / 2) {
             None => whole(),
-            Some(len) if self.blocks.vouch_for(position, batch, at..at + len) => Ok(()),
-            Some(_) => self.blocks.note((position, batch), || self.file.len().unwrap_or(0), whole),
+            Some(len) if views.blocks.vouch_for(position, batch, at..at + len) => Ok(()),
+            Some(_) => views.blocks.note((position, batch), || self.file.len().unwrap_or(0), whole),
         }
     }
 
@@ -63,14 +70,18 @@ impl Segment {
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn read_batch(&self, position: u64) -> Result<Batch, StorageError> {
         // A length beyond the end of the file returns fewer bytes, which then fail to verify or to parse.
-        let bytes = self.read(position, self.batch_header(position)?.1)?;
+        let bytes = self.read(position, self.batch_header(&self.views.load(), position)?.1)?;
         self.verify_batch(position, &bytes)?;
         Batch::parse(bytes).map_err(|error| self.corrupt(position, "a batch", &error.to_string()))
     }
 
     /// Returns the header and the size of the batch at `position`. Neither is verified.
-    fn batch_header(&self, position: u64) -> Result<(BatchHeader, usize), StorageError> {
-        let header = BatchHeader::peek(&self.bytes_at(position, HEADER_LEN)?);
+    fn batch_header(
+        &self,
+        views: &Views,
+        position: u64,
+    ) -> Result<(BatchHeader, usize), StorageError> {
+        let header = BatchHeader::peek(&self.bytes_at(views, position, HEADER_LEN)?);
         let header =
             header.ok_or_else(|| self.corrupt(position, "a batch", "the end of the file"))?;
         // The length field of a batch counts the bytes after it.

@@ -48,7 +48,7 @@ impl FlushJob {
             let end = (start + 1).next_multiple_of(PIECE_BYTES).min(self.end);
             file.write_at(start, &self.slices(start..end))?;
             if let Some(source) = file.map_source().filter(|_| end < self.end) {
-                mmap::begin_writeback(source, start..end);
+                mmap::begin_writeback(&source, start..end);
             }
             start = end;
         }

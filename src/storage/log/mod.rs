@@ -35,6 +35,7 @@ pub mod segment;
 mod segments;
 mod summary;
 mod tail;
+mod views;
 mod walk;
 mod writer;
 mod zeros;

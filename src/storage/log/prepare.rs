@@ -182,6 +182,10 @@ impl PrepareJob {
     }
 }
 
+fn lacks_room(error: &io::Error) -> bool {
+    is_disk_full(error) || is_out_of_files(error)
+}
+
 fn fill(
     file: &dyn DiskFile,
     bytes: u64,
@@ -290,8 +294,8 @@ impl Log {
         self.preparation.is_under_way = false;
         let (path, number, bytes) = match &job.task {
             // A file system that copies on write may have no room for either: it is not done then,
-            // and nothing depends on it.
-            Task::Trim { .. } | Task::Remove { .. } if result.as_ref().is_err_and(is_disk_full) => {
+            // and nothing depends on it. A closed segment may also lack a descriptor.
+            Task::Trim { .. } | Task::Remove { .. } if result.as_ref().is_err_and(lacks_room) => {
                 return Ok(Prepared::Ready);
             }
             Task::Trim { segment, .. } => {
@@ -310,7 +314,7 @@ impl Log {
             Ok(Done(Some(file))) => file,
             Ok(Done(None)) => return Ok(Prepared::Ready),
             // Either heals by itself, and nothing was promised about the segment.
-            Err(error) if is_disk_full(&error) || is_out_of_files(&error) => {
+            Err(error) if lacks_room(&error) => {
                 self.preparation.is_full = true;
                 return Ok(Prepared::DiskFull);
             }

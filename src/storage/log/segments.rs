@@ -2,7 +2,7 @@
 //!
 //! A segment is mapped at its first read, one that is written to as far as it is written; on disks
 //! that have no map it is read by `pread`. A slice stays valid: nothing written is overwritten, and
-//! a slice keeps its segment alive.
+//! a slice keeps its map alive. The disk may close a sealed segment, which is then mapped again.
 
 use std::{
     collections::BTreeMap,
@@ -18,12 +18,12 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    blocks::BlockSums,
     body::decode_body,
     entry::Item,
     header::{ENTRY_HEADER_BYTES, EntryHeader, Seed},
     met::MetDamage,
-    mmap::{self, GrowingMap},
+    mmap::GrowingMap,
+    views::{ViewCell, Views},
     walk::Walked,
 };
 use crate::{StorageError, disk::DiskFile};
@@ -44,12 +44,9 @@ pub struct Segment {
     pub seed: Seed,
     /// How many bytes are used; set when it is sealed.
     sealed_len: OnceLock<u64>,
-    map: OnceLock<Option<Bytes>>,
-    /// The map of the segment while it is active.
-    growing: OnceLock<Option<Arc<GrowingMap>>>,
+    pub(super) views: Arc<ViewCell>,
     /// The written length, as reported by the writer.
     written: AtomicU64,
-    pub(super) blocks: BlockSums,
     /// Where damage is noted, once the segment is part of a log.
     pub(super) met: OnceLock<Arc<MetDamage>>,
 }
@@ -63,10 +60,8 @@ impl Segment {
             file,
             seed,
             sealed_len: OnceLock::new(),
-            map: OnceLock::new(),
-            growing: OnceLock::new(),
+            views: Arc::default(),
             written: AtomicU64::new(0),
-            blocks: BlockSums::default(),
             met: OnceLock::new(),
         }
     }
@@ -91,10 +86,11 @@ impl Segment {
         Self { met, ..Self::new(self.number, self.path.clone(), file, self.seed.clone()) }
     }
 
-    /// Seals the segment at `len`.
+    /// Seals the segment at `len`. What was written to it must be synced.
     pub fn seal(&self, len: u64) {
         // A second call would set the same length: a segment is sealed once, by its writer.
         let _first = self.sealed_len.set(len);
+        self.file.rest(Some(Arc::<ViewCell>::downgrade(&self.views)));
     }
 
     /// Returns the bytes at `position`, fewer at the end of the file.
@@ -102,12 +98,13 @@ impl Segment {
     /// # Errors
     /// [`StorageError::Io`] if the file cannot be read.
     pub fn read(&self, position: u64, len: usize) -> Result<Bytes, StorageError> {
-        if let Some(map) = self.mapped() {
+        let views = self.views.load();
+        if let Some(map) = self.mapped(&views) {
             let start = usize::try_from(position).unwrap_or(usize::MAX).min(map.len());
             let end = start.saturating_add(len).min(map.len());
             return Ok(map.slice(start..end));
         }
-        let growing = self.growing(position);
+        let growing = self.growing(&views, position);
         if let Some(bytes) = growing.and_then(|(map, written)| map.read(written, position, len)) {
             return Ok(bytes);
         }
@@ -130,18 +127,20 @@ impl Segment {
     ///
     /// # Errors
     /// The same errors.
-    pub(super) fn bytes_at(
+    pub(super) fn bytes_at<'v>(
         &self,
+        views: &'v Views,
         position: u64,
         len: usize,
-    ) -> Result<SegmentBytes<'_>, StorageError> {
-        if let Some(map) = self.mapped() {
+    ) -> Result<SegmentBytes<'v>, StorageError> {
+        if let Some(map) = self.mapped(views) {
             let start = usize::try_from(position).unwrap_or(usize::MAX).min(map.len());
             let end = start.saturating_add(len).min(map.len());
             return Ok(SegmentBytes::Mapped(map.get(start..end).unwrap_or_default()));
         }
-        if let Some(bytes) =
-            self.growing(position).and_then(|(map, written)| map.bytes_at(written, position, len))
+        if let Some(bytes) = self
+            .growing(views, position)
+            .and_then(|(map, written)| map.bytes_at(written, position, len))
         {
             return Ok(SegmentBytes::Mapped(bytes));
         }
@@ -162,14 +161,10 @@ impl Segment {
         self.sealed_len().unwrap_or_else(|| self.written.load(Ordering::Acquire))
     }
 
-    fn mapped(&self) -> Option<&Bytes> {
+    fn mapped<'v>(&self, views: &'v Views) -> Option<&'v Bytes> {
         let len = *self.sealed_len.get()?;
-        self.map
-            .get_or_init(|| {
-                // Without a map the segment is read by pread: slower, but correct.
-                self.file.map_source().and_then(|file| mmap::map_sealed(file, len).ok())
-            })
-            .as_ref()
+        // Without a map the segment is read by pread: slower, but correct.
+        views.map.get_or_init(|| self.file.map(len)).as_ref()
     }
 
     /// Records that the segment is written up to `end`. Nothing below is written again.
@@ -178,14 +173,14 @@ impl Segment {
     }
 
     /// Returns the map and its written length; `None` if `position` is not written yet.
-    fn growing(&self, position: u64) -> Option<(&Arc<GrowingMap>, u64)> {
+    fn growing<'v>(&self, views: &'v Views, position: u64) -> Option<(&'v Arc<GrowingMap>, u64)> {
         let written = self.written.load(Ordering::Acquire);
-        if position >= written {
+        if position >= written || self.is_sealed() {
             return None;
         }
-        let map = self.growing.get_or_init(|| {
+        let map = views.growing.get_or_init(|| {
             // Without a map it is read by pread.
-            self.file.map_source().and_then(|file| GrowingMap::of(file).ok())
+            self.file.map_source().and_then(|file| GrowingMap::of(&file).ok())
         });
         map.as_ref().map(|map| (map, written))
     }

@@ -4,14 +4,37 @@
 
 use std::collections::VecDeque;
 
-use super::{entry::Entry, header::Lsn};
+use super::{
+    entry::{Entry, Frame, Payload, Write},
+    header::Lsn,
+};
+
+/// What the buffer of a batch takes beyond its bytes: its count of references, and the least rounding.
+const BUFFER_BYTES: usize = 48;
+
+/// Returns the memory of a cached entry that has `encoded` bytes in the log.
+fn allocated_bytes(entry: &Entry, encoded: u64) -> u64 {
+    let frames = match &entry.payload {
+        Payload::Normal(write) => {
+            size_of::<([usize; 2], Write)>()
+                + write.frames.capacity() * size_of::<Frame>()
+                + write.frames.len() * BUFFER_BYTES
+        }
+        Payload::Blank | Payload::Membership(_) => 0,
+    };
+    // The allocator rounds a buffer up by an eighth on average, and the queue may be half empty.
+    encoded + encoded / 8 + (frames + 2 * size_of::<Cached>()) as u64
+}
 
 /// The newest entries, contiguous in their index.
 #[derive(Debug)]
 pub(super) struct TailCache {
     entries: VecDeque<Cached>,
+    /// Their memory, as allocated.
     bytes: u64,
     bytes_max: u64,
+    /// The last applied index that is known.
+    applied: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -24,7 +47,7 @@ struct Cached {
 impl TailCache {
     /// Returns an empty cache.
     pub(super) fn new(bytes_max: u64) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, bytes_max }
+        Self { entries: VecDeque::new(), bytes: 0, bytes_max, applied: None }
     }
 
     /// Returns how many bytes it holds.
@@ -38,6 +61,7 @@ impl TailCache {
             // The log jumped over the purge mark: nothing before it is read any more.
             self.truncate_after(None);
         }
+        let bytes = allocated_bytes(&entry, bytes);
         self.bytes += bytes;
         self.entries.push_back(Cached { entry, bytes, lsn });
     }
@@ -89,8 +113,20 @@ impl TailCache {
         }
     }
 
+    /// Changes its size, and makes room.
+    pub(super) fn limit(&mut self, bytes_max: u64, synced_lsn: Lsn) {
+        self.bytes_max = bytes_max;
+        if let Some(applied) = self.applied {
+            self.evict(applied, synced_lsn);
+        }
+        if self.entries.capacity() / 4 > self.entries.len() {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+    }
+
     /// Makes room: drops the oldest entries that are synced and at or below `applied`.
     pub(super) fn evict(&mut self, applied: u64, synced_lsn: Lsn) {
+        self.applied = Some(applied);
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.entries.front()
             && oldest.lsn <= synced_lsn

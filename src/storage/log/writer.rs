@@ -192,6 +192,11 @@ impl Log {
         self.tail.bytes()
     }
 
+    /// Lets the tail cache have at most this many bytes, and no more than its option allows.
+    pub(crate) fn limit_tail_cache(&mut self, bytes: u64) {
+        self.tail.limit(bytes.min(self.options.tail_cache_bytes), self.synced_lsn);
+    }
+
     /// Returns how many bytes the segments have.
     pub fn log_bytes(&self) -> u64 {
         self.preparation.log_bytes

@@ -12,7 +12,9 @@ use prkdb_types::{
 use super::{Kept, Model};
 use crate::{
     CleanStep, Shard, ShardOptions,
+    budget::{Budget, MemoryLimits, MemoryUse},
     clock::SeededRng,
+    disk::FilePool,
     disk::{Disk as _, sim::SimDisk},
     kv::state::Applied,
     log::{
@@ -34,6 +36,8 @@ const LIMITS: SequencerLimits = SequencerLimits {
     in_flight_entries_max: 16,
     index_bytes_max: u64::MAX,
 };
+const MEMORY: MemoryLimits = MemoryLimits { pool: u64::MAX, index: u64::MAX, caches: 3 << 10 };
+const OPEN_SEGMENTS: u64 = 2;
 
 /// A shard with its driver. Raft is replaced by the rule that synced entries are committed.
 pub(super) struct Engine {
@@ -48,6 +52,7 @@ pub(super) struct Engine {
     pub(super) cleanings: usize,
     /// The growth of the log after which a checkpoint is due.
     checkpoint_bytes: u64,
+    budget: Arc<Budget>,
 }
 
 impl Engine {
@@ -96,13 +101,16 @@ impl Engine {
             tombstone_grace_ms: TOMBSTONE_GRACE_MS,
         };
         let rng = &mut SeededRng::new(7);
-        let (shard, _) =
-            Shard::open(Arc::new(disk.clone()), Path::new(DIR), &options, rng, 0).unwrap();
+        let budget = Budget::new(MEMORY, FilePool::new(OPEN_SEGMENTS, 0));
+        let files = budget.files().disk(Arc::new(disk.clone()));
+        let (shard, _) = Shard::open(files, Path::new(DIR), &options, rng, 0).unwrap();
+        shard.draw_on(&budget);
         // With one replica, every recovered entry is committed; a node learns this from Raft.
         let last = shard.log_state().last.map_or(0, |id| id.index);
         let applied = shard.applied().0.map_or(0, |id| id.index);
         let mut engine = Self {
             disk,
+            budget,
             shard,
             sequencer: Sequencer::open(term, LIMITS),
             term,
@@ -125,7 +133,21 @@ impl Engine {
         self.shard.append(vec![Entry { id, is_void: false, payload }]).unwrap();
         self.drive();
         self.shard.set_committed(Some(id));
-        self.apply(id.index)
+        let applied = self.apply(id.index);
+        self.check_budget();
+        applied
+    }
+
+    /// With every entry applied, the shard is within its budget, and the budget knows all of its memory.
+    fn check_budget(&self) {
+        self.shard.fit_into_budget();
+        let (stats, budget) = (self.shard.stats(), &self.budget);
+        assert!(stats.tail_cache_bytes <= MEMORY.caches, "{stats:?}");
+        assert!(budget.files().open_segments().0 <= OPEN_SEGMENTS);
+        let counted = [MemoryUse::Index, MemoryUse::Streams, MemoryUse::Caches];
+        let found = [stats.index_bytes, stats.stream_index_bytes, stats.tail_cache_bytes];
+        assert_eq!(counted.map(|kind| budget.used(kind)), found);
+        assert!(budget.used(MemoryUse::Windows) <= stats.producers as u64 * 740, "{stats:?}");
     }
 
     pub(super) fn apply(&mut self, index: u64) -> Option<Applied> {

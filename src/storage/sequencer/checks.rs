@@ -7,6 +7,7 @@ use super::{
     overlay::Known, refused,
 };
 use crate::{
+    budget::IndexRoom,
     kv::{
         state::State,
         window::{ProducerKey, Remembered, Window, WindowVerdict},
@@ -15,9 +16,10 @@ use crate::{
 };
 
 impl Sequencer {
-    /// Changes the bytes that the key index may have.
-    pub fn limit_index(&mut self, bytes_max: u64) {
-        self.limits.index_bytes_max = bytes_max;
+    /// Lets the key index have the memory that those of other shards leave.
+    pub fn limit_index(&mut self, room: IndexRoom) {
+        self.limits.index_bytes_max = room.limit.saturating_sub(room.elsewhere);
+        self.index_room = Some(room);
     }
 
     /// Sets the answer to the next writes, if they would append something. A repeat still gets its first answer.
@@ -171,10 +173,13 @@ impl Sequencer {
     }
 
     pub(super) fn index_memory(&self, state: &State) -> Verdict {
-        let (bytes, limit) = (state.index_bytes(), self.limits.index_bytes_max);
+        let alone =
+            IndexRoom { limit: self.limits.index_bytes_max, name: "index-memory", elsewhere: 0 };
+        let IndexRoom { limit, name, elsewhere } = self.index_room.unwrap_or(alone);
+        let bytes = state.index_bytes() + elsewhere;
         refused(
             ErrorCode::IndexMemory,
-            format!("the key index has {bytes} bytes, limit {limit} bytes (index-memory)"),
+            format!("the key index has {bytes} bytes, limit {limit} bytes ({name})"),
         )
     }
 

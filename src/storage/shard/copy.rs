@@ -255,7 +255,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Returns a segment's file, which is open: a log has many, and a process may open only a limited number.
+    /// Returns the log's own handle of a segment: a log has many, and a process may open only a limited number.
     fn opened(&self, name: &str, path: &Path) -> Option<Arc<dyn DiskFile>> {
         let (_, number) = segment::parse_any_file_name(name)?;
         let segment = self.segments.get(number)?;
@@ -338,7 +338,10 @@ fn open_part(
     let file = match opened(&name, &path) {
         Some(file) => file,
         None => {
-            disk.open(&path, Access::Read).map_err(StorageError::io("open for a copy", &path))?
+            let opened = disk.open(&path, Access::Read);
+            let file = opened.map_err(StorageError::io("open for a copy", &path))?;
+            file.rest(None);
+            file
         }
     };
     CopyPart::of_file(name, len, path, file)

@@ -38,10 +38,7 @@ use super::{
 use crate::{
     bug::bug,
     disk::{Access, Disk, DiskFile},
-    log::{
-        header::{Seed, array_at},
-        map_sealed,
-    },
+    log::header::{Seed, array_at},
 };
 
 const MAGIC: [u8; 4] = *b"PrkX";
@@ -170,8 +167,8 @@ fn content(file: &dyn DiskFile) -> io::Result<Bytes> {
     if len == 0 {
         return Ok(Bytes::new());
     }
-    if let Some(source) = file.map_source() {
-        return map_sealed(source, len);
+    if let Some(map) = file.map(len) {
+        return Ok(map);
     }
     let mut bytes = BytesMut::zeroed(usize::try_from(len).map_err(io::Error::other)?);
     let read = file.read_at(0, &mut bytes)?;

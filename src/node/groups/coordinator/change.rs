@@ -68,10 +68,8 @@ pub(super) async fn change<T>(
         // The event may have seen a newer catalogue.
         let collections = collections_of(&node.catalog(), &roster);
         let balanced = Arc::new(Balanced::new(roster, &collections));
-        let is_gone = |key: &&CommitKey| {
-            let row = catalog.collections.get(&key.collection);
-            row.is_some_and(|row| row.is_dropped) && !group.pending.contains(key)
-        };
+        let is_gone =
+            |key: &&CommitKey| catalog.is_dropped(key.collection) && !group.pending.contains(key);
         let gone = group.commits.keys().filter(is_gone);
         let commits: Vec<Change> = gone.map(|key| Change { key: *key, offset: None }).collect();
         let mut version = group.version;

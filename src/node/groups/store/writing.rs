@@ -31,7 +31,7 @@ fn partitions_at_start(
     roster: &Roster,
     catalog: &Catalog,
 ) -> BTreeMap<u32, u32> {
-    let is_there = |id: &u32| catalog.collections.get(id).is_none_or(|row| !row.is_dropped);
+    let is_there = |id: &u32| !catalog.is_dropped(*id);
     let known = group.partitions_at_start.iter().map(|(id, count)| (*id, *count));
     let mut counts: BTreeMap<u32, u32> =
         known.filter(|(id, _)| is_there(id) && !forgotten.contains(id)).collect();

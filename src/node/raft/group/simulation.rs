@@ -158,7 +158,6 @@ impl Replica {
         let group = Arc::new(group.map_err(|error| error.to_string())?);
         let (queue, writes) = queue::new();
         let proposer = Proposer {
-            index_limit: Arc::new(u64::MAX.into()),
             group: Arc::clone(&group),
             shard: Arc::clone(&shard),
             metadata: Arc::new(ArcSwap::new(Arc::clone(&shard))),

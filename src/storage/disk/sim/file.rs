@@ -107,7 +107,7 @@ impl DiskFile for SimFile {
         self.disk.lock().prefetched_bytes += len;
     }
 
-    fn map_source(&self) -> Option<&File> {
+    fn map_source(&self) -> Option<std::sync::Arc<File>> {
         None
     }
 }

@@ -3,21 +3,27 @@
 use prkdb_types::command::{CollectionProperties, PartitionPut, PreferredLeader};
 use prost::Message as _;
 
-use super::{Catalog, Extension, PagedMap, Subject};
+use super::{Catalog, Extension, Forgotten, PagedMap, Subject};
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
 
 impl Catalog {
     /// Adds the catalogue to a section.
     pub(crate) fn save(&self, to: &mut Vec<u8>) {
         let records = self.collections.len() + self.leaders.len() + self.properties.len();
-        to.put_number((records + self.roles.len()) as u64);
+        let forgotten = Some(&*self.forgotten).filter(|it| **it != Forgotten::default());
+        to.put_number((records + self.roles.len() + usize::from(forgotten.is_some())) as u64);
         for (partition, role) in self.roles.entries() {
             let (role, role_of) = (Some(role.clone()), Some(*partition));
             let lineage = self.lineage(*partition).map(|lineage| lineage.as_ref().clone());
-            to.put_bytes(&Extension { layout: None, role, role_of, lineage }.encode_to_vec());
+            to.put_bytes(
+                &Extension { role, role_of, lineage, ..Extension::default() }.encode_to_vec(),
+            );
         }
         for entry in self.collections.values() {
             to.put_bytes(&entry.record());
+        }
+        if let Some(forgotten) = forgotten {
+            to.put_bytes(&forgotten.clone().into_record());
         }
         for (shard, node) in &self.leaders {
             to.put_bytes(&PreferredLeader { shard: *shard, node: *node }.to_record());

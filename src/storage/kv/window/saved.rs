@@ -1,10 +1,8 @@
 //! The producers' windows in a checkpoint, the longest idle first, which preserves the order of eviction.
 
-use std::collections::VecDeque;
-
 use prkdb_types::limits::PRODUCER_WINDOW_BATCHES;
 
-use super::{ProducerKey, Remembered, Touched, Window, Windows};
+use super::{ProducerKey, Remembered, Window, Windows};
 use crate::checkpoint::codec::{Malformed, Put as _, Take};
 
 impl Windows {
@@ -12,9 +10,8 @@ impl Windows {
     pub(crate) fn save(&self, bytes: usize) -> Vec<Vec<u8>> {
         let mut sections = Vec::new();
         let mut section = Vec::new();
-        for key in self.by_touch.values() {
-            let Some(touched) = self.by_producer.get(key) else { continue };
-            touched.save(*key, &mut section);
+        for (key, window) in self.table.oldest_first() {
+            window.save(key, &mut section);
             if section.len() >= bytes {
                 sections.push(std::mem::take(&mut section));
             }
@@ -28,14 +25,11 @@ impl Windows {
     /// Adds the windows of a section after those that are there.
     pub(crate) fn load(&mut self, mut from: Take<'_>) -> Result<(), Malformed> {
         while !from.is_empty() {
-            let (key, mut touched) = Touched::load(&mut from)?;
-            touched.touch = self.next_touch;
-            self.next_touch += 1;
-            self.bytes += touched.window.bytes();
-            self.by_touch.insert(touched.touch, key);
-            if self.by_producer.insert(key, touched).is_some() {
+            let (key, window) = Window::load(&mut from)?;
+            if self.get(key).is_some() {
                 return Err(Malformed);
             }
+            self.change(key, |own| *own = window);
         }
         Ok(())
     }
@@ -47,14 +41,12 @@ impl Windows {
         producer: i64,
         bytes: usize,
     ) -> (Vec<u8>, Option<i64>) {
-        let (first, last) =
-            (ProducerKey { partition, producer }, ProducerKey { partition, producer: i64::MAX });
         let mut section = Vec::new();
-        for (key, touched) in self.by_producer.range(first..=last) {
+        for (key, window) in self.table.of_partition(partition, producer) {
             if section.len() >= bytes {
                 return (section, Some(key.producer));
             }
-            touched.save(*key, &mut section);
+            window.save(key, &mut section);
         }
         (section, None)
     }
@@ -67,29 +59,22 @@ impl Windows {
         now_ms: i64,
     ) -> Result<(), Malformed> {
         while !from.is_empty() {
-            let (key, touched) = Touched::load(&mut from)?;
-            let (key, touch) = (ProducerKey { partition, ..key }, self.next_touch);
-            self.next_touch += 1;
-            self.bytes += touched.window.bytes();
-            self.by_touch.insert(touch, key);
-            if let Some(before) = self.by_producer.insert(key, Touched { touch, ..touched }) {
-                self.bytes -= before.window.bytes();
-                self.by_touch.remove(&before.touch);
-            }
+            let (key, window) = Window::load(&mut from)?;
+            self.change(ProducerKey { partition, ..key }, |own| *own = window);
             self.forget(now_ms);
         }
         Ok(())
     }
 }
 
-impl Touched {
+impl Window {
     fn save(&self, key: ProducerKey, to: &mut Vec<u8>) {
         to.put_number(key.partition.into());
         to.put_signed(key.producer);
-        to.put_signed(self.window.epoch.into());
-        to.put_signed(self.at_ms);
-        to.put_number(self.window.batches.len() as u64);
-        for batch in &self.window.batches {
+        to.put_signed(self.epoch.into());
+        to.put_signed(self.at_ms());
+        to.put_number(self.batches.len() as u64);
+        for batch in &self.batches {
             to.put_signed(batch.sequence.into());
             to.put_number(batch.count.into());
             to.extend_from_slice(&batch.crc.to_le_bytes());
@@ -102,10 +87,11 @@ impl Touched {
     fn load(from: &mut Take<'_>) -> Result<(ProducerKey, Self), Malformed> {
         let key = ProducerKey { partition: from.narrow()?, producer: from.signed()? };
         let epoch = i16::try_from(from.signed()?).map_err(|_| Malformed)?;
-        let at_ms = from.signed()?;
-        let mut batches = VecDeque::new();
+        // The time of the last batch, once more.
+        from.signed()?;
+        let mut batches = Vec::new();
         for _ in 0..from.count()? {
-            batches.push_back(Remembered {
+            batches.push(Remembered {
                 sequence: i32::try_from(from.signed()?).map_err(|_| Malformed)?,
                 count: from.narrow()?,
                 crc: u32::from_le_bytes(from.array()?),
@@ -117,6 +103,6 @@ impl Touched {
         if batches.len() > PRODUCER_WINDOW_BATCHES {
             return Err(Malformed);
         }
-        Ok((key, Self { window: Window { epoch, batches }, touch: 0, at_ms }))
+        Ok((key, Self { epoch, batches: batches.as_slice().into() }))
     }
 }

@@ -128,6 +128,7 @@ fn examine(
             return Err(StorageError::NewerFormat { path, found, known: PAGE_FORMAT });
         }
     };
+    file.rest(None);
     Ok(Found { path, file, len, page })
 }
 

@@ -113,7 +113,7 @@ impl DiskFile for Excused<dyn DiskFile> {
     fn will_need(&self, position: u64, len: u64) {
         self.inner.will_need(position, len);
     }
-    fn map_source(&self) -> Option<&File> {
+    fn map_source(&self) -> Option<Arc<File>> {
         self.inner.map_source()
     }
 }

@@ -33,8 +33,13 @@ pub(crate) fn new_disk() -> SimDisk {
     disk
 }
 
+/// Returns a disk that keeps one full segment open, so that the others are closed and opened again all the time.
+pub(crate) fn with_few_files(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+    prkdb_storage::disk::FilePool::new(1, 0).disk(disk)
+}
+
 pub(crate) fn open_on(disk: Arc<dyn Disk>) -> Result<(Log, Recovery), StorageError> {
-    Log::open(disk, Path::new(DIR), options(), &mut SeededRng::new(1), 1000)
+    Log::open(with_few_files(disk), Path::new(DIR), options(), &mut SeededRng::new(1), 1000)
 }
 
 pub(crate) fn open(disk: &SimDisk) -> Result<(Log, Recovery), StorageError> {

@@ -1,0 +1,180 @@
+//! The memory, the open files and the maps that the shards of one node share.
+//!
+//! Apply cannot refuse, so it only counts. The tail caches give way first, and then the sequencer refuses new keys.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use crate::disk::FilePool;
+
+/// The limits of memory, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryLimits {
+    /// For key indexes, producers' windows, indexes of streams and tail caches together.
+    pub pool: u64,
+    /// For key indexes.
+    pub index: u64,
+    /// For tail caches.
+    pub caches: u64,
+}
+
+/// The allocated bytes of one shard, or of all.
+#[derive(Debug, Default)]
+struct Counts([AtomicU64; 4]);
+
+/// A use of memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryUse {
+    /// Key indexes.
+    Index,
+    /// The windows of producers.
+    Windows,
+    /// Indexes of streams.
+    Streams,
+    /// Tail caches.
+    Caches,
+}
+
+impl Counts {
+    fn of(&self, kind: MemoryUse) -> &AtomicU64 {
+        let [index, windows, streams, caches] = &self.0;
+        match kind {
+            MemoryUse::Index => index,
+            MemoryUse::Windows => windows,
+            MemoryUse::Streams => streams,
+            MemoryUse::Caches => caches,
+        }
+    }
+}
+
+/// The budget of a node.
+#[derive(Debug)]
+pub struct Budget {
+    limits: MemoryLimits,
+    used: Counts,
+    shards: AtomicU64,
+    files: Arc<FilePool>,
+}
+
+impl Budget {
+    /// Returns a budget on which no shard draws yet.
+    pub fn new(limits: MemoryLimits, files: Arc<FilePool>) -> Arc<Self> {
+        Arc::new(Self { limits, used: Counts::default(), shards: AtomicU64::new(0), files })
+    }
+
+    /// Returns the limits of memory.
+    pub fn limits(&self) -> MemoryLimits {
+        self.limits
+    }
+
+    /// Returns the open segments and the maps.
+    pub fn files(&self) -> &Arc<FilePool> {
+        &self.files
+    }
+
+    /// Returns the bytes of one use, in all shards.
+    pub fn used(&self, kind: MemoryUse) -> u64 {
+        self.used.of(kind).load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes of the pool that cannot be given back: all but the caches.
+    pub fn held_bytes(&self) -> u64 {
+        self.used(MemoryUse::Index) + self.beside_index()
+    }
+
+    fn beside_index(&self) -> u64 {
+        self.used(MemoryUse::Windows) + self.used(MemoryUse::Streams)
+    }
+
+    /// Returns the bytes that all key indexes may have at present.
+    pub fn index_bytes_max(&self) -> u64 {
+        self.limits.index.min(self.limits.pool.saturating_sub(self.beside_index()))
+    }
+
+    /// Returns the bytes that all tail caches may have at present.
+    pub fn cache_bytes_max(&self) -> u64 {
+        self.limits.caches.min(self.limits.pool.saturating_sub(self.held_bytes()))
+    }
+}
+
+/// The room for keys, as one shard sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IndexRoom {
+    /// The bytes that all key indexes of the node may have.
+    pub limit: u64,
+    /// The name of the option that sets this limit.
+    pub name: &'static str,
+    /// The bytes of the key indexes of other shards.
+    pub elsewhere: u64,
+}
+
+/// The part of a budget that one shard uses; given back on drop.
+#[derive(Debug)]
+pub(crate) struct Share {
+    budget: Arc<Budget>,
+    own: Counts,
+}
+
+impl Share {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+        budget.shards.fetch_add(1, Ordering::Relaxed);
+        Self { budget: Arc::clone(budget), own: Counts::default() }
+    }
+
+    /// Sets the bytes of one use. The caller holds the lock of what it has measured.
+    pub(crate) fn set(&self, kind: MemoryUse, bytes: u64) {
+        let before = self.own.of(kind).swap(bytes, Ordering::Relaxed);
+        if before != bytes {
+            self.budget.used.of(kind).fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn index_room(&self) -> IndexRoom {
+        let (budget, own) = (&self.budget, self.own.of(MemoryUse::Index).load(Ordering::Relaxed));
+        let limit = budget.index_bytes_max();
+        let name = if limit < budget.limits.index { "memory" } else { "index-memory" };
+        IndexRoom { limit, name, elsewhere: budget.used(MemoryUse::Index).saturating_sub(own) }
+    }
+
+    /// Returns the bytes that the shard's tail cache may have. All shards get the same, so none waits for another.
+    pub(crate) fn cache_bytes_max(&self) -> u64 {
+        self.budget.cache_bytes_max() / self.budget.shards.load(Ordering::Relaxed).max(1)
+    }
+
+    pub(crate) fn files(&self) -> &FilePool {
+        &self.budget.files
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        for (own, all) in self.own.0.iter().zip(&self.budget.used.0) {
+            all.fetch_sub(own.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+        self.budget.shards.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caches_give_way_first_and_then_keys() {
+        let limits = MemoryLimits { pool: 100, index: 80, caches: 20 };
+        let budget = Budget::new(limits, FilePool::new(1, 1));
+        let (one, other) = (Share::new(&budget), Share::new(&budget));
+        other.set(MemoryUse::Index, 70);
+        let room = IndexRoom { limit: 80, name: "index-memory", elsewhere: 70 };
+        assert_eq!((one.index_room(), one.cache_bytes_max()), (room, 10));
+        one.set(MemoryUse::Windows, 20);
+        assert_eq!((one.index_room(), one.cache_bytes_max()), (room, 5));
+        other.set(MemoryUse::Streams, 15);
+        assert_eq!(one.index_room(), IndexRoom { limit: 65, name: "memory", elsewhere: 70 });
+        assert_eq!(one.cache_bytes_max(), 0);
+        drop(other);
+        assert_eq!((budget.held_bytes(), one.cache_bytes_max()), (20, 20));
+    }
+}
