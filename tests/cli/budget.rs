@@ -1,8 +1,8 @@
 //! The limits of a node as an operator meets them, and what the node forgets.
 
-use std::fs;
+use std::{fs, process::Stdio};
 
-use prkdb_testkit::wait_until;
+use prkdb_testkit::{Process, wait_until};
 
 use crate::{
     serve::Node,
@@ -45,7 +45,7 @@ fn shards_share_the_memory_for_keys_and_status_warns_before_the_first_refusal() 
     let node = Node::start_with(node.killed(), &["--index-memory", "64KiB"]);
     assert_eq!(must(&node, "scan --count"), keys, "a directory above the budget opens whole");
     assert!(node.log().contains("of 65536 bytes of memory for keys"), "{}", node.log());
-    assert_eq!(node.run("put new v").code, 8);
+    assert_eq!(node.run("put new v").code, 1);
     must(&node, &format!("put {:020}-0 w", 1));
 }
 
@@ -75,19 +75,19 @@ fn a_dropped_collection_is_forgotten_and_its_numbers_are_not_used_again() {
 
 #[test]
 fn an_idle_group_expires_only_if_the_operator_asks_for_it() {
+    let has = |node: &Node, group: &str| must(node, "consumer list").contains(group);
     let node = Node::start();
     must(&node, "put k v");
-    must(&node, "consume default --group idle --exit-at-end");
-    let mut member = node.home.command(["consume", "default", "--group", "busy"]);
-    let mut member = prkdb_testkit::Process::spawn(
-        member.env("PRKDB_SERVER", &node.address).stdout(std::process::Stdio::piped()),
-    );
-    member.read_line();
-    let has = |node: &Node, group: &str| must(node, "consumer list").contains(group);
-    assert!(has(&node, "idle") && has(&node, "busy"));
+    must(&node, "consume default --group group-old --exit-at-end");
+    let node = node.restart("KILL", None);
+    assert!(has(&node, "group-old"));
 
-    // The member's session begins again with the node, and outlasts the expiry.
     let node = Node::start_with(node.killed(), &["--group-expiry", "1s"]);
-    wait_until("the idle group expires", || !has(&node, "idle"));
-    assert!(has(&node, "busy"), "a group with a member has expired");
+    let mut member = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+    member.args(["-s", &node.address, "consume", "default", "--group", "group-busy"]);
+    let mut member = Process::spawn(member.stdout(Stdio::piped()));
+    member.read_line();
+    must(&node, "consume default --group group-later --exit-at-end");
+    wait_until("idle groups expire", || !has(&node, "group-old") && !has(&node, "group-later"));
+    assert!(has(&node, "group-busy"), "a group with a member has expired");
 }

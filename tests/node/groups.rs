@@ -235,9 +235,12 @@ async fn the_lag_of_a_group_is_told_without_members_and_for_so_many_groups() {
     for group in 0..1010 {
         commit(&rig, &format!("many-{group:04}"), 9).await.unwrap();
     }
+    // The group that committed last has a figure of its own, though it is the last of the alphabet.
+    commit(&rig, "payments", 5).await.unwrap();
     let lags = told().await;
     assert_eq!(lags.len(), 1000);
-    // 999 have a figure of their own, billing among them; the others are one behind each.
-    assert!(lags.contains(&"prkdb_group_lag{group=\"\"} 12".to_owned()), "{:?}", lags.first());
+    assert!(lags.contains(&"prkdb_group_lag{group=\"payments\"} 5".to_owned()));
+    // The sum has billing, which has been idle longest, and twelve groups that are one behind each.
+    assert!(lags.contains(&"prkdb_group_lag{group=\"\"} 19".to_owned()), "{:?}", lags.first());
     rig.stop().await;
 }
