@@ -129,7 +129,7 @@ test("every page shows the problems of the cluster, with their nodes and hints",
   const { page, go } = await browse(t, node);
   await page.setViewportSize({ width: 400, height: 760 });
   await go("cluster", "tbody tr:nth-child(3)");
-  await page.waitForSelector("text=degraded on node 2: the key index");
+  await page.waitForSelector("text=/degraded on node 2: \\d+ of 1024 bytes of memory for keys/");
   await third.stop();
   const banner = page.locator("[role=status] .problem", { hasText: `degraded: node 3 (${third.grpc}) does not answer` });
   await banner.waitFor();
