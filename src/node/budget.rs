@@ -1,6 +1,6 @@
 //! Divides a node's memory, open files and maps, and says how much of each limit is used.
 
-use std::{fs, sync::Arc};
+use std::sync::Arc;
 
 use prkdb_storage::{
     budget::{Budget, MemoryLimits, MemoryUse},
@@ -25,16 +25,6 @@ pub(crate) const FILES_HINT: &str = "let the node open more files (LimitNOFILE=,
 pub(crate) const MAPS_HINT: &str = "remove records, or raise vm.max_map_count and restart the node";
 
 impl Config {
-    /// Takes the limits of open files and of maps from the machine, and lowers the number of connections to fit.
-    pub fn follow_machine(&mut self) {
-        let files = prkdb_storage::disk::raise_files();
-        let maps = fs::read_to_string("/proc/sys/vm/max_map_count").ok();
-        self.files_max = Some(files);
-        self.maps_max = maps.and_then(|text| text.trim().parse().ok()).unwrap_or(MAPS_DEFAULT);
-        let half = usize::try_from(files / 2).unwrap_or(usize::MAX);
-        self.max_connections = self.max_connections.min(half.max(1));
-    }
-
     /// Returns how many full segments stay open and mapped.
     pub fn open_segments_max(&self) -> u64 {
         self.open_segments.unwrap_or_else(|| {

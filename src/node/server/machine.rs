@@ -8,12 +8,24 @@ use prkdb_storage::{clock::Clock, disk::raise_files};
 use rustix::{fs::statfs, process::geteuid};
 use tracing::{info, warn};
 
-use crate::{Config, NodeError, config::WINDOW_BYTES};
+use crate::{Config, NodeError, budget::MAPS_DEFAULT, config::WINDOW_BYTES};
 
 /// The lowest limit of open files with which a node starts: it needs them for segments, sockets and runtimes.
 const FILES_MIN: u64 = 256;
 /// Earliest plausible time of the clock: 1 January 2020.
 const CLOCK_MS_MIN: i64 = 1_577_836_800_000;
+
+impl Config {
+    /// Takes the limits of open files and of maps from the machine, and lowers the number of connections to fit.
+    pub fn follow_machine(&mut self) {
+        let files = raise_files();
+        let maps = std::fs::read_to_string("/proc/sys/vm/max_map_count").ok();
+        self.files_max = Some(files);
+        self.maps_max = maps.and_then(|text| text.trim().parse().ok()).unwrap_or(MAPS_DEFAULT);
+        let half = usize::try_from(files / 2).unwrap_or(usize::MAX);
+        self.max_connections = self.max_connections.min(half.max(1));
+    }
+}
 
 /// Checks limits, clock and user, and logs the node's settings.
 ///

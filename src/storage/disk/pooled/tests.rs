@@ -1,3 +1,5 @@
+//! The pool on the real disk, whose descriptors can be counted.
+
 use std::fs;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Names, numbers and shared rows of the catalogue.
+
 use prkdb_types::command::{CollectionPut, SettingsRecord};
 
 use super::*;
