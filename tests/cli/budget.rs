@@ -53,9 +53,10 @@ fn shards_share_the_memory_for_keys_and_status_warns_before_the_first_refusal() 
 fn a_dropped_collection_is_forgotten_and_its_numbers_are_not_used_again() {
     let node = Node::start_with(Home::new(), &["--shards", "2"]);
     must(&node, "put kept 1");
-    must(&node, "collection create trial --no-index --partitions 10001");
-    assert_eq!(used(&node, "partitions"), 10_004);
-    must(&node, "collection drop trial --confirm trial");
+    for _ in 0..10 {
+        must(&node, "collection create trial --no-index --partitions 1001");
+        must(&node, "collection drop trial --confirm trial");
+    }
     assert_eq!(used(&node, "partitions"), 3);
     // A new leader checks the catalogue at once.
     let mut node = node.restart("KILL", None);
@@ -63,13 +64,13 @@ fn a_dropped_collection_is_forgotten_and_its_numbers_are_not_used_again() {
     // The first start reads the log, and the second a checkpoint.
     for round in 0..2 {
         node = node.restart("KILL", None);
-        assert_eq!(used(&node, "partition_numbers"), 10_004);
+        assert_eq!(used(&node, "partition_numbers"), 10_013);
         must(&node, &format!("put round {round}"));
         must(&node, "snapshot create");
     }
     must(&node, "collection create trial --partitions 2");
     must(&node, "put -c trial k v");
-    assert_eq!(used(&node, "partition_numbers"), 10_006);
+    assert_eq!(used(&node, "partition_numbers"), 10_015);
     assert_eq!(must(&node, "get kept").trim(), "1");
 }
 

@@ -145,7 +145,7 @@ mod tests {
             }
             assert!(table.oldest_first().map(|(key, _)| key).eq(queue.iter().copied()));
             assert_eq!(table.of_partition(1, 0).count(), queue.len());
-            assert!(table.of_partition(1, 0).all(|(key, it)| key.producer == it.epoch.into()));
+            assert!(table.of_partition(1, 0).all(|(key, it)| key.producer == i64::from(it.epoch)));
         }
     }
 }
