@@ -84,7 +84,9 @@ def start_seconds(binary: str, segments: int) -> float:
                 times.append(time.clock_gettime(~pid << 3 | 2))
                 files, maps = len(list(Path(f"/proc/{pid}/fd").iterdir())), Path(f"/proc/{pid}/maps").read_text().count("\n")
                 node.stop()
-    print(f"{segments:,} segments: a start takes {statistics.median(times):.2f} s of CPU time; {files:,} open files, {maps:,} maps")
+    print(
+        f"{segments:,} segments: a start takes {statistics.median(times):.2f} s of CPU time; {files:,} open files, {maps:,} maps"
+    )
     return statistics.median(times)
 
 

@@ -14,8 +14,7 @@ use crate::{
     CleanStep, Shard, ShardOptions,
     budget::{Budget, MemoryLimits, MemoryUse},
     clock::SeededRng,
-    disk::FilePool,
-    disk::{Disk as _, sim::SimDisk},
+    disk::{Disk as _, FilePool, sim::SimDisk},
     kv::state::Applied,
     log::{
         PrepareMode,
