@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_storage::{
-    kv::catalog::CollectionEntry,
+    kv::catalog::{Catalog, CollectionEntry},
     sequencer::{Reshape, WriteRequest},
 };
 use prkdb_types::{ShardCommand, command::PartitionPlace};
@@ -29,6 +29,11 @@ impl Confirmed {
     /// Forgets all: a recovery may take shards back to before they confirmed.
     pub(crate) fn forget(&self) {
         lock(&self.0).clear();
+    }
+
+    /// Removes the collections that the catalogue has forgotten.
+    pub(super) fn follow(&self, catalog: &Catalog) {
+        lock(&self.0).retain(|(_, id), _| catalog.collections.contains_key(id));
     }
 }
 
@@ -55,12 +60,7 @@ pub(super) async fn update_one(
     shard: u32,
 ) -> Result<(), Failure> {
     for some in missing_commands(node, row, shard).chunks(COMMANDS_AT_ONCE) {
-        match node.leader_elsewhere(shard) {
-            Some(leader) => forward::catalog::commands(node, &leader, shard, some.to_vec()).await?,
-            None => {
-                write_commands(node, shard, some.to_vec(), Instant::now() + WRITE_TIME_MAX).await?;
-            }
-        }
+        send(node, shard, some.to_vec()).await?;
     }
     if node.shards().get(shard).is_none() {
         let mut confirmed = lock(&node.confirmed_rows.0);
@@ -68,6 +68,14 @@ pub(super) async fn update_one(
         *version = row.version.max(*version);
     }
     Ok(())
+}
+
+/// Lets a shard apply commands, here or at its leader.
+pub(super) async fn send(node: &Node, shard: u32, records: Vec<Bytes>) -> Result<(), Failure> {
+    match node.leader_elsewhere(shard) {
+        Some(leader) => forward::catalog::commands(node, &leader, shard, records).await,
+        None => write_commands(node, shard, records, Instant::now() + WRITE_TIME_MAX).await,
+    }
 }
 
 /// Lets some shards apply a row, all at once. Fails only for a shard that serves a partition of the row: the target of

@@ -386,8 +386,13 @@ impl Cluster<'_> {
         let mut addresses = reported.unwrap_or_else(|| self.others());
         let mut asked: FuturesUnordered<_> = addresses.iter().cloned().map(ask).collect();
         let mut until = Instant::now() + STEP_TIME_MAX * 2;
-        while let Ok(Some(reply)) = tokio::time::timeout_at(until, asked.next()).await {
-            let Some(reply) = reply else { continue };
+        // This node may be elected meanwhile, and no other may be left to answer.
+        while Instant::now() < until && !self.node.shards().both(shard).any(|it| it.leads_group()) {
+            let reply = match timeout(PAUSE, asked.next()).await {
+                Ok(Some(Some(reply))) => reply,
+                Ok(None) => break,
+                Ok(Some(None)) | Err(_) => continue,
+            };
             if reply.state() != State::Unspecified {
                 return Some(reply);
             }

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     Node,
     catalog::Turn,
-    cluster::{Cluster, levels::LEVEL},
+    cluster::{Cluster, levels::LEVEL_OF_FENCES},
     fence, groups,
     layout::{Layout, Row},
     outcome::Failure,
@@ -37,7 +37,7 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
         return Ok(Vec::new());
     }
     // An older release would ignore the fence. If a member has no data yet, the level is raised later.
-    if let Err(failure) = cluster.require_level(&turn, LEVEL, "a recovery").await {
+    if let Err(failure) = cluster.require_level(&turn, LEVEL_OF_FENCES, "a recovery").await {
         debug!(%failure, "cannot raise the level of the cluster yet");
     }
     let survey = cluster.survey().await;
