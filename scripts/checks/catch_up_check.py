@@ -131,7 +131,9 @@ class Story:
         wait_until("status names the lack of room", lambda: "a copy needs" in self.hint("no_room"))
         self.witness.kill()
         resize(self.away, DISK_MIB)
-        wait_until("status names the voter that is down", lambda: "node 2 " in self.hint("no_room"))
+        # If node 2 has led, the next leader cannot commit its first entry, since the follower takes none.
+        reasons = ("node 2 ", "no node leads", "no leader confirms")
+        wait_until("status says why the old files stay", lambda: any(it in self.hint("no_room") for it in reasons))
         require(old.exists() and not self.has_logged(DELETED), "the old files went while a voter was down")
         self.witness.start()
         steps: dict[str, Callable[[], object]] = {

@@ -106,14 +106,7 @@ async fn step(
         return Ok(if cluster.repairs.finding(shard).is_some() { Duration::ZERO } else { PAUSE });
     };
     let new = shards.both(shard).find(|handle| cluster.repairs.is_filling(handle));
-    if let Some(new) = new.as_ref().filter(|_| shards.second(shard).is_some())
-        && new.group.has_vote()
-        && shards.get(shard).is_none_or(|old| {
-            // No reader may go back in time.
-            !Arc::ptr_eq(&old, new)
-                && (new.shard.revision() >= old.shard.revision() || new.leads_group())
-        })
-    {
+    if new.as_ref().is_some_and(|new| is_due_to_serve(node, new)) {
         shards.exchange(shard).await;
     }
     if shards.has_row(shard) && cluster.role_in(shard, node.node_id()).is_none() {
@@ -167,6 +160,17 @@ async fn step(
         (State::Done, Some(new)) => finish(node, &new).await?,
     }
     Ok(PAUSE)
+}
+
+/// Returns whether a new replica is to take over the requests of the old one.
+fn is_due_to_serve(node: &Node, new: &Arc<ShardHandle>) -> bool {
+    node.shards().second(new.number).is_some()
+        && new.group.has_vote()
+        && node.shards().get(new.number).is_none_or(|old| {
+            // No reader may go back in time.
+            !Arc::ptr_eq(&old, new)
+                && (new.shard.revision() >= old.shard.revision() || new.leads_group())
+        })
 }
 
 /// Lets a new replica serve that is the node's only member now, and deletes the old one.

@@ -23,7 +23,8 @@ fn unrepaired(said: v1::Introduction, replica: u64) -> Own {
 }
 
 fn met(id: u64, said: Option<v1::Introduction>) -> Met {
-    let reply = said.map(|from| v1::IntroduceReply { from: Some(from), members: Vec::new() });
+    let reply =
+        said.map(|from| v1::IntroduceReply { from: Some(from), fence: None, members: Vec::new() });
     (id, format!("host{id}:1"), reply.ok_or_else(|| "connection refused".to_owned()))
 }
 
@@ -81,7 +82,8 @@ fn another_list_is_no_obstacle_once_a_peer_may_have_a_cluster() {
 #[test]
 fn a_node_whose_directory_is_gone_is_told_how_it_comes_back() {
     let known = v1::Member { replica: 55, node_id: 3, ..Default::default() };
-    let reply = v1::IntroduceReply { from: Some(node(1, Some(7))), members: vec![known] };
+    let reply =
+        v1::IntroduceReply { fence: None, from: Some(node(1, Some(7))), members: vec![known] };
     let decided = |replica| {
         let own = unrepaired(node(3, None), replica);
         decide(&own, &[(1, "host1:1".into(), Ok(reply.clone()))])
@@ -116,8 +118,11 @@ fn of_nodes_that_start_with_directories_of_different_clusters_one_goes_on() {
 fn a_node_whose_directory_is_gone_is_rebuilt_if_both_sides_repair() {
     let known = v1::Member { replica: 55, node_id: 3, is_voter: true, ..Default::default() };
     let from = v1::Introduction { level: LEVEL_OF_REPAIRS, ..node(1, Some(7)) };
-    let peers =
-        [(1, "host1:1".into(), Ok(v1::IntroduceReply { from: Some(from), members: vec![known] }))];
+    let peers = [(
+        1,
+        "host1:1".into(),
+        Ok(v1::IntroduceReply { fence: None, from: Some(from), members: vec![known] }),
+    )];
     // With the same id, only the directories of the shards are gone.
     for replica in [0, 55] {
         let decided = decide(&unrepaired(node(3, None), replica), &peers).unwrap();

@@ -136,7 +136,7 @@ pub(super) async fn make(
     if let Some(why) = cluster.objection(new, stop).await {
         return blocked(&stays(why), BLOCKED_PAUSE);
     }
-    if old.as_ref().filter(can_catch_up).is_some() {
+    if old.as_ref().is_some_and(|old| can_catch_up(&old)) {
         return Ok(Some(PAUSE));
     }
     drop(old);

@@ -72,7 +72,7 @@ pub(crate) fn try_open_in(
     checkpoint_bytes: u64,
 ) -> Result<Shard, StorageError> {
     let (options, rng) = (options(checkpoint_bytes), &mut SeededRng::new(1));
-    let disk = crate::rig::with_few_files(Arc::new(disk.clone()));
+    let disk = super::rig::with_few_files(Arc::new(disk.clone()));
     let opened = Shard::open(disk, Path::new(dir), &options, rng, 1000);
     opened.map(|(shard, _)| shard)
 }
