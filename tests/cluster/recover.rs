@@ -12,7 +12,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 impl Cluster {
     /// Waits until a dry run succeeds; returns the line that carries its plan out.
     #[track_caller]
-    fn planned(&self, node: usize, options: &str) -> String {
+    pub(crate) fn planned(&self, node: usize, options: &str) -> String {
         let line = format!("recover {options}").trim_end().to_owned();
         self.insist(node, &format!("{line} --dry-run"));
         let said = self.says(node, 0, &format!("{line} --dry-run"));

@@ -268,3 +268,40 @@ async fn keys_and_watches_have_only_committed_records_also_after_a_restart() {
     assert!(!watch.has_printed("aborted"));
     assert_eq!(scene.committed().into_keys().collect::<Vec<_>>(), ["new", "old"]);
 }
+
+#[test]
+fn a_recovery_aborts_open_transactions_ends_watch_tokens_and_leaves_a_cluster_that_can_be_backed_up()
+ {
+    let mut scene = Scene::start(3, "--no-index");
+    scene.cluster.insist(0, "put key value");
+    let watched =
+        scene.cluster.rows(0, "watch --initial --exit-at-end --events put,progress").pop().unwrap();
+    let mut producer = Producer::start(&scene.kafka, "id", HOUR_MS);
+    producer.write_all("committed");
+    producer.end(true).unwrap();
+    producer.write_all("open");
+    scene.eventually(2, "scan --count --consistency follower");
+    scene.cluster.kill(&[0, 1]);
+    scene.cluster.must(2, &scene.cluster.planned(2, "--lost 1,2"));
+
+    producer.end(true).unwrap_err();
+    let reader = Producer::start(&scene.kafka, "reader", HOUR_MS);
+    wait_until("nothing is open", || scene.states(2).is_empty() && reader.is_all_stable());
+    assert_eq!(scene.eventually(2, "consume t --exit-at-end -f %v,"), "committed,".repeat(3));
+    let resumed = format!("watch --exit-at-end --from {}", watched["token"].as_str().unwrap());
+    let refused = scene.cluster.line(2, &resumed).output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("start again with --initial"),
+        "{refused:?}"
+    );
+
+    let mut restored = Scene::stopped(1);
+    scene.cluster.must(2, "backup create after");
+    scene.cluster.must(
+        2,
+        &format!("backup restore after --data-dir {}", restored.cluster.data(0).display()),
+    );
+    restored.cluster.start_alone(0, &[]);
+    assert_eq!(restored.committed(), BTreeMap::from([("committed".to_owned(), 3)]));
+    restored.cluster.must(0, "collection create new");
+}
