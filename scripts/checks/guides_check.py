@@ -19,7 +19,18 @@ from lib.nodes import TIME_LIMIT_SECONDS, first_line, free_addresses, kill
 
 PROJECT = Path(__file__).resolve().parents[2]
 # These guides need several machines, systemd or another server.
-OTHER_GUIDES = {"three-nodes", "grow", "repair", "recover", "runbooks", "security", "service", "kubernetes", "sql", "move-from-kafka"}
+OTHER_GUIDES = {
+    "three-nodes",
+    "grow",
+    "repair",
+    "recover",
+    "runbooks",
+    "security",
+    "service",
+    "kubernetes",
+    "sql",
+    "move-from-kafka",
+}
 SKIPPED = {
     r"^(cargo|pip|python|packaging/|sudo|docker|grpcurl)": "builds or installs programs, or needs root",
     r"prkdb (user|auth) ": "needs a secured node",
