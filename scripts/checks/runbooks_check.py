@@ -142,7 +142,7 @@ def site() -> None:
         cluster.run(f"batch-put {FLIGHTS} -c flights --key-column year,month,day,carrier,flight,origin,sched_dep_time")
         flights = cluster.run("scan -c flights -o csv --columns key,value")
         cluster.run("consume flights --group billing --count 100000")
-        offsets = "consumer describe billing -o csv --columns partition,offset"
+        offsets = "consumer describe billing -o csv --columns partition,current"
         committed = cluster.run(offsets)
         cluster.run("replication wait")
         for one in cluster.nodes:
