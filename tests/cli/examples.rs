@@ -113,6 +113,8 @@ fn expected(example: &str) -> i32 {
         | "prkdb transaction abort billing"
         | "prkdb transaction release billing"
         | "prkdb shard move 1 --from 2 --to 5 --wait"
+        | "prkdb recover --lost 2,3 --dry-run"
+        | "prkdb recover --lost 2,3 --confirm CLUSTER_ID"
         | "prkdb drain 2"
         | "prkdb partition move users:3 --to-shard 2 --wait"
         | "prkdb drain 2 --undo" => 3,
