@@ -1,3 +1,5 @@
+//! Tests of the plan of a recovery.
+
 use prkdb_proto::v1::EntryId;
 
 use super::*;

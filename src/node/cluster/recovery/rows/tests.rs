@@ -1,3 +1,5 @@
+//! Tests of the rows that a recovery writes to the catalogue.
+
 use bytes::Bytes;
 
 use super::*;
