@@ -64,7 +64,7 @@ impl Engine {
         let disk = SimDisk::new();
         disk.create_dir(Path::new(DIR)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        Self::open(disk, 1, checkpoint_bytes)
+        Self::open(disk, FilePool::new(OPEN_SEGMENTS, 0), 1, checkpoint_bytes)
     }
 
     pub(super) fn new() -> Self {
@@ -88,7 +88,8 @@ impl Engine {
         engine
     }
 
-    pub(super) fn open(disk: SimDisk, term: u64, checkpoint_bytes: u64) -> Self {
+    /// As in a node, the pool outlives a shard: it keeps removed files for the snapshots of an earlier opening.
+    fn open(disk: SimDisk, pool: Arc<FilePool>, term: u64, checkpoint_bytes: u64) -> Self {
         let options = ShardOptions {
             shard: 1,
             cluster_id: [1; 16],
@@ -100,7 +101,7 @@ impl Engine {
             tombstone_grace_ms: TOMBSTONE_GRACE_MS,
         };
         let rng = &mut SeededRng::new(7);
-        let budget = Budget::new(MEMORY, FilePool::new(OPEN_SEGMENTS, 0));
+        let budget = Budget::new(MEMORY, pool);
         let files = budget.files().disk(Arc::new(disk.clone()));
         let (shard, _) = Shard::open(files, Path::new(DIR), &options, rng, 0).unwrap();
         shard.draw_on(&budget);
@@ -247,7 +248,8 @@ impl Engine {
 
     /// Starts again on what a crash has left.
     pub(super) fn start_on(self, disk: SimDisk) -> Self {
-        let engine = Self::open(disk, self.term + 1, self.checkpoint_bytes);
+        let pool = Arc::clone(self.budget.files());
+        let engine = Self::open(disk, pool, self.term + 1, self.checkpoint_bytes);
         Self { now_ms: self.now_ms, commits: self.commits, cleanings: self.cleanings, ..engine }
     }
 
