@@ -26,9 +26,7 @@ pub(super) async fn serves(node: &Node) {
     for number in node.shards().numbers_everywhere() {
         // Catch up on missed writes before serving requests. A repair may exchange the replica meanwhile.
         while let Some(reason) = lag(node, number).await {
-            node.waits(
-                lost(node).unwrap_or_else(|| format!("catching up with shard {number}: {reason}")),
-            );
+            node.waits(lost(node).unwrap_or(reason));
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -36,10 +34,16 @@ pub(super) async fn serves(node: &Node) {
 
 /// Returns why a shard that is on every node has not caught up here.
 async fn lag(node: &Node, number: u32) -> Option<String> {
-    match node.shards().get(number) {
-        Some(handle) => handle.group.read_barrier().await.err(),
-        None => (!node.shards().has_row(number)).then(|| "it is being rebuilt".to_owned()),
-    }
+    let Some(handle) = node.shards().get(number) else {
+        let is_rebuilt = !node.shards().has_row(number);
+        return is_rebuilt.then(|| format!("catching up with shard {number}: it is being rebuilt"));
+    };
+    let reason = handle.group.read_barrier().await.err()?;
+    // At its start a node believes in the last leader that it knew, which may be gone.
+    Some(match node.leader_of_shard(number) {
+        Some(_) => format!("catching up with shard {number}: {reason}"),
+        None => problems::of_leaderless_start(node, number),
+    })
 }
 
 fn lost(node: &Node) -> Option<String> {
