@@ -4,7 +4,7 @@
 usage: [PRKDB_DISK_MIB=128] catch_up_check.py PRKDB-BINARY
 
 Needs root: each node gets a small disk, and all get a network of their own, whose counter says how many bytes were sent.
-During the long return the follower is killed at each step, and at the end its copy must have every record.
+The follower's disk is ext4 on a loop device. It loses power at each step of a return, and its copy must keep every record.
 """
 
 import contextlib
@@ -19,6 +19,7 @@ import socket
 import struct
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -34,6 +35,9 @@ RECEIVED_RATIO_MAX = 1.2
 OPTIONS = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB", "--election-timeout=2s..3s")
 DELETED, INSTALLED = "the old replica is deleted to make room", "a snapshot of the leader is installed"
 SET_INTERFACE_FLAGS, INTERFACE_UP = 0x8914, 1
+SHUT_DOWN_FILE_SYSTEM, WITHOUT_FLUSH = 0x8004587D, 2
+# What ext4 takes of its device for the journal and its tables.
+EXT4_OVERHEAD_MIB = 5
 
 
 def require(holds: bool, otherwise: str) -> None:
@@ -101,6 +105,30 @@ class Story:
         self.produce("orders", KEPT_MIB)
         wait_until("the follower's disk is 75 % full", lambda: percent_full(self.away) >= 75)
 
+    def leave(self) -> None:
+        """Stops the follower once it has cleaned its log. Each absence leaves it a little fuller."""
+        wait_until("the follower has cleaned its log", lambda: percent_full(self.away) < 83)
+        self.away.stop()
+
+    def cut_power_when(self, what: str, holds: Callable[[], object]) -> bool:
+        """Waits for a step of the follower, takes from it all that it has not synced, and starts it again.
+
+        Returns whether that was at the step: on a busy machine a short one may pass unseen.
+        """
+        wait_until(what, lambda: holds() or self.is_installed(), pause=0.002)
+        is_at_step = bool(holds())
+        root = os.open(self.away.dir, os.O_RDONLY)
+        fcntl.ioctl(root, SHUT_DOWN_FILE_SYSTEM, struct.pack("I", WITHOUT_FLUSH))
+        os.close(root)
+        unmount(self.away)
+        mount_image(self.away)
+        self.away.start()
+        return is_at_step
+
+    def is_installed(self) -> bool:
+        """Returns whether the follower has a whole copy in a new directory."""
+        return bool(self.files("shard-0000000001-*/MANIFEST"))
+
     def short_absence(self) -> None:
         """The follower gets what it has missed, and no more."""
         self.away.stop()
@@ -114,10 +142,23 @@ class Story:
         require(ratio <= RECEIVED_RATIO_MAX and not self.has_logged(INSTALLED), "the follower got more than it had missed")
         self.check_copy()
 
+    def interrupted_return(self) -> None:
+        """The follower loses power while it appends what it has missed, and needs no whole copy for that."""
+        self.leave()
+        self.produce("clicks", SHORT_MIB)
+        self.produce("orders", 1)
+        segments = "shard-0000000001/*.log"
+        old = set(self.files(segments))
+        self.away.start()
+        self.cut_power_when("entries arrive", lambda: len(set(self.files(segments)) - old) > 2)
+        self.away.ready()
+        require(not self.has_logged(INSTALLED), "the follower got a whole copy after a power cut")
+        self.check_copy()
+        print("a short absence and a power cut: it came back with every record, and without a whole copy")
+
     def long_absence(self) -> None:
         """The follower needs a whole copy. Its old files go, but only while both other voters are sound."""
-        wait_until("the follower has cleaned its log", lambda: percent_full(self.away) < 80)
-        self.away.stop()
+        self.leave()
         full, old = percent_full(self.away), self.away.dir / "shard-0000000001"
         self.produce("clicks", LONG_MIB)
         self.produce("orders", 1)
@@ -125,12 +166,12 @@ class Story:
         # A snapshot begins with a checkpoint, beside which the leader must have 256 MiB.
         for node in (self.leader, self.witness):
             resize(node, DISK_MIB + 512)
-        # With a smaller disk the copy does not fit at all.
-        resize(self.away, shutil.disk_usage(self.away.dir).used // MIB + 8)
-        self.away.start()
-        wait_until("status names the lack of room", lambda: "a copy needs" in self.hint("no_room"))
-        self.witness.kill()
-        resize(self.away, DISK_MIB)
+        # Beside a large file the copy does not fit at all.
+        with tempfile.TemporaryFile(dir=self.away.dir) as filler:
+            os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(self.away.dir).free - 8 * MIB)
+            self.away.start()
+            wait_until("status names the lack of room", lambda: "a copy needs" in self.hint("no_room"))
+            self.witness.kill()
         # If node 2 has led, the next leader cannot commit its first entry, since the follower takes none.
         reasons = ("node 2 ", "no node leads", "no leader confirms")
         wait_until("status says why the old files stay", lambda: any(it in self.hint("no_room") for it in reasons))
@@ -141,12 +182,9 @@ class Story:
             "the old files go": lambda: not old.exists(),
             "files arrive": lambda: any(size(it) for it in self.files("incoming-0000000001-*/*.log")),
             "files are rewritten": lambda: self.files("shard-0000000001-*/*.history"),
-            "the copy is installed": lambda: self.files("shard-0000000001-*/MANIFEST"),
+            "the copy is installed": self.is_installed,
         }
-        for what, holds in steps.items():
-            wait_until(what, holds, pause=0.002)
-            self.away.kill()
-            self.away.start()
+        hit = sum(self.cut_power_when(what, holds) for what, holds in steps.items())
         self.away.ready()
         self.witness.ready()
         require(self.has_logged(DELETED), "the follower had room for two copies")
@@ -155,7 +193,7 @@ class Story:
         for line in ("put after absence", "leader transfer --to 3"):
             self.cluster.run(f"-s {self.away.server} --timeout {TIME_LIMIT_SECONDS}s {line}")
         self.check_copy()
-        print(f"a long absence, {full} % full: it came back with every record, through {len(steps)} kills")
+        print(f"a long absence, {full} % full: it came back with every record, after power cuts at {hit} of {len(steps)} steps")
 
     def files(self, pattern: str) -> list[Path]:
         """Returns files of the follower, whose directories may go at any moment."""
@@ -174,12 +212,23 @@ def size(path: Path) -> int:
 def log_end(node: Node) -> str:
     """Returns the end of a node's log, without the warning that such a small disk causes all the time."""
     lines = [line for line in node.log.read_text().splitlines() if "no room for a checkpoint" not in line]
-    return "\n".join([f"== {node.log.name}", *lines[-30:]])
+    return "\n".join([f"== {node.log.name}, {percent_full(node)} % full", *lines[-30:]])
 
 
 def resize(node: Node, mib: int) -> None:
     """Sets the size of a node's disk."""
     subprocess.run(["mount", "-o", f"remount,size={mib}m", node.dir], check=True)
+
+
+def mount_image(node: Node) -> None:
+    """Mounts the follower's disk, and makes it if it is new."""
+    image = node.home / "disk.image"
+    if not image.exists():
+        size = f"{DISK_MIB + EXT4_OVERHEAD_MIB}M"
+        options = "-q -m 0 -b 4096 -N 1024 -J size=4 -O ^resize_inode".split()
+        subprocess.run(["mkfs.ext4", *options, image, size], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(["mount", "-o", "loop", image, node.dir], check=True)
+    node.dir.chmod(0o700)
 
 
 def unmount(node: Node) -> None:
@@ -196,13 +245,17 @@ def main(binary: str) -> None:
     cluster.env["PRKDB_TIMEOUT"] = f"{TIME_LIMIT_SECONDS}s"
     for node in cluster.nodes:
         node.dir.mkdir()
-        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m,mode=700", "none", node.dir], check=True)
+        if node is cluster.nodes[-1]:
+            mount_image(node)
+        else:
+            subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m,mode=700", "none", node.dir], check=True)
         cluster.callback(unmount, node)
     with cluster:
         story = Story(cluster)
         try:
             story.fill()
             story.short_absence()
+            story.interrupted_return()
             story.long_absence()
         except SystemExit:
             print(*(log_end(node) for node in cluster.nodes), sep="\n", file=sys.stderr)
