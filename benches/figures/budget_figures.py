@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Measures whether a node keeps its budget. Ends with 1 if it does not.
 
-usage: budget_figures.py PRKDB-BINARY memory [MIB [SECONDS]]    default: 512 20
+usage: budget_figures.py PRKDB-BINARY memory [MIB [SECONDS]]    default: 512 60
        budget_figures.py PRKDB-BINARY start [FEW MANY]          default: 1600 16000
 
-memory: the peak of anonymous memory of a node with 16 shards and `--memory MIB`, under single puts and large batches at once.
+memory: the peak of anonymous memory of a node with 16 shards and `--memory MIB`, under single puts and eight producers of
+        large batches at once.
 start:  the CPU time of a start with FEW and with MANY segments of 64 KiB, and the files and maps that the node then has.
 """
 
@@ -19,6 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from lib.nodes import Cluster, Node, memory_mib
 
 SHARDS = 16
+PRODUCERS, PUTTERS = 8, 2
 STARTS = 3
 # A start may take this much longer than in proportion to its segments.
 START_SLACK = 1.2
@@ -31,7 +33,7 @@ def total(node: Node, name: str) -> float:
     return sum(float(line.split()[-1]) for line in node.metrics().splitlines() if line.startswith(name))
 
 
-def memory(binary: str, mib: int = 512, seconds: int = 20) -> bool:
+def memory(binary: str, mib: int = 512, seconds: int = 60) -> bool:
     """Prints the peak of anonymous memory, and returns whether it is within the budget."""
     options = ["--shards", str(SHARDS), "--memory", f"{mib}MiB", "--segment-bytes", "16MiB", "--checkpoint-bytes", "16MiB"]
     with Cluster(binary, 1, *options) as cluster:
@@ -40,18 +42,20 @@ def memory(binary: str, mib: int = 512, seconds: int = 20) -> bool:
         cluster.run(f"collection create events --partitions {SHARDS} --no-index --retention 16MiB")
         (cluster.home / "events").write_bytes(RECORD * 2000)
         (cluster.home / "keys").write_text("".join(f"{number:032},{number:0100}\n" for number in range(20_000)))
-        lines = [
-            "produce events events --batch-size 20",
-            "batch-put -c keys keys --separator , --batch-size 1",
-        ]
-        loads = {line: cluster.spawn(cluster.binary, *line.split(), stdout=subprocess.DEVNULL) for line in lines}
+        lines = ["produce events events --batch-size 100 --compression none"] * PRODUCERS
+        lines += ["batch-put -c keys keys --separator , --batch-size 1"] * PUTTERS
+
+        def begin(line: str) -> subprocess.Popen[str]:
+            return cluster.spawn(cluster.binary, "--timeout=10m", *line.split(), stdout=subprocess.DEVNULL)
+
+        loads = [begin(line) for line in lines]
         peak, end = 0.0, time.monotonic() + seconds
         while time.monotonic() < end:
-            for line, load in loads.items():
+            for number, (line, load) in enumerate(zip(lines, loads, strict=True)):
                 if load.poll():
                     raise SystemExit(f"FAILED: prkdb {line}: exit code {load.returncode}")
                 if load.returncode == 0:
-                    loads[line] = cluster.spawn(cluster.binary, *line.split(), stdout=subprocess.DEVNULL)
+                    loads[number] = begin(line)
             peak = max(peak, memory_mib(node.process.pid, "RssAnon"))
             time.sleep(0.02)
         puts = node.metric('prkdb_collection_records_total{collection="keys"}')

@@ -132,6 +132,7 @@ drop_frees 48
 echo "another program filled the disk, a collection was dropped: $(free) MiB are free, writes go on"
 
 "$(dirname "$0")/full-disk.sh" "$binary"
+"$(dirname "$0")/maps_check.py" "$binary"
 
 # A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
 # was acknowledged is gone. The node also syncs between two puts: where that fails, the next put finds no node, and

@@ -80,7 +80,9 @@ impl Cluster {
 
     #[track_caller]
     fn ok(&self, who: Who<'_>, line: &str) -> String {
-        let (code, stdout, stderr) = self.run(who, line, "");
+        let limit = format!("{}s", TIME_LIMIT.as_secs());
+        let patient = [&[("PRKDB_TIMEOUT", limit.as_str())], who].concat();
+        let (code, stdout, stderr) = self.run(&patient, line, "");
         assert_eq!(code, 0, "{line}\n{stderr}");
         stdout.trim_end().to_owned()
     }
