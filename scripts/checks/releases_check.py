@@ -23,8 +23,6 @@ from lib.nodes import TIME_LIMIT_SECONDS, Node
 
 ROOT = Path(__file__).resolve().parents[2]
 SAMPLES = ROOT / "tests/golden/releases"
-# Releases from before this check, whose samples have not been recorded yet.
-UNRECORDED = ("c95953d", "0ce454bd", "71400863")
 SMALL = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB")
 CODECS = ("none", "gzip", "lz4", "snappy", "zstd")
 READS = (
@@ -118,8 +116,6 @@ def compare(node: Node, answers: dict[str, str]) -> None:
 def check(binary: str, commit: str) -> None:
     """Opens the directory and the backup of one release."""
     path = SAMPLES / f"{commit}.tar.xz"
-    if not path.exists() and commit in UNRECORDED:
-        return print(f"{commit}: NOT CHECKED, it has no sample")
     if not path.exists():
         raise SystemExit(f"FAILED: release {commit} has no sample: releases_check.py ITS-BINARY --record {commit}")
     with tempfile.TemporaryDirectory() as home:
