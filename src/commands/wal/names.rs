@@ -6,7 +6,13 @@ use std::{
 };
 
 use prkdb_storage::{
-    kv::{catalog::CONTROL_PARTITION, layout::role_in, state::DECOMPRESSED_BYTES_MAX},
+    CopyScan,
+    disk::Access,
+    kv::{
+        catalog::{CONTROL_PARTITION, Catalog},
+        layout::role_in,
+        state::DECOMPRESSED_BYTES_MAX,
+    },
     log::{
         entry::{Entry, Frame, Item, Payload},
         inspect::Visited,
@@ -109,7 +115,30 @@ fn hosted(place: &OpenDirectory, shard: u32) -> BTreeSet<u32> {
         }
         ControlFlow::Continue(())
     });
+    // The cleaner may have removed the drop of a partition before the record that created it.
+    if let Some(saved) = saved_catalog(place, shard) {
+        hosted.retain(|partition| !saved.has_removed(*partition));
+    }
     hosted
+}
+
+/// Returns the catalogue in the last checkpoint of a shard, if that can be read.
+fn saved_catalog(place: &OpenDirectory, shard: u32) -> Option<Catalog> {
+    let dir = place.dir().shard_path(shard);
+    let names = place.disk().list(&dir).ok()?;
+    let is_checkpoint = |name: &&str| name.rsplit('.').next() == Some("checkpoint");
+    let checkpoints = names.iter().filter_map(|name| name.to_str()).filter(is_checkpoint);
+    let (mut scan, mut buffer) = (CopyScan::default(), vec![0; 1 << 20]);
+    for name in ["MANIFEST"].into_iter().chain(checkpoints) {
+        let file = place.disk().open(&dir.join(name), Access::Read).ok()?;
+        scan.file(name);
+        let mut position = 0;
+        while let count @ 1.. = file.read_at(position, &mut buffer).ok()? {
+            scan.data(buffer.get(..count)?);
+            position += count as u64;
+        }
+    }
+    scan.finish()
 }
 
 /// Returns the metadata records of an entry, if its index is at most `last`.

@@ -230,6 +230,11 @@ impl Catalog {
         numbers.find(|number| !is_annex(*number)).unwrap_or_default().max(self.last_partition)
     }
 
+    /// Returns whether this shard has hosted a partition, and does so no more.
+    pub fn has_removed(&self, partition: u32) -> bool {
+        self.has_hosted(partition) && !self.partitions.contains_key(&partition)
+    }
+
     /// Returns the role of a hosted partition, if it has one.
     pub fn role(&self, partition: u32) -> Option<&Role> {
         self.roles.get(&partition)

@@ -167,6 +167,35 @@ fn a_disk_with_little_room_gets_the_space_of_any_cleaning_at_once() {
 }
 
 #[test]
+fn the_log_after_a_cleaned_entry_counts_as_missed() {
+    let mut rig = Rig::new(&[kept(), limited(1)]);
+    (0..60).for_each(|_| rig.write(2, 0..1, Some(2000)));
+    rig.tend();
+    let mark = rig.engine.shard.log_state().purged.unwrap().index;
+    (0..10).for_each(|_| rig.write(1, 0..1, Some(2000)));
+    let missed = rig.engine.shard.bytes_after(mark).unwrap();
+    assert!(missed >= 20_000, "{missed}");
+}
+
+#[test]
+fn dropped_partitions_leave_nothing_in_the_log() {
+    let mut rig = Rig::new(&[]);
+    for partition in 1..=600 {
+        rig.set(partition, kept());
+        rig.write(partition, 0..1, Some(500));
+        rig.drop_partition(partition);
+        rig.tend();
+    }
+    rig.check_bound();
+    let mut rig = rig.restart();
+    rig.set(601, kept());
+    rig.write(601, 0..1, Some(500));
+    rig.tend();
+    rig.check_bound();
+    rig.check_records();
+}
+
+#[test]
 fn trims_leave_nothing_in_the_log() {
     let mut rig = Rig::new(&[limited(1); 20]);
     for _ in 0..150 {

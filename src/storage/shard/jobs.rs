@@ -55,8 +55,8 @@ impl Shard {
         if state.last.is_none_or(|last| index >= last.index) {
             return Some(0);
         }
-        // An entry that is not written yet is among the newest.
-        let Some((segment, position)) = log.place_of(index.max(1)) else { return Some(0) };
+        // The entry itself may be cleaned away. An entry that is not written yet is among the newest.
+        let Some((segment, position)) = log.place_of(index + 1) else { return Some(0) };
         Some(self.segments.written_from(segment).saturating_sub(position))
     }
 

@@ -130,7 +130,7 @@ impl StreamIndex {
         let tracks = self.finished.get(&segment).cloned();
         let rule = |number: u32| {
             let partition = self.partitions.get(&number)?;
-            // Cleaning keeps only the few metadata records that change the catalogue.
+            // Cleaning keeps only the few metadata records that describe the catalogue.
             if number == CONTROL_PARTITION && !usage.is_cleaned {
                 return None;
             }

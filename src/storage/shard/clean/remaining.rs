@@ -33,6 +33,7 @@ use crate::{
 pub(super) struct CleaningView {
     /// Collections with a key index.
     indexed: BTreeSet<u32>,
+    catalog: Catalog,
     partitions: BTreeMap<u32, Hosted>,
     /// The obsolete records of the marked partitions.
     marked: BTreeMap<u32, BySegment>,
@@ -150,6 +151,7 @@ impl CleaningView {
         let cut_ms = state.log_time_ms().saturating_sub_unsigned(grace_ms);
         let view = Self {
             indexed: roots.keys().copied().collect(),
+            catalog: catalog.clone(),
             partitions: hosted.collect(),
             marked,
             aborted: state.transactions().visibility.aborted(),
@@ -229,7 +231,7 @@ impl CleaningView {
         (latest, tombstones): (&mut LatestReader<'_>, &mut u64),
     ) -> Result<Option<Frame>, prkdb_types::BatchError> {
         if frame.partition == CONTROL_PARTITION {
-            return Ok(changes_catalog(frame)?.then(|| frame.clone()));
+            return Ok(describes_catalog(frame, &self.catalog)?.then(|| frame.clone()));
         }
         let aborted = self
             .aborted
@@ -271,21 +273,28 @@ impl CleaningView {
     }
 }
 
-/// Returns whether a metadata frame changes the catalogue. The checkpoint has the effects of all metadata records, but
-/// `prkdb wal` reads the names of partitions from the log.
-fn changes_catalog(frame: &Frame) -> Result<bool, prkdb_types::BatchError> {
+/// Returns whether a metadata frame describes something that the catalogue still has. The checkpoint has the effects of
+/// all metadata records, but `prkdb wal` reads the names of partitions from the log.
+fn describes_catalog(frame: &Frame, catalog: &Catalog) -> Result<bool, prkdb_types::BatchError> {
     if transaction_record(frame).is_some() {
         return Ok(false);
     }
-    let is_trim = |value: &[u8]| {
-        // Later kinds of records look like a trim to older releases.
-        let change = ShardCommand::parse_record(value).ok().and_then(|command| command.change);
-        matches!(change, Some(ShardChange::Trim(_)))
-            && PreferredLeader::parse_record(value).is_none()
-            && CollectionProperties::parse_record(value).is_none()
+    let is_needless = |value: &[u8]| {
+        match ShardCommand::parse_record(value).ok().and_then(|command| command.change) {
+            Some(ShardChange::CollectionPut(put)) => catalog.is_dropped(put.collection),
+            Some(ShardChange::PartitionPut(put)) => catalog.has_removed(put.partition),
+            Some(ShardChange::PartitionDrop(drop)) => catalog.has_removed(drop.partition),
+            // Later kinds of records look like a trim to older releases.
+            Some(ShardChange::Trim(_)) => {
+                PreferredLeader::parse_record(value).is_none()
+                    && CollectionProperties::parse_record(value)
+                        .is_none_or(|it| catalog.is_dropped(it.collection))
+            }
+            None => false,
+        }
     };
     let records = frame.batch.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX))?;
-    Ok(!records.iter().all(|record| record.is_ok_and(|it| it.value.is_some_and(is_trim))))
+    Ok(!records.iter().all(|record| record.is_ok_and(|it| it.value.is_some_and(is_needless))))
 }
 
 /// Returns whether a split or a move needs tombstones that the key index would let go. All are kept meanwhile.
