@@ -229,6 +229,12 @@ tests:
         values: 0+0x28
       - series: process_start_time_seconds{job="prkdb-new",instance="a"}
         values: 90000+0x28
+      - series: process_start_time_seconds{job="prkdb-archived",instance="a"}
+        values: 60+0x28
+      - series: prkdb_archive_lag_seconds{job="prkdb-archived",instance="a"}
+        values: 4+0x28
+      - series: prkdb_archive_lag_seconds{job="prkdb-bad",instance="a"}
+        values: 0+3600x28
     alert_rule_test:
       - alertname: PrkdbBackupOld
         eval_time: 27h
@@ -245,6 +251,15 @@ tests:
               description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
               runbook: prkdb backup rotate
               guide: docs/guide/runbooks.md#there-is-no-recent-backup
+      - alertname: PrkdbArchiveBehind
+        eval_time: 27h
+        exp_alerts:
+          - exp_labels: {job: prkdb-bad, severity: warning}
+            exp_annotations:
+              summary: The archive of prkdb-bad lacks the writes of more than 5 minutes
+              description: Mend the cause that prkdb status names.
+              runbook: prkdb status
+              guide: docs/guide/runbooks.md#the-archive-has-a-problem
 
   - interval: 1m
     input_series:

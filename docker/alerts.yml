@@ -141,17 +141,27 @@ groups:
           runbook: prkdb metrics --match 'fds|connections|segment_count'
           guide: docs/guide/runbooks.md#a-node-is-slow-or-restarts
 
-      # A cluster that was never backed up counts from the start of its oldest node.
+      # A cluster that was never backed up counts from the start of its oldest node. An archive without lag is a backup too.
       - alert: PrkdbBackupOld
         expr: |
           time() - (max by (job) (prkdb_last_backup_timestamp_seconds) > 0
             or min by (job) (process_start_time_seconds{job=~"prkdb.*"})) > 26 * 3600
+          unless min by (job) (min_over_time(prkdb_archive_lag_seconds[1h])) < 300
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has no complete backup of the last 26 hours"
           description: Read why the backup failed with journalctl -u prkdb-backup, or enable prkdb-backup.timer.
           runbook: prkdb backup rotate
           guide: docs/guide/runbooks.md#there-is-no-recent-backup
+
+      - alert: PrkdbArchiveBehind
+        expr: max by (job) (prkdb_archive_lag_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} lacks the writes of more than 5 minutes"
+          description: Mend the cause that prkdb status names.
+          runbook: prkdb status
+          guide: docs/guide/runbooks.md#the-archive-has-a-problem
 
       - alert: PrkdbCertificateExpires
         expr: (prkdb_certificate_expiry_timestamp_seconds - time()) / 86400 < 14

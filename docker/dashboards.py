@@ -85,6 +85,10 @@ CLUSTER = [
           {"{{certificate}}": "min by (certificate) (prkdb_certificate_expiry_timestamp_seconds) - time()"}),
     Panel("Last backup", "s", "Age of the newest complete backup. Empty without one.",
           {"age": "time() - (max(prkdb_last_backup_timestamp_seconds) > 0)"}),
+    Panel("Archive lag", "s", "Age of the oldest write that a restore may lack. Empty without an archive.",
+          {"lag": "max(prkdb_archive_lag_seconds)"}),
+    Panel("Archive reach", "s", "How far back a restore reaches. Empty without an archive.",
+          {"reach": "time() - max(prkdb_archive_oldest_timestamp_seconds)"}),
 ]
 
 COLLECTIONS = [

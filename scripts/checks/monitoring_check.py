@@ -44,6 +44,8 @@ class Rig(Cluster):
 
     def __init__(self, binary: str) -> None:
         super().__init__(binary, 3, has_key=True)
+        for node in self.nodes:
+            node.options += ["--archive", (self.home / "archive").as_uri()]
         (self.prometheus,) = free_addresses(1)
 
     def run(self, line: str, stdin: str = "") -> str:

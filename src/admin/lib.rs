@@ -12,6 +12,7 @@
 #![recursion_limit = "256"]
 
 mod access;
+mod archive;
 mod backup;
 mod cluster;
 mod collections;
@@ -284,6 +285,15 @@ impl Admin for AdminService {
             Ok(v1::ConfirmBackupReply {})
         };
         context.answer(Method::ConfirmBackup, noted).await
+    }
+
+    async fn sync_archive(
+        &self,
+        request: Request<v1::SyncArchiveRequest>,
+    ) -> Result<Response<v1::SyncArchiveReply>, Status> {
+        let context = self.admission.of(&request);
+        let synced = Box::pin(archive::sync(&context, request.get_ref(), &self.stop));
+        context.answer_read(Method::SyncArchive, synced).await
     }
 
     async fn plan_offset_reset(

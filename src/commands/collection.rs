@@ -359,13 +359,18 @@ async fn drop(session: &mut Session, args: &DropArgs) -> Result {
     let what = format!("drop collection '{}'", args.name);
     session.confirmation.severe(&what, &args.name, args.confirm.as_deref())?;
     let client = session.client().await?;
+    let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
     let is_changed = match session.writing(client.drop_collection(&args.name)).await {
         Ok(()) => true,
         Err(error) if args.if_exists && is_missing(&error) => false,
         Err(error) => return Err(session::failure(&error).into()),
     };
+    let point = point.filter(|_| is_changed).map(|point| point.announce(session, &args.name));
     if session.output.options.format.is_json() {
-        let document = collections::dropped(&args.name, is_changed);
+        let mut document = collections::dropped(&args.name, is_changed);
+        if let Some(time) = point {
+            document.add("restore_at", time);
+        }
         return session.output.document(&document);
     }
     let said = if is_changed { "dropped" } else { "there is no" };

@@ -19,6 +19,7 @@
 
 pub mod access;
 pub mod apply;
+pub mod archive;
 pub mod backup;
 pub mod batch_put;
 pub mod bench;

@@ -4,11 +4,12 @@ use prkdb_client::{Client, ClientError, ClientOptions, latest::wire};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
-    status::{NODES, ask_others, cluster, document, row},
+    status::{NODES, archive, ask_others, cluster, document, row},
 };
 
 use crate::support::{
-    output::{Cell, Format},
+    moment::time_text,
+    output::{Cell, Format, readable_duration},
     repeat::{WatchArgs, repeat},
     session::{self, Session},
 };
@@ -108,6 +109,14 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                 state.name()
             );
             session.output.line(&head)?;
+            if let Some(state) = archive(asked) {
+                let time = |ms: Option<i64>| ms.map_or("-".to_owned(), |ms| time_text(session, ms));
+                let (url, from, to) = (&state.url, time(state.from_ms), time(state.to_ms));
+                let lag = readable_duration(state.lag_ms);
+                session
+                    .output
+                    .line(&format!("ARCHIVE   {url}   FROM {from}   TO {to}   LAG {lag}"))?;
+            }
             session.output.list_first(NODES, columns, rows, &session.stderr)?;
             if !reasons.is_empty() {
                 session.output.line("REASONS")?;

@@ -187,6 +187,11 @@ pub fn cluster(asked: &[Asked]) -> (String, u64, String) {
     (hex::encode(&reply.cluster_id), u64::from(reply.shards.max(node.shards)), node.version)
 }
 
+/// Returns the state of the archive, which the leader of shard 0 reports.
+pub fn archive(asked: &[Asked]) -> Option<&wire::ArchiveStatus> {
+    asked.iter().find_map(|node| node.answer.as_ref().ok()?.archive.as_ref())
+}
+
 pub fn reason_object(reason: &wire::Reason) -> Object {
     let mut object = Object::default();
     object
@@ -219,5 +224,12 @@ pub fn document(asked: &[Asked], reasons: &[wire::Reason], time: TimeStyle) -> O
     let mut document = Object::document(NODES.schema);
     document.add("cluster", about).add("nodes", nodes).add("reasons", objects(reasons));
     document.add("summary", objects(&summary(asked, reasons)));
+    if let Some(state) = archive(asked) {
+        let text = |ms: Option<i64>| ms.map(|ms| time.text_in(ms, &mut [0; 24]).into_owned());
+        let mut object = Object::default();
+        object.add("url", state.url.as_str()).add("from", text(state.from_ms));
+        object.add("to", text(state.to_ms)).add("lag_ms", state.lag_ms);
+        document.add("archive", object);
+    }
     document
 }

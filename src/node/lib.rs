@@ -16,6 +16,7 @@
 #![recursion_limit = "256"]
 
 pub mod append_notifier;
+pub mod archive;
 pub mod batches;
 mod budget;
 pub mod catalog;

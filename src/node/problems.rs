@@ -76,6 +76,9 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
     degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
+    degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new points: mend the cause that `prkdb status` names."),
+    degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
+    degraded("archive_damaged", "An object of the archive is [missing or damaged](../guide/archive.md#damage): run `prkdb archive sync --base`."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Keys take 80 % of their memory: delete keys, or raise `serve --index-memory`."),
     degraded("memory", "Keys, producers and streams take 80 % of their memory: delete keys, move shards away, or raise `serve --memory`."),
@@ -182,6 +185,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
     report_layout(node, may_see, &mut report);
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
+    reasons.extend(crate::archive::reasons(node));
     reasons.extend(crate::catalog::stuck(node, may_see));
     let first = |shard| node.shards().both(shard).next();
     reasons.extend(

@@ -17,6 +17,10 @@ pub enum Bug {
     NoFence,
     /// A recovery goes on from the replica with the oldest log.
     OldestLogWins,
+    /// A point of the archive has what each shard has applied, without a hold.
+    PointWithoutHold,
+    /// A leader sweeps the archive although it is deposed, and its page was refused.
+    SweepByDeposed,
     /// Checksums are computed and not compared.
     CrcNotChecked,
     /// Headers report one more entry as synced than really is.

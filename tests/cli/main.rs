@@ -5,6 +5,7 @@
 
 mod added;
 mod apply;
+mod archive;
 mod backup;
 mod batch;
 mod broken;

@@ -8,6 +8,7 @@ use crate::{
     directory::used,
     generated::{check, root},
     serve::Node,
+    support::Home,
 };
 
 /// Lists the fields of a value; of a list, those of its first item.
@@ -37,6 +38,28 @@ fn shape(value: &Value, path: &str, text: &mut String) {
             }
         }
         _ => {}
+    }
+}
+
+/// Adds the documents of a node with an archive.
+fn add_archive(text: &mut String) {
+    let vault = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", vault.path().display());
+    let node = Node::start_with(Home::new(), &["--archive", &url]);
+    assert_eq!(node.run("collection create c").code, 0);
+    for line in [
+        "archive sync --timeout 60s",
+        "archive list URL",
+        "archive verify URL",
+        "archive restore URL --data-dir r",
+        "archive restore URL --collection c --as copy",
+        "collection truncate c --before 1 --yes",
+        "collection drop c --confirm c",
+    ] {
+        let said = node.run(&format!("{} -o json", line.replace("URL", &url)));
+        assert_eq!(said.code, 0, "{line}\n{}", said.stderr);
+        writeln!(text, "\nprkdb {line} -o json, with an archive").unwrap();
+        shape(&serde_json::from_str(&said.text()).unwrap(), "", text);
     }
 }
 
@@ -146,6 +169,7 @@ fn documents_have_the_fields_they_always_had() {
             shape(&document, "", &mut text);
         }
     }
+    add_archive(&mut text);
     let missing = node.run("get nope -o json");
     let error: Value = serde_json::from_str(missing.stderr.lines().last().unwrap()).unwrap();
     text.push_str("\nan error, on stderr\n");

@@ -92,7 +92,7 @@ const READS: &[&str] = &[
     "Kv/Get", "Kv/MultiGet", "Kv/Scan", "Members/ListMembers", "Members/ListShards", "Stream/Fetch",
     "Stream/ListOffsets", "Txn/Begin", "Txn/Read", "Txn/Scan", "Txn/Rollback", "Txn/List", "Watch/Watch", "Admin/History",
     "Access/ListQuotas", "Access/ListClients",
-    "Admin/Diagnose", "Admin/SetLogLevel",
+    "Admin/Diagnose", "Admin/SetLogLevel", "Admin/SyncArchive",
     // It cannot number its attempts without a leader. A late one finds nothing to do, or that a node which it names answers.
     "Members/Recover",
 ];

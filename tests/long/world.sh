@@ -13,5 +13,6 @@ done
 world() { cargo --config .ci/optimised.toml test --locked --workspace --test world -- --nocapture --test-threads 1 "$@"; }
 PRKDB_SEEDS=$seeds world seeds_keep_every_promise
 PRKDB_SEEDS=$seeds world recoveries_keep
+PRKDB_SEEDS=$seeds world an_archive
 PRKDB_SEEDS=20 world the_same_bytes
 world --include-ignored planted

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use prkdb::storage::disk::sim::Loss;
 use prkdb_client::{Client, ErrorCode, latest::wire};
 use tokio::time::{sleep, timeout};
@@ -144,6 +145,10 @@ impl Disaster<'_> {
         self.ledger
             .check(&hosts.client(None).await, &kept.into_iter().chain(later).collect())
             .await;
+        if run.archived.is_some() {
+            self.awaited.set("the archive goes on");
+            tokio::join!(run.write_chains(1), sleep(Duration::from_secs(2)).map(|()| run.end()));
+        }
     }
 
     /// Starts the cluster, perhaps with a standby; returns its number of replicas, or 0 if every node has every shard.
@@ -208,6 +213,7 @@ impl Disaster<'_> {
                 self.ledger.work(self.run, &all),
                 self.ledger.work(self.run, &all),
                 self.reshape(),
+                self.run.write_chains(0),
                 falls_behind
             )
         };

@@ -11,7 +11,7 @@ use std::{
 };
 
 use prkdb::{
-    node::{self, Config, Machine, config::HttpListen},
+    node::{self, Config, Machine, archive::ArchiveConfig, config::HttpListen},
     storage::{
         clock::{Clock, SystemClock},
         disk::sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},
@@ -80,8 +80,12 @@ fn draw_config() -> Config {
 
 impl Hosts {
     /// Draws a cluster, whose nodes all know each other, or join the first one.
-    pub(crate) fn draw(counts: &[u8]) -> Self {
-        let (count, config) = (chance::one_of(counts), draw_config());
+    pub(crate) fn draw(counts: &[u8], archive: Option<ArchiveConfig>) -> Self {
+        let (count, mut config) = (chance::one_of(counts), draw_config());
+        if let Some(archive) = archive {
+            // A point is wrong only if its shards do not fit together.
+            (config.shards, config.archive) = (config.shards + 1, archive);
+        }
         let (has_peers, racks) = (chance::one_in(2), chance::one_of(&["", "abcabca", "aaabbcc"]));
         let peers: Vec<_> = (1..=count).map(|host| (host.into(), address(host))).collect();
         let host = |number: u8| Host {
@@ -142,6 +146,18 @@ impl Hosts {
             is_apart: false,
             running: None,
         };
+        self.0.borrow_mut().push(host);
+        self.start(number, false);
+        number
+    }
+
+    /// Starts a cluster of one node on a restored disk. Returns the number of its host, which stays apart.
+    pub(crate) fn add_restored(&self, disk: SimDisk, node_id: u64) -> u8 {
+        let number = u8::try_from(self.0.borrow().len()).unwrap() + 1;
+        let config =
+            Config { node_id, listen: network::address(number, 9090).into(), ..draw_config() };
+        let host =
+            Host { config, disk, clock: Arc::default(), starts: 0, is_apart: true, running: None };
         self.0.borrow_mut().push(host);
         self.start(number, false);
         number

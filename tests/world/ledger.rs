@@ -41,11 +41,21 @@ pub(crate) struct Ledger {
 }
 
 fn number_in(bytes: &[u8]) -> Option<u64> {
-    str::from_utf8(bytes.strip_prefix(MARK.as_bytes())?.get(..6)?).ok()?.parse().ok()
+    number_after(MARK, bytes)
+}
+
+pub(crate) fn number_after(mark: &str, bytes: &[u8]) -> Option<u64> {
+    str::from_utf8(bytes.strip_prefix(mark.as_bytes())?.get(..6)?).ok()?.parse().ok()
 }
 
 /// Returns the shard and the number of each write in the segments of a disk, apart from replicas that are being filled.
 pub(crate) fn writes_on(disk: &SimDisk, data_dir: &Path) -> BTreeSet<(u32, u64)> {
+    marked_on(disk, data_dir, MARK)
+}
+
+/// As [`writes_on`], for values that begin with any mark.
+pub(crate) fn marked_on(disk: &SimDisk, data_dir: &Path, mark: &str) -> BTreeSet<(u32, u64)> {
+    const ZEROS: [u8; 4096] = [0; 4096];
     let mut found = BTreeSet::new();
     for name in disk.list(data_dir).unwrap_or_default() {
         let shard =
@@ -58,10 +68,15 @@ pub(crate) fn writes_on(disk: &SimDisk, data_dir: &Path) -> BTreeSet<(u32, u64)>
             let file = disk.open(&dir.join(file), Access::Read).unwrap();
             let mut bytes = vec![0; file.len().unwrap().try_into().unwrap()];
             file.read_at(0, &mut bytes).unwrap();
+            // Most of a prepared segment is empty.
+            while bytes.ends_with(&ZEROS) {
+                bytes.truncate(bytes.len() - ZEROS.len());
+            }
             let text = String::from_utf8_lossy(&bytes);
             found.extend(
-                text.match_indices(MARK)
-                    .filter_map(|(at, _)| Some((shard, number_in(&text.as_bytes()[at..])?))),
+                text.match_indices(mark).filter_map(|(at, _)| {
+                    Some((shard, number_after(mark, &text.as_bytes()[at..])?))
+                }),
             );
         }
     }

@@ -8,6 +8,8 @@
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 #![expect(clippy::indexing_slicing, reason = "a host that is not there is a defect of the test")]
 
+mod archive;
+mod bucket;
 mod chance;
 mod disaster;
 mod faults;
@@ -39,6 +41,9 @@ const MARK: &str = "\n== result: ";
 /// The beginnings of the names of seeds: faults that end by themselves, and a lost majority.
 const FAULTS: &str = "";
 const RECOVERY: &str = "recovery-";
+/// The same two, for a cluster with an archive.
+const ARCHIVE: &str = "archive-";
+const ARCHIVE_RECOVERY: &str = "archive-recovery-";
 
 fn number(variable: &str, default: u64) -> u64 {
     env::var(variable).map_or(default, |text| text.parse().expect(variable))
@@ -59,9 +64,9 @@ fn end(code: i32, result: &str) -> ! {
 #[ignore = "the other tests start it in a new process for each seed"]
 fn one_seed() {
     let name = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
-    let seed = name.trim_start_matches(RECOVERY);
+    let seed = name.trim_start_matches(ARCHIVE).trim_start_matches(RECOVERY);
     std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
-    end(0, &run::run(seed.parse().unwrap(), name.starts_with(RECOVERY)));
+    end(0, &run::run(seed.parse().unwrap(), name.contains(RECOVERY), name.starts_with(ARCHIVE)));
 }
 
 /// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
@@ -93,17 +98,27 @@ fn for_seeds(seeds: &Range<u64>, work: impl Fn(u64) -> bool + Sync) {
 
 #[test]
 fn seeds_keep_every_promise() {
-    assert_seeds_pass(FAULTS);
+    assert_seeds_pass(FAULTS, 4);
 }
 
 #[test]
 fn recoveries_keep_what_the_survivors_have() {
-    assert_seeds_pass(RECOVERY);
+    assert_seeds_pass(RECOVERY, 4);
 }
 
-fn assert_seeds_pass(kind: &str) {
+#[test]
+fn every_point_of_an_archive_is_a_state_of_the_cluster() {
+    assert_seeds_pass(ARCHIVE, 1);
+}
+
+#[test]
+fn an_archive_goes_on_after_a_recovery() {
+    assert_seeds_pass(ARCHIVE_RECOVERY, 1);
+}
+
+fn assert_seeds_pass(kind: &str, seeds: u64) {
     let (first, failed) = (number("PRKDB_SEED", 1), AtomicU64::new(0));
-    for_seeds(&(first..first + number("PRKDB_SEEDS", 4)), |seed| {
+    for_seeds(&(first..first + number("PRKDB_SEEDS", seeds)), |seed| {
         let result = simulate(kind, seed, None);
         failed.fetch_add(result.is_err().into(), Ordering::Relaxed);
         print(&result.map_or_else(|wrong| wrong, |summary| format!("seed {seed}: {summary}")));
@@ -156,4 +171,16 @@ fn planted_recovery_without_a_fence_is_caught() {
 #[ignore = "few seeds have two survivors that differ; tests/long.sh world runs it"]
 fn planted_recovery_from_the_oldest_log_is_caught() {
     assert_caught(RECOVERY, "OldestLogWins", &["which a survivor had", "the recovery ends"]);
+}
+
+#[test]
+#[ignore = "it takes several seeds; tests/long.sh world runs it"]
+fn planted_point_without_a_hold_is_caught() {
+    assert_caught(ARCHIVE, "PointWithoutHold", &["a state that the cluster never had"]);
+}
+
+#[test]
+#[ignore = "it takes several seeds; tests/long.sh world runs it"]
+fn planted_sweep_by_a_deposed_leader_is_caught() {
+    assert_caught(ARCHIVE, "SweepByDeposed", &["a sweep has deleted a kept point"]);
 }

@@ -6,10 +6,15 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use prkdb_client::{ClientError, ErrorCode};
-use tokio::{runtime::Builder, time::sleep};
+use tokio::{
+    runtime::Builder,
+    time::{sleep, timeout},
+};
 
 use crate::{
+    archive::Archived,
     chance, disaster, faults,
     hosts::Hosts,
     keys::Keys,
@@ -29,6 +34,7 @@ pub(crate) const DISKS_GO_BACK: &str = "DisksGoBack";
 
 pub(crate) struct Run {
     pub(crate) hosts: Hosts,
+    pub(crate) archived: Option<Archived>,
     counts: RefCell<BTreeMap<&'static str, usize>>,
     is_ending: Cell<bool>,
 }
@@ -36,6 +42,18 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn is_ending(&self) -> bool {
         self.is_ending.get()
+    }
+
+    /// Lets the clients finish.
+    pub(crate) fn end(&self) {
+        self.is_ending.set(true);
+    }
+
+    /// Writes what the points of the archive are checked by, until the run ends.
+    pub(crate) async fn write_chains(&self, era: usize) {
+        if let Some(archived) = &self.archived {
+            Box::pin(archived.work(self, era)).await;
+        }
     }
 
     /// Counts something for the summary.
@@ -54,22 +72,29 @@ pub(crate) fn refuse_internal(error: &ClientError) {
 }
 
 /// Runs a seed on the calling thread, and returns a summary. Once in a process; a wrong result panics.
-pub(crate) fn run(seed: u64, is_disaster: bool) -> String {
+pub(crate) fn run(seed: u64, is_disaster: bool, has_archive: bool) -> String {
     chance::seed(seed);
     scheduler::begin();
     // This thread has drawn the keys of its hash maps already.
     std::thread::spawn(move || {
         log::begin();
         network::begin();
-        let hosts =
-            Hosts::draw(if is_disaster { &[3, 3, 3, 4, 5] } else { &[3, 3, 3, 4, 5, 5, 7] });
-        let run = Run { hosts, counts: RefCell::default(), is_ending: Cell::default() };
+        let (archived, archive) = has_archive.then(Archived::draw).unzip();
+        let counts: &[u8] = if is_disaster { &[3, 3, 3, 4, 5] } else { &[3, 3, 3, 4, 5, 5, 7] };
+        let hosts = Hosts::draw(counts, archive);
+        let run = Run { hosts, archived, counts: RefCell::default(), is_ending: Cell::default() };
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        if is_disaster {
-            runtime.block_on(Box::pin(disaster::live(&run)))
-        } else {
-            runtime.block_on(Box::pin(live(&run)))
-        }
+        let story =
+            if is_disaster { disaster::live(&run).boxed_local() } else { live(&run).boxed_local() };
+        runtime.block_on(async {
+            let Some(archived) = &run.archived else { return story.await };
+            tokio::select! {
+                () = story => {}
+                () = Box::pin(archived.watch(&run)) => {}
+            }
+            let checked = timeout(HEALING_TIME_MAX, Box::pin(archived.check(&run))).await;
+            assert!(checked.is_ok(), "waited in vain until the archive is restored");
+        });
         let counts = run.counts.take().into_iter().map(|(what, count)| format!("{what}={count} "));
         let (seconds, trace) = (scheduler::now().as_secs(), network::trace());
         format!("{}seconds={seconds} trace={trace:016x}", counts.collect::<String>())
@@ -84,7 +109,7 @@ async fn live(run: &Run) {
     let awaited = Cell::new("the cluster starts");
     let limit = async {
         sleep(FAULTS_TIME).await;
-        run.is_ending.set(true);
+        run.end();
         log::note("no further fault begins");
         sleep(HEALING_TIME_MAX).await;
     };
@@ -102,7 +127,7 @@ async fn live(run: &Run) {
     };
     let work = async {
         operator::create_collections(run).await;
-        tokio::join!(operator.work(run), keys.work(run), streams.produce(run));
+        tokio::join!(operator.work(run), keys.work(run), streams.produce(run), run.write_chains(0));
     };
     let checks = async {
         tokio::join!(faults, work);

@@ -1,9 +1,9 @@
-//! Copies one collection of a backup to a running cluster.
+//! Copies one collection of a backup, or of a point of an archive, to a running cluster.
 //!
 //! A backup only contains whole shards. It is restored to a temporary directory, a node serves that, and the command
 //! reads the records there and writes them to the cluster.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use prkdb_client::{
     Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Listing, Producer,
@@ -11,23 +11,26 @@ use prkdb_client::{
 };
 use prkdb_documents::failure::{Failure, Result};
 
-use super::restore::{RestoreArgs, restored};
 use crate::support::{
     child_node::Node,
-    output::Object,
     session::{self, Session},
 };
 
 /// A collection, and a client of its cluster.
 type Place<'a> = (&'a Client, &'a str);
 
-/// Copies a collection of a backup to the cluster of the session.
+/// Copies a collection to the cluster of the session, and returns the number of its records. `fill` restores the source
+/// to a directory.
 ///
 /// # Errors
 /// 3 if the backup does not contain it, 7 if the cluster has a collection of this name, and the errors of copying.
-pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &str) -> Result {
+pub(crate) async fn restore(
+    session: &Session,
+    (name, target): (&str, &str),
+    source: &str,
+    fill: impl AsyncFnOnce(&Session, &Path) -> Result,
+) -> Result<u64> {
     let failed = |error| session::failure(&error);
-    let target = args.new_name.as_deref().unwrap_or(name);
     let cluster = session.client().await?;
     match cluster.describe_collection(target).await {
         Ok(_) => {
@@ -42,7 +45,7 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
         .prefix("prkdb-restore-")
         .tempdir()
         .map_err(|error| Failure::io("create a temporary directory", &error))?;
-    restored(session, args, &dir.path().join("data")).await?;
+    fill(session, &dir.path().join("data")).await?;
     let node = Node::start_for_backup(dir.path())?;
     let backup = node.connect(session).await?;
     let partitions = match backup.partitions(name).await {
@@ -53,7 +56,7 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
                 all.into_iter().filter_map(|it| Some(it.collection?.name)).collect();
             names.sort_unstable();
             let hint = format!("it has: {}", names.join(", "));
-            return Err(failed(error).context("the backup").hint(hint).into());
+            return Err(failed(error).context(format_args!("the {source}")).hint(hint).into());
         }
     };
     let settings = partitions.collection().settings.unwrap_or_default();
@@ -89,9 +92,7 @@ pub(super) async fn restore(session: &mut Session, args: &RestoreArgs, name: &st
             failed(error).hint(format!("the copy is complete, and lacks its limit: prkdb collection alter {target} --retention {limit}B"))
         })?;
     }
-    let mut document = Object::document("prkdb.backup-restore-collection/1");
-    document.add("collection", target).add("records", records);
-    session.output.done(&document, &format!("restored collection {target}, {records} records"))
+    Ok(records)
 }
 
 /// Gives the copy its retention by size, or as much more as it needs to stay whole.

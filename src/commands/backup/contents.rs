@@ -16,11 +16,11 @@ const NAMES_MAX: usize = 20;
 
 /// What the files of a backup contain.
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub(crate) struct Contents {
     /// Damaged places.
-    pub(super) damaged: Vec<String>,
+    pub(crate) damaged: Vec<String>,
     /// The catalogue of each shard that has files, unless it is damaged.
-    pub(super) catalogs: BTreeMap<u32, Option<Catalog>>,
+    pub(crate) catalogs: BTreeMap<u32, Option<Catalog>>,
 }
 
 fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {

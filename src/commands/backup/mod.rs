@@ -3,9 +3,10 @@
 mod archive;
 #[cfg(test)]
 mod archive_tests;
-mod collection;
-mod contents;
+pub(crate) mod collection;
+pub(crate) mod contents;
 mod create;
+pub(crate) mod directory;
 #[doc(hidden)]
 pub mod fuzz;
 mod inspect;

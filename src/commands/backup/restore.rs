@@ -1,12 +1,10 @@
 //! `backup restore`: creates a data directory from a backup, as a new cluster.
 //!
 //! The file is read twice: it is checked completely before anything is written. A pipe is copied to a file without a
-//! name first. The directory is created beside its final place, and renamed when it is complete. If there is an empty
-//! directory already, which may be a mount point or belong to another user, the files are written into it, and the
-//! identity file last.
+//! name first.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, IsTerminal as _, Read, Seek as _, Write as _},
     path::{Path, PathBuf},
     sync::{
@@ -19,19 +17,20 @@ use super::{
     archive::{self, Archive, Fault},
     collection,
     contents::Contents,
+    directory::{self, Guard, announce, failed, nearest, refuse_used},
     inspect::{checked_in, failure, open},
     records::Records,
 };
 use crate::support::{
     input,
+    load::progress::Progress,
     output::{Object, readable_size},
     session::Session,
 };
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_storage as storage;
 use prkdb_storage::{
-    clock::{Clock as _, OsRng, SystemClock},
-    dir::{ClusterId, DataDir, IDENTITY, Kind, LOCK, Wanted},
+    dir::{ClusterId, IDENTITY},
     disk::{Disk as _, RealDisk},
 };
 use prkdb_types::ErrorCode;
@@ -48,7 +47,7 @@ const PIECE_BYTES: usize = 1 << 20;
 )]
 pub(super) struct RestoreArgs {
     /// File to read; '-' is standard input
-    pub(super) file: PathBuf,
+    file: PathBuf,
     /// Directory to create; it must not exist, or must be empty
     #[arg(
         long,
@@ -60,10 +59,10 @@ pub(super) struct RestoreArgs {
     data_dir: Option<PathBuf>,
     /// Copy only this collection, to the cluster of --server, which must not have a collection of this name
     #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "new_cluster_id", "dry_run"])]
-    pub(super) collection: Option<String>,
+    collection: Option<String>,
     /// New name of the collection [default: the same]
     #[arg(long = "as", value_name = "NAME", requires = "collection")]
-    pub(super) new_name: Option<String>,
+    new_name: Option<String>,
     /// Id of the node that will use the directory
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     node_id: u64,
@@ -73,16 +72,6 @@ pub(super) struct RestoreArgs {
     /// Check everything and write nothing
     #[arg(long)]
     dry_run: bool,
-}
-
-/// Dropping this tells the worker thread that the command has ended.
-#[derive(Default)]
-struct Guard(Arc<AtomicBool>);
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 /// A file that returns an error once the work was stopped.
@@ -97,6 +86,15 @@ impl<R: Read> Read for Stoppable<R> {
     }
 }
 
+/// A file that reports the bytes that are read.
+struct Watched<R, F>(R, F);
+
+impl<R: Read, F: Fn(u64)> Read for Watched<R, F> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.0.read(bytes).inspect(|len| (self.1)(*len as u64))
+    }
+}
+
 /// Runs the work on another thread. Dropping the future stops the work, which then removes its files.
 pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
     session.output.refuse_special_formats()?;
@@ -105,71 +103,53 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
         return Err(failure.hint("name a FILE, or send one to it").into());
     }
     if let Some(name) = &args.collection {
-        return collection::restore(session, args, name).await;
+        let target = args.new_name.as_deref().unwrap_or(name);
+        let fill =
+            async |session: &Session, dir: &Path| restored(session, args, dir).await.map(drop);
+        let records = collection::restore(session, (name, target), "backup", fill).await?;
+        let mut document = Object::document("prkdb.backup-restore-collection/1");
+        document.add("collection", target).add("records", records);
+        return session
+            .output
+            .done(&document, &format!("restored collection {target}, {records} records"));
     }
     let (archive, contents, new) =
         restored(session, args, args.data_dir.as_deref().unwrap_or(Path::new(""))).await?;
     let bytes = archive.sums.iter().map(|sum| sum.bytes).sum();
-    session.stderr.notice(
-        "users, roles, passwords and tokens are those of the backup's time: what was revoked since is valid again. \
-         If the cluster has users, check them with: prkdb user list; prkdb token list",
-    );
-    announce(session, &archive, &contents);
+    announce(session, ("backup", archive.about.created_ms), &contents);
     report(session, args, &archive, new, bytes)
 }
 
-/// Says what the restored node will remove by itself, and how the cluster gets its shape back.
-fn announce(session: &Session, archive: &Archive, contents: &Contents) {
-    let age_s = SystemClock::default()
-        .wall_ms()
-        .saturating_sub(archive.about.created_ms)
-        .max(0)
-        .cast_unsigned()
-        / 1000;
-    let age = humantime::format_duration(std::time::Duration::from_secs(age_s));
-    let keep = "To keep them, start the node with: prkdb serve --pause-retention";
-    match contents.ageing() {
-        Some(names) => session.stderr.warning(&format!(
-            "the backup is {age} old. At its start the node removes values whose time to live is over, and the records \
-             that are too old by then for {names}. {keep}"
-        )),
-        None => session.stderr.notice(&format!(
-            "the backup is {age} old. At its start the node removes values whose time to live is over. {keep}"
-        )),
-    }
-    if let Some(replicas) = contents.replicas() {
-        session.stderr.notice(&format!(
-            "each shard had {replicas} replicas, and this node has all shards. To spread them again, start {} more nodes \
-             with --join, run: prkdb rebalance --replicas {replicas} --wait; then join the others, and run: prkdb rebalance --wait",
-            replicas.saturating_sub(1)
-        ));
-    }
-}
-
 /// Creates a data directory from a backup, after checking the whole backup.
-pub(super) async fn restored(
+async fn restored(
     session: &Session,
     args: &RestoreArgs,
     dir: &Path,
 ) -> Result<(Archive, Contents, Option<ClusterId>)> {
     let guard = Guard::default();
     let (arguments, is_stopped) = (args.clone(), Arc::clone(&guard.0));
-    let dir = dir.to_path_buf();
+    let (dir, has_progress) = (dir.to_path_buf(), session.stderr.has_progress);
     let work =
         tokio::task::spawn_blocking(move || -> Result<(Archive, Contents, Option<ClusterId>)> {
             let dir = &dir;
             refuse_used(dir)?;
             let file = open_seekable(&arguments.file, dir, &is_stopped)?;
-            let input = Stoppable(&file, Arc::clone(&is_stopped));
+            let passes = if arguments.dry_run { 1 } else { 2 };
+            let progress =
+                Progress::new(has_progress, file.metadata().ok().map(|it| it.len() * passes));
+            let watched = || Watched(Stoppable(&file, Arc::clone(&is_stopped)), progress.counter());
             let mut records = Records::default();
-            let archive = checked_in(&arguments.file, input, &mut records)?;
+            let archive = checked_in(&arguments.file, watched(), &mut records)?;
             let old = cluster_id(&archive).ok_or_else(|| {
                 failure(&arguments.file, Fault::Damaged("no cluster id".to_owned()))
             })?;
             let new = if arguments.dry_run {
                 None
             } else {
-                Some(restore((&arguments, &file), dir, old, &is_stopped)?)
+                let fill = |place: &Path, new: ClusterId| {
+                    extract((&arguments.file, &file), place, (old, new.0), watched())
+                };
+                Some(directory::create(dir, arguments.node_id, &is_stopped, fill)?)
             };
             Ok((archive, records.finish(), new))
         });
@@ -182,15 +162,6 @@ pub(super) async fn restored(
         session.stderr.warning(&format!("damaged in the backup, and refused to readers: {place}"));
     }
     Ok((archive, contents, new))
-}
-
-/// Returns the directory itself if it exists, and else the one in which it will be created.
-fn nearest(dir: &Path) -> &Path {
-    match dir.parent() {
-        _ if dir.exists() => dir,
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
-    }
 }
 
 /// Opens a backup so that it can be read twice. The copy of a pipe is on the disk of `dir`, and ends with the process.
@@ -216,94 +187,13 @@ fn cluster_id(archive: &Archive) -> Option<[u8; 16]> {
     hex::decode(&archive.about.cluster_id).ok()?.try_into().ok()
 }
 
-/// Refuses a directory that is not empty.
-fn refuse_used(dir: &Path) -> Result {
-    let found = DataDir::first_name(&RealDisk, dir)
-        .map_err(|error| Failure::of(error.code(), error.to_string()))?;
-    let Some(name) = found else { return Ok(()) };
-    let (dir, name) = (dir.display(), name.display());
-    let message = format!("refusing to restore into {dir}: it is not empty, it holds {name}");
-    let hint = "name a directory that does not exist";
-    Err(Failure::not_confirmed(message).hint(hint).into())
-}
-
-fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::io(format_args!("{what} {}", path.display()), error)
-}
-
-/// Creates the directory; returns the id of the new cluster.
-fn restore(
-    (args, file): (&RestoreArgs, &File),
-    dir: &Path,
-    old: [u8; 16],
-    is_stopped: &Arc<AtomicBool>,
-) -> Result<ClusterId> {
-    let is_there = fs::metadata(dir).is_ok();
-    let reserved = is_there.then(|| DataDir::reserve(&RealDisk, dir)).transpose();
-    let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
-    if is_there {
-        // The directory may have changed while the file was being checked.
-        refuse_used(dir)?;
-    }
-    let parent = nearest(dir);
-    let making = tempfile::Builder::new()
-        .prefix(".prkdb-restore-")
-        .tempdir_in(parent)
-        .map_err(|error| failed("create a directory in", parent, &error))?;
-    let place = making.path().join("data");
-    let wanted = Wanted { kind: Kind::Node, node_id: args.node_id, cluster_id: None };
-    let mut rng = OsRng::new().map_err(|error| Failure::io("draw random numbers", &error))?;
-    let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
-    let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
-    let new = data.identity().cluster_id;
-    extract((&args.file, file), &place, (old, new.0), is_stopped)?;
-    drop(data);
-    if is_stopped.load(Ordering::Relaxed) {
-        return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
-    }
-    if is_there {
-        move_into(&place, dir)?;
-    } else {
-        RealDisk.rename(&place, dir).map_err(|error| failed("rename to", dir, &error))?;
-    }
-    RealDisk.sync_dir(parent).map_err(|error| failed("sync", parent, &error))?;
-    Ok(new)
-}
-
-/// Moves all files to their place, and the identity file last: without it, no node uses the directory. If a step
-/// fails, moves the files back.
-fn move_into(place: &Path, dir: &Path) -> Result {
-    let mut names = RealDisk.list(place).map_err(|error| failed("read", place, &error))?;
-    names.retain(|name| name != IDENTITY && name != LOCK);
-    names.push(IDENTITY.into());
-    let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
-    for name in names {
-        let (from, to) = (place.join(&name), dir.join(&name));
-        let synced = if name == IDENTITY { RealDisk.sync_dir(dir) } else { Ok(()) };
-        let done = synced.map_err(|error| failed("sync", dir, &error)).and_then(|()| {
-            RealDisk.rename(&from, &to).map_err(|error| failed("rename to", &to, &error))
-        });
-        if let Err(failure) = done {
-            for (from, to) in moved.iter().rev() {
-                if let Err(error) = RealDisk.rename(to, from) {
-                    return Err(failed("after a failure: move back", to, &error).into());
-                }
-            }
-            return Err(failure.into());
-        }
-        moved.push((from, to));
-    }
-    Ok(())
-}
-
 fn extract(
     (file, mut opened): (&Path, &File),
     place: &Path,
     clusters: ([u8; 16], [u8; 16]),
-    is_stopped: &Arc<AtomicBool>,
+    input: impl Read,
 ) -> Result {
     opened.rewind().map_err(|error| failed("read", file, &error))?;
-    let input = Stoppable(opened, Arc::clone(is_stopped));
     let mut shards = Vec::new();
     let mut wrong: Option<storage::StorageError> = None;
     // A failed write is no problem of the backup.

@@ -7,7 +7,7 @@ use crate::{
     consume::{At, PositionArg},
     support::{
         complete,
-        output::{Cell, Column, Kind, Listing},
+        output::{Cell, Column, Format, Kind, Listing, Object},
         session::{self, Session},
     },
     transaction::warn_open,
@@ -60,6 +60,7 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     let what = format!("delete the oldest records of {of}collection '{}'", args.name);
     session.confirmation.destructive(&what)?;
     let client = session.client().await?;
+    let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
     let request = TruncateCollectionRequest {
         name: args.name.clone(),
         partition: args.partition,
@@ -74,8 +75,16 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
             Cell::Number(partition.trimmed),
         ]
     };
-    let rows = reply.partitions.iter().map(row).collect();
-    session.output.list(LISTING, rows, &session.stderr)?;
+    let rows: Vec<_> = reply.partitions.iter().map(row).collect();
+    match point.map(|point| point.announce(session, &args.name)) {
+        Some(time) if session.output.options.format == Format::Json => {
+            let items: Vec<_> =
+                rows.iter().map(|row| LISTING.item(row, session.output.options.time)).collect();
+            let mut document = Object::document(LISTING.schema);
+            session.output.document(document.add("items", items).add("restore_at", time))?;
+        }
+        _ => session.output.list(LISTING, rows, &session.stderr)?,
+    }
     // The truncation is done, also if this call fails.
     for end in client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default() {
         if let Some(id) = &end.open_transaction

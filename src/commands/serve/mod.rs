@@ -1,11 +1,13 @@
 //! `prkdb serve`: its options, and the functions through which the command line reaches the node's code.
 
+mod archive;
 mod args;
 pub mod fuzz;
 mod security;
 
 use std::path::{Path, PathBuf};
 
+pub use archive::{ArchiveArgs, ArchiveUrl};
 pub use args::{Args, LogFormat};
 use clap::{ArgMatches, parser::ValueSource};
 use prkdb_documents::failure::Result;

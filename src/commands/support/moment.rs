@@ -40,3 +40,8 @@ pub(crate) fn understood(moment: Moment, session: &Session, flag: &str, zone: Zo
     session.stderr.notice(&format!("{flag} {shown}"));
     Ok(ms)
 }
+
+/// Returns a time as the command prints times.
+pub(crate) fn time_text(session: &Session, ms: i64) -> String {
+    Cell::Time(ms).text(UnitStyle::Raw, session.output.options.time)
+}

@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { chart } from "./chart.js";
 import { badge, facts, h, refresh } from "./dom.js";
-import { count, duration, size } from "./format.js";
+import { count, duration, size, time } from "./format.js";
 import { onStatus } from "./status.js";
 import { poll } from "./view.js";
 
@@ -35,16 +35,21 @@ function charts(points) {
   ];
 }
 
+/** @type {(archive: import("./status.js").Archive | undefined) => [string, string][]} */
+const archiveFacts = (archive) =>
+  archive ? [["Archive reaches back to", time(archive.from)], ["Not archived yet", Number(archive.lag_ms) ? duration(archive.lag_ms) : "nothing"]] : [];
+
 /** @param {import("./view.js").View} view */
 export function overview({ signal }) {
   const [summary, figures] = [h("div"), h("div")];
   /** @type {Point[]} */
   let points = [];
-  onStatus(signal, ({ cluster, nodes }) => refresh(summary, facts([
+  onStatus(signal, ({ cluster, nodes, archive }) => refresh(summary, facts([
     ["State", badge(cluster.state)],
     ["Nodes up", cluster.state === "unknown" ? null : `${nodes.filter((node) => node.health !== "down").length} of ${nodes.length}`],
     ["Stored on a node", size(Math.max(...nodes.map((node) => Number(node.disk_used_bytes))))],
     ["Version", cluster.version],
+    ...archiveFacts(archive),
   ])));
   const [note, missing] = [h("p", { class: "note" }), h("p", { class: "note" })];
   const errors = poll(signal, async () => {

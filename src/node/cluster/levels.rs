@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The level of this release.
-pub(super) const LEVEL: u32 = 6;
+pub(super) const LEVEL: u32 = 7;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.
@@ -38,6 +38,8 @@ pub(super) const LEVEL_OF_VOTES: u32 = 5;
 pub(super) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
 /// The level whose nodes keep to the fence of a recovery.
 pub(super) const LEVEL_OF_FENCES: u32 = 6;
+/// The level whose nodes write an archive, and keep the log for it.
+pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
 
 /// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
 const CLUSTER_ROW: u32 = 0;

@@ -27,11 +27,12 @@ pub(crate) use retention::trim_records;
 pub(super) struct ThroughRaft {
     pub(super) group: Arc<Group>,
     pub(super) consensus: Handle,
+    pub(super) backlog: crate::archive::Backlog,
 }
 
 impl Purge for ThroughRaft {
     fn purge(&self, up_to: LogId) -> Result<(), String> {
-        self.consensus.block_on(self.group.purge_shared(up_to))
+        self.backlog.purge(up_to, |up_to| self.consensus.block_on(self.group.purge_shared(up_to)))
     }
 
     fn suspect_damage(&self) {

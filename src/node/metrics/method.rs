@@ -149,6 +149,8 @@ methods! {
     Backup = "Admin/Backup";
     /// The note that a backup is stored.
     ConfirmBackup = "Admin/ConfirmBackup";
+    /// A wait for a point of the archive.
+    SyncArchive = "Admin/SyncArchive";
     /// The taking of snapshots.
     CreateSnapshot = "Admin/CreateSnapshot";
     /// The list of snapshots.

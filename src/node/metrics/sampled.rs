@@ -13,7 +13,7 @@ use super::{
     scrape::{Samples, Scrape, labelled, problem_samples, single},
 };
 use crate::{
-    COMMIT, Node, VERSION,
+    COMMIT, Node, VERSION, archive,
     condition::not_ready,
     last_backup,
     quotas::Quotas,
@@ -68,6 +68,16 @@ const TABLE: &[(Description, Read)] = &[
         certificate_samples),
     gauge("prkdb_last_backup_timestamp_seconds", &[], "When the newest complete backup of the cluster began; 0 without one",
         |it| single(Some(last_backup::began_ms(it.node).unsigned_abs() / 1000))),
+    gauge("prkdb_archive_lag_seconds", &[], "Age of the oldest write that may be in no point of the archive, at the leader of shard 0",
+        |it| single(archive::lag(it.node))),
+    gauge("prkdb_archive_oldest_timestamp_seconds", &[], "Time of the oldest point of the archive, at the leader of shard 0",
+        |it| single(archive::oldest_point(it.node))),
+    gauge("prkdb_archive_hold_seconds", &[], "Time that the leader of shard 0 needed to hold all shards for the last point",
+        |it| single(archive::hold_time(it.node))),
+    counter("prkdb_archive_requests", &["method", "code"], "Requests of this node to the store of the archive",
+        |it| labelled(archive::traffic(it.node).into_iter().flat_map(|traffic| traffic.requests))),
+    counter("prkdb_archive_bytes", &["direction"], "Bytes of objects that this node has written to the archive, or read",
+        |it| labelled(archive::traffic(it.node).into_iter().flat_map(|sent| [(["write"], sent.written_bytes), (["read"], sent.read_bytes)]))),
 
     counter("prkdb_collection_records", COLLECTION, "Records that this node appended as leader",
         |it| it.by_collection(|figures| figures.records)),

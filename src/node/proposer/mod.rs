@@ -133,6 +133,7 @@ impl Proposer {
         // Not the first sequencer of the term, if an entry of the one before was refused or void.
         let last = self.shard.last_sequence(number);
         let mut term = Term::new(number, Sequencer::reopen(number, last, self.limits), last);
+        self.group.hold.open(number, last);
         let mut full_disk = tokio::time::interval(FULL_DISK_CHECK_INTERVAL);
         full_disk.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut quorum = tokio::time::interval(QUORUM_CHECK_INTERVAL);
@@ -149,8 +150,8 @@ impl Proposer {
                 let is_full = self.shard.disk_is_full();
                 self.decide_write(&mut term, write, is_full);
             }
-            if term.must_propose() {
-                self.propose(&mut term, number).await;
+            let must_propose = term.must_propose();
+            if must_propose && self.propose(&mut term, number).await {
                 continue;
             }
             let takes_more = term.blocked.is_none() && term.sequencer.has_room();
@@ -160,6 +161,7 @@ impl Proposer {
             tokio::select! {
                 biased;
                 () = term.progress.changed() => {}
+                () = self.group.hold.ended(), if must_propose => {}
                 _ = watch.server_changed() => {
                     if self.group.leadership() != Leadership::Leading(number) {
                         break;
@@ -330,11 +332,15 @@ impl Proposer {
         });
     }
 
-    async fn propose(&self, term: &mut Term, number: u64) {
-        let Some(write) = term.sequencer.take_entry() else { return };
+    /// Returns false while the shard is held for a point of the archive.
+    async fn propose(&self, term: &mut Term, number: u64) -> bool {
+        let Some(write) = self.group.hold.pass(|| term.sequencer.take_entry()) else {
+            return false;
+        };
         let waiters = std::mem::take(&mut term.gathering);
         let ticket = Ticket::new(Arc::clone(&term.progress), write.sequence, waiters);
         self.group.propose(number, write, Box::new(move |end| ticket.end(end))).await;
+        true
     }
 }
 

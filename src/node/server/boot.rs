@@ -99,6 +99,7 @@ pub(crate) async fn start(
         tokio::spawn(catalog::announce_renames(Arc::clone(node), stop.clone())),
         tokio::spawn(catalog::finish_splits_and_moves(Arc::clone(node), stop.clone())),
         tokio::spawn(crate::transactions::keep(Arc::clone(node), stop.clone())),
+        tokio::spawn(crate::archive::keep(Arc::clone(node), stop.clone())),
         tokio::spawn(clock_offset::keep(Arc::clone(node), Arc::clone(directory), stop.clone())),
     ];
     let scrubber = Scrubber::start(node).map_err(|source| NodeError::Io {

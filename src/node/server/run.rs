@@ -267,6 +267,11 @@ async fn stop(
     booted: Booted,
 ) -> Result<(), NodeError> {
     info!("stopping");
+    // Other nodes go on taking writes. A single node takes its point after the last one.
+    let is_alone = node.is_alone();
+    if !is_alone {
+        crate::archive::take_last_point(node).await;
+    }
     cluster::leave(node).await;
     node.enter(Phase::Stopping);
     let limit = node.config().shutdown_timeout;
@@ -282,6 +287,9 @@ async fn stop(
     if tokio::time::timeout(limit, drained).await.is_err() {
         warn!(?limit, "closing connections with unfinished calls");
         listening.abort_all();
+    }
+    if is_alone {
+        crate::archive::take_last_point(node).await;
     }
     let _late = tokio::time::timeout(limit, upkeep::write_audit_log(node)).await;
     if tokio::time::timeout(limit.max(Duration::from_secs(1)), booted.stop()).await.is_err() {

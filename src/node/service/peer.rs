@@ -266,6 +266,16 @@ impl Peer for PeerService {
         Ok(Response::new(recovery::answer(&self.admission.node, request.into_inner()).await))
     }
 
+    async fn archive_step(
+        &self,
+        request: Request<v1::ArchiveStepRequest>,
+    ) -> Result<Response<v1::ArchiveStepReply>, Status> {
+        self.admit(&request)?;
+        let answered =
+            Box::pin(crate::archive::answer(&self.admission.node, request.get_ref())).await;
+        answered.map(Response::new).map_err(|failure| to_status(&failure))
+    }
+
     async fn define(
         &self,
         request: Request<v1::DefineRequest>,

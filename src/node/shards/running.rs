@@ -169,6 +169,7 @@ impl Running {
             purge: Box::new(ThroughRaft {
                 group: Arc::clone(&group),
                 consensus: consensus.clone(),
+                backlog: crate::archive::Backlog::new(node, number, &shard),
             }),
             observer,
         })

@@ -15,7 +15,7 @@ use prkdb_node::{Config, NodeError, config::HttpListen, owner};
 use prkdb_types::Partitioner;
 use prkdb_types::shell::quoted;
 
-use super::{memory, security};
+use super::{archive, memory, security};
 
 const MIB: usize = 1 << 20;
 /// Difference between the default ports of HTTP and gRPC.
@@ -80,6 +80,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
         Some(PartitionerArg::Ring) => Partitioner::Ring,
         None => Partitioner::default_for(config.partitions),
     };
+    config.archive = archive::config(&args.archive, &config.data_dir)?;
     config.security = security::config(&args.security, &config.data_dir, args.allow_insecure)?;
     set(&mut config.max_key, args.max_key.map(in_memory));
     set(&mut config.max_value, args.max_value.map(in_memory));

@@ -136,8 +136,14 @@ fn others(args: &Args, config: &Config) -> Keys {
     let path = |path: Option<&PathBuf>| text(path?.display());
     let security = &config.security;
     let audit_log = path(security.audit_log.as_ref()).or_else(|| text("none"));
+    let url = config.archive.archive().map_or("none", |archive| archive.url());
+    let archive = text(url).filter(|_| args.archive.archive.is_some());
     vec![
         ("data_dir", path(Some(&config.data_dir))),
+        ("archive", archive),
+        ("archive_interval", text(time(config.archive.interval))),
+        ("archive_window", text(time(config.archive.window))),
+        ("archive_backlog", config.archive.backlog_bytes.and_then(number)),
         ("cluster_key", path(security.cluster_key.as_ref())),
         ("tls_cert", path(security.certificate.as_ref().map(|(certificate, _)| certificate))),
         ("tls_key", path(security.certificate.as_ref().map(|(_, key)| key))),

@@ -1,6 +1,7 @@
 //! The work of `prkdb serve`: turns options into a configuration, runs the node, and announces it.
 
 mod announce;
+mod archive;
 mod check;
 mod config;
 mod files;

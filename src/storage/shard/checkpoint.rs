@@ -280,6 +280,11 @@ impl Shard {
         known.applied.map(|applied| (applied, known.bytes))
     }
 
+    /// Returns the number of the last checkpoint's manifest. A cleaning raises it without a new entry.
+    pub fn checkpoint_generation(&self) -> u64 {
+        self.checkpoints().generation
+    }
+
     /// Maps the sidecars of segments that were not read, and rebuilds missing and outdated ones.
     pub(super) fn restore_streams(&self) -> Result<(), StorageError> {
         let missing = self.stream().map_sidecars();

@@ -380,6 +380,17 @@ impl Latest<'_> {
         self.0.shared.call(attempts, message, call).await.map(drop)
     }
 
+    /// Waits for a point of the archive that has every acknowledged write.
+    pub async fn sync_archive(
+        self,
+        message: wire::SyncArchiveRequest,
+    ) -> Result<wire::SyncArchiveReply, ClientError> {
+        let attempts = self.0.attempts("sync the archive", Effect::None);
+        let call =
+            |link: Arc<Link>, request| async move { link.admin().sync_archive(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+
     /// Returns whether the server is ready, if it says so to callers without credentials: only a secured node does.
     pub async fn readiness(self) -> Result<Option<bool>, ClientError> {
         let status = self.0.serving_status(prkdb_proto::READINESS_SERVICE).await?;

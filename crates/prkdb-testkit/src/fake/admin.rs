@@ -131,6 +131,13 @@ impl admin_server::Admin for Fake {
         Err(Status::unimplemented("the fake has no backups"))
     }
 
+    async fn sync_archive(
+        &self,
+        _: Request<v1::SyncArchiveRequest>,
+    ) -> Result<Response<v1::SyncArchiveReply>, Status> {
+        Err(Status::unimplemented("the fake has no archive"))
+    }
+
     async fn version(
         &self,
         _: Request<v1::VersionRequest>,

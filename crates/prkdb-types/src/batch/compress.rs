@@ -84,7 +84,11 @@ impl Compression {
     }
 
     /// Appends the compressed form of `plain`.
-    pub(super) fn compress(self, plain: &[u8], to: &mut Vec<u8>) -> Result<(), BatchError> {
+    ///
+    /// # Errors
+    /// [`BatchError::Compress`].
+    #[doc(hidden)]
+    pub fn compress(self, plain: &[u8], to: &mut Vec<u8>) -> Result<(), BatchError> {
         let result = match self {
             Self::None => to.write_all(plain),
             Self::Gzip => gzip(plain, to),
@@ -96,11 +100,11 @@ impl Compression {
     }
 
     /// Returns the plain form of `packed`; the same buffer where nothing is compressed.
-    pub(super) fn decompress(
-        self,
-        packed: Bytes,
-        limit: DecompressLimit,
-    ) -> Result<Bytes, BatchError> {
+    ///
+    /// # Errors
+    /// [`BatchError::Decompress`] and [`BatchError::TooLarge`].
+    #[doc(hidden)]
+    pub fn decompress(self, packed: Bytes, limit: DecompressLimit) -> Result<Bytes, BatchError> {
         let cap = limit.bytes;
         let result = match self {
             Self::None => return Ok(packed),

@@ -42,7 +42,7 @@ mod fingerprint;
 #[doc(hidden)]
 pub mod fuzz;
 mod offsets;
-mod progress;
+pub(crate) mod progress;
 mod rejects;
 mod report;
 

@@ -21,6 +21,12 @@ impl Progress {
         }
     }
 
+    /// Returns a function that adds bytes to the display, from any thread.
+    pub(crate) fn counter(&self) -> impl Fn(u64) + Send + Sync + use<> {
+        let bar = self.0.clone();
+        move |bytes| bar.inc(bytes)
+    }
+
     /// Updates the display.
     pub(crate) fn set(&self, bytes: u64, records: u64) {
         if !self.0.is_hidden() {

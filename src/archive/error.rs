@@ -1,0 +1,56 @@
+//! The error of every operation on an archive.
+
+use std::fmt::Display;
+
+use prkdb_storage::StorageError;
+use prkdb_types::ErrorCode;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub code: ErrorCode,
+    pub message: String,
+    /// What helps; empty if that is not known.
+    pub hint: String,
+}
+
+impl Error {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), hint: String::new() }
+    }
+
+    #[must_use]
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: hint.into(), ..self }
+    }
+
+    /// Returns the error of a store that does not work at present.
+    pub fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::ArchiveUnavailable, message)
+    }
+
+    /// Returns the error of an object that is missing or damaged.
+    pub(crate) fn damaged(name: &str, problem: impl Display) -> Self {
+        Self::new(ErrorCode::Corrupt, format!("object {name} {problem}")).with_hint(
+            "--at can name a point that does not need it. If the cluster runs: prkdb archive sync --base",
+        )
+    }
+
+    pub fn is_damage(&self) -> bool {
+        self.code == ErrorCode::Corrupt
+    }
+}
+
+impl From<StorageError> for Error {
+    fn from(error: StorageError) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
+}
+
+impl From<tokio::task::JoinError> for Error {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::new(ErrorCode::Stopping, format!("the work on the archive has ended: {error}"))
+    }
+}

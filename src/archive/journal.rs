@@ -1,0 +1,170 @@
+//! Reads and continues the journal of a folder. Every search begins at the newest page: an older one may be left over.
+
+use std::{ops::RangeInclusive, pin::Pin};
+
+use futures_util::{Stream, StreamExt as _, stream};
+use prkdb_types::ErrorCode;
+
+use crate::{Error, Folder, Page, Point, Result, folder::json, names};
+
+/// Names that are listed to find the newest page. Files that are being written may come first.
+const FIRST_NAMES: usize = 16;
+/// Damaged pages in a row that a search passes.
+const DAMAGED_PAGES_MAX: usize = 16;
+/// Requests for pages in flight.
+const PAGES_AT_ONCE: usize = 32;
+
+impl Folder {
+    /// Returns the number of the newest page; 0 if there is none.
+    pub async fn newest_number(&self) -> Result<u64> {
+        for count_max in [FIRST_NAMES, usize::MAX] {
+            let names = self.list(names::JOURNAL, count_max).await?;
+            let number = names.iter().find_map(|name| names::number_of_page(name));
+            if number.is_some() || names.len() < count_max {
+                return Ok(number.unwrap_or(0));
+            }
+        }
+        Ok(0)
+    }
+
+    pub async fn newest_page(&self) -> Result<Page> {
+        self.page(self.newest_number().await?).await
+    }
+
+    /// Reads a page. Number 0 is the empty journal.
+    pub async fn page(&self, number: u64) -> Result<Page> {
+        if number == 0 {
+            return Ok(Page::default());
+        }
+        let name = names::page(number);
+        let page: Page = self.read_json(&name).await?;
+        let is_ordered = page.oldest.map(|it| it.page) <= page.newest.map(|it| it.page)
+            && page.newest.is_none_or(|it| it.page <= number);
+        if page.number == number && is_ordered {
+            return Ok(page);
+        }
+        Err(Error::damaged(&self.path(&name), "contradicts its number"))
+    }
+
+    /// Returns the newest page before a damaged one that can be read, or else the empty journal.
+    pub async fn page_before_damage(&self, damaged: u64) -> Result<Page> {
+        for number in (1..damaged).rev().take(DAMAGED_PAGES_MAX) {
+            match self.page(number).await {
+                Err(error) if error.is_damage() => {}
+                read => return read,
+            }
+        }
+        Ok(Page::default())
+    }
+
+    /// Adds a page.
+    ///
+    /// # Errors
+    /// After any error the page may or may not be there: read the newest one.
+    pub async fn add_page(&self, page: &Page) -> Result<()> {
+        if self.create(&names::page(page.number), json(page)).await? {
+            return Ok(());
+        }
+        Err(Error::unavailable(format!("page {} of the journal exists already", page.number)))
+    }
+
+    /// Returns pages from the last to the first.
+    pub(crate) fn pages_back(
+        &self,
+        numbers: RangeInclusive<u64>,
+    ) -> Pin<Box<dyn Stream<Item = Result<Page>> + Send + '_>> {
+        Box::pin(
+            stream::iter(numbers.rev()).map(|number| self.page(number)).buffered(PAGES_AT_ONCE),
+        )
+    }
+
+    /// Returns the newest kept point at or before a time.
+    ///
+    /// # Errors
+    /// [`ErrorCode::ArchiveNotFound`] if there is none. Damage, if it may hide that point.
+    pub async fn point_at(&self, newest: &Page, time_ms: i64) -> Result<Point> {
+        match self.search_point(newest, time_ms).await? {
+            (point, None) => Ok(point),
+            (_, Some(damage)) => Err(damage),
+        }
+    }
+
+    /// As [`Folder::point_at`]. If damage may hide that point, returns an older one and the damage.
+    pub async fn search_point(
+        &self,
+        newest: &Page,
+        time_ms: i64,
+    ) -> Result<(Point, Option<Error>)> {
+        let (oldest, last) = self.span(newest)?;
+        if time_ms < oldest.time_ms {
+            let message =
+                format!("the time is before the oldest point of cluster {}", self.cluster);
+            return Err(Error::new(ErrorCode::ArchiveNotFound, message)
+                .with_hint(format!("prkdb archive list {}", self.url())));
+        }
+        if time_ms >= last.time_ms {
+            return Ok((last, None));
+        }
+        let found = self.bisect((oldest, last), &|point| point.time_ms <= time_ms).await?;
+        Ok((found.before, found.damage))
+    }
+
+    /// Returns the point after one; `None` if there is none, or damage hides it.
+    pub async fn point_after(&self, newest: &Page, point: Point) -> Result<Option<Point>> {
+        let Some(last) = newest.newest.filter(|last| last.page > point.page) else {
+            return Ok(None);
+        };
+        let found = self.bisect((point, last), &|other| other.page <= point.page).await?;
+        Ok(found.damage.is_none().then_some(found.after))
+    }
+
+    /// Returns the oldest and the newest point.
+    ///
+    /// # Errors
+    /// [`ErrorCode::ArchiveNotFound`] if there is none.
+    pub fn span(&self, newest: &Page) -> Result<(Point, Point)> {
+        newest.oldest.zip(newest.newest).ok_or_else(|| {
+            let message = format!("cluster {} has no point in {} yet", self.cluster, self.url());
+            Error::new(ErrorCode::ArchiveNotFound, message).with_hint("prkdb archive sync")
+        })
+    }
+
+    /// Finds the two neighbouring points between which `is_before` changes.
+    async fn bisect(
+        &self,
+        (before, after): (Point, Point),
+        is_before: &(dyn Fn(Point) -> bool + Sync),
+    ) -> Result<Neighbours> {
+        let mut found = Neighbours { before, after, damage: None };
+        // No point lies between `before` and this page.
+        let mut passed = before.page;
+        while passed + 1 < found.after.page {
+            let middle = passed + (found.after.page - passed) / 2;
+            let near = (middle..found.after.page).take(DAMAGED_PAGES_MAX);
+            let near = near.chain((passed + 1..middle).rev().take(DAMAGED_PAGES_MAX));
+            let (mut read, mut damage) = (None, None);
+            for number in near {
+                match self.page(number).await {
+                    Err(error) if error.is_damage() => damage = Some(error),
+                    page => {
+                        read = Some(page?);
+                        break;
+                    }
+                }
+            }
+            let Some(page) = read else { return Ok(Neighbours { damage, ..found }) };
+            match page.newest.filter(|point| point.page > passed) {
+                Some(point) if !is_before(point) => found.after = point,
+                point => (found.before, passed) = (point.unwrap_or(found.before), page.number),
+            }
+        }
+        Ok(found)
+    }
+}
+
+struct Neighbours {
+    before: Point,
+    after: Point,
+    /// Set if pages between the two cannot be read.
+    damage: Option<Error>,
+}

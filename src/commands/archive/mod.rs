@@ -1,0 +1,101 @@
+//! `prkdb archive`: waits for a point of the continuous backup, lists and verifies its points, and restores one.
+
+mod inspect;
+mod restore;
+mod sync;
+
+use prkdb_archive::{Archive, Folder, Location};
+use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
+use prkdb_types::ErrorCode;
+
+pub(crate) use self::sync::point_before;
+use crate::support::{runtime::block_on, session::Session};
+
+const EXAMPLES: &str = "\
+Examples:
+  prkdb archive sync
+  prkdb archive list file:///var/lib/prkdb-archive
+  prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored --at -10m";
+
+/// Arguments of `archive`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES, arg_required_else_help = true)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Wait until every acknowledged write can be restored, and print the time of that point
+    Sync(sync::Args),
+    /// List the clusters in an archive, and the times that can be restored
+    List(inspect::ListArgs),
+    /// Read and check every object that a point needs
+    Verify(inspect::VerifyArgs),
+    /// Restore a point in time to a data directory, or one collection of it into a cluster
+    Restore(restore::Args),
+}
+
+/// Runs `archive`.
+///
+/// # Errors
+/// 3 if there is no archive or no such point, 4 if the store does not work, 6 if it refuses the credentials, 7 for a
+/// conflict or several clusters, 12 for a missing or damaged object, 14 for a newer format.
+pub fn run(session: &mut Session, args: &Args) -> Result {
+    block_on(session, async |session| match &args.command {
+        Command::Sync(args) => sync::run(session, args).await,
+        Command::List(args) => inspect::list(session, args).await,
+        Command::Verify(args) => inspect::verify(session, args).await,
+        Command::Restore(args) => Box::pin(restore::run(session, args)).await,
+    })
+}
+
+/// The arguments that name an archive, and perhaps one of its clusters.
+#[derive(Debug, clap::Args)]
+struct Source {
+    /// URL of the archive, as in serve --archive
+    #[arg(value_name = "URL")]
+    location: Location,
+    /// Id of the cluster, if the archive has several
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
+}
+
+impl Source {
+    /// Returns the folder that `--cluster` names, or else all.
+    async fn folders(&self) -> Result<Vec<Folder>> {
+        let mut folders = Archive::open(&self.location).folders().await.map_err(failure)?;
+        let Some(id) = &self.cluster else { return Ok(folders) };
+        let all = ids(&folders);
+        folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));
+        if folders.is_empty() {
+            let message = format!("{} has no cluster {id}", self.location);
+            return Err(Failure::of(ErrorCode::ArchiveNotFound, message)
+                .hint(format!("it has: {all}"))
+                .into());
+        }
+        Ok(folders)
+    }
+
+    async fn folder(&self) -> Result<Folder> {
+        <[Folder; 1]>::try_from(self.folders().await?).map(|[one]| one).map_err(|several| {
+            let message = format!("{} has several clusters: {}", self.location, ids(&several));
+            let hint = format!(
+                "name one with --cluster ID; their times: prkdb archive list {}",
+                self.location
+            );
+            Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into()
+        })
+    }
+}
+
+fn ids(folders: &[Folder]) -> String {
+    folders.iter().map(|folder| folder.cluster.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn failure(error: prkdb_archive::Error) -> Stop {
+    let prkdb_archive::Error { code, message, hint } = error;
+    let failure = Failure::of(code, without_numbers(&message));
+    if hint.is_empty() { failure } else { failure.hint(hint) }.into()
+}

@@ -1,0 +1,237 @@
+//! `archive restore`: creates a data directory from a point, as a new cluster, or copies one collection of the point.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+};
+
+use prkdb_archive::{Error, Folder, Page, plan::Plan, restore::Restore};
+use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_storage::{
+    dir::ClusterId,
+    disk::{Disk as _, RealDisk},
+};
+use prkdb_types::ErrorCode;
+
+use super::{Source, failure};
+use crate::{
+    backup::{
+        collection,
+        contents::Contents,
+        directory::{self, Guard},
+    },
+    support::{
+        load::progress::Progress,
+        moment::{FORMS, Moment, time_text, understood, zone_of},
+        output::{Object, readable_duration, readable_size},
+        session::Session,
+    },
+};
+
+/// A restore warns if the clock and the time of the logs differed by this much.
+const CLOCK_OFFSET_MS_MAX: u64 = 1000;
+
+/// Arguments of `archive restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored\n  \
+    prkdb archive restore file:///var/lib/prkdb-archive --data-dir ./restored --at 2027-01-04T14:03:00Z --dry-run\n  \
+    prkdb archive restore file:///var/lib/prkdb-archive --collection orders --as orders-before --at -10m")]
+pub(super) struct Args {
+    #[command(flatten)]
+    source: Source,
+    /// Restore the newest point at or before this time, such as 2027-01-04T14:03:00Z or -2h [default: the newest point]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
+    at: Option<Moment>,
+    /// Directory to create; it must not exist, or must be empty
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "PRKDB_DATA_DIR",
+        hide_env_values = true,
+        required_unless_present = "collection"
+    )]
+    data_dir: Option<PathBuf>,
+    /// Copy only this collection, to the cluster of --server, which must not have a collection of this name
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["node_id", "dry_run"])]
+    collection: Option<String>,
+    /// New name of the collection [default: the same]
+    #[arg(long = "as", value_name = "NAME", requires = "collection")]
+    new_name: Option<String>,
+    /// Id of the node that will use the directory
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    node_id: u64,
+    /// Print the point and the space that it needs, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn moment(text: &str) -> std::result::Result<Moment, String> {
+    Moment::parse(text.strip_prefix('@').unwrap_or(text))
+        .ok_or_else(|| format!("not a time; {FORMS}"))
+}
+
+/// The point that is restored.
+struct Chosen {
+    folder: Folder,
+    plan: Plan,
+    next_ms: Option<i64>,
+}
+
+pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
+    session.output.refuse_special_formats()?;
+    let at_ms = args.at.map(|at| understood(at, session, "--at", zone_of(session))).transpose()?;
+    if let Some(name) = &args.collection {
+        let chosen = choose(session, &args.source, at_ms).await?;
+        return copy_collection(session, &chosen, (name, args.new_name.as_deref().unwrap_or(name)))
+            .await;
+    }
+    let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
+    directory::refuse_used(dir)?;
+    let chosen = choose(session, &args.source, at_ms).await?;
+    let mut new = None;
+    if !args.dry_run {
+        let (id, contents) = chosen.restore(session, dir, args.node_id).await?;
+        directory::announce(session, ("point", chosen.plan.point.time_ms), &contents);
+        new = Some(id);
+    } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
+        session.stderr.warning(&failure.message());
+    }
+    let (mut document, point) = chosen.describe(session, "prkdb.archive-restore/1");
+    document
+        .add("data_dir", dir.display().to_string())
+        .add("node_id", args.node_id)
+        .add("cluster_id", new.map(|id| id.to_string()))
+        .add("bytes", chosen.plan.bytes())
+        .add("dry_run", args.dry_run);
+    let (size, dir) = (readable_size(chosen.plan.bytes()), dir.display());
+    let text = match new {
+        None => format!("would restore {size} to {dir}, {point}"),
+        Some(id) => {
+            format!("restored {size} to {dir} as cluster {id}, node {}, {point}", args.node_id)
+        }
+    };
+    session.output.done(&document, &text)
+}
+
+async fn copy_collection(
+    session: &mut Session,
+    chosen: &Chosen,
+    (name, target): (&str, &str),
+) -> Result {
+    let fill =
+        async |session: &Session, dir: &Path| chosen.restore(session, dir, 1).await.map(drop);
+    let records = collection::restore(session, (name, target), "point", fill).await?;
+    let (mut document, point) = chosen.describe(session, "prkdb.archive-restore-collection/1");
+    document.add("collection", target).add("records", records);
+    session
+        .output
+        .done(&document, &format!("restored collection {target}, {records} records, {point}"))
+}
+
+async fn choose(session: &Session, source: &Source, at_ms: Option<i64>) -> Result<Chosen> {
+    let folder = source.folder().await?;
+    let newest: Page = folder.newest_page().await.map_err(failure)?;
+    let point = folder.point_at(&newest, at_ms.unwrap_or(i64::MAX)).await.map_err(failure)?;
+    let plan = match folder.plan(point).await {
+        Ok(plan) => plan,
+        Err(error) => return Err(explained(&folder, point.page, error).await),
+    };
+    let next_ms =
+        folder.point_after(&newest, point).await.map_err(failure)?.map(|next| next.time_ms);
+    if plan.clock_offset_ms.unsigned_abs() >= CLOCK_OFFSET_MS_MAX {
+        let (offset, side) =
+            (plan.clock_offset_ms, if plan.clock_offset_ms > 0 { "behind" } else { "ahead of" });
+        session.stderr.warning(&format!(
+            "the times of the archive were {} {side} the node's clock, which had been set",
+            readable_duration(offset.unsigned_abs())
+        ));
+    }
+    if let Ok(Some(how)) = folder.conflict().await {
+        session.stderr.warning(&format!("two copies of this cluster have used the archive: {how}"));
+    }
+    Ok(Chosen { folder, plan, next_ms })
+}
+
+/// Returns the failure of a restore. An object may be missing because the window has passed the point meanwhile.
+async fn explained(folder: &Folder, page: u64, error: Error) -> Stop {
+    let is_swept = error.is_damage()
+        && folder.newest_page().await.is_ok_and(|now| now.oldest.is_some_and(|it| it.page > page));
+    if !is_swept {
+        return failure(error);
+    }
+    let message = "the point has left the window during the restore, and was deleted";
+    Failure::of(ErrorCode::ArchiveNotFound, message)
+        .hint("name a later time, or raise serve --archive-window")
+        .into()
+}
+
+impl Chosen {
+    fn check_space(&self, dir: &Path) -> Result {
+        let (place, needed) = (directory::nearest(dir), self.plan.bytes());
+        let Some(space) = RealDisk.space(place).ok().filter(|space| space.free < needed) else {
+            return Ok(());
+        };
+        let (needed, free) = (readable_size(needed), readable_size(space.free));
+        let message = format!("the point needs {needed}, and {} has {free} free", place.display());
+        let hint = "name a larger disk with --data-dir, or for --collection with TMPDIR";
+        Err(Failure::of(ErrorCode::Io, message).hint(hint).into())
+    }
+
+    /// Works on another thread. Dropping the future stops the work, which then removes its files.
+    async fn restore(
+        &self,
+        session: &Session,
+        dir: &Path,
+        node_id: u64,
+    ) -> Result<(ClusterId, Contents)> {
+        self.check_space(dir)?;
+        let (guard, progress) =
+            (Guard::default(), Progress::new(session.stderr.has_progress, Some(self.plan.bytes())));
+        let (folder, plan, dir) = (self.folder.clone(), self.plan.clone(), dir.to_path_buf());
+        let (is_stopped, count) = (Arc::clone(&guard.0), progress.counter());
+        let runtime = tokio::runtime::Handle::current();
+        let work = move || {
+            let progress = &|bytes| {
+                count(bytes);
+                let stopped = || Error::new(ErrorCode::Io, "the restore was interrupted");
+                if is_stopped.load(Ordering::Relaxed) { Err(stopped()) } else { Ok(()) }
+            };
+            let mut built = Ok(Contents::default());
+            let new = directory::create(&dir, node_id, &is_stopped, |data_dir, cluster| {
+                let restore = Restore {
+                    runtime,
+                    folder: &folder,
+                    disk: Arc::new(RealDisk),
+                    data_dir,
+                    cluster,
+                    progress,
+                };
+                built = restore.run(&plan).map(|catalog| Contents {
+                    catalogs: [(0, catalog)].into(),
+                    ..Contents::default()
+                });
+                built.as_ref().map(drop).map_err(|error| failure(error.clone()))
+            });
+            (new, built)
+        };
+        match prkdb_archive::blocking(work).await.map_err(failure)? {
+            (new, Ok(contents)) => Ok((new?, contents)),
+            (_, Err(error)) => Err(explained(&self.folder, self.plan.point.page, error).await),
+        }
+    }
+
+    /// Returns the beginning of the result, as a document and as text.
+    fn describe(&self, session: &Session, schema: &str) -> (Object, String) {
+        let time = time_text(session, self.plan.point.time_ms);
+        let next = self.next_ms.map(|ms| time_text(session, ms));
+        let text = match &next {
+            Some(next) => format!("as of {time}; the next point is at {next}"),
+            None => format!("as of {time}"),
+        };
+        let mut document = Object::document(schema);
+        document.add("from_cluster_id", self.folder.cluster.to_string());
+        document.add("time", time).add("next_time", next);
+        (document, text)
+    }
+}

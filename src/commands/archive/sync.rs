@@ -1,0 +1,105 @@
+//! `archive sync`, and the point that `collection drop` and `collection truncate` take first.
+
+use std::time::Duration;
+
+use prkdb_client::{Client, ErrorCode, latest::wire};
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_types::shell::quoted;
+use tokio::time::Instant;
+
+use crate::support::{
+    moment::time_text,
+    output::Object,
+    session::{self, Session},
+};
+
+/// How long one call waits at the node.
+const WAIT_MS: u64 = 30_000;
+/// No further call begins if less than this is left of the command's time.
+const CALL_TIME_MIN: Duration = Duration::from_millis(500);
+/// How long a drop or a truncation waits for its point.
+const POINT_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Arguments of `archive sync`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  prkdb archive sync\n  prkdb archive sync --base --timeout 1h")]
+pub(super) struct Args {
+    /// Take a new full copy of every shard, as after damage
+    #[arg(long)]
+    base: bool,
+}
+
+pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
+    session.output.refuse_special_formats()?;
+    let deadline = session.deadline();
+    let client = session.client().await?.with_deadline(deadline);
+    let mut request =
+        wire::SyncArchiveRequest { wait_ms: WAIT_MS, base: args.base, ..Default::default() };
+    let time_ms = loop {
+        let reply = match client.latest().sync_archive(request.clone()).await {
+            Err(error) if error.code() == ErrorCode::Deadline => wire::SyncArchiveReply {
+                cause: "the node has not answered".to_owned(),
+                ..Default::default()
+            },
+            reply => reply.map_err(|error| session::failure(&error))?,
+        };
+        if let Some(time_ms) = reply.time_ms {
+            break time_ms;
+        }
+        if deadline.is_some_and(|deadline| Instant::now() + CALL_TIME_MIN >= deadline) {
+            let timeout = humantime::format_duration(session.timeout.unwrap_or_default());
+            let message = format!("the archive has no new point after {timeout}: {}", reply.cause);
+            let hint = "the cluster keeps trying; wait longer with --timeout";
+            return Err(Failure::of(ErrorCode::ArchiveUnavailable, message).hint(hint).into());
+        }
+        request.bases_from_page = reply.bases_from_page.max(request.bases_from_page);
+    };
+    let time = time_text(session, time_ms);
+    let mut document = Object::document("prkdb.archive-sync/1");
+    document.add("time", time.as_str());
+    session.output.done(&document, &format!("all writes can be restored with --at {time}"))
+}
+
+/// The point that has a collection as it was before a change.
+pub(crate) struct PointBefore(i64);
+
+impl PointBefore {
+    /// Says how the change can be undone, and returns the time of the point.
+    pub(crate) fn announce(&self, session: &Session, collection: &str) -> String {
+        let (time, name) = (time_text(session, self.0), quoted(collection.as_ref()));
+        session.stderr.notice(&format!(
+            "the archive has the earlier state: prkdb archive restore URL --collection {name} --as NAME --at {time}"
+        ));
+        time
+    }
+}
+
+/// Takes a point if the cluster has an archive. Returns a client whose deadline does not count that time.
+pub(crate) async fn point_before(
+    session: &Session,
+    client: &Client,
+    collection: &str,
+) -> (Client, Option<PointBefore>) {
+    let request = wire::SyncArchiveRequest {
+        wait_ms: WAIT_MS,
+        before_change_of: collection.to_owned(),
+        ..Default::default()
+    };
+    let hasty = client.with_deadline(Some(Instant::now() + POINT_TIME_MAX));
+    let (time_ms, cause) = match hasty.latest().sync_archive(request).await {
+        Ok(reply) => (reply.time_ms, reply.cause),
+        Err(error) => match error.code() {
+            // An older node has no archive. The change itself reports the others.
+            ErrorCode::Unsupported
+            | ErrorCode::PermissionDenied
+            | ErrorCode::Unauthenticated
+            | ErrorCode::Unreachable
+            | ErrorCode::Replaying => (None, String::new()),
+            _ => (None, session::failure(&error).message()),
+        },
+    };
+    if !cause.is_empty() {
+        session.stderr.warning(&format!("going on without a new point in the archive: {cause}"));
+    }
+    (client.with_deadline(session.deadline()), time_ms.map(PointBefore))
+}

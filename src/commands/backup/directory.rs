@@ -1,0 +1,150 @@
+//! Creates the data directory of a new cluster, for the restore of a backup or of an archive.
+//!
+//! The directory is created beside its final place, and renamed when it is complete. If there is an empty directory
+//! already, which may be a mount point or belong to another user, the files are written into it, and the identity file last.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_storage::{
+    clock::{Clock as _, OsRng, SystemClock},
+    dir::{ClusterId, DataDir, IDENTITY, Kind, LOCK, Wanted},
+    disk::{Disk as _, RealDisk},
+};
+
+use super::contents::Contents;
+use crate::support::session::Session;
+
+/// Dropping this tells the worker thread that the command has ended.
+#[derive(Default)]
+pub(crate) struct Guard(pub(crate) Arc<AtomicBool>);
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Returns the directory itself if it exists, and else the one in which it will be created.
+pub(crate) fn nearest(dir: &Path) -> &Path {
+    match dir.parent() {
+        _ if dir.exists() => dir,
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
+}
+
+/// Refuses a directory that is not empty.
+pub(crate) fn refuse_used(dir: &Path) -> Result {
+    let found = DataDir::first_name(&RealDisk, dir)
+        .map_err(|error| Failure::of(error.code(), error.to_string()))?;
+    let Some(name) = found else { return Ok(()) };
+    let (dir, name) = (dir.display(), name.display());
+    let message = format!("refusing to restore into {dir}: it is not empty, it holds {name}");
+    let hint = "name a directory that does not exist";
+    Err(Failure::not_confirmed(message).hint(hint).into())
+}
+
+pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
+    Failure::io(format_args!("{what} {}", path.display()), error)
+}
+
+/// Creates the directory of a node. `fill` writes and syncs its shards, and gets the id of the new cluster.
+pub(crate) fn create(
+    dir: &Path,
+    node_id: u64,
+    is_stopped: &AtomicBool,
+    fill: impl FnOnce(&Path, ClusterId) -> Result,
+) -> Result<ClusterId> {
+    let is_there = fs::metadata(dir).is_ok();
+    let reserved = is_there.then(|| DataDir::reserve(&RealDisk, dir)).transpose();
+    let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
+    if is_there {
+        // The directory may have changed while the source was being checked.
+        refuse_used(dir)?;
+    }
+    let parent = nearest(dir);
+    let making = tempfile::Builder::new()
+        .prefix(".prkdb-restore-")
+        .tempdir_in(parent)
+        .map_err(|error| failed("create a directory in", parent, &error))?;
+    let place = making.path().join("data");
+    let wanted = Wanted { kind: Kind::Node, node_id, cluster_id: None };
+    let mut rng = OsRng::new().map_err(|error| Failure::io("draw random numbers", &error))?;
+    let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
+    let data = opened.map_err(|error| Failure::of(error.code(), error.to_string()))?;
+    let new = data.identity().cluster_id;
+    fill(&place, new)?;
+    drop(data);
+    if is_stopped.load(Ordering::Relaxed) {
+        return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
+    }
+    if is_there {
+        move_into(&place, dir)?;
+    } else {
+        RealDisk.rename(&place, dir).map_err(|error| failed("rename to", dir, &error))?;
+    }
+    RealDisk.sync_dir(parent).map_err(|error| failed("sync", parent, &error))?;
+    Ok(new)
+}
+
+/// Moves all files to their place, and the identity file last: without it, no node uses the directory. If a step
+/// fails, moves the files back.
+fn move_into(place: &Path, dir: &Path) -> Result {
+    let mut names = RealDisk.list(place).map_err(|error| failed("read", place, &error))?;
+    names.retain(|name| name != IDENTITY && name != LOCK);
+    names.push(IDENTITY.into());
+    let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
+    for name in names {
+        let (from, to) = (place.join(&name), dir.join(&name));
+        let synced = if name == IDENTITY { RealDisk.sync_dir(dir) } else { Ok(()) };
+        let done = synced.map_err(|error| failed("sync", dir, &error)).and_then(|()| {
+            RealDisk.rename(&from, &to).map_err(|error| failed("rename to", &to, &error))
+        });
+        if let Err(failure) = done {
+            for (from, to) in moved.iter().rev() {
+                if let Err(error) = RealDisk.rename(to, from) {
+                    return Err(failed("after a failure: move back", to, &error).into());
+                }
+            }
+            return Err(failure.into());
+        }
+        moved.push((from, to));
+    }
+    Ok(())
+}
+
+/// Says which rights return, what the restored node will remove by itself, and how the cluster gets its shape back.
+pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), contents: &Contents) {
+    session.stderr.notice(&format!(
+        "users, roles, passwords and tokens are those of the {source}'s time: what was revoked since is valid again. \
+         If the cluster has users, check them with: prkdb user list; prkdb token list",
+    ));
+    let age_s =
+        SystemClock::default().wall_ms().saturating_sub(time_ms).max(0).cast_unsigned() / 1000;
+    let age = humantime::format_duration(std::time::Duration::from_secs(age_s));
+    let keep = "To keep them, start the node with: prkdb serve --pause-retention";
+    match contents.ageing() {
+        Some(names) => session.stderr.warning(&format!(
+            "the {source} is {age} old. At its start the node removes values whose time to live is over, and the records \
+             that are too old by then for {names}. {keep}"
+        )),
+        None => session.stderr.notice(&format!(
+            "the {source} is {age} old. At its start the node removes values whose time to live is over. {keep}"
+        )),
+    }
+    if let Some(replicas) = contents.replicas() {
+        session.stderr.notice(&format!(
+            "each shard had {replicas} replicas, and this node has all shards. To spread them again, start {} more nodes \
+             with --join, run: prkdb rebalance --replicas {replicas} --wait; then join the others, and run: prkdb rebalance --wait",
+            replicas.saturating_sub(1)
+        ));
+    }
+}

@@ -1,0 +1,42 @@
+//! The options of `serve` for the archive.
+
+use std::time::Duration;
+
+use prkdb_archive::Location;
+use prkdb_documents::values;
+
+/// The value of `--archive`; `None` for the word `none`.
+#[derive(Clone, Debug)]
+pub struct ArchiveUrl(pub Option<Location>);
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ArchiveArgs {
+    /// Archive for a continuous backup, the same on all nodes: file:///DIR; 'none' ends it
+    #[arg(long, value_name = "URL", env = "PRKDB_ARCHIVE", hide_env_values = true, value_parser = url)]
+    pub archive: Option<ArchiveUrl>,
+    /// Time between two points of the archive [default: 5s]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    pub archive_interval: Option<Duration>,
+    /// How far back a restore from the archive reaches [default: 7d]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    pub archive_window: Option<Duration>,
+    /// Log that the node keeps from cleaning while the archive is behind [default: 10 % of the disk]
+    #[arg(long, value_name = "SIZE", value_parser = values::size)]
+    pub archive_backlog: Option<u64>,
+}
+
+fn url(text: &str) -> Result<ArchiveUrl, String> {
+    (text != "none").then(|| text.parse()).transpose().map(ArchiveUrl)
+}
+
+impl ArchiveArgs {
+    /// Adds options from `other` that are not set.
+    pub(super) fn or(self, other: Self) -> Self {
+        Self {
+            archive: self.archive.or(other.archive),
+            archive_interval: self.archive_interval.or(other.archive_interval),
+            archive_window: self.archive_window.or(other.archive_window),
+            archive_backlog: self.archive_backlog.or(other.archive_backlog),
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Every replica keeps the entries that are not archived, since it may become the leader that uploads them. It gives way
+//! before its disk is full: the archive then needs a new base.
+
+use std::sync::{Arc, Weak};
+
+use prkdb_archive::Mark;
+use prkdb_driver::signal::lock;
+use prkdb_storage::{Shard, log::entry::LogId};
+use tokio::runtime::Handle;
+
+use super::{
+    compare::{applied, purged},
+    steps::{Step, call},
+};
+use crate::Node;
+
+/// The default backlog is this part of the disk.
+const DISK_PARTS: u64 = 10;
+
+/// The part of a replica's log that the archive still needs.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    node: Weak<Node>,
+    number: u32,
+    shard: Arc<Shard>,
+    runtime: Handle,
+}
+
+impl Backlog {
+    /// Needs the runtime of the node's requests.
+    pub(crate) fn new(node: &Arc<Node>, number: u32, shard: &Arc<Shard>) -> Self {
+        Self {
+            node: Arc::downgrade(node),
+            number,
+            shard: Arc::clone(shard),
+            runtime: Handle::current(),
+        }
+    }
+
+    /// Lets `purge` move the purge mark to an entry, or as far as the archive allows. Blocks.
+    ///
+    /// # Errors
+    /// Why the mark is not at that entry.
+    pub(crate) fn purge(
+        &self,
+        up_to: LogId,
+        purge: impl Fn(LogId) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let Some(node) = self.node.upgrade().filter(|node| super::is_used(node)) else {
+            return purge(up_to);
+        };
+        let (number, shard) = (self.number, Arc::clone(&self.shard));
+        let asked = self.runtime.spawn(async move { purge_limit(&node, number, &shard).await });
+        let limit = self.runtime.block_on(asked).map_err(|error| error.to_string())?;
+        let Some(limit) = limit.filter(|limit| *limit < up_to.index) else { return purge(up_to) };
+        self.shard
+            .log_id_at(limit)
+            .filter(|_| limit > purged(&self.shard))
+            .map_or(Ok(()), purge)?;
+        Err(format!("the archive needs the log after entry {limit}"))
+    }
+}
+
+/// Returns the last entry of a replica that may be purged; `None` if the archive sets no limit.
+async fn purge_limit(node: &Arc<Node>, number: u32, shard: &Shard) -> Option<u64> {
+    let writer = node.leader_elsewhere(0);
+    let marks: Option<Vec<Option<Mark>>> =
+        call(node, writer.as_ref(), Step::Marks).await.ok().flatten();
+    let mark_of = |number: u32| *marks.as_ref()?.get(number as usize)?;
+    let (mark, purged) = (mark_of(number), purged(shard));
+    if mark.is_some_and(|mark| mark.index < purged) {
+        // This replica cannot continue the archive anyway.
+        return None;
+    }
+    let mut backlog = 0;
+    for handle in node.shards().local() {
+        let mut known = lock(&node.archive.backlog_from);
+        // While no mark is known, only new entries count. The whole log would exceed any backlog at once.
+        let from = known.entry(handle.number).or_insert_with(|| applied(&handle.shard).index);
+        *from = mark_of(handle.number).map_or(*from, |mark| mark.index);
+        backlog += handle.shard.bytes_after((*from).max(self::purged(&handle.shard))).unwrap_or(0);
+    }
+    let of_disk =
+        || node.disk().space(&node.config().data_dir).map_or(0, |it| it.total / DISK_PARTS);
+    let backlog_max = node.config().archive.backlog_bytes.unwrap_or_else(of_disk);
+    let limit = mark.map_or(purged, |mark| mark.purge_limit().max(purged));
+    (backlog <= backlog_max && shard.can_keep_after(limit, u64::MAX)).then_some(limit)
+}

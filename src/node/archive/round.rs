@@ -1,0 +1,239 @@
+//! One round of the writer: ask every leader, hold them all, let them upload, and add the page.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use prkdb_archive::{Page, Row};
+use prkdb_storage::bug::bug;
+use tokio::time::Instant;
+
+use super::{
+    hold::{Cut, HOLD_TIME_MAX},
+    steps::{Ask, Asked, End, Leads, Step, Target, Upload, Uploaded, call_leader},
+    unavailable,
+    writer::Journal,
+};
+use crate::{Leader, Node, outcome::Failure};
+
+/// A hold ends by itself after this many times the slowest answer of the round, but not before its shortest time.
+const HOLD_PER_ANSWER: u32 = 4;
+const HOLD_TIME_MIN: Duration = Duration::from_millis(20);
+
+/// What a round begins with.
+pub(super) struct Round<'a> {
+    pub(super) node: &'a Arc<Node>,
+    pub(super) window: Duration,
+    pub(super) bases_from_page: u64,
+    /// Rounds without a point since the last one. Each doubles the shortest time of a hold.
+    pub(super) misses: u32,
+}
+
+pub(super) enum Outcome {
+    /// The newest point has every write that was acknowledged before a time. It is new, or nothing was written since.
+    Point { covered_at: Instant, is_new: bool },
+    /// An upload has reached the limit of a round.
+    More,
+    /// Why there is no point.
+    Missed(Failure),
+    /// The archive has entries that this cluster never had.
+    Differs(String),
+}
+
+/// A leader that has answered.
+struct Answered {
+    leader: Option<Leader>,
+    leads: Leads,
+}
+
+fn of_shard(shard: u32, failure: Failure) -> Failure {
+    Failure { message: format!("shard {shard}: {failure}").into(), ..failure }
+}
+
+/// Returns for each shard whether it has begun. A new one has no partitions before, and may begin its log again.
+fn begun_shards(node: &Node) -> Vec<bool> {
+    let layout = node.shards().layout().unwrap_or_default();
+    let has_begun = |shard| layout.rows.get(&shard).is_none_or(|row| row.founder.is_none());
+    node.shards().numbers().map(has_begun).collect()
+}
+
+fn row_of(page: &mut Page, shard: u32) -> &mut Row {
+    page.shards.get_mut(shard as usize).and_then(Option::as_mut).expect("an asked shard has a row")
+}
+
+/// Sets the time of a page to that of the logs. Clocks may be set, and that time does not jump.
+pub(super) fn stamp(node: &Node, page: &mut Page) -> Result<(), Failure> {
+    let time = node.shard(0)?.log_time.now();
+    (page.time_ms, page.clock_offset_ms) = (page.time_ms.max(time.ms), time.clock_offset_ms);
+    Ok(())
+}
+
+impl Round<'_> {
+    /// # Errors
+    /// The page may or may not be added.
+    pub(super) async fn run(&self, journal: &mut Journal) -> Result<Outcome, Failure> {
+        let (node, began, shards) = (self.node, Instant::now(), begun_shards(self.node));
+        let mut page = journal.newest.next();
+        page.shards.resize(shards.len(), None);
+        for (row, has_begun) in page.shards.iter_mut().zip(&shards) {
+            *row = has_begun.then(|| row.take().unwrap_or_else(|| Row::new(page.number)));
+        }
+        stamp(node, &mut page)?;
+        let (url, folder_id) = (journal.folder.url().to_owned(), journal.id.clone());
+        let target = Target { url, folder_id, page: page.number };
+        let (mut answers, mut causes) = (BTreeMap::new(), Vec::new());
+        for (shard, asked) in self.ask(&page, &target).await {
+            match asked {
+                Ok((leader, Asked::Leads(leads))) => {
+                    drop(answers.insert(shard, Answered { leader, leads }))
+                }
+                Ok((_, Asked::Differs(how))) => {
+                    return Ok(Outcome::Differs(format!("shard {shard} of the archive {how}")));
+                }
+                Err(failure) => causes.push(of_shard(shard, failure)),
+            }
+        }
+        let ask_time = began.elapsed();
+        let mut has_news = false;
+        for (shard, Answered { leads, .. }) in &answers {
+            let row = row_of(&mut page, *shard);
+            if let Some(after) = leads.restart {
+                row.restart(target.page, after);
+            }
+            has_news |= leads.base.is_some() || row.mark.is_some_and(|it| it.index < leads.applied);
+            if row.base.is_none() && leads.base.is_none() {
+                let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
+                causes.push(unavailable(format!("shard {shard} has no base: {why}")));
+            }
+        }
+        let unchanged = journal.newest.next().shards;
+        if !has_news
+            && causes.is_empty()
+            && journal.newest.ends_at_point
+            && page.shards == unchanged
+        {
+            return Ok(Outcome::Point { covered_at: began, is_new: false });
+        }
+        node.archive.view.send_modify(|view| view.is_behind = true);
+        let held = Instant::now();
+        let cuts = if causes.is_empty() { self.hold(&answers, ask_time).await } else { None };
+        stamp(node, &mut page)?;
+        let ends = self.upload((&mut page, &target), answers, cuts.as_ref()).await;
+        let is_whole = |(_, end): &(u32, End)| {
+            *end == End::Cut || bug!(PointWithoutHold) && *end == End::Applied
+        };
+        let is_point = causes.is_empty()
+            && ends.iter().all(is_whole)
+            && page.rows().all(|(_, row)| row.base.is_some())
+            && shards == begun_shards(node);
+        if node.fencing().number() != page.recovery {
+            return Err(crate::fence::recovering());
+        }
+        if is_point {
+            page.make_point();
+        }
+        if is_point || page.shards != unchanged {
+            journal.add(page).await?;
+        }
+        Ok(if is_point {
+            Outcome::Point { covered_at: held, is_new: true }
+        } else {
+            missed(causes, &ends)
+        })
+    }
+
+    async fn ask(
+        &self,
+        page: &Page,
+        target: &Target,
+    ) -> Vec<(u32, Result<(Option<Leader>, Asked), Failure>)> {
+        let asks = page.rows().map(|(shard, row)| {
+            let ask = Ask {
+                shard,
+                target: target.clone(),
+                row: row.clone(),
+                time_ms: page.time_ms,
+                window: self.window,
+                bases_from_page: self.bases_from_page,
+            };
+            async move {
+                let leader = self.node.leader_elsewhere(shard);
+                let asked =
+                    call_leader(self.node, (shard, leader.as_ref()), Step::Ask(ask.into())).await;
+                (shard, asked.map(|asked| (leader, asked)))
+            }
+        });
+        join_all(asks.collect::<Vec<_>>()).await
+    }
+
+    /// Returns the cut of each shard, if all hold.
+    async fn hold(
+        &self,
+        answers: &BTreeMap<u32, Answered>,
+        ask_time: Duration,
+    ) -> Option<BTreeMap<u32, Cut>> {
+        if bug!(PointWithoutHold) {
+            return None;
+        }
+        let shortest = HOLD_TIME_MIN * (1 << self.misses.min(4));
+        let time = (ask_time * HOLD_PER_ANSWER).max(shortest).min(HOLD_TIME_MAX);
+        let holds = answers.iter().map(|(&shard, answered)| async move {
+            let at = (shard, answered.leader.as_ref());
+            Some((shard, call_leader(self.node, at, Step::Hold { shard, time }).await.ok()?))
+        });
+        let began = Instant::now();
+        let cuts = tokio::time::timeout(time, join_all(holds.collect::<Vec<_>>())).await;
+        self.node.archive.view.send_modify(|view| view.hold_time = began.elapsed());
+        cuts.ok()?.into_iter().collect()
+    }
+
+    /// Lets the leaders upload, and adds their objects and bases to the page.
+    async fn upload(
+        &self,
+        (page, target): (&mut Page, &Target),
+        answers: BTreeMap<u32, Answered>,
+        cuts: Option<&BTreeMap<u32, Cut>>,
+    ) -> Vec<(u32, End)> {
+        let mut uploads = Vec::new();
+        for (shard, Answered { leader, leads }) in answers {
+            let after = row_of(page, shard).mark.expect("a leader continues a log, or begins one");
+            let cut = cuts.and_then(|cuts| cuts.get(&shard)).copied();
+            let step = Step::Upload(Upload {
+                shard,
+                term: leads.term,
+                target: target.clone(),
+                after,
+                cut,
+            });
+            uploads.push(async move {
+                (shard, leads.base, call_leader(self.node, (shard, leader.as_ref()), step).await)
+            });
+        }
+        let add = |(shard, base, uploaded): (u32, Option<_>, Result<Uploaded, Failure>)| {
+            let Uploaded { logs, mark, end } = match uploaded {
+                Ok(uploaded) => uploaded,
+                Err(failure) => return (shard, End::Failed(failure.to_string())),
+            };
+            let row = row_of(page, shard);
+            row.extend(logs, mark);
+            base.into_iter().for_each(|base| row.adopt(base));
+            (shard, end)
+        };
+        join_all(uploads).await.into_iter().map(add).collect()
+    }
+}
+
+fn missed(causes: Vec<Failure>, ends: &[(u32, End)]) -> Outcome {
+    if ends.iter().any(|(_, end)| *end == End::Limit) {
+        return Outcome::More;
+    }
+    let failed = ends.iter().find_map(|(shard, end)| match end {
+        End::Failed(why) => Some(unavailable(format!("shard {shard}: {why}"))),
+        _ => None,
+    });
+    let late = || {
+        unavailable(
+            "the leaders of the shards did not all hold their writes at one time".to_owned(),
+        )
+    };
+    Outcome::Missed(causes.into_iter().next().or(failed).unwrap_or_else(late))
+}

@@ -1,0 +1,117 @@
+//! The URL and the window that all nodes have agreed on. Shard 0 stores them with the cluster's id, so a restored
+//! cluster has none.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use prkdb_types::command::CollectionProperties;
+use serde::{Deserialize, Serialize};
+use tracing::info;
+
+use super::{
+    Destination, conflict,
+    steps::{self, Step},
+    unavailable,
+};
+use crate::{Node, catalog::Turn, cluster::LEVEL_OF_ARCHIVES, outcome::Failure};
+
+/// The properties of the collection id that is never assigned belong to the cluster.
+const CLUSTER_ROW: u32 = 0;
+const PROPERTY: &str = "archive";
+
+pub(super) const AGREE_HINT: &str = "start every node with the same --archive and --archive-window; --archive none ends the archive";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Settings {
+    Unnamed,
+    None,
+    At { url: String, window: Duration },
+}
+
+impl Settings {
+    /// Returns the options of this node.
+    pub(super) fn own(node: &Node) -> Self {
+        let config = &node.config().archive;
+        match &config.destination {
+            Destination::Unnamed => Self::Unnamed,
+            Destination::None => Self::None,
+            Destination::At(at) => Self::At { url: at.url().to_owned(), window: config.window },
+        }
+    }
+
+    /// Returns those of the cluster, as this node knows them.
+    pub(super) fn stored(node: &Node) -> Self {
+        let catalog = node.catalog();
+        let text = catalog.properties.get(&CLUSTER_ROW).and_then(|row| row.get(PROPERTY));
+        // A release that stores another form raises the level, and this one then refuses to start.
+        match text.and_then(|text| serde_json::from_str::<([u8; 16], Self)>(text).ok()) {
+            Some((cluster, settings)) if cluster == node.cluster_id() => settings,
+            _ => Self::None,
+        }
+    }
+
+    pub(super) fn url(&self) -> Option<&str> {
+        match self {
+            Self::At { url, .. } => Some(url),
+            Self::Unnamed | Self::None => None,
+        }
+    }
+
+    /// Returns whether these options of a node are in effect in a cluster.
+    pub(super) fn are_met_by(&self, stored: &Self) -> bool {
+        self == stored || (self.url().is_none() && stored.url().is_none())
+    }
+}
+
+impl std::fmt::Display for Settings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Unnamed => f.write_str("no --archive"),
+            Self::None => f.write_str("--archive none"),
+            Self::At { url, window } => {
+                write!(f, "--archive {url} --archive-window {}s", window.as_secs_f64())
+            }
+        }
+    }
+}
+
+/// Stores the options of this node, which leads shard 0, if every node has the same ones.
+pub(super) async fn agree(node: &std::sync::Arc<Node>) -> Result<(), Failure> {
+    let (own, stored) = (Settings::own(node), Settings::stored(node));
+    if own.are_met_by(&stored) {
+        return Ok(());
+    }
+    let id = node.node_id();
+    if own == Settings::Unnamed {
+        return Err(conflict(
+            format!("node {id} has {own}, and the cluster has {stored}"),
+            AGREE_HINT,
+        ));
+    }
+    let others = node.other_nodes();
+    let asked =
+        others.iter().map(|other| steps::call::<Settings>(node, Some(other), Step::Settings));
+    for (other, answer) in others.iter().map(|it| it.node_id).zip(join_all(asked).await) {
+        let theirs = answer.map_err(|failure| {
+            unavailable(format!(
+                "{own} needs every node, and node {other} does not confirm it: {failure}"
+            ))
+        })?;
+        if theirs != own {
+            return Err(conflict(
+                format!("node {id} has {own}, and node {other} has {theirs}"),
+                AGREE_HINT,
+            ));
+        }
+    }
+    let turn = Turn::take(node).await?;
+    Box::pin(node.cluster().require_level(&turn, LEVEL_OF_ARCHIVES, "an archive")).await?;
+    let mut properties = node.catalog().properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();
+    let text = serde_json::to_string(&(node.cluster_id(), &own))
+        .expect("texts and numbers can be written");
+    properties.insert(PROPERTY.to_owned(), text);
+    turn.write(vec![CollectionProperties { collection: CLUSTER_ROW, properties }.into_record()])
+        .await?;
+    info!(settings = %own, "the settings of the archive are stored");
+    Ok(())
+}

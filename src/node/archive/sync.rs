@@ -1,0 +1,171 @@
+//! Lets a command or a stop wait for a point. Each is a numbered request, which a round that begins later serves.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use prkdb_proto::v1;
+use prkdb_types::ErrorCode;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+use tracing::{info, warn};
+
+use super::{
+    conflict,
+    settings::Settings,
+    writer::{View, copy_conflict},
+};
+use crate::{Node, outcome::Failure};
+
+/// How long a stop waits for its point.
+const STOP_TIME_MAX: Duration = Duration::from_secs(5);
+/// Interval at which a request checks that this node still leads.
+const LEAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    last: AtomicU64,
+    waiting: AtomicU64,
+    /// Bases that were begun before this page are to be replaced.
+    bases_from_page: AtomicU64,
+    pub(super) arrived: Notify,
+}
+
+/// A request that waits.
+struct Waiting<'a>(&'a Requests, u64);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Requests {
+    fn add(&self) -> Waiting<'_> {
+        self.waiting.fetch_add(1, Ordering::SeqCst);
+        let number = self.last.fetch_add(1, Ordering::SeqCst) + 1;
+        self.arrived.notify_one();
+        Waiting(self, number)
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.last.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether a request waits for another round.
+    pub(super) fn waits(&self, view: &View) -> bool {
+        self.waiting.load(Ordering::SeqCst) > 0
+            && (view.served < self.last()
+                || view.bases_page < self.bases_from_page.load(Ordering::SeqCst))
+    }
+
+    /// Returns the first page of wanted bases. A number beyond the next page is of another journal.
+    pub(super) fn bases_from(&self, next_page: u64) -> u64 {
+        let forget = |page| (page > next_page).then_some(0);
+        let known = self.bases_from_page.fetch_update(Ordering::SeqCst, Ordering::SeqCst, forget);
+        known.err().unwrap_or(0)
+    }
+}
+
+/// Returns whether the cluster has an archive, or this node was started with one.
+pub fn is_used(node: &Node) -> bool {
+    node.config().archive.archive().is_some() || Settings::stored(node).url().is_some()
+}
+
+/// Waits until every acknowledged write can be restored, or until `deadline`: the reply then says why not.
+///
+/// # Errors
+/// [`ErrorCode::NotLeader`]; [`ErrorCode::ArchiveRefused`] without an archive, and in a conflict.
+pub async fn sync(
+    node: &Node,
+    request: &v1::SyncArchiveRequest,
+    deadline: Instant,
+) -> Result<v1::SyncArchiveReply, Failure> {
+    node.check_leads(0)?;
+    if !is_used(node) {
+        let hint = "start every node with: prkdb serve --archive URL";
+        return Err(conflict("the cluster has no archive".to_owned(), hint));
+    }
+    let (state, mut bases_from_page) = (&node.archive, 0);
+    if request.base {
+        bases_from_page = request.bases_from_page;
+        if bases_from_page == 0 {
+            let has_page = |view: &View, number| view.attempted >= number && view.page.is_some();
+            let view = wait(node, deadline, &has_page).await?;
+            let Ok(View { page: Some(page), .. }) = view else { return Ok(unserved(&view, 0)) };
+            bases_from_page = page + 1;
+        }
+        state.requests.bases_from_page.fetch_max(bases_from_page, Ordering::SeqCst);
+    }
+    let is_served =
+        |view: &View, number| view.served >= number && view.bases_page >= bases_from_page;
+    let view = wait(node, deadline, &is_served).await?;
+    let Ok(View { span: Some((_, newest)), .. }) = view else {
+        return Ok(unserved(&view, bases_from_page));
+    };
+    if request.base {
+        state.view.send_modify(|view| view.damage = None);
+    }
+    Ok(v1::SyncArchiveReply {
+        time_ms: Some(newest.time_ms),
+        cause: String::new(),
+        bases_from_page,
+    })
+}
+
+fn unserved(view: &Result<View, Option<Failure>>, bases_from_page: u64) -> v1::SyncArchiveReply {
+    let cause = match view {
+        Err(Some(cause)) => cause.to_string(),
+        _ if bases_from_page > 0 => "the new bases are not complete".to_owned(),
+        _ => "the store has not answered yet".to_owned(),
+    };
+    v1::SyncArchiveReply { time_ms: None, cause, bases_from_page }
+}
+
+/// Asks for a round, and waits until the view is as wanted. At the deadline it returns the cause of the last miss.
+async fn wait(
+    node: &Node,
+    deadline: Instant,
+    is_done: &(dyn Fn(&View, u64) -> bool + Sync),
+) -> Result<Result<View, Option<Failure>>, Failure> {
+    let mut views = node.archive.view.subscribe();
+    let request = node.archive.requests.add();
+    loop {
+        node.check_leads(0)?;
+        let view = views.borrow_and_update().clone();
+        if view.attempted >= request.1 {
+            if let Some(how) = &view.conflict {
+                return Err(copy_conflict(how));
+            }
+            let lasting =
+                [ErrorCode::ArchiveRefused, ErrorCode::Unsupported, ErrorCode::NewerFormat];
+            if let Some(cause) = view.cause.as_ref().filter(|cause| lasting.contains(&cause.code)) {
+                return Err(cause.clone());
+            }
+        }
+        if is_done(&view, request.1) {
+            return Ok(Ok(view));
+        }
+        if Instant::now() >= deadline {
+            return Ok(Err(view.cause));
+        }
+        let _either =
+            timeout_at(deadline.min(Instant::now() + LEAD_CHECK_INTERVAL), views.changed()).await;
+    }
+}
+
+/// Takes a point before the writer stops. A node that is not the writer returns at once.
+pub(crate) async fn take_last_point(node: &Node) {
+    if node.config().archive.archive().is_none() || node.check_leads(0).is_err() {
+        return;
+    }
+    let synced =
+        sync(node, &v1::SyncArchiveRequest::default(), Instant::now() + STOP_TIME_MAX).await;
+    match synced.map_err(|failure| failure.to_string()).and_then(|it| it.time_ms.ok_or(it.cause)) {
+        Ok(time_ms) => info!(time_ms, "the archive has all writes"),
+        Err(cause) => warn!(cause, "stopping without a last point in the archive"),
+    }
+}

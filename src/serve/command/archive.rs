@@ -1,0 +1,31 @@
+//! Turns the options of the archive into the configuration of a node.
+
+use std::path::{Path, absolute};
+
+use prkdb_archive::{Archive, Location};
+use prkdb_commands::serve::{ArchiveArgs, ArchiveUrl};
+use prkdb_documents::failure::{Failure, Result};
+use prkdb_node::archive::{ArchiveConfig, Destination};
+
+/// # Errors
+/// 2 for an archive inside the data directory.
+pub(super) fn config(args: &ArchiveArgs, data_dir: &Path) -> Result<ArchiveConfig> {
+    let destination = match &args.archive {
+        None => Destination::Unnamed,
+        Some(ArchiveUrl(None)) => Destination::None,
+        Some(ArchiveUrl(Some(Location::Directory(path))))
+            if absolute(data_dir).is_ok_and(|data_dir| path.starts_with(data_dir)) =>
+        {
+            let message = format!("--archive: {} is inside the data directory", path.display());
+            return Err(Failure::usage(message).hint("name a directory on another disk").into());
+        }
+        Some(ArchiveUrl(Some(location))) => Destination::At(Archive::open(location)),
+    };
+    let defaults = ArchiveConfig::default();
+    Ok(ArchiveConfig {
+        destination,
+        interval: args.archive_interval.unwrap_or(defaults.interval),
+        window: args.archive_window.unwrap_or(defaults.window),
+        backlog_bytes: args.archive_backlog,
+    })
+}
