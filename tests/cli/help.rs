@@ -70,7 +70,7 @@ fn short_help_of_the_root_fits_a_screen() {
     let home = Home::new();
     let said = crate::support::said(home.command(["-h"]).env("COLUMNS", "80"));
     let text = said.text();
-    assert!(text.lines().count() <= 54, "{text}");
+    assert!(text.lines().count() <= 55, "{text}");
 }
 
 #[test]

@@ -85,7 +85,8 @@ pub(crate) async fn point_before(
         before_change_of: collection.to_owned(),
         ..Default::default()
     };
-    let hasty = client.with_deadline(Some(Instant::now() + POINT_TIME_MAX));
+    let time_max = session.timeout.map_or(POINT_TIME_MAX, |it| it.min(POINT_TIME_MAX));
+    let hasty = client.with_deadline(Some(Instant::now() + time_max));
     let (time_ms, cause) = match hasty.latest().sync_archive(request).await {
         Ok(reply) => (reply.time_ms, reply.cause),
         Err(error) => match error.code() {
