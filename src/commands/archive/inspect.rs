@@ -64,7 +64,7 @@ pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
                 rows.push(vec![id, Cell::Time(oldest.time_ms), Cell::Time(newest.time_ms)]);
             }
             Err(error) if error.code == ErrorCode::ArchiveNotFound => {
-                session.stderr.notice(&error.message)
+                session.stderr.notice(&error.message);
             }
             // The other clusters are listed all the same.
             Err(error) if error.is_damage() => damage = damage.or(Some(error)),

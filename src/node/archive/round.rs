@@ -84,7 +84,7 @@ impl Round<'_> {
         for (shard, asked) in self.ask(&page, &target).await {
             match asked {
                 Ok((leader, Asked::Leads(leads))) => {
-                    drop(answers.insert(shard, Answered { leader, leads }))
+                    answers.insert(shard, Answered { leader, leads });
                 }
                 Ok((_, Asked::Differs(how))) => {
                     return Ok(Outcome::Differs(format!("shard {shard} of the archive {how}")));

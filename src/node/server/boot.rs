@@ -61,10 +61,8 @@ pub(crate) async fn start(
         node.config().election_timeout
     } else {
         let (place, owner) = (directory.path().to_owned(), Arc::clone(node));
-        let measure = move || {
-            let configured = owner.config().election_timeout;
-            sync_time::election_timeout(configured, &place, &owner)
-        };
+        let configured = node.config().election_timeout;
+        let measure = move || sync_time::election_timeout(configured, &place, &owner);
         off_runtime("sync", measure).await?
     };
     let host = Host {
