@@ -55,6 +55,7 @@ fn here(example: &str, node: &Node) -> String {
     let mut line = example
         .replace("127.0.0.1:9090 -o", &format!("{} -o", node.address))
         .replace("/etc/prkdb/", "./")
+        .replace("file:///var/lib/prkdb-archive", "file://$PWD/archive")
         .replace("/var/lib/prkdb", "./data")
         .replace("| man -l -", "| cat")
         .replace("create nightly.backup", "create new.prkdb")
