@@ -271,6 +271,7 @@ fn a_restored_cluster_gets_a_folder_of_its_own() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);
     ok(&node, "put who parent");
+    sync(&node);
     let parent =
         json(&node, "status --fail-on never")["cluster"]["id"].as_str().unwrap().to_owned();
     drop(stopped(node));
