@@ -98,8 +98,9 @@ def check_expressions(rig: Rig) -> None:
     """Checks that every panel and rule has values, uses documented metrics, and names a command that exists."""
     wait_until_none(lambda: not rig.has_values("sum(up) == 3") and rig.ask("targets"))
     rules = [rule for group in rig.ask("rules")["groups"] for rule in group["rules"]]
-    # With `bool`, the comparison of an alert has a value while all is well.
-    expressions = panel_expressions() + [re.sub(r" ([<>]=?|==) ", r" \1 bool ", rule["query"]) for rule in rules]
+    # With `bool`, the comparison of an alert has a value while all is well. Both sides of an `unless` need one.
+    queries = [rule["query"].replace(" unless ", " and ") for rule in rules]
+    expressions = panel_expressions() + [re.sub(r" ([<>]=?|==) ", r" \1 bool ", query) for query in queries]
     reference = (PROJECT / "docs/reference/metrics.md").read_text()
     for name in re.findall(r"\b((?:prkdb|process)_\w+?)(?:_total|_bucket)?\b", " ".join(expressions)):
         assert f"| {name} |" in reference, f"{name} is not in the reference"
