@@ -7,9 +7,13 @@ use std::{fmt, path::PathBuf, str::FromStr};
 pub enum Location {
     /// An absolute path.
     Directory(PathBuf),
+    /// The objects below a prefix, which may be empty, and has no `/` at its ends.
+    Bucket { name: String, prefix: String },
 }
 
-const FORMS: &str = "write file:///DIR";
+const FORMS: &str = "write s3://BUCKET/PREFIX or file:///DIR";
+/// S3 allows names of 1,024 bytes, and the archive's own take up to 150.
+const PREFIX_BYTES_MAX: usize = 800;
 
 impl FromStr for Location {
     type Err = String;
@@ -26,9 +30,28 @@ impl FromStr for Location {
                 Ok(Self::Directory(format!("/{}", steps(&decoded(rest)?)?).into()))
             }
             "file" => Err("the path must be absolute, as in file:///var/lib/archive".to_owned()),
-            _ => Err(format!("this version has no store for {scheme}://; {FORMS}")),
+            "s3" => bucket(rest),
+            _ => Err(format!("there is no store for {scheme}://; {FORMS}")),
         }
     }
+}
+
+fn bucket(text: &str) -> Result<Location, String> {
+    let (name, prefix) = text.split_once('/').unwrap_or((text, ""));
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || ".-_".contains(char);
+    if !name.starts_with(|char: char| char.is_ascii_alphanumeric()) || !name.chars().all(is_allowed)
+    {
+        return Err(
+            "write s3://BUCKET/PREFIX; the server belongs in AWS_ENDPOINT_URL, and keys in \
+            AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+                .to_owned(),
+        );
+    }
+    let prefix = steps(&decoded(prefix)?)?;
+    if prefix.len() > PREFIX_BYTES_MAX {
+        return Err(format!("the prefix exceeds {PREFIX_BYTES_MAX} bytes"));
+    }
+    Ok(Location::Bucket { name: name.to_owned(), prefix })
 }
 
 /// Returns a path without empty steps.
@@ -60,6 +83,8 @@ impl fmt::Display for Location {
         };
         match self {
             Self::Directory(path) => write!(f, "file://{}", encoded(&path.to_string_lossy())),
+            Self::Bucket { name, prefix } if prefix.is_empty() => write!(f, "s3://{name}"),
+            Self::Bucket { name, prefix } => write!(f, "s3://{name}/{}", encoded(prefix)),
         }
     }
 }
@@ -74,6 +99,8 @@ mod tests {
             ("file:///a//b/./", "file:///a/b"),
             ("file:///a b/%25%c3%a9", "file:///a%20b/%25\u{e9}"),
             ("file:///", "file:///"),
+            ("s3://b/", "s3://b"),
+            ("s3://my.b-1//a b/c/", "s3://my.b-1/a%20b/c"),
         ] {
             let location: Location = text.parse().unwrap();
             assert_eq!(location.to_string(), shown);
@@ -86,6 +113,9 @@ mod tests {
         for text in ["", "/a", "file://a", "file:///a/../b", "file:///%2", "file:///%00", "gs://b"]
         {
             assert!(text.parse::<Location>().is_err(), "{text}");
+        }
+        for rest in ["", "/b", "..", "host:9000/b", "key:secret@b", "b/../c", &"b/".repeat(500)] {
+            assert!(format!("s3://{rest}").parse::<Location>().is_err(), "{rest}");
         }
     }
 }

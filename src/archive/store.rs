@@ -5,6 +5,7 @@ mod directory;
 use std::{
     collections::BTreeMap,
     fmt::Debug,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -57,12 +58,10 @@ struct Shared {
 }
 
 impl Archive {
-    /// Returns the archive at a location. It sends no request yet.
-    pub fn open(location: &Location) -> Self {
-        let store = match location {
-            Location::Directory(path) => Box::new(directory::Directory::new(path.clone())),
-        };
-        Self::of_store(location.to_string(), store)
+    /// Returns the archive in a directory, without touching it.
+    pub fn in_directory(path: &Path) -> Self {
+        let url = Location::Directory(path.to_owned()).to_string();
+        Self::of_store(url, Box::new(directory::Directory::new(path.to_owned())))
     }
 
     pub fn of_store(url: String, store: Box<dyn Store>) -> Self {

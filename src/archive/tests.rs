@@ -10,12 +10,11 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 use tempfile::TempDir;
 
-use crate::{Archive, Base, Folder, Location, Mark, Page, Point, Row, entries, names};
+use crate::{Archive, Base, Folder, Mark, Page, Point, Row, entries, names};
 
 async fn folder() -> (TempDir, Folder) {
     let dir = tempfile::tempdir().unwrap();
-    let folder =
-        Archive::open(&Location::Directory(dir.path().join("a"))).folder(ClusterId([7; 16]));
+    let folder = Archive::in_directory(&dir.path().join("a")).folder(ClusterId([7; 16]));
     folder.begin().await.unwrap();
     (dir, folder)
 }

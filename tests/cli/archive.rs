@@ -145,6 +145,34 @@ fn each_point_is_restored_as_it_was_whatever_was_cleaned_since() {
 }
 
 #[test]
+fn a_node_that_stops_right_after_its_first_start_takes_a_point() {
+    let vault = Vault::new();
+    drop(stopped(vault.start(Home::new(), &[])));
+    ok(&vault.restored(""), "put after 1");
+}
+
+#[test]
+fn a_bucket_without_credentials_stops_no_start_and_no_write() {
+    // No request leaves the machine, whatever goes wrong.
+    let variables = [
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+    ];
+    let node = Node::spawned(Home::new(), |dir| {
+        let mut command = Node::command(dir, &["--archive", "s3://bucket/prod"]);
+        command.envs(variables);
+        command
+    });
+    ok(&node, "put a 1");
+    wait_until("the cause is named", || {
+        let said = node.run("archive sync --timeout 2s");
+        said.code == 4 && said.stderr.contains("no credentials are set")
+    });
+    node.home.command(["archive", "list", "s3://bucket/prod"]).envs(variables).assert().code(6);
+}
+
+#[test]
 fn damage_is_named_and_new_bases_end_it() {
     let vault = Vault::new();
     let node = vault.start(Home::new(), &[]);

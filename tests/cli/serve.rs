@@ -37,7 +37,7 @@ impl Node {
         Self::spawned(home, |dir| Self::command_at(dir, address, &[]))
     }
 
-    fn spawned(home: Home, command: impl FnOnce(&Path) -> Command) -> Self {
+    pub(crate) fn spawned(home: Home, command: impl FnOnce(&Path) -> Command) -> Self {
         let mut process = Process::spawn(&mut command(home.dir.path()));
         Self { address: process.ready().to_string(), home, process }
     }

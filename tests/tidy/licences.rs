@@ -22,14 +22,17 @@ const ALLOWED: &[&str] = &[
     "Zlib",
 ];
 
-/// Unmaintained, or a second way to do what another crate of the tree does.
+/// Unmaintained, slow to build, or a second way to do what another crate of the tree does.
 const BANNED: &[&str] = &[
     "atty",
+    "aws-lc-sys",
     "bincode",
     "failure",
     "fs4",
+    "icu_normalizer",
     "openssl",
     "openssl-sys",
+    "reqwest",
     "serde_yaml",
     "serde_yml",
     "openraft-multi",

@@ -1,6 +1,6 @@
 //! `archive list` and `archive verify`: read an archive without a cluster.
 
-use prkdb_archive::{Archive, Folder, Location, verify::Verified};
+use prkdb_archive::{Folder, Location, verify::Verified};
 use prkdb_documents::failure::Result;
 use prkdb_types::ErrorCode;
 
@@ -39,8 +39,9 @@ const VERIFIED: Listing = Listing {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb archive list file:///var/lib/prkdb-archive\n  \
     prkdb archive list file:///var/lib/prkdb-archive -o json")]
+#[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 pub(super) struct ListArgs {
-    /// URL of the archive, as in serve --archive
+    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR
     #[arg(value_name = "URL")]
     location: Location,
 }
@@ -57,7 +58,7 @@ pub(super) struct VerifyArgs {
 pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
     session.output.begin(SPANS)?;
     let (mut rows, mut damage) = (Vec::new(), None);
-    for folder in Archive::open(&args.location).folders().await.map_err(failure)? {
+    for folder in prkdb_s3::open(&args.location).folders().await.map_err(failure)? {
         match folder.newest_page().await.and_then(|newest| folder.span(&newest)) {
             Ok((oldest, newest)) => {
                 let id = Cell::Text(folder.cluster.to_string());

@@ -4,7 +4,7 @@ mod inspect;
 mod restore;
 mod sync;
 
-use prkdb_archive::{Archive, Folder, Location};
+use prkdb_archive::{Folder, Location};
 use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
@@ -53,8 +53,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 
 /// The arguments that name an archive, and perhaps one of its clusters.
 #[derive(Debug, clap::Args)]
+#[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 struct Source {
-    /// URL of the archive, as in serve --archive
+    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR
     #[arg(value_name = "URL")]
     location: Location,
     /// Id of the cluster, if the archive has several
@@ -65,7 +66,7 @@ struct Source {
 impl Source {
     /// Returns the folder that `--cluster` names, or else all.
     async fn folders(&self) -> Result<Vec<Folder>> {
-        let mut folders = Archive::open(&self.location).folders().await.map_err(failure)?;
+        let mut folders = prkdb_s3::open(&self.location).folders().await.map_err(failure)?;
         let Some(id) = &self.cluster else { return Ok(folders) };
         let all = ids(&folders);
         folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));

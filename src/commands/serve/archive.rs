@@ -12,7 +12,7 @@ pub struct ArchiveUrl(pub Option<Location>);
 #[derive(Clone, Debug, Default, clap::Args)]
 #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 pub struct ArchiveArgs {
-    /// Archive for a continuous backup, the same on all nodes: file:///DIR; 'none' ends it
+    /// Archive for a continuous backup, the same on all nodes: s3://BUCKET/PREFIX or file:///DIR; 'none' ends it
     #[arg(long, value_name = "URL", env = "PRKDB_ARCHIVE", hide_env_values = true, value_parser = url)]
     pub archive: Option<ArchiveUrl>,
     /// Time between two points of the archive [default: 5s]

@@ -78,9 +78,7 @@ async fn purge_limit(node: &Arc<Node>, number: u32, shard: &Shard) -> Option<u64
         // While no mark is known, only new entries count. The whole log would exceed any backlog at once.
         let from = known.entry(handle.number).or_insert_with(|| applied(&handle.shard).index);
         *from = mark_of(handle.number).map_or(*from, |mark| mark.index);
-        // The count begins with the entry that it is given. One at the purge mark may have no place any more.
-        let first = (*from).max(self::purged(&handle.shard)) + 1;
-        backlog += handle.shard.bytes_after(first).unwrap_or(0);
+        backlog += handle.shard.bytes_after((*from).max(self::purged(&handle.shard))).unwrap_or(0);
     }
     let of_disk =
         || node.disk().space(&node.config().data_dir).map_or(0, |it| it.total / DISK_PARTS);

@@ -34,7 +34,7 @@ pub(crate) use self::{
     hold::Hold,
     report::{hold_time, lag, oldest_point, reasons, traffic},
     steps::answer,
-    sync::take_last_point,
+    sync::{prepare_last_point, take_last_point},
     writer::keep,
 };
 pub use self::{

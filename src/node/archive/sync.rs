@@ -1,7 +1,10 @@
 //! Lets a command or a stop wait for a point. Each is a numbered request, which a round that begins later serves.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,7 +18,7 @@ use tracing::{info, warn};
 
 use super::{
     conflict,
-    settings::Settings,
+    settings::{self, Settings},
     writer::{View, copy_conflict},
 };
 use crate::{Node, outcome::Failure};
@@ -154,6 +157,14 @@ async fn wait(
         }
         let _either =
             timeout_at(deadline.min(Instant::now() + LEAD_CHECK_INTERVAL), views.changed()).await;
+    }
+}
+
+/// Stores the options of a single node that stops right after its first start. Its last point cannot: no write passes then.
+pub(crate) async fn prepare_last_point(node: &Arc<Node>) {
+    if node.config().archive.archive().is_some() {
+        // The last point says what has failed.
+        let _agreed = tokio::time::timeout(STOP_TIME_MAX, Box::pin(settings::agree(node))).await;
     }
 }
 

@@ -2,12 +2,14 @@
 
 /// The library logs each of its own steps at `info`, and each attempt to reach a node that is down at `warn`.
 const LIBRARY: &str = "openraft";
+/// The client of buckets logs each repeat of a request at `info`.
+const BUCKETS: &str = "object_store=warn";
 
 /// Returns the filter for a level: PrkDB's own lines. Those of the libraries below it are logged where the filter names
 /// them.
 pub fn log_filter(level: Option<&str>) -> String {
     match level.map(str::trim) {
-        None => format!("info,{LIBRARY}=error"),
+        None | Some("info") => format!("info,{LIBRARY}=error,{BUCKETS}"),
         Some(detailed @ ("debug" | "trace")) => format!("info,prkdb={detailed},{LIBRARY}=error"),
         Some(other) if other.contains(LIBRARY) => with_crate_names(other),
         Some(other) => format!("{},{LIBRARY}=error", with_crate_names(other)),
@@ -38,7 +40,7 @@ mod tests {
     #[test]
     fn a_level_is_that_of_the_own_lines_unless_others_are_named() {
         for (level, filter) in [
-            (None, "info,openraft=error"),
+            (None, "info,openraft=error,object_store=warn"),
             (Some("debug"), "info,prkdb=debug,openraft=error"),
             (Some("warn"), "warn,openraft=error"),
             (Some("info,prkdb=trace"), "info,prkdb=trace,openraft=error"),

@@ -269,7 +269,9 @@ async fn stop(
     info!("stopping");
     // Other nodes go on taking writes. A single node takes its point after the last one.
     let is_alone = node.is_alone();
-    if !is_alone {
+    if is_alone {
+        crate::archive::prepare_last_point(node).await;
+    } else {
         crate::archive::take_last_point(node).await;
     }
     cluster::leave(node).await;

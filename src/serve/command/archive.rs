@@ -2,7 +2,7 @@
 
 use std::path::{Path, absolute};
 
-use prkdb_archive::{Archive, Location};
+use prkdb_archive::Location;
 use prkdb_commands::serve::{ArchiveArgs, ArchiveUrl};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_node::archive::{ArchiveConfig, Destination};
@@ -19,7 +19,7 @@ pub(super) fn config(args: &ArchiveArgs, data_dir: &Path) -> Result<ArchiveConfi
             let message = format!("--archive: {} is inside the data directory", path.display());
             return Err(Failure::usage(message).hint("name a directory on another disk").into());
         }
-        Some(ArchiveUrl(Some(location))) => Destination::At(Archive::open(location)),
+        Some(ArchiveUrl(Some(location))) => Destination::At(prkdb_s3::open(location)),
     };
     let defaults = ArchiveConfig::default();
     Ok(ArchiveConfig {

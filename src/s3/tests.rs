@@ -1,0 +1,176 @@
+//! Answers that a real store rarely gives, from a scripted server on loopback. CI's step `bucket` has a real one.
+
+use std::{
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::TcpListener,
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use prkdb_archive::{Error, store::Store as _};
+use prkdb_types::ErrorCode;
+
+use crate::bucket::Bucket;
+
+const SECRET: &str = "made-up-secret";
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+/// In place of a status: the answer announces more bytes than it has.
+const BREAKS_OFF: u16 = 0;
+
+/// Gives one answer after the other, and ends after the last.
+struct Server {
+    url: String,
+    requests: Arc<Mutex<Vec<String>>>,
+}
+
+impl Server {
+    fn start(answers: &[(u16, &str)]) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let requests = Arc::<Mutex<Vec<String>>>::default();
+        let noted = Arc::clone(&requests);
+        let answers: Vec<_> = answers.iter().map(|it| (it.0, it.1.to_owned())).collect();
+        thread::spawn(move || {
+            for (status, body) in answers {
+                let mut connection = BufReader::new(listener.accept().unwrap().0);
+                let mut head = String::new();
+                while connection.read_line(&mut head).unwrap() > 2 {}
+                let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+                let length = length.map_or(0, |text| text.parse().unwrap());
+                connection.read_exact(&mut vec![0; length]).unwrap();
+                noted.lock().unwrap().push(head);
+                let (status, missing) = if status == BREAKS_OFF { (200, 9) } else { (status, 0) };
+                let answer = format!(
+                    "HTTP/1.1 {status} X\r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{body}",
+                    body.len() + missing
+                );
+                connection.get_mut().write_all(answer.as_bytes()).unwrap();
+            }
+        });
+        Self { url, requests }
+    }
+
+    fn bucket(&self, variables: &[(&str, &str)]) -> Bucket {
+        let own =
+            [("AWS_ENDPOINT_URL", &*self.url), ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &self.url)];
+        Bucket::new("b", "p q", &|name| {
+            variables.iter().chain(&own).find(|it| it.0 == name).map(|it| it.1.into())
+        })
+    }
+
+    fn request(&self, number: usize) -> String {
+        self.requests.lock().unwrap().get(number).cloned().unwrap_or_default()
+    }
+}
+
+fn refusal(code: &str) -> String {
+    format!("<Error><Code>{code}</Code><Message>No.</Message><Token-0>{SECRET}</Token-0></Error>")
+}
+
+fn listing(names: &[&str], token: &str) -> String {
+    let object = |name| {
+        format!(
+            "<Contents><Key>p q/{name}</Key><Size>1</Size><LastModified>2027-01-01T00:00:00Z</LastModified></Contents>"
+        )
+    };
+    let objects: Vec<String> = names.iter().map(object).collect();
+    let objects = objects.concat();
+    format!("<R>{objects}<NextContinuationToken>{token}</NextContinuationToken></R>")
+}
+
+async fn failure(bucket: &Bucket) -> Error {
+    let error = bucket.get("a".to_owned()).await.unwrap_err();
+    assert!(error.message.starts_with("cannot read s3://b/p q/a: "), "{error}");
+    assert!(!format!("{error:?} {bucket:?}").contains(SECRET), "{error}");
+    error
+}
+
+#[tokio::test]
+async fn a_put_never_replaces_an_object_and_is_repeated_after_a_race() {
+    let server = Server::start(&[(200, ""), (412, ""), (409, ""), (503, ""), (200, "")]);
+    let bucket = server.bucket(&KEYS);
+    for is_new in [true, false, true] {
+        assert_eq!(bucket.create("a/b".to_owned(), "x".into()).await, Ok(is_new));
+    }
+    let request = server.request(4);
+    assert!(request.starts_with("PUT /b/p%20q/a/b "), "{request}");
+    assert!(request.contains("if-none-match: *"), "{request}");
+}
+
+#[tokio::test]
+async fn a_race_that_nobody_wins_is_not_an_object() {
+    let server = Server::start(&[[(409, "")].repeat(7), vec![(404, "")]].concat());
+    let error = server.bucket(&KEYS).create("a".to_owned(), "x".into()).await.unwrap_err();
+    assert_eq!(error.code, ErrorCode::ArchiveUnavailable, "{error}");
+}
+
+#[tokio::test]
+async fn an_answer_that_breaks_off_is_asked_for_again() {
+    let server = Server::start(&[(BREAKS_OFF, "wh"), (200, "whole"), (404, &refusal("NoSuchKey"))]);
+    let bucket = server.bucket(&KEYS);
+    assert_eq!(bucket.get("a".to_owned()).await, Ok(Some("whole".into())));
+    assert_eq!(bucket.get("a".to_owned()).await, Ok(None));
+}
+
+#[tokio::test]
+async fn a_refusal_has_its_code_and_shows_no_token() {
+    for (status, name, code) in [
+        (404, "NoSuchBucket", ErrorCode::ArchiveNotFound),
+        (403, "SignatureDoesNotMatch", ErrorCode::PermissionDenied),
+        (400, "ExpiredToken", ErrorCode::PermissionDenied),
+        (403, "RequestTimeTooSkewed", ErrorCode::ArchiveUnavailable),
+        (400, "QuotaExceeded", ErrorCode::ArchiveUnavailable),
+        (501, "NotImplemented", ErrorCode::Unsupported),
+    ] {
+        let error = failure(&Server::start(&[(status, &refusal(name))]).bucket(&KEYS)).await;
+        assert_eq!(error.code, code, "{error}");
+        assert!(error.message.ends_with(&format!("{name}: No.")), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_list_follows_its_pages_and_needs_their_order() {
+    let (first, last) = (listing(&["f/1", "f/2"], "more"), listing(&["f/3"], ""));
+    let shuffled = listing(&["f/2", "f/1"], "more");
+    let server = Server::start(&[(200, &first), (200, &last), (200, &first), (200, &shuffled)]);
+    let bucket = server.bucket(&KEYS);
+    assert_eq!(bucket.list("f".to_owned(), usize::MAX).await.unwrap(), ["f/1", "f/2", "f/3"]);
+    assert!(server.request(1).contains("continuation-token=more"));
+    assert_eq!(bucket.list("f".to_owned(), 2).await.unwrap(), ["f/1", "f/2"]);
+    assert!(server.request(2).contains("max-keys=2"));
+    assert_eq!(bucket.list("f".to_owned(), 2).await.unwrap_err().code, ErrorCode::Unsupported);
+}
+
+#[tokio::test]
+async fn the_role_of_the_machine_is_asked_for_once_unless_that_is_forbidden() {
+    let role = r#"{"AccessKeyId": "of-role", "SecretAccessKey": "s", "Token": "t", "Expiration": "2999-01-01T00:00:00Z"}"#;
+    let server = Server::start(&[(200, "token"), (200, "r"), (200, role), (200, "1"), (200, "2")]);
+    let error = failure(&server.bucket(&[("AWS_EC2_METADATA_DISABLED", "True")])).await;
+    assert_eq!((error.code, server.request(0)), (ErrorCode::PermissionDenied, String::new()));
+    let bucket = server.bucket(&[("AWS_ACCESS_KEY_ID", "")]);
+    for content in ["1", "2"] {
+        assert_eq!(bucket.get("a".to_owned()).await, Ok(Some(content.into())));
+    }
+    assert!(server.request(4).contains("Credential=of-role/"), "{}", server.request(4));
+    let error = failure(&Server::start(&[(200, "token"), (404, "")]).bucket(&[])).await;
+    assert_eq!(error.code, ErrorCode::PermissionDenied, "{error}");
+}
+
+#[tokio::test]
+async fn a_wrong_variable_is_named_without_its_value() {
+    let server = Server::start(&[(200, "1")]);
+    for (name, value) in [
+        ("AWS_ENDPOINT_URL", "127.0.0.1:1"),
+        ("AWS_ENDPOINT_URL", &format!("http://key:{SECRET}@127.0.0.1:1")),
+        ("AWS_SESSION_TOKEN", &format!("{SECRET}\n{SECRET}")),
+        ("AWS_SECRET_ACCESS_KEY", " "),
+        ("AWS_CA_BUNDLE", "/dev/null"),
+        ("AWS_CA_BUNDLE", "/no/such/file"),
+    ] {
+        let error = failure(&server.bucket(&[&[(name, value)][..], &KEYS].concat())).await;
+        assert!(error.message.contains(name), "{error}");
+    }
+    let from_a_file = [&[("AWS_ACCESS_KEY_ID", "key\r\n")][..], &KEYS].concat();
+    assert_eq!(server.bucket(&from_a_file).get("a".to_owned()).await, Ok(Some("1".into())));
+    assert!(server.request(0).contains("Credential=key/"));
+}
