@@ -28,7 +28,7 @@ use crate::{
     chance,
     hosts::{self, Hosts},
     keys::LETTERS,
-    ledger, log,
+    ledger, log, network,
     run::{Run, refuse_internal},
 };
 
@@ -104,6 +104,21 @@ fn lengths(links: &BTreeSet<u64>, era: usize, place: &str) -> Lengths {
         );
         own.len() as u64
     })
+}
+
+/// Spreads the leaders and slows links down, so that the steps of a round reach the shards at different times.
+pub(crate) async fn keep_leaders_apart(run: &Run) {
+    let client = run.hosts.client(Some(Duration::from_secs(3))).await;
+    while !run.is_ending() {
+        let spread = client.latest().rebalance(wire::RebalanceRequest::default()).await;
+        let _refused = spread.inspect_err(refuse_internal);
+        let draw = |from| ((from, run.hosts.any()), chance::millis(10..50));
+        let links: Vec<_> = run.hosts.all().into_iter().map(draw).collect();
+        log::note(&format!("these links are slow: {links:?}"));
+        network::slow_down(links);
+        sleep(chance::millis(1000..4000)).await;
+    }
+    network::slow_down([]);
 }
 
 impl Archived {

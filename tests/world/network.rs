@@ -11,6 +11,7 @@ use std::{
         unix::net::UnixStream,
     },
     sync::{LazyLock, Mutex, MutexGuard, OnceLock},
+    time::Duration,
 };
 
 use tokio::{
@@ -31,6 +32,8 @@ use crate::{
 struct Faults {
     /// Pairs of hosts, of which the second hears nothing from the first.
     cut: BTreeSet<(u8, u8)>,
+    /// What the first host of a pair sends to the second takes this much longer.
+    slow: BTreeMap<(u8, u8), Duration>,
     /// Hosts without power.
     off: BTreeSet<u8>,
     dead: BTreeSet<Process>,
@@ -92,6 +95,11 @@ pub(crate) fn trace() -> u64 {
 /// Lets nothing through from the first host of each pair to the second. All other links are whole.
 pub(crate) fn cut(links: impl IntoIterator<Item = (u8, u8)>) {
     FAULTS.send_modify(|faults| faults.cut = links.into_iter().collect());
+}
+
+/// Delays what the first host of each pair sends to the second. All other links are quick.
+pub(crate) fn slow_down(links: impl IntoIterator<Item = ((u8, u8), Duration)>) {
+    FAULTS.send_modify(|faults| faults.slow = links.into_iter().collect());
 }
 
 /// Breaks the connections that a host has now.
@@ -208,7 +216,8 @@ async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) ->
     loop {
         let len = from.read(&mut bytes).await?;
         (scheduler::now(), link, &bytes[..len]).hash(&mut sockets().trace);
-        sleep(chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 })).await;
+        let delay = faults.borrow().slow.get(&link).copied().unwrap_or_default();
+        sleep(delay + chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 })).await;
         drop(faults.wait_for(|faults| faults.passes(link.0, link.1)).await);
         if len == 0 {
             return to.shutdown().await;

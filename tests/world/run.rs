@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    archive::Archived,
+    archive::{self, Archived},
     chance, disaster, faults,
     hosts::Hosts,
     keys::Keys,
@@ -127,7 +127,12 @@ async fn live(run: &Run) {
     };
     let work = async {
         operator::create_collections(run).await;
-        tokio::join!(operator.work(run), keys.work(run), streams.produce(run), run.write_chains(0));
+        let archived = async {
+            if run.archived.is_some() {
+                tokio::join!(run.write_chains(0), Box::pin(archive::keep_leaders_apart(run)));
+            }
+        };
+        tokio::join!(operator.work(run), keys.work(run), streams.produce(run), archived);
     };
     let checks = async {
         tokio::join!(faults, work);
