@@ -9,7 +9,9 @@ use prkdb_types::{
     limits::{MAX_DECOMPRESSED_BATCH, MAX_KEY_CEILING, MAX_KEYED_BATCH_RECORDS},
 };
 
-use super::{catalog::LEVEL_OF_KAFKA_APPLICATIONS, core::Node, outcome::Failure, router::Route};
+use super::{
+    catalog::levels::LEVEL_OF_KAFKA_APPLICATIONS, core::Node, outcome::Failure, router::Route,
+};
 
 /// Maximum expansion factor of a compressed batch, within the limit of a message.
 const EXPANSION_MAX: usize = 100;

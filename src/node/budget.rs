@@ -10,8 +10,6 @@ use prkdb_storage::{
 
 use crate::{Config, Node, metrics::process};
 
-/// The kernel's default of `vm.max_map_count`.
-pub(crate) const MAPS_DEFAULT: u64 = 65_530;
 /// More than this in all tail caches gains nothing: older entries are in the page cache.
 const CACHE_BYTES_MAX: u64 = 256 << 20;
 /// The page tables and block checksums of an open segment take at most one part in so many of its size.

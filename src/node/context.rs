@@ -22,7 +22,7 @@ use crate::{
     forward::parts::Part,
     limits::{Connection, HeldBytes, REQUEST_TIME_MAX},
     metrics::Method,
-    outcome::{Failure, Outcome},
+    outcome::Failure,
     proposer::queue::Flow,
     quotas::Client,
     repeats::Attempt,
@@ -329,11 +329,6 @@ impl Context {
     }
 }
 
-/// Removes the write outcome from a failure.
-pub(crate) fn of_a_read(failure: Failure) -> Failure {
-    Failure { outcome: Outcome::None, ..failure }
-}
-
 /// Returns the deadline for a timeout, capped at the node's limit.
 pub(crate) fn deadline_after(timeout: Option<Duration>) -> Instant {
     Instant::now() + timeout.unwrap_or(REQUEST_TIME_MAX).min(REQUEST_TIME_MAX)
@@ -350,6 +345,7 @@ pub(crate) fn check_deadline(deadline: Instant) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::outcome::Outcome;
 
     #[test]
     fn nothing_is_begun_after_its_deadline_and_no_deadline_is_beyond_the_limit() {

@@ -2,7 +2,11 @@
 
 use prkdb_types::command::CollectionProperties;
 
-use crate::{Node, catalog::Turn, cluster::LEVEL_OF_PROPERTIES, outcome::Failure};
+use crate::{
+    Node,
+    catalog::{Turn, levels::LEVEL_OF_PROPERTIES},
+    outcome::Failure,
+};
 
 /// The properties of the collection id that is never assigned belong to the cluster.
 const CLUSTER_ROW: u32 = 0;

@@ -34,13 +34,13 @@ pub mod forward;
 pub mod fuzz;
 pub mod groups;
 mod janitor;
-mod kafka_config;
 pub mod last_backup;
 mod layout;
 pub mod limits;
 mod log_time;
 mod machine;
 pub mod metrics;
+mod monitoring;
 pub mod outcome;
 mod placement;
 pub mod problems;
@@ -67,11 +67,10 @@ pub mod watch;
 pub use cluster::{
     Added, Best, Cluster, Quorum, QuorumMember, Removal, Retirement, Survey, Voters, recover,
 };
-pub use config::Config;
+pub use config::{Config, KafkaConfig};
 pub use core::Node;
 pub use error::NodeError;
 pub use janitor::trim;
-pub use kafka_config::KafkaConfig;
 pub use machine::Machine;
 pub use placement::Leader;
 pub use raft::log_filter;

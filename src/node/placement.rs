@@ -1,5 +1,5 @@
-//! Which node leads a shard, which nodes have a copy of it, and which one coordinates a group, as
-//! this node knows. All code that needs a leader asks here: each shard may have another one.
+//! Which node leads a shard and which nodes have a copy of it, as this node knows. All code that needs a leader asks
+//! here: each shard may have another one.
 //!
 //! A shard that runs here knows its leader. For the others, the reports of their leaders answer.
 
@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use prkdb_types::ErrorCode;
 
-use super::{Node, groups, outcome::Failure, proposer::no_leader, shards::not_here};
+use super::{Node, outcome::Failure, proposer::no_leader, shards::not_here};
 
 /// Another node that leads a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,10 +171,5 @@ impl Node {
         });
         // A shard is needed in any case: the write to it then says what is wrong.
         if working.is_empty() { begun } else { working }
-    }
-
-    /// Returns the node that coordinates a consumer group; `None` while none does.
-    pub fn coordinator_of(&self, group: &str) -> Option<u64> {
-        self.leader_of_shard(groups::shard_of(self, group).ok()?)
     }
 }

@@ -8,6 +8,7 @@ use std::{cell::LazyCell, time::Duration};
 use prkdb_proto::v1;
 
 pub(crate) use self::outage::of_leaderless_start;
+pub use super::security::MaySee;
 use super::{
     Node,
     cluster::Repair,
@@ -27,9 +28,6 @@ const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// The reasons that only a client can find.
 pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
-
-/// Says whether the caller may learn the name of a collection.
-pub type MaySee<'a> = &'a dyn Fn(&str) -> bool;
 
 /// A kind of reason.
 #[derive(Debug)]
@@ -186,7 +184,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::archive::reasons(node));
-    reasons.extend(crate::catalog::stuck(node, may_see));
+    reasons.extend(crate::reshape::stuck(node, may_see));
     let first = |shard| node.shards().both(shard).next();
     reasons.extend(
         node.shards().numbers().filter_map(|shard| of_log(node, shard, first(shard).as_deref())),

@@ -15,8 +15,7 @@ use super::{
     append_notifier::{Listener, Subscriber},
     core::Node,
     outcome::Failure,
-    reshape::not_served,
-    router::Route,
+    router::{Route, not_served},
     scrub,
     shards::{ShardHandle, not_here},
 };

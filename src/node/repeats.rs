@@ -15,8 +15,7 @@ use tokio::time::Instant;
 
 use crate::{
     Node,
-    catalog::{self, Turn},
-    cluster::LEVEL_OF_PROPERTIES,
+    catalog::{self, Turn, levels::LEVEL_OF_PROPERTIES},
     context::Context,
     forward,
     outcome::Failure,
@@ -25,7 +24,7 @@ use crate::{
 };
 
 /// The internal collection with the last attempt of each repeated request, by the request's id.
-pub(crate) const COLLECTION: &str = "__prkdb_repeats";
+pub(crate) const COLLECTION: &str = rows::REPEATS;
 /// How long a repeat is remembered (`repeats-kept`). TCP gives up on a connection long before.
 const KEPT_MS: u64 = 3_600_000;
 

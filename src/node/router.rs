@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use prkdb_storage::{
@@ -22,7 +23,9 @@ use prkdb_types::{
 };
 
 use super::outcome::Failure;
-use crate::shards::Metadata;
+
+/// The replica of shard 0 that serves: it has the catalogue of the cluster, and a repair may exchange it.
+pub type Metadata = Arc<ArcSwap<Shard>>;
 
 /// The property that counts the renames of a collection.
 pub(crate) const RENAMES: &str = "renames";
@@ -295,6 +298,15 @@ impl Routes {
             .with_hint(format!("prkdb collection create {}", name.as_str()))
         })
     }
+}
+
+/// The refusal of a partition that its shard does not serve at present. Clients of every release try again.
+pub fn not_served(place: PartitionPlace) -> Failure {
+    let PartitionPlace { number, shard, .. } = place;
+    let message = format!(
+        "shard {shard} does not serve partition {number} at present: it is being created or moved"
+    );
+    Failure::new(ErrorCode::NoLeader, message)
 }
 
 #[cfg(test)]

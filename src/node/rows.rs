@@ -17,6 +17,13 @@ use tokio::time::Instant;
 
 use crate::{Node, outcome::Failure, router::Route};
 
+/// The internal collection of Kafka transactions.
+pub(crate) const TRANSACTIONS: &str = "__transactions";
+/// The internal collection with the last attempt of each repeated request, by the request's id.
+pub(crate) const REPEATS: &str = "__prkdb_repeats";
+/// The internal collection of users, tokens and quotas.
+pub(crate) const ACCESS: &str = "__access";
+
 /// How often a change is decided before a conflict is reported.
 const ATTEMPTS_MAX: u32 = 16;
 

@@ -23,7 +23,11 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 use tracing::{debug, error};
 
-use super::{context::of_a_read, core::Node, outcome::Failure, shards::ShardHandle};
+use super::{
+    core::Node,
+    outcome::{Failure, of_a_read},
+    shards::{ShardDamage, ShardHandle},
+};
 
 /// Minimum pause between two scrubs.
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -38,15 +42,6 @@ pub struct Damage {
     signal: Signal,
     /// A read found damage since the last scrub began.
     is_met: AtomicBool,
-}
-
-/// The damage in a shard's log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ShardDamage {
-    /// How many places.
-    pub places: u64,
-    /// The first of them, in words.
-    pub first: String,
 }
 
 impl std::fmt::Debug for Damage {

@@ -13,7 +13,11 @@ use super::{
     steps::{self, Step},
     unavailable,
 };
-use crate::{Node, catalog::Turn, cluster::LEVEL_OF_ARCHIVES, outcome::Failure};
+use crate::{
+    Node,
+    catalog::{Turn, levels::LEVEL_OF_ARCHIVES},
+    outcome::Failure,
+};
 
 /// The properties of the collection id that is never assigned belong to the cluster.
 const CLUSTER_ROW: u32 = 0;

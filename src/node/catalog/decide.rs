@@ -12,14 +12,14 @@ use prkdb_types::{
     KeyIndex, Placement, command::PartitionPlace,
 };
 
-use super::{Change, Definition, declaration, partitions::ShardChoice};
+use super::{
+    Change, Definition, declaration, levels::LEVEL_OF_PROPERTIES, partitions::ShardChoice,
+};
 use crate::{
     Node,
-    cluster::LEVEL_OF_PROPERTIES,
     outcome::Failure,
-    repeats,
     router::{RENAMES, Route},
-    security,
+    rows,
 };
 
 /// The result of an accepted change. Without a new row, the shards may still lack commands of an interrupted change.
@@ -293,8 +293,8 @@ pub(super) fn next_row(
         .then(|| ShardChoice::new(node, &known.partitions));
     let mut shard = |number: u32| match settings.placement {
         // Every node needs users and repeats, and every node has the metadata shard.
-        _ if known.name.as_str() == crate::transactions::COLLECTION => 0,
-        _ if [security::COLLECTION, repeats::COLLECTION].contains(&known.name.as_str()) => 0,
+        _ if known.name.as_str() == rows::TRANSACTIONS => 0,
+        _ if [rows::ACCESS, rows::REPEATS].contains(&known.name.as_str()) => 0,
         Placement::Spread if let Some(choice) = &mut choice => choice.take(None),
         Placement::Spread => 1 + number % node.first_shards().max(1),
         Placement::Colocated => 1,

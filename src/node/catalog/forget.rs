@@ -6,11 +6,9 @@ use std::collections::BTreeSet;
 
 use prkdb_storage::kv::catalog::{Catalog, CollectionEntry};
 
-use super::{Turn, shards};
+use super::{Turn, levels::LEVEL_OF_FORGETTING, shards};
 use crate::{Node, outcome::Failure};
 
-/// The level that lets the catalogue forget dropped collections.
-const LEVEL_OF_FORGETTING: u32 = 6;
 /// So many dropped rows are kept, and so many partitions in them. Until then a single node keeps its level.
 const DROPPED_ROWS_MAX: usize = 100;
 const DROPPED_PARTITIONS_MAX: usize = 10_000;

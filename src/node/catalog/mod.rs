@@ -4,18 +4,16 @@
 //! then the commands for the shards with its partitions (`turn`, `shards`). Each command is idempotent by subject and version,
 //! so a repeated request or the leader's `upkeep` can finish an interrupted change.
 //!
-//! `partitions` begins splits and moves, and `mover` takes them to their end. `forget` removes the rows of dropped
-//! collections.
+//! `partitions` checks ranges and chooses shards. `forget` removes the rows of dropped collections. Splits and moves are
+//! in `reshape`, which writes their rows with the same `Turn`.
 
-mod backlog;
 mod decide;
 mod declaration;
 mod definition;
 mod forget;
-mod mover;
+pub(crate) mod levels;
 mod partitions;
-mod shards;
-mod stuck;
+pub(crate) mod shards;
 #[cfg(test)]
 mod tests;
 mod turn;
@@ -27,23 +25,20 @@ pub use decide::altered;
 pub use declaration::Declaration;
 pub(crate) use definition::define_here;
 pub use definition::{Definition, define};
-pub(crate) use mover::finish_splits_and_moves;
-pub use partitions::{move_partition, range_layout, split_partition};
+pub use partitions::range_layout;
+pub(crate) use partitions::{ShardChoice, check_split_key, next_partition, refused};
 use prkdb_storage::kv::{catalog::CollectionEntry, compaction::Properties, layout::Layout};
 use prkdb_types::{Cleanup, CollectionChanges, CollectionName, CollectionSettings};
 pub(crate) use shards::Confirmed;
 pub(crate) use shards::write_commands;
-pub(crate) use stuck::{StuckJobs, stuck};
 pub(crate) use turn::Turn;
 pub(crate) use upkeep::{announce_renames, keep};
 
-use self::decide::Decision;
-use crate::{Node, cluster::LEVEL_OF_PROPERTIES, outcome::Failure};
-
-/// The level that adds compaction without a key index or with a retention, and what else Kafka's applications store.
-pub(crate) const LEVEL_OF_KAFKA_APPLICATIONS: u32 = 2;
-/// The level that adds what large Kafka jobs store: transactions that move, and the epochs of large groups.
-pub(crate) const LEVEL_OF_KAFKA_JOBS: u32 = 4;
+use self::{
+    decide::Decision,
+    levels::{LEVEL_OF_KAFKA_APPLICATIONS, LEVEL_OF_PROPERTIES},
+};
+use crate::{Node, outcome::Failure};
 
 /// A change of one collection.
 #[derive(Clone, Debug)]

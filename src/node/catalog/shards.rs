@@ -54,7 +54,7 @@ pub(super) fn missing_commands(node: &Node, row: &CollectionEntry, shard: u32) -
 }
 
 /// Lets one shard apply a row, here or at its leader.
-pub(super) async fn update_one(
+pub(crate) async fn update_one(
     node: &Node,
     row: &CollectionEntry,
     shard: u32,
@@ -80,7 +80,7 @@ pub(super) async fn send(node: &Node, shard: u32, records: Vec<Bytes>) -> Result
 
 /// Lets some shards apply a row, all at once. Fails only for a shard that serves a partition of the row: the target of
 /// a move may be gone for good.
-pub(super) async fn update(
+pub(crate) async fn update(
     node: &Node,
     row: &CollectionEntry,
     shards: BTreeSet<u32>,

@@ -17,13 +17,13 @@ use prkdb_types::{
 use tokio::{sync::MutexGuard, time::Instant};
 
 use super::{
-    LEVEL_OF_KAFKA_APPLICATIONS,
-    partitions::{LEVEL_OF_ANNEXES, LEVEL_OF_LAYOUTS},
+    levels::{
+        LEVEL_OF_ANNEXES, LEVEL_OF_KAFKA_APPLICATIONS, LEVEL_OF_LAYOUTS, LEVEL_OF_PROPERTIES,
+    },
     shards,
 };
 use crate::{
     Node,
-    cluster::LEVEL_OF_PROPERTIES,
     outcome::{Failure, Outcome},
     router::RENAMES,
 };
@@ -90,7 +90,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Writes the row of a collection, together with its properties if there are any.
-    pub(super) async fn write_row(
+    pub(crate) async fn write_row(
         &self,
         row: &CollectionEntry,
         properties: Option<BTreeMap<String, String>>,

@@ -8,12 +8,14 @@ use prkdb_proto::v1;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    Cluster, changes::refused, introduction::NO_ANSWER, leaders::hand_over,
-    levels::LEVEL_OF_LEADERS,
-};
+use super::{Cluster, changes::refused, introduction::NO_ANSWER, leaders::hand_over};
 use crate::{
-    Node, catalog::Turn, core::Phase, forward::replica_address, outcome::Failure, raft::Purpose,
+    Node,
+    catalog::{Turn, levels::LEVEL_OF_LEADERS},
+    core::Phase,
+    forward::replica_address,
+    outcome::Failure,
+    raft::Purpose,
     shards::ShardHandle,
 };
 

@@ -13,9 +13,8 @@ use prkdb_types::ErrorCode;
 use super::{
     introduction::{PROTOCOL, data_shards_everywhere},
     joining::{find_cluster, wait_for_adoption},
-    levels::LEVEL_OF_REPAIRS,
 };
-use crate::{Node, NodeError};
+use crate::{Node, NodeError, catalog::levels::LEVEL_OF_REPAIRS};
 
 /// How often peers are asked.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -9,9 +9,10 @@ use prkdb_proto::v1;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{Cluster, Survey, levels::LEVEL_OF_NEW_BEGINNINGS, moving, reports::serving};
+use super::{Cluster, Survey, moving, reports::serving};
 use crate::{
     Node, NodeError,
+    catalog::levels::LEVEL_OF_NEW_BEGINNINGS,
     layout::{Founder, Layout},
     outcome::Failure,
 };

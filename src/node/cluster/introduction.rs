@@ -6,8 +6,11 @@ use bytes::Bytes;
 use prkdb_proto::v1;
 use prkdb_storage::dir::Identity;
 
-use super::{Cluster, levels::LEVEL};
-use crate::raft::{Member, Purpose};
+use super::Cluster;
+use crate::{
+    catalog::levels::LEVEL,
+    raft::{Member, Purpose},
+};
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;

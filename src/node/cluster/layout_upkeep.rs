@@ -90,7 +90,7 @@ async fn spread(node: &Arc<Node>, layout: &Layout) -> Result<(), Failure> {
     let mut begun = Ok(());
     for step in cluster.picture(layout).spread(&cluster.movables().await) {
         let (name, number) = (catalog::parse_name(&step.collection)?, step.part.number);
-        match catalog::move_partition(node, name, number, step.to).await {
+        match crate::reshape::move_partition(node, name, number, step.to).await {
             Ok(_) => {}
             // The next rebalance plans it again.
             Err(failure)

@@ -1,6 +1,6 @@
-//! The level of a cluster says which kinds of records and messages every member understands.
+//! Checks and raises the level of the cluster.
 //!
-//! The metadata shard stores it. Its leader raises it when every member has reported a higher one. From then on the
+//! The leader of the metadata shard raises it when every member has reported a higher one. From then on the
 //! features of that level are used, and older nodes are refused.
 
 use std::{
@@ -19,31 +19,16 @@ use super::{
     Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_missing,
 };
 use crate::{
-    Node, NodeError, VERSION, catalog::Turn, core::Phase, outcome::Failure, raft::Replica,
+    Node, NodeError, VERSION,
+    catalog::{
+        Turn,
+        levels::{CLUSTER_ROW, LEVEL, PROPERTY, level_of},
+    },
+    core::Phase,
+    outcome::Failure,
+    raft::Replica,
 };
 
-/// The level of this release.
-pub(super) const LEVEL: u32 = 7;
-/// The level that adds the properties of collections.
-pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
-/// The level that adds preferred leaders.
-pub(super) const LEVEL_OF_LEADERS: u32 = 1;
-/// The level that lets each replica of a node have an id of its own.
-pub(super) const LEVEL_OF_REPAIRS: u32 = 2;
-/// The level that lets a shard be on some nodes only.
-pub(super) const LEVEL_OF_ROWS: u32 = 2;
-/// The level that lets a voter of the metadata shard pass its vote on, and stay a member.
-pub(super) const LEVEL_OF_VOTES: u32 = 5;
-/// The level that lets a new shard give up its replicas, and begin again.
-pub(super) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
-/// The level whose nodes keep to the fence of a recovery.
-pub(super) const LEVEL_OF_FENCES: u32 = 6;
-/// The level whose nodes write an archive, and keep the log for it.
-pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
-
-/// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
-const CLUSTER_ROW: u32 = 0;
-const PROPERTY: &str = "level";
 /// Interval of checks whether the level can be raised.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -59,13 +44,6 @@ impl Levels {
     pub(super) fn note(&self, peer: &v1::Introduction) {
         self.reported().insert(peer.node_id, peer.level);
     }
-}
-
-/// Returns the level of a cluster. One that has stored none has the level of the records that it uses.
-fn level_of(catalog: &Catalog) -> u32 {
-    let stored = catalog.properties.get(&CLUSTER_ROW).and_then(|row| row.get(PROPERTY));
-    let used = u32::from(!catalog.properties.is_empty() || !catalog.leaders.is_empty());
-    stored.map_or(used, |text| text.parse().unwrap_or(u32::MAX))
 }
 
 /// Refuses a node that lacks the cluster's level. The level of this release does not matter: it is higher during an

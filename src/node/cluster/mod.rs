@@ -54,7 +54,7 @@ pub(super) use intake::admit_candidates;
 pub(super) use joining::stay_member;
 pub(super) use layout_upkeep::keep_layout;
 pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
-pub(super) use levels::{LEVEL_OF_ARCHIVES, LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
+pub(super) use levels::{check_stored_level, keep_level};
 pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
 pub use recovery::recover;

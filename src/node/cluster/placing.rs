@@ -9,12 +9,11 @@ use prkdb_types::{ErrorCode, command::PreferredLeader};
 use super::{
     Cluster, Removal, VOTERS_MAX, Voters,
     changes::refused,
-    levels::LEVEL_OF_ROWS,
     plan::{Host, Movable, Part, PartitionMove, Picture, Placed, ReplicaMove},
     spare::Absence,
 };
 use crate::{
-    catalog::Turn,
+    catalog::{Turn, levels::LEVEL_OF_ROWS},
     config::SHARDS_MAX,
     forward::figures,
     layout::{Founder, Layout, Row},

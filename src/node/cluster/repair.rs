@@ -19,11 +19,11 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::state::{Repair, Repairs};
 use super::{
-    Cluster, bootstrap::refuse, founding, levels::LEVEL_OF_REPAIRS, moving,
-    replacing::STEP_TIME_MAX, reports::Fitness,
+    Cluster, bootstrap::refuse, founding, moving, replacing::STEP_TIME_MAX, reports::Fitness,
 };
 use crate::{
     Node, NodeError,
+    catalog::levels::LEVEL_OF_REPAIRS,
     fatal::Fatal,
     outcome::Failure,
     raft::Purpose,

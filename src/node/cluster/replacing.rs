@@ -8,10 +8,9 @@ use prkdb_proto::v1::{self, replace_reply::State};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::{
-    Cluster, addresses::find_replica, admission::node_of, levels::LEVEL_OF_REPAIRS, moving::Holding,
-};
+use super::{Cluster, addresses::find_replica, admission::node_of, moving::Holding};
 use crate::{
+    catalog::levels::LEVEL_OF_REPAIRS,
     raft::{Member, Replacement, Replica},
     shards::ShardHandle,
 };

@@ -6,10 +6,7 @@ use futures_util::future::join_all;
 use prkdb_proto::v1;
 
 use super::Cluster;
-use crate::Leader;
-
-/// The level from which a node reports the last entry of each replica.
-const LEVEL_OF_LOG_ENDS: u32 = 3;
+use crate::{Leader, catalog::levels::LEVEL_OF_LOG_ENDS};
 
 /// What this node and the others that answer have just said about their replicas.
 #[derive(Debug)]

@@ -12,11 +12,10 @@ use super::{
     Cluster, VOTERS_MAX,
     admission::node_of,
     changes::refused,
-    levels::LEVEL_OF_VOTES,
     plan::{Picture, Racks},
     replacing::STEP_TIME_MAX,
 };
-use crate::{VERSION, outcome::Failure, raft::Replica};
+use crate::{VERSION, catalog::levels::LEVEL_OF_VOTES, outcome::Failure, raft::Replica};
 
 impl Cluster<'_> {
     /// Returns the racks of the members that can vote.

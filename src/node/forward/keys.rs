@@ -7,9 +7,9 @@ use super::{connect, is_of_transport, lost, mark, transactions::leader_of};
 use crate::{
     context::Context,
     fence::Channel,
+    outcome::to_status,
     placement::Leader,
     security::{Action, Resource},
-    service::to_status,
 };
 
 /// Returns the other node that leads the shard of a key, unless another node has passed the write on already.

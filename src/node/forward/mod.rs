@@ -2,7 +2,6 @@
 //!
 //! Everything here reaches the leader by [`connect`], and reports an answer that never came by [`lost`].
 
-pub(crate) mod batches;
 pub mod catalog;
 pub mod figures;
 pub(crate) mod keys;
@@ -15,7 +14,12 @@ use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 
-use crate::{Node, fence::Channel, outcome::Failure, placement::Leader, service::from_status};
+use crate::{
+    Node,
+    fence::Channel,
+    outcome::{Failure, from_status},
+    placement::Leader,
+};
 
 /// The header of a client's call that a node has forwarded: it is not forwarded again.
 const FORWARDED: &str = "prkdb-handed-on";
@@ -39,7 +43,7 @@ pub fn is_forwarded<T>(request: &Request<T>) -> bool {
 }
 
 /// Returns a connection to a leader for forwarded work.
-fn connect(node: &Node, leader: &Leader) -> Result<Channel, Failure> {
+pub(crate) fn connect(node: &Node, leader: &Leader) -> Result<Channel, Failure> {
     let channel = node.connections().for_requests(&leader.address);
     channel
         .map_err(|error| Failure::new(ErrorCode::NoLeader, format!("{}: {error}", leader.address)))
@@ -47,7 +51,7 @@ fn connect(node: &Node, leader: &Leader) -> Result<Channel, Failure> {
 
 /// Returns the failure of work that the leader did not answer. With this code clients repeat it until an election has
 /// ended; with `unknown_outcome` they would use up their retries first.
-fn lost(leader_id: u64, reason: &str) -> Failure {
+pub(crate) fn lost(leader_id: u64, reason: &str) -> Failure {
     let unknown =
         Failure::unknown(format!("node {leader_id} leads the shard and did not confirm: {reason}"));
     Failure { code: ErrorCode::NoLeader, ..unknown }

@@ -11,12 +11,11 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 
 use super::{connect, failure_of, is_of_transport, lost};
 use crate::{
-    context::{Context, of_a_read},
+    context::Context,
     fence::Channel,
-    outcome::Failure,
+    outcome::{Failure, of_a_read, to_status},
     placement::Leader,
     router::Route,
-    service::to_status,
 };
 
 /// The header of a call for one shard's part.
@@ -183,5 +182,5 @@ pub(super) async fn answer_by<T>(
 /// Returns the failure in the status of a part.
 pub fn failure_in(status: &Status) -> Failure {
     let other = || Failure::new(ErrorCode::NoLeader, status.message().to_owned());
-    crate::service::from_status(status).unwrap_or_else(other)
+    crate::outcome::from_status(status).unwrap_or_else(other)
 }

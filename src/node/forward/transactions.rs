@@ -14,11 +14,10 @@ use tonic::{Request, Response, Status};
 use super::{connect, is_forwarded, is_of_transport, lost, mark};
 use crate::{
     Node,
-    context::{Context, of_a_read},
+    context::Context,
     fence::Channel,
-    outcome::Failure,
+    outcome::{Failure, of_a_read, to_status},
     placement::Leader,
-    service::to_status,
 };
 
 /// How long a leader may take to end a Kafka transaction. The request is then repeated, perhaps at the next leader.

@@ -22,9 +22,8 @@ use super::{
 use crate::{
     Node, catalog,
     context::Context,
-    outcome::Failure,
+    outcome::{Failure, to_status},
     security::{Action, Resource},
-    service::to_status,
 };
 
 /// Session timeout: default, minimum and maximum.

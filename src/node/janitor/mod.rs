@@ -7,48 +7,14 @@ mod expiry;
 mod leftovers;
 mod retention;
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use prkdb_driver::{Metadata, Purge};
-use prkdb_storage::{kv::catalog::Catalog, log::entry::LogId};
-use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-use super::{core::Node, raft::Group, shards::ShardHandle};
+use super::{core::Node, shards::ShardHandle};
 
 pub use retention::trim;
-pub(crate) use retention::trim_records;
-
-/// The purge mark of a log that Raft orders.
-#[derive(Debug)]
-pub(super) struct ThroughRaft {
-    pub(super) group: Arc<Group>,
-    pub(super) consensus: Handle,
-    pub(super) backlog: crate::archive::Backlog,
-}
-
-impl Purge for ThroughRaft {
-    fn purge(&self, up_to: LogId) -> Result<(), String> {
-        self.backlog.purge(up_to, |up_to| self.consensus.block_on(self.group.purge_shared(up_to)))
-    }
-
-    fn suspect_damage(&self) {
-        self.group.suspect_damage();
-    }
-}
-
-/// The catalogue of a node. It is empty before the shards run and after the node has ended, and nothing is compacted then.
-#[derive(Debug)]
-pub(super) struct CatalogOf(pub(super) Weak<Node>);
-
-impl Metadata for CatalogOf {
-    fn catalog(&self) -> Arc<Catalog> {
-        self.0.upgrade().map(|node| node.catalog()).unwrap_or_default()
-    }
-}
 
 /// Waits for the next check, and until this replica leads. Returns false once it has stopped.
 async fn next_check(leading: &mut watch::Receiver<u64>, every: Duration) -> bool {

@@ -6,14 +6,15 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use prkdb_storage::{PastRetention, TrimPoint, sequencer::WriteRequest};
+use prkdb_storage::{PastRetention, TrimPoint};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::next_check;
 use crate::{
     core::Node,
-    outcome::{Failure, Outcome, WrittenKind},
+    outcome::{Failure, Outcome},
+    reshape::lineage::trim_records,
     shards::ShardHandle,
 };
 
@@ -81,38 +82,4 @@ pub async fn trim(
     let inherited = crate::reshape::lineage::before_trim(node, handle, place.0).await;
     inherited.map_err(|failure| Failure { outcome: Outcome::Unknown, ..failure })?;
     trim_records(node, handle, place, planned).await
-}
-
-/// As [`trim`], without regard to what the partition has inherited by a split.
-pub(crate) async fn trim_records(
-    node: &Node,
-    handle: &ShardHandle,
-    (partition, collection): (u32, u32),
-    (begun, point): (Option<u64>, TrimPoint),
-) -> Result<(), Failure> {
-    let mut has_written = false;
-    let written = async {
-        for step in handle.shard.trimmed_keys((partition, collection), point) {
-            if let Some(sweep) = step {
-                let written = node.write(handle.number, sweep, None).await?;
-                has_written |= written.kind == WrittenKind::Appended;
-            }
-            tokio::task::yield_now().await;
-        }
-        let Some(point) = handle.shard.still_to_trim(partition, begun, point) else {
-            return Ok(None);
-        };
-        let request = WriteRequest::trim(partition, point, node.clock().wall_ms());
-        node.write(handle.number, request, None).await.map(Some)
-    };
-    let written = written.await;
-    // Deleted keys stay deleted.
-    let in_part = |failure: Failure| {
-        let outcome = if has_written { Outcome::Unknown } else { failure.outcome };
-        Failure { outcome, ..failure }
-    };
-    let written = written.map_err(in_part)?;
-    let (log_start, revision) = (point.log_start, written.map(|written| written.revision));
-    debug!(shard = handle.number, partition, log_start, revision, "trimmed");
-    Ok(())
 }

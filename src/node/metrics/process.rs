@@ -9,11 +9,11 @@ use rustix::{
 
 use crate::Node;
 
-pub(super) fn cpu_time() -> Option<Duration> {
+pub(crate) fn cpu_time() -> Option<Duration> {
     clock_gettime(ClockId::ProcessCPUTime).try_into().ok()
 }
 
-pub(super) fn resident_bytes() -> Option<u64> {
+pub(crate) fn resident_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let kib: u64 = status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()?;
     Some(kib << 10)
@@ -23,12 +23,12 @@ pub(crate) fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
 }
 
-pub(super) fn max_files() -> Option<u64> {
+pub(crate) fn max_files() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
 /// Returns the time of the start since 1970. It is computed once, because alerts take each change for a restart.
-pub(super) fn start_time(node: &Node) -> Duration {
+pub(crate) fn start_time(node: &Node) -> Duration {
     static START: OnceLock<Duration> = OnceLock::new();
     let now = || Duration::from_millis(node.clock().wall_ms().try_into().unwrap_or_default());
     *START.get_or_init(|| now().saturating_sub(node.uptime()))

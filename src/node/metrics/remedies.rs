@@ -1,6 +1,6 @@
 //! The values of the label `limit`, for the reference.
 
-use crate::limits::names;
+use super::limit_names as names;
 
 /// The name of each limit, what it limits, and what to do when it rejects requests.
 #[rustfmt::skip]

@@ -39,7 +39,7 @@ impl Traffic {
     }
 
     /// Forgets the collections that were dropped, and returns the sums of the others.
-    pub(super) fn sums(&self, is_dropped: impl Fn(u32) -> bool) -> BTreeMap<u32, Sum> {
+    pub(crate) fn sums(&self, is_dropped: impl Fn(u32) -> bool) -> BTreeMap<u32, Sum> {
         let sums = &mut self.lock().by_collection;
         sums.retain(|collection, _| !is_dropped(*collection));
         sums.clone()

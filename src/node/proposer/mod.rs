@@ -42,8 +42,7 @@ use super::{
     log_time::SharedLogTime,
     outcome::{Failure, Reply},
     raft::{Group, Leadership, LeadershipWatch},
-    router::{Route, being_created},
-    shards::Metadata,
+    router::{Metadata, Route, being_created},
 };
 
 /// Time after the end of a term until unresolved writes are answered with an unknown outcome.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
     io,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -10,18 +11,18 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use prkdb_proto::v1::peer_client::PeerClient;
+use prkdb_tls::{ConnectError, Stream};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use tracing::{info, warn};
 
 use super::membership::Member;
 use crate::{
-    config::WINDOW_BYTES,
+    config::{CONNECTION_STREAMS_MAX, WINDOW_BYTES},
     fence::{Channel, Fencing},
-    limits::CONNECTION_STREAMS_MAX,
-    security::Security,
 };
 
 /// Time limit for connecting.
@@ -56,11 +57,19 @@ const REQUEST_CONNECTIONS: u8 = 4;
 /// its streams, so a slow client delays no other.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
+/// Opens a connection to an address, encrypted if the node has a key.
+pub(crate) trait Dial: Debug + Send + Sync {
+    fn connect(
+        self: Arc<Self>,
+        address: String,
+    ) -> BoxFuture<'static, Result<Stream, ConnectError>>;
+}
+
 /// A node's connections to its peers, shared by its shards.
 #[derive(Debug, Default)]
 pub(crate) struct PeerConnections {
     /// Opens the connections; `None` for replicas in tests, which have no node.
-    security: Option<Arc<Security>>,
+    security: Option<Arc<dyn Dial>>,
     /// Decides which nodes may talk to this one.
     pub(crate) fencing: Arc<Fencing>,
     /// Addresses that override those in the membership.
@@ -80,7 +89,7 @@ pub(crate) struct PeerConnections {
 
 impl PeerConnections {
     /// Creates an empty set of connections to nodes at these addresses.
-    pub(crate) fn new(addresses: BTreeMap<u64, String>, security: Arc<Security>) -> Self {
+    pub(crate) fn new(addresses: BTreeMap<u64, String>, security: Arc<dyn Dial>) -> Self {
         Self { security: Some(security), addresses: Mutex::new(addresses), ..Self::default() }
     }
 
@@ -124,7 +133,7 @@ impl PeerConnections {
         let security = self.security.clone().ok_or(io::ErrorKind::NotConnected)?;
         let address = address.to_owned();
         let inner = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let dialled = Arc::clone(&security).dial(address.clone());
+            let dialled = Arc::clone(&security).connect(address.clone());
             async { dialled.await.map(TokioIo::new) }
         }));
         let channel = Channel { inner, fencing: Arc::clone(&self.fencing) };

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prkdb_proto::v1::reshape_request::Step;
 use prkdb_storage::{
-    TOMBSTONE_GRACE_MS,
+    TOMBSTONE_GRACE_MS, TrimPoint,
     kv::{
         catalog::CollectionEntry,
         compaction::{LAG_MS, TOMBSTONE_RETENTION_MS, milliseconds},
@@ -18,10 +18,15 @@ use prkdb_storage::{
 use prkdb_types::{Cleanup, ErrorCode, command::PartitionPlace};
 use prost::Message as _;
 use tokio::time::Instant;
+use tracing::debug;
 
-use super::{ask, not_served, steps::WRITE_TIME_MAX};
+use super::{ask, steps::WRITE_TIME_MAX};
 use crate::{
-    Node, forward::figures, janitor::trim_records, outcome::Failure, read::Position,
+    Node,
+    forward::figures,
+    outcome::{Failure, Outcome, WrittenKind},
+    read::Position,
+    router::not_served,
     shards::ShardHandle,
 };
 
@@ -193,4 +198,38 @@ async fn write(
 ) -> Result<(), Failure> {
     let request = WriteRequest::Reshape(Arc::new(Reshape::Lineage { partition, change }));
     node.write(shard, request, Some(Instant::now() + WRITE_TIME_MAX)).await.map(drop)
+}
+
+/// As [`crate::trim`], without regard to what the partition has inherited by a split.
+pub(crate) async fn trim_records(
+    node: &Node,
+    handle: &ShardHandle,
+    (partition, collection): (u32, u32),
+    (begun, point): (Option<u64>, TrimPoint),
+) -> Result<(), Failure> {
+    let mut has_written = false;
+    let written = async {
+        for step in handle.shard.trimmed_keys((partition, collection), point) {
+            if let Some(sweep) = step {
+                let written = node.write(handle.number, sweep, None).await?;
+                has_written |= written.kind == WrittenKind::Appended;
+            }
+            tokio::task::yield_now().await;
+        }
+        let Some(point) = handle.shard.still_to_trim(partition, begun, point) else {
+            return Ok(None);
+        };
+        let request = WriteRequest::trim(partition, point, node.clock().wall_ms());
+        node.write(handle.number, request, None).await.map(Some)
+    };
+    let written = written.await;
+    // Deleted keys stay deleted.
+    let in_part = |failure: Failure| {
+        let outcome = if has_written { Outcome::Unknown } else { failure.outcome };
+        Failure { outcome, ..failure }
+    };
+    let written = written.map_err(in_part)?;
+    let (log_start, revision) = (point.log_start, written.map(|written| written.revision));
+    debug!(shard = handle.number, partition, log_start, revision, "trimmed");
+    Ok(())
 }

@@ -1,31 +1,38 @@
-//! The work of a shard's leader in splits and moves, and what keeps readers and writers right meanwhile.
+//! Splits and moves of partitions, and what keeps readers and writers right meanwhile.
 //!
-//! - `steps`: the steps that the leader of the catalogue asks for. Each can be repeated, also by another leader.
+//! - `begin`: stores a split or a move in the row of its collection.
+//! - `mover`: the leader of the catalogue decides each next step. `backlog` and `stuck` say why it does not get on.
+//! - `steps`: the steps that a data shard's leader takes. Each can be repeated, also by another leader.
 //! - `lineage`: what retention, truncation and compaction mean for the parent and the child of a split.
 //! - `pace`: the limit on the bytes that a node receives for moves.
-//!
-//! Does not know which step comes next: `catalog/mover.rs` decides that.
 
+mod backlog;
+mod begin;
 pub mod lineage;
+mod mover;
 mod pace;
 mod steps;
+mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use prkdb_types::{ErrorCode, command::PartitionPlace};
+use prkdb_types::command::PartitionPlace;
 
-pub use self::pace::Pace;
-pub(crate) use self::steps::{answer, ask};
-use crate::{Node, forward::batches::InFlight, outcome::Failure, router::Route};
-
-/// The refusal of a partition that its shard does not serve at present. Clients of every release try again.
-pub fn not_served(place: PartitionPlace) -> Failure {
-    let PartitionPlace { number, shard, .. } = place;
-    let message = format!(
-        "shard {shard} does not serve partition {number} at present: it is being created or moved"
-    );
-    Failure::new(ErrorCode::NoLeader, message)
-}
+use self::steps::ask;
+pub use self::{
+    begin::{move_partition, split_partition},
+    pace::Pace,
+};
+pub(crate) use self::{
+    mover::finish_splits_and_moves,
+    steps::answer,
+    stuck::{StuckJobs, stuck},
+};
+use crate::{
+    Node,
+    outcome::Failure,
+    router::{Route, not_served},
+};
 
 impl Node {
     /// Refuses a read of this node's replica of a shard, unless the route is current and the replica serves those of
@@ -54,6 +61,9 @@ impl Node {
         &self.move_pace
     }
 }
+
+/// Keeps a partition's route until the batch is answered.
+pub(crate) type InFlight = Arc<()>;
 
 /// The shards that have the unanswered batches of one stream, by partition.
 ///

@@ -17,7 +17,9 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::lineage;
-use crate::{Node, catalog::LEVEL_OF_KAFKA_JOBS, forward, outcome::Failure, shards::ShardHandle};
+use crate::{
+    Node, catalog::levels::LEVEL_OF_KAFKA_JOBS, forward, outcome::Failure, shards::ShardHandle,
+};
 
 /// A step ends with the first piece after this time, so that it notices a change of its plan.
 const STEP_TIME: Duration = Duration::from_secs(1);

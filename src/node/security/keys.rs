@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     net::IpAddr,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -15,26 +15,14 @@ use prkdb_tls::{
 use tracing::{error, info};
 
 use super::{Security, lock};
-use crate::{Config, config::HttpListen};
+use crate::{
+    Config,
+    config::{HttpListen, SecurityConfig},
+};
 
 const NODE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 /// The node replaces its certificate at this age.
 const REPLACE_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
-
-/// The security settings of a node. SIGHUP changes them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SecurityConfig {
-    /// The file of the cluster key; without it the node is open.
-    pub cluster_key: Option<PathBuf>,
-    /// The files of a certificate and its private key, for clients other than PrkDB's own.
-    pub certificate: Option<(PathBuf, PathBuf)>,
-    /// The file of other authorities whose client certificates are accepted.
-    pub client_authorities: Option<PathBuf>,
-    /// The file of the audit log. Only a node with a cluster key writes it.
-    pub audit_log: Option<PathBuf>,
-    /// Callers without credentials may do everything, from other machines too.
-    pub allow_insecure: bool,
-}
 
 /// The content of the files of a [`SecurityConfig`].
 #[derive(Clone, Debug, PartialEq)]

@@ -30,9 +30,9 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-pub use keys::{Keys, SecurityConfig};
+pub use keys::Keys;
 pub use password::{Passwords, Verifier};
-pub use policy::{Action, AllowAll, DenyAll, Policy, Resource};
+pub use policy::{Action, AllowAll, DenyAll, MaySee, Policy, Resource};
 pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
 use prkdb_storage::clock::Clock;
 use prkdb_types::ErrorCode;
@@ -42,6 +42,7 @@ pub use store::{COLLECTION, TokenRow, User, UserRow, Users};
 use tokio::sync::watch;
 pub use warnings::Warning;
 
+pub use super::config::SecurityConfig;
 use super::{Config, outcome::Failure};
 
 /// The keys, the users and the audit log of a node.

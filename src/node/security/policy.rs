@@ -94,3 +94,6 @@ impl Policy for DenyAll {
         Err(denied(principal, action, resource))
     }
 }
+
+/// Says whether the caller may learn the name of a collection.
+pub type MaySee<'a> = &'a dyn Fn(&str) -> bool;

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The name of the collection.
-pub const COLLECTION: &str = "__access";
+pub const COLLECTION: &str = crate::rows::ACCESS;
 const USER_PREFIX: &str = "user/";
 /// After more changes than fit into this, all rows are read.
 const CHANGES_BYTES_MAX: usize = 1 << 20;

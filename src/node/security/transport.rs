@@ -2,6 +2,7 @@
 
 use std::{collections::btree_map::Entry, io, net::IpAddr, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use prkdb_tls::{
     Certificate, ConnectError, Fingerprint, Refusal, Stream, connect_plain, expiry_ms,
 };
@@ -12,7 +13,7 @@ use tokio::{
 };
 
 use super::{Caller, Origin, Principal, Security, audit::shortened, lock, unauthenticated};
-use crate::limits::HANDSHAKE_TIME_MAX;
+use crate::{limits::HANDSHAKE_TIME_MAX, raft::Dial};
 
 /// The first byte of a TLS handshake. No request of HTTP, gRPC or Kafka begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -164,5 +165,14 @@ impl Security {
     /// Returns why the node at an address is not trusted, if that was so at the last attempt to connect.
     pub(crate) fn mismatch(&self, address: &str) -> Option<String> {
         lock(&self.mismatches).get(address).cloned()
+    }
+}
+
+impl Dial for Security {
+    fn connect(
+        self: Arc<Self>,
+        address: String,
+    ) -> BoxFuture<'static, Result<Stream, ConnectError>> {
+        Box::pin(self.dial(address))
     }
 }

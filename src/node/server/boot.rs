@@ -72,6 +72,7 @@ pub(crate) async fn start(
         metadata: Arc::new(ArcSwap::new(Arc::clone(&metadata.log.shard))),
         is_alone,
         election_timeout,
+        start_janitors: crate::janitor::start,
     };
     node.shards().start_all(node, host, opened).await?;
     crate::budget::warn_at_start(node);
@@ -95,7 +96,7 @@ pub(crate) async fn start(
         tokio::spawn(cluster::keep_addresses(Arc::clone(node), stop.clone())),
         tokio::spawn(cluster::keep_level(Arc::clone(node), stop.clone())),
         tokio::spawn(catalog::announce_renames(Arc::clone(node), stop.clone())),
-        tokio::spawn(catalog::finish_splits_and_moves(Arc::clone(node), stop.clone())),
+        tokio::spawn(crate::reshape::finish_splits_and_moves(Arc::clone(node), stop.clone())),
         tokio::spawn(crate::transactions::keep(Arc::clone(node), stop.clone())),
         tokio::spawn(crate::archive::keep(Arc::clone(node), stop.clone())),
         tokio::spawn(clock_offset::keep(Arc::clone(node), Arc::clone(directory), stop.clone())),

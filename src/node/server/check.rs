@@ -78,7 +78,7 @@ fn check_log(
 ) -> Result<CheckedLog, NodeError> {
     let (shard, dir) = (dir.shard(), dir.path());
     let options = files::shard_options(config, cluster_id, shard);
-    let (rng, now_ms) = (&mut directory::random(dir)?, SystemClock::new().wall_ms());
+    let (rng, now_ms) = (&mut files::random(dir)?, SystemClock::new().wall_ms());
     // The clones count references.
     match Shard::judge(Arc::clone(disk), dir, &options, rng, now_ms) {
         Ok(judged) => {

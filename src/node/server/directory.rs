@@ -3,13 +3,12 @@
 use std::{io, path::Path, time::Duration};
 
 use prkdb_storage::{
-    clock::OsRng,
     dir::{self, ClusterId, DataDir, DirError, Kind, Wanted},
     disk::{Disk, Privacy, RealDisk},
 };
 use tracing::warn;
 
-use crate::{Config, Node, NodeError};
+use crate::{Config, Node, NodeError, shards::files::random};
 
 /// How often the lock of a process that is ending is tried again, and the pause between.
 const LOCK_TRIES: u32 = 100;
@@ -84,12 +83,4 @@ fn create_parent(disk: &dyn Disk, path: &Path) -> Result<(), NodeError> {
             disk.sync_dir(above.unwrap_or(Path::new("."))).map_err(failed("sync the name of"))
         }
     }
-}
-
-pub(crate) fn random(path: &Path) -> Result<OsRng, NodeError> {
-    OsRng::new().map_err(|source| NodeError::Io {
-        action: "draw random numbers for",
-        path: path.to_path_buf(),
-        source,
-    })
 }

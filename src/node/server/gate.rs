@@ -26,10 +26,10 @@ use crate::{
     Node,
     fence::{self, Visit},
     limits::{Connection as Admitted, HeldBytes, names},
-    outcome::{Failure, Outcome},
+    outcome::{Failure, Outcome, to_status},
     quotas::Protocol,
     security::{Action, Credential, Origin, Policy as _, Principal, Resource, Users},
-    service::{AnswerBytes, Identified, to_status},
+    service::{AnswerBytes, Identified},
 };
 
 /// A large answer is handed over in pieces of this size, each when the client has taken the one before.

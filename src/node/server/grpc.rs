@@ -41,10 +41,10 @@ use super::{Port, gate::GateLayer};
 use crate::{
     Node, NodeError,
     condition::not_ready,
-    config::WINDOW_BYTES,
+    config::{CONNECTION_STREAMS_MAX, WINDOW_BYTES},
     context::Admission,
     core::Phase,
-    limits::{self, CONNECTION_STREAMS_MAX, Connection as Admitted, HANDSHAKE_TIME_MAX},
+    limits::{self, Connection as Admitted, HANDSHAKE_TIME_MAX},
     security::{Origin, Policy},
     service::{KvService, PeerService, StreamService, TxnService, WatchService},
 };

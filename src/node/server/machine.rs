@@ -8,7 +8,10 @@ use prkdb_storage::{clock::Clock, disk::raise_files};
 use rustix::{fs::statfs, process::geteuid};
 use tracing::{info, warn};
 
-use crate::{Config, NodeError, budget::MAPS_DEFAULT, config::WINDOW_BYTES};
+use crate::{
+    Config, NodeError,
+    config::{MAPS_DEFAULT, WINDOW_BYTES},
+};
 
 /// The lowest limit of open files with which a node starts: it needs them for segments, sockets and runtimes.
 const FILES_MIN: u64 = 256;

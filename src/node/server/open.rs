@@ -33,7 +33,7 @@ pub(super) async fn replace_identity(node: &Node, damaged: DirError) -> Result<R
     let Role::Join { cluster_id, node_id, needs_entries: true, .. } = role else {
         return Err(damaged.into());
     };
-    let (path, rng) = (&config.data_dir, &mut directory::random(&config.data_dir)?);
+    let (path, rng) = (&config.data_dir, &mut files::random(&config.data_dir)?);
     // The logs name their cluster, too. Those of another one must not be replaced.
     for dir in ReplicaDir::list(node.disk(), path)? {
         let (disk, shard) = (Arc::new(ReadOnlyDisk::new(Arc::clone(&node.disk))), dir.shard());

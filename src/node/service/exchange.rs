@@ -31,14 +31,13 @@ use super::{
     kv::{self, Replies, stopping},
     rates::cost,
     split_repeats::Change,
-    status::{to_detail, to_status},
 };
-use crate::context::{Context, check_deadline, deadline_after};
 use crate::{
+    context::{Context, check_deadline, deadline_after},
     core::Submission,
     limits::HeldBytes,
     metrics::Method,
-    outcome::{Failure, Reply},
+    outcome::{Failure, Reply, to_detail, to_status},
     proposer::queue::Flow,
     quotas::Direction,
 };

@@ -6,17 +6,15 @@ use futures_util::{StreamExt as _, stream};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use super::{kv::Replies, to_status};
+use super::kv::Replies;
 use crate::{
-    context::{Admission, Context, of_a_read},
+    context::{Admission, Context},
     forward::parts::Part,
-    repeats::{self, Attempt},
-    router::Route,
-};
-use crate::{
     limits::Connection,
     metrics::Method,
-    outcome::Failure,
+    outcome::{Failure, of_a_read, to_status},
+    repeats::{self, Attempt},
+    router::Route,
     security::{Caller, Principal},
 };
 

@@ -5,6 +5,7 @@
 mod convert;
 mod exchange;
 mod expire;
+mod forwarder;
 mod gathered;
 mod groups;
 mod grpc;
@@ -15,7 +16,6 @@ pub(crate) mod produce;
 mod rates;
 mod scan;
 mod split_repeats;
-mod status;
 mod stream;
 mod txn;
 mod watch;
@@ -25,8 +25,8 @@ pub use groups::GroupsService;
 pub use grpc::{AnswerBytes, Identified};
 pub use kv::KvService;
 pub use peer::PeerService;
-pub(crate) use status::from_status;
-pub use status::{to_detail, to_status};
 pub use stream::{StreamService, check_same};
 pub use txn::TxnService;
 pub use watch::WatchService;
+
+pub use crate::outcome::{to_detail, to_status};

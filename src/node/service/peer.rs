@@ -13,19 +13,16 @@ use super::{
     kv::Replies,
     paced,
     produce::{self, BatchCall},
-    to_status,
 };
 use crate::{
     catalog::{Definition, define_here, write_commands},
     cluster::{let_lead, recovery},
-    forward::figures,
-    outcome::Failure,
-    raft::Group,
-    security::{Action, Principal, Resource},
-};
-use crate::{
     context::Admission,
+    forward::figures,
+    outcome::{Failure, to_status},
+    raft::Group,
     repeats::{self, Attempt},
+    security::{Action, Principal, Resource},
 };
 
 /// How long a change of the catalogue may take that another node asks for.

@@ -18,25 +18,22 @@ use tonic::{Status, Streaming};
 
 use super::{
     convert,
+    forwarder::Forwarder,
     kv::{Replies, stopping},
-    status::{to_detail, to_status},
     stream::check_same,
 };
 use crate::{
     batches::write_of,
+    context::Context,
     core::Submission,
     limits::HeldBytes,
     metrics::Method,
-    outcome::{Failure, Outcome, Reply, Written, WrittenKind},
+    outcome::{Failure, Outcome, Reply, Written, WrittenKind, to_detail, to_status},
     proposer::queue::Flow,
     quotas::Direction,
-    reshape::ShardPins,
+    reshape::{InFlight, ShardPins},
     router::Route,
     security::Action,
-};
-use crate::{
-    context::Context,
-    forward::batches::{Forwarder, InFlight},
 };
 
 /// Batches of one stream in flight at once.

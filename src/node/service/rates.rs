@@ -7,11 +7,11 @@ use prost::Message;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::{kv::Replies, to_status};
+use super::kv::Replies;
 use crate::{
-    context::{Context, of_a_read},
+    context::Context,
     metrics::Method,
-    outcome::Failure,
+    outcome::{Failure, of_a_read, to_status},
     quotas::{self, Direction, REQUEST_BYTES_MIN},
 };
 

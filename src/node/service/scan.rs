@@ -20,10 +20,13 @@ use super::{
     convert::expiry,
     gathered,
     kv::{Replies, consistency, keyed, stopping},
-    status::to_status,
 };
-use crate::{context::Context, security::Action};
-use crate::{outcome::Failure, router::Route};
+use crate::{
+    context::Context,
+    outcome::{Failure, to_status},
+    router::Route,
+    security::Action,
+};
 
 /// A page that has this many bytes is sent. Its last row may be as large as a value can be, and the page must still fit
 /// into a message.

@@ -15,15 +15,12 @@ use super::{
     gathered,
     kv::{Replies, stopping},
     produce::{self, BatchCall},
-    status::{to_detail, to_status},
 };
 use crate::{
     context::{Admission, Context},
     forward::figures::resolve_all,
-};
-use crate::{
     metrics::Method,
-    outcome::Failure,
+    outcome::{Failure, to_detail, to_status},
     quotas::Direction,
     read::{Piece, Position, Reader},
     router::Route,

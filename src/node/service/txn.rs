@@ -22,15 +22,13 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 
 use self::snapshots::{Kept, Snapshots};
-use super::{convert, kv, to_status};
+use super::{convert, kv};
 use crate::{
     context::{Admission, Context},
     forward::transactions::{self, RemoteSnapshots},
-    placement::Leader,
-};
-use crate::{
     metrics::Method,
-    outcome::{Failure, WrittenKind},
+    outcome::{Failure, WrittenKind, to_status},
+    placement::Leader,
     quotas::Direction,
     security::{Action, Resource},
 };

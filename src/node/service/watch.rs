@@ -10,16 +10,13 @@ use tonic::{Request, Response, Status};
 use super::{
     gathered,
     kv::{Replies, stopping},
-    status::to_status,
 };
 use crate::{
     context::{Admission, Context},
-    outcome::Failure,
-    router::Route,
-};
-use crate::{
     metrics::Method,
+    outcome::{Failure, to_status},
     quotas::Direction,
+    router::Route,
     security::Action,
     watch::{Event, EventKind, Page, Start, WatchOptions, Watcher},
 };

@@ -4,6 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use prkdb_storage::{
     ShardOptions, TOMBSTONE_GRACE_MS,
+    clock::OsRng,
     dir::{DataDir, Note, ReplicaDir},
     disk::{Access, Disk},
     kv::window::PRODUCER_BYTES_MAX,
@@ -12,7 +13,7 @@ use prkdb_storage::{
 use tracing::{info, warn};
 
 use super::recovery::{Found, Loss, Open, Site};
-use crate::{Config, Node, NodeError, server::directory::random, threads::off_runtime};
+use crate::{Config, Node, NodeError, threads::off_runtime};
 
 /// The prefix of a replica's directory while it is deleted, so that no start finds a part of it.
 const REMOVED: &str = "removed-";
@@ -216,4 +217,13 @@ pub(crate) fn remove_leftovers(disk: &dyn Disk, data_dir: &Path) {
             warn!(dir = %name.display(), %error, "cannot delete a replica that was replaced");
         }
     }
+}
+
+/// Returns random numbers for the files of a directory.
+pub(crate) fn random(path: &Path) -> Result<OsRng, NodeError> {
+    OsRng::new().map_err(|source| NodeError::Io {
+        action: "draw random numbers for",
+        path: path.to_path_buf(),
+        source,
+    })
 }

@@ -27,7 +27,6 @@ use crate::{
     outcome::Failure,
     proposer::queue::QueueSender,
     raft::{Group, Leadership, Replica},
-    scrub::ShardDamage,
 };
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -266,4 +265,13 @@ impl ShardHandle {
             Failure::new(ErrorCode::NoLeader, format!("shard {}: {reason}", self.number))
         })
     }
+}
+
+/// The damage in a shard's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardDamage {
+    /// How many places.
+    pub places: u64,
+    /// The first of them, in words.
+    pub first: String,
 }

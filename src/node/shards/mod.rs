@@ -6,6 +6,7 @@
 //! A *second* replica takes part in consensus and serves no request. It is a new one until it votes, and at the end of a
 //! repair the old one.
 
+mod cleaning;
 pub(crate) mod files;
 mod finding;
 mod handle;
@@ -26,18 +27,17 @@ use std::{
 
 use arc_swap::ArcSwap;
 pub use finding::{Cause, Finding};
-pub use handle::ShardHandle;
-use prkdb_storage::{Shard, kv::catalog::Catalog};
+pub use handle::{ShardDamage, ShardHandle};
+use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::ErrorCode;
 use recovery::{Found, Open};
 use running::Running;
 pub(crate) use running::{Host, own_replica};
 use tokio::sync::Mutex;
 
-use crate::{Node, NodeError, layout::Layout, outcome::Failure, threads::off_runtime};
-
-/// The replica of shard 0 that serves: it has the catalogue of the cluster, and a repair may exchange it.
-pub type Metadata = Arc<ArcSwap<Shard>>;
+use crate::{
+    Node, NodeError, layout::Layout, outcome::Failure, router::Metadata, threads::off_runtime,
+};
 
 /// The owner of the local shards.
 #[derive(Default)]

@@ -16,17 +16,18 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    Metadata, ShardHandle,
+    ShardHandle,
+    cleaning::{CatalogOf, ThroughRaft},
     files::report_recovery,
     recovery::{Found, Open},
 };
 use crate::{
     Node, NodeError,
     fatal::{Fatal, ShardObserver},
-    janitor::{self, ThroughRaft},
     log_time::SharedLogTime,
     proposer::{Proposer, queue},
     raft::{Group, GroupOptions, OwnReplica},
+    router::Metadata,
     threads::off_runtime,
 };
 
@@ -35,6 +36,9 @@ use crate::{
 const IN_FLIGHT_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of entries in flight in a shard.
 const IN_FLIGHT_ENTRIES_MAX: usize = 1024;
+
+/// Starts the background work of a shard's leader, which ends when the token is cancelled.
+type StartJanitors = fn(&Arc<Node>, &Arc<ShardHandle>, &CancellationToken) -> Vec<JoinHandle<()>>;
 
 /// What the shards of a node share.
 pub(crate) struct Host {
@@ -47,6 +51,7 @@ pub(crate) struct Host {
     /// The node has been the only one, and names no peers.
     pub(crate) is_alone: bool,
     pub(crate) election_timeout: (Duration, Duration),
+    pub(crate) start_janitors: StartJanitors,
 }
 
 /// The threads and tasks of a shard.
@@ -83,6 +88,7 @@ impl Running {
             ref metadata,
             is_alone,
             election_timeout,
+            start_janitors,
         } = *host;
         let stop = CancellationToken::new();
         let config = node.config();
@@ -163,7 +169,7 @@ impl Running {
         let cleaner = Cleaner::start(CleanerParts {
             number,
             shard: Arc::clone(&shard),
-            metadata: Some(Box::new(janitor::CatalogOf(Arc::downgrade(node)))),
+            metadata: Some(Box::new(CatalogOf(Arc::downgrade(node)))),
             checkpointer: checkpointer.clone(),
             clock: Arc::clone(&node.clock),
             purge: Box::new(ThroughRaft {
@@ -195,7 +201,7 @@ impl Running {
             vanished_leader: AtomicU64::new(0),
             stop,
         });
-        let mut janitors = janitor::start(node, &handle, &handle.stop);
+        let mut janitors = start_janitors(node, &handle, &handle.stop);
         janitors.push(tokio::spawn(Arc::clone(&handle).watch_leader(Arc::clone(node))));
         Ok(Self { handle, janitors, proposer, driver, cleaner, consensus: consensus.clone() })
     }

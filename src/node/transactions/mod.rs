@@ -34,5 +34,4 @@ pub(crate) use owners::release;
 pub use requests::{Producer, add_group, add_partitions, describe, end, init, list};
 pub(crate) use requests::{abort, unfinished};
 pub use row::{Partition, Phase, Refusal, Row};
-pub(crate) use store::COLLECTION;
 pub(crate) use upkeep::{keep, oldest_age, stuck};

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The internal collection of the rows.
-pub(crate) const COLLECTION: &str = "__transactions";
+pub(super) const COLLECTION: &str = rows::TRANSACTIONS;
 
 /// How long an id without a transaction is remembered.
 const IDLE_MS: u64 = 7 * 24 * 60 * 60 * 1000;

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::Turn,
-    cluster::{Cluster, levels::LEVEL_OF_FENCES},
+    catalog::{Turn, levels::LEVEL_OF_FENCES},
+    cluster::Cluster,
     fence, groups,
     layout::{Layout, Row},
     outcome::Failure,

@@ -76,7 +76,7 @@ pub(crate) fn answer(node: &Arc<Node>, request: Request) -> BoxFuture<'static, R
     Box::pin(async move {
         let taken = task.await.unwrap_or_else(|_| Err(waiting("the node is stopping".to_owned())));
         taken.unwrap_or_else(|failure| Reply {
-            error: Some(crate::service::to_detail(&failure)),
+            error: Some(crate::outcome::to_detail(&failure)),
             ..Reply::default()
         })
     })

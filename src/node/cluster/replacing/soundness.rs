@@ -4,7 +4,8 @@ use futures_util::future::join_all;
 use prkdb_proto::v1;
 
 use crate::{
-    cluster::{Cluster, admission::node_of, levels::LEVEL_OF_REPAIRS},
+    catalog::levels::LEVEL_OF_REPAIRS,
+    cluster::{Cluster, admission::node_of},
     raft::{Member, Replica},
     shards::ShardHandle,
 };

@@ -19,7 +19,7 @@ use super::{
     collections_of, store,
 };
 use crate::{
-    catalog::{LEVEL_OF_KAFKA_JOBS, require_kafka_level, require_level},
+    catalog::{levels::LEVEL_OF_KAFKA_JOBS, require_kafka_level, require_level},
     context::Context,
     outcome::Failure,
 };

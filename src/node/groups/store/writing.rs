@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Change, CommitNote, Edit, Group, RowEdit, deleted_row, members};
 use crate::{
     Node,
-    catalog::LEVEL_OF_KAFKA_JOBS,
+    catalog::levels::LEVEL_OF_KAFKA_JOBS,
     groups::{
         coordinator::collections_of,
         roster::Roster,

@@ -8,11 +8,7 @@ use prost::Message as _;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{Reader, Responder, deadline_of};
-use crate::{
-    context::{Context, of_a_read},
-    limits::HeldBytes,
-    quotas::Direction,
-};
+use crate::{context::Context, limits::HeldBytes, outcome::of_a_read, quotas::Direction};
 
 struct Queued {
     request: v1::ExchangeRequest,

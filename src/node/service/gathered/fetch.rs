@@ -16,13 +16,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::{
-    context::{Context, of_a_read},
+    context::Context,
     forward::parts::Part,
-    outcome::Failure,
+    outcome::{Failure, of_a_read, to_detail, to_status},
     router::Route,
     service::{
         kv::{Replies, stopping},
-        status::{to_detail, to_status},
         stream::{End, fetch_here},
     },
 };

@@ -18,13 +18,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::{
-    context::{Context, of_a_read},
+    context::Context,
     forward::parts::{Part, failure_in},
-    outcome::Failure,
+    outcome::{Failure, of_a_read, to_status},
     router::Route,
     service::{
         kv::{Replies, stopping},
-        status::to_status,
         watch::watch_here,
     },
     watch::{PAGE_BYTES, PROGRESS_INTERVAL, Token, part_of},

@@ -7,7 +7,7 @@ use prkdb_proto::v1;
 use prkdb_types::shell;
 
 use super::mover::{Job, stored};
-use crate::{Node, problems::MaySee};
+use crate::{Node, security::MaySee};
 
 /// Why a job does not get on.
 #[derive(Debug)]

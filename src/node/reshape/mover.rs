@@ -19,14 +19,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::{
-    LEVEL_OF_KAFKA_JOBS, Turn,
-    backlog::Backlog,
-    partitions::{ShardChoice, begin_move},
-    shards,
-    stuck::Cause,
+use super::{ask, backlog::Backlog, begin::begin_move, stuck::Cause};
+use crate::{
+    Node, VERSION,
+    catalog::{ShardChoice, Turn, levels::LEVEL_OF_KAFKA_JOBS, shards},
+    outcome::Failure,
+    transactions,
 };
-use crate::{Node, VERSION, outcome::Failure, reshape::ask, transactions};
 
 /// Interval of checks for a change of the catalogue.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -368,7 +367,7 @@ mod tests {
         let config = Config::new(dir.path().join("data"), 1 << 30);
         let running =
             Running::boot(Config { shards: 2, segment_bytes: 1 << 20, ..config }).unwrap();
-        let (node, stuck) = (&running.node, |node| catalog::stuck(node, &|_| true));
+        let (node, stuck) = (&running.node, |node| crate::reshape::stuck(node, &|_| true));
         running.runtime.block_on(async {
             wait_until_async("it leads", async || (0..3).all(|it| node.check_leads(it).is_ok()))
                 .await;

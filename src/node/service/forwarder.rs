@@ -15,20 +15,18 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{connect, lost};
+use super::produce::{BatchCall, PLACES, Responder};
 use crate::{
     Node,
+    forward::{connect, in_cluster, lost},
     limits::HeldBytes,
     outcome::Failure,
     placement::Leader,
     raft::of_peer,
-    service::produce::{BatchCall, PLACES, Responder},
+    reshape::InFlight,
 };
 
 const CLOSED: &str = "the connection was lost";
-
-/// Keeps a partition's route until the batch is answered.
-pub(crate) type InFlight = Arc<()>;
 
 /// The routes of one client's batches.
 pub(crate) struct Forwarder {
@@ -110,8 +108,7 @@ impl Stream {
         let _queued = requests.try_send(first);
         let waiting = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let answered = Arc::clone(&waiting);
-        let queue =
-            super::in_cluster(node.cluster_id(), tonic::Request::new(ReceiverStream::new(queue)));
+        let queue = in_cluster(node.cluster_id(), tonic::Request::new(ReceiverStream::new(queue)));
         let replies = AbortOnDropHandle::new(tokio::spawn(async move {
             let opened = match call {
                 BatchCall::BatchPut => client.batch_put(queue).await,

@@ -8,14 +8,12 @@ use std::{
 
 use prometheus_client::metrics::MetricType;
 
-use super::{
-    Description, process,
-    scrape::{Samples, Scrape, labelled, problem_samples, single},
-};
+use super::scrape::{Samples, Scrape, labelled, problem_samples, single};
 use crate::{
     COMMIT, Node, VERSION, archive,
     condition::not_ready,
     last_backup,
+    metrics::{Description, process},
     quotas::Quotas,
     shards::{Cause, ShardHandle},
 };

@@ -5,7 +5,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 use tonic::{Code, Status, metadata::MetadataMap};
 
-use crate::outcome::{Failure, Outcome};
+use super::{Failure, Outcome};
 
 /// Names the detail's type, as `google.protobuf.Any` does.
 const DETAIL_TYPE: &str = "type.googleapis.com/prkdb.v1.ErrorDetail";

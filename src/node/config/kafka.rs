@@ -25,7 +25,7 @@ impl Default for KafkaConfig {
 
 impl Config {
     /// Returns the address to advertise for a listener that is bound to `bound`.
-    pub(super) fn kafka_advertised(&self, number: usize, bound: SocketAddr) -> String {
+    pub(crate) fn kafka_advertised(&self, number: usize, bound: SocketAddr) -> String {
         let host = self.advertise.as_ref().and_then(|address| address.rsplit_once(':'));
         match (self.kafka.advertise.get(number), host) {
             (Some(address), _) => address.clone(),

@@ -1,0 +1,37 @@
+//! What the cleaner of a shard needs from the node: the purge mark, and the catalogue.
+
+use std::sync::{Arc, Weak};
+
+use prkdb_driver::{Metadata, Purge};
+use prkdb_storage::{kv::catalog::Catalog, log::entry::LogId};
+use tokio::runtime::Handle;
+
+use crate::{Node, raft::Group};
+
+/// The purge mark of a log that Raft orders.
+#[derive(Debug)]
+pub(super) struct ThroughRaft {
+    pub(super) group: Arc<Group>,
+    pub(super) consensus: Handle,
+    pub(super) backlog: crate::archive::Backlog,
+}
+
+impl Purge for ThroughRaft {
+    fn purge(&self, up_to: LogId) -> Result<(), String> {
+        self.backlog.purge(up_to, |up_to| self.consensus.block_on(self.group.purge_shared(up_to)))
+    }
+
+    fn suspect_damage(&self) {
+        self.group.suspect_damage();
+    }
+}
+
+/// The catalogue of a node. It is empty before the shards run and after the node has ended, and nothing is compacted then.
+#[derive(Debug)]
+pub(super) struct CatalogOf(pub(super) Weak<Node>);
+
+impl Metadata for CatalogOf {
+    fn catalog(&self) -> Arc<Catalog> {
+        self.0.upgrade().map(|node| node.catalog()).unwrap_or_default()
+    }
+}
