@@ -6,10 +6,13 @@
 use std::{sync::Arc, time::Duration};
 
 use prkdb_storage::dir::DataDir;
-use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
-use super::{Node, threads::off_runtime};
+use super::{
+    Node,
+    tasks::{Next, Step, Task, Tasks},
+    threads::off_runtime,
+};
 
 /// Interval at which the difference is checked.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -35,35 +38,28 @@ impl Node {
     }
 }
 
-/// Saves the difference whenever it has changed, until the node stops.
-pub(super) async fn keep(node: Arc<Node>, directory: Arc<DataDir>, stop: CancellationToken) {
-    let mut saved_ms = directory.clock_offset_ms(node.disk()).unwrap_or(0);
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = stop.cancelled() => return,
-        }
-        let Some(metadata) = node.shards().get(0) else { continue };
-        let Some(mut offset_ms) = metadata.log_time.clock_offset_ms() else { continue };
-        if offset_ms >= CHANGE_MS.cast_signed() && node.can_set_log_time() {
-            node.shards().local().for_each(|handle| handle.log_time.set_to_clock());
-            info!(offset_ms, "the clock was set forward, and the time of the logs with it");
-            offset_ms = 0;
-        }
-        if offset_ms.abs_diff(saved_ms) < CHANGE_MS {
-            continue;
-        }
-        let place = Arc::clone(&directory);
-        let disk = Arc::clone(&node.disk);
-        let save = move || place.save_clock_offset(disk.as_ref(), offset_ms);
-        match off_runtime("clock", save).await {
-            Ok(Ok(())) => {
-                info!(offset_ms, "the clock was set; times to live are not affected");
-                saved_ms = offset_ms;
-            }
-            // The next check retries.
-            Ok(Err(error)) => warn!(%error, offset_ms, "cannot save the clock offset"),
-            Err(error) => warn!(%error, offset_ms, "cannot save the clock offset"),
-        }
+/// Saves the difference whenever it has changed.
+pub(super) fn keep(tasks: &mut Tasks, directory: Arc<DataDir>) {
+    let saved_ms = directory.clock_offset_ms(tasks.owner.disk()).unwrap_or(0);
+    let task = Task::new("save the clock offset", PAUSE).delayed();
+    tasks.repeat(task, (directory, saved_ms), |node, (directory, saved_ms)| {
+        Box::pin(save(node, directory, saved_ms))
+    });
+}
+
+async fn save(node: &Node, directory: &Arc<DataDir>, saved_ms: &mut i64) -> Step {
+    let offset_ms = node.shards().get(0).and_then(|metadata| metadata.log_time.clock_offset_ms());
+    let Some(mut offset_ms) = offset_ms else { return Ok(Next::Pause) };
+    if offset_ms >= CHANGE_MS.cast_signed() && node.can_set_log_time() {
+        node.shards().local().for_each(|handle| handle.log_time.set_to_clock());
+        info!(offset_ms, "the clock was set forward, and the time of the logs with it");
+        offset_ms = 0;
     }
+    if offset_ms.abs_diff(*saved_ms) >= CHANGE_MS {
+        let (place, disk) = (Arc::clone(directory), Arc::clone(&node.disk));
+        off_runtime("clock", move || place.save_clock_offset(disk.as_ref(), offset_ms)).await??;
+        info!(offset_ms, "the clock was set; times to live are not affected");
+        *saved_ms = offset_ms;
+    }
+    Ok(Next::Pause)
 }

@@ -57,6 +57,7 @@ pub mod security;
 mod server;
 pub mod service;
 pub mod shards;
+mod tasks;
 pub mod testing;
 #[cfg(test)]
 mod tests;

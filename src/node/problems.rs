@@ -74,6 +74,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
     degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
+    degraded("task_failing", "A [background task](../guide/runbooks.md#a-background-task-fails) has failed for 30 seconds: mend the cause that `prkdb status` names."),
     degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new points: mend the cause that `prkdb status` names."),
     degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
     degraded("archive_damaged", "An object of the archive is [missing or damaged](../guide/archive.md#damage): run `prkdb archive sync --base`."),
@@ -180,6 +181,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         }
     }
     report_node(node, space, &mut report);
+    report_tasks(node, may_see, &mut report);
     report_layout(node, may_see, &mut report);
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
@@ -321,6 +323,22 @@ fn report_layout(
                 _ => {}
             }
         }
+    }
+}
+
+/// Reports the background tasks that keep failing.
+fn report_tasks(
+    node: &Node,
+    may_see: MaySee<'_>,
+    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
+) {
+    for (task, shard, failure) in node.failing_tasks.lasting() {
+        let place = shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
+        // The failure may name any collection.
+        let cause = if may_see("*") { &failure } else { "the log of the node says why" };
+        let message = format!("node {} cannot {task}{place}: {cause}", node.node_id());
+        let hint = "the node keeps trying; mend the other reasons first";
+        report(v1::Severity::Degraded, "task_failing", shard, message, hint);
     }
 }
 

@@ -1,11 +1,14 @@
 //! The leader of a data shard makes its members match its row: a learner that has caught up gets the vote of a node that
 //! the row no longer names, in one joint change. The nodes themselves ask to be learners, in `replacing`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use prkdb_storage::bug::bug;
 use tokio::time::timeout;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::{
     Cluster,
@@ -16,6 +19,7 @@ use super::{
 use crate::{
     raft::{Member, Replica},
     shards::ShardHandle,
+    tasks::Next,
 };
 
 /// A replica, and what the leader knows about its node.
@@ -66,19 +70,19 @@ fn next_change(replicas: &[Seen], own: u64, row: &BTreeSet<u64>) -> Option<Chang
 impl Cluster<'_> {
     /// Takes the next step with the members of a shard, if it has a row and this node leads it.
     pub(super) async fn arrange(self, shard: u32) {
-        let Some(handle) = self.node.shards().get(shard).filter(|it| it.is_leading()) else {
-            return;
+        let is_due = |handle: &Arc<ShardHandle>| {
+            handle.is_leading()
+                && self.node.shards().has_row(shard)
+                && !self.node.is_recovering()
+                && (self.change_of(handle).is_some() || !self.renamed(handle).is_empty())
         };
-        if !self.node.shards().has_row(shard)
-            || self.node.is_recovering()
-            || (self.change_of(&handle).is_none() && self.renamed(&handle).is_empty())
-        {
-            return;
+        let mut result = Ok(());
+        if let Some(handle) = self.node.shards().get(shard).filter(is_due) {
+            let changed = timeout(STEP_TIME_MAX, self.change_members(&handle)).await;
+            result = changed.unwrap_or_else(|_| Err("no majority answered".to_owned()));
         }
-        let changed = timeout(STEP_TIME_MAX, self.change_members(&handle)).await;
-        if let Err(reason) = changed.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
-            debug!(shard, reason, "cannot change the replicas; will retry");
-        }
+        let result = result.map(|()| Next::Pause).map_err(Into::into);
+        self.node.failing_tasks.note("move replicas", Some(shard), &result);
     }
 
     async fn change_members(self, handle: &ShardHandle) -> Result<(), String> {

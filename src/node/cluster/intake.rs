@@ -8,8 +8,7 @@ use std::{
 
 use prkdb_storage::bug::bug;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::{
     addresses::find_replica,
@@ -19,6 +18,7 @@ use crate::{
     Node,
     raft::{Member, Replica},
     shards::ShardHandle,
+    tasks::{Next, Step, Task, Tasks},
 };
 
 /// Interval of checks for candidates that are not replicas yet.
@@ -26,36 +26,31 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How long finishing a change of the voters of one shard may take: a majority must answer.
 const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Adds the nodes that ask for membership to every shard that this node leads, until it stops.
-pub(crate) async fn admit_candidates(node: Arc<Node>, stop: CancellationToken) {
-    let mut goals = Goals::new();
-    while !stop.is_cancelled() {
-        // Skip this while an operator changes the members.
-        if let Ok(_turn) = node.cluster().member_changes.try_lock() {
-            finish_changes(&node).await;
-            let candidates = missing(&node);
-            if candidates.is_empty() && !has_moved(&node) {
-                pause(&stop).await;
-                continue;
-            }
-            if !candidates.is_empty()
-                && let Err(failure) = node.cluster().lead_all().await
-            {
-                debug!(%failure, "cannot add joining nodes; will retry");
-                pause(&stop).await;
-                continue;
-            }
-            let reached = reached(&node, candidates).await;
-            let caught_up = caught_up(&node, &reached, &mut goals);
-            for handle in led_everywhere(&node) {
-                if let Err(reason) = take_in(&node, &handle, &reached, &caught_up).await {
-                    // Another change is in progress, or the leader changed: the next round retries.
-                    debug!(shard = handle.number, reason, "cannot change the replicas; will retry");
-                }
-            }
-        }
-        pause(&stop).await;
+/// Adds the nodes that ask for membership to every shard that this node leads.
+pub(crate) fn admit_candidates(tasks: &mut Tasks) {
+    let task = Task::new("admit nodes", PAUSE);
+    tasks.repeat(task, Goals::new(), |node, goals| Box::pin(admit(node, goals)));
+}
+
+async fn admit(node: &Node, goals: &mut Goals) -> Step {
+    // Skip this while an operator changes the members.
+    let Ok(_turn) = node.cluster().member_changes.try_lock() else { return Ok(Next::Pause) };
+    // A shard that fails must not hold up the others.
+    let mut result = finish_changes(node).await;
+    let candidates = missing(node);
+    if !candidates.is_empty() {
+        node.cluster().lead_all().await?;
     }
+    if !candidates.is_empty() || has_moved(node) {
+        let reached = reached(node, candidates).await;
+        let caught_up = caught_up(node, &reached, goals);
+        for handle in led_everywhere(node) {
+            let taken = take_in(node, &handle, &reached, &caught_up).await;
+            result = result.and(taken.map_err(|why| format!("shard {}: {why}", handle.number)));
+        }
+    }
+    result?;
+    Ok(Next::Pause)
 }
 
 /// Returns the shards that this node leads, and that every node has.
@@ -63,27 +58,18 @@ fn led_everywhere(node: &Node) -> impl Iterator<Item = Arc<ShardHandle>> {
     node.shards().local().filter(|it| it.leads_group() && !node.shards().has_row(it.number))
 }
 
-async fn pause(stop: &CancellationToken) {
-    tokio::select! {
-        () = tokio::time::sleep(PAUSE) => {}
-        () = stop.cancelled() => {}
-    }
-}
-
 /// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
-async fn finish_changes(node: &Node) {
+async fn finish_changes(node: &Node) -> Result<(), String> {
+    let mut result = Ok(());
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
         if handle.group.is_half_changed() && !handle.group.is_changing() {
             info!(shard = handle.number, "finished an interrupted change of voters");
             let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
-            if let Err(reason) = finished.unwrap_or_else(|_| Err("no majority answered".into())) {
-                debug!(
-                    shard = handle.number,
-                    reason, "cannot finish the change of voters; will retry"
-                );
-            }
+            let finished = finished.unwrap_or_else(|_| Err("no majority answered".into()));
+            result = result.and(finished.map_err(|why| format!("shard {}: {why}", handle.number)));
         }
     }
+    result
 }
 
 /// Returns whether the membership has an outdated address of this leader.

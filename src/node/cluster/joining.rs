@@ -1,6 +1,6 @@
 //! The other side of admission: a node finds its cluster, asks to be a member, and learns of its removal.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_storage::dir::ClusterId;
@@ -9,7 +9,6 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
@@ -19,7 +18,13 @@ use super::{
     ends::{Short, short_logs},
     introduction::data_shards_everywhere,
 };
-use crate::{Node, NodeError, fatal::Fatal, outcome::Failure, raft::Purpose};
+use crate::{
+    Node, NodeError,
+    fatal::Fatal,
+    outcome::Failure,
+    raft::Purpose,
+    tasks::{Next, Step, Task, Tasks},
+};
 
 /// Pause between requests for membership; below, between a member's checks.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -220,26 +225,25 @@ impl Cluster<'_> {
 
 /// Requests membership until it is granted, and then checks it regularly. Ends the node if the
 /// cluster refuses.
-pub(crate) async fn stay_member(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
-    loop {
-        let others = node.cluster().others();
-        // Only a shard's leader knows the log ends of its replicas, and every node needs them.
-        let leads = !node.shards().is_placed()
-            && node.shards().are_all(crate::shards::ShardHandle::leads_group);
-        if !others.is_empty()
-            && !leads
-            && let Answer::Refused(error) =
-                node.cluster().ask_for_admission(others, node.cluster().asks()).await
-        {
-            fatal.raise(error);
-            return;
-        }
-        let pause = if node.cluster().is_settled() { PAUSE_OF_MEMBERS } else { PAUSE };
-        tokio::select! {
-            () = sleep(pause) => {}
-            () = stop.cancelled() => return,
-        }
+pub(crate) fn stay_member(tasks: &mut Tasks, fatal: Fatal) {
+    let task = Task::new("check the membership", PAUSE);
+    tasks.repeat(task, fatal, |node, fatal| Box::pin(check_membership(node, fatal)));
+}
+
+async fn check_membership(node: &Node, fatal: &Fatal) -> Step {
+    let others = node.cluster().others();
+    // Only a shard's leader knows the log ends of its replicas, and every node needs them.
+    let leads = !node.shards().is_placed()
+        && node.shards().are_all(crate::shards::ShardHandle::leads_group);
+    if !others.is_empty()
+        && !leads
+        && let Answer::Refused(error) =
+            node.cluster().ask_for_admission(others, node.cluster().asks()).await
+    {
+        fatal.raise(error);
+        return Ok(Next::Never);
     }
+    Ok(if node.cluster().is_settled() { Next::After(PAUSE_OF_MEMBERS) } else { Next::Pause })
 }
 
 /// Waits until a cluster invites this node.

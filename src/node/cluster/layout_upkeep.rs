@@ -9,54 +9,52 @@ use std::{
 
 use prkdb_proto::v1::Introduction;
 use prkdb_types::ErrorCode;
-use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tokio::time::Instant;
+use tracing::{info, warn};
 
 use super::{Cluster, Removal, founding::Examined, plan::Picture};
 use crate::{
     Node, catalog,
     layout::{Founder, Layout},
     outcome::Failure,
+    tasks::{Next, Step, Task, Tasks},
 };
 
 /// Interval of the checks.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Keeps the layout while this node leads the metadata shard, until the node stops.
-pub(crate) async fn keep_layout(node: Arc<Node>, stop: CancellationToken) {
-    // Only what this node has seen as the leader counts: before, it may have been cut off itself.
-    let mut down_since = BTreeMap::new();
-    let mut examined = Examined::default();
-    let keeping = async {
-        loop {
-            sleep(PAUSE).await;
-            let leads = node.shard(0).is_ok_and(|it| it.is_leading() && !it.group.is_cut_off());
-            let Some(layout) = node.shards().layout().filter(|_| leads) else {
-                down_since.clear();
-                examined = Examined::default();
-                continue;
-            };
-            if let Err(failure) = Box::pin(node.cluster().begin_again(&layout, &mut examined)).await
-            {
-                debug!(%failure, "cannot examine the new shards; will retry");
-            }
-            let dead = node.cluster().dead_nodes(&layout, &mut down_since);
-            if let Err(failure) = Box::pin(keep(&node, &layout, &dead)).await {
-                debug!(%failure, "cannot keep the layout; will retry");
-            }
-        }
+/// What this node has seen as the leader. Nothing earlier counts: it may have been cut off itself.
+#[derive(Debug, Default)]
+struct Seen {
+    down_since: BTreeMap<u64, Instant>,
+    examined: Examined,
+}
+
+/// Keeps the layout while this node leads the metadata shard.
+pub(crate) fn keep_layout(tasks: &mut Tasks) {
+    let task = Task::new("keep the layout", PAUSE).delayed().cancellable();
+    tasks.repeat(task, Seen::default(), |node, seen| Box::pin(step(node, seen)));
+}
+
+async fn step(node: &Arc<Node>, seen: &mut Seen) -> Step {
+    let leads = node.shard(0).is_ok_and(|it| it.is_leading() && !it.group.is_cut_off());
+    let Some(layout) = node.shards().layout().filter(|_| leads) else {
+        *seen = Seen::default();
+        return Ok(Next::Pause);
     };
-    stop.run_until_cancelled(keeping).await;
+    // A part that fails must not hold up the others.
+    let cluster = node.cluster();
+    let mut result = Box::pin(cluster.begin_again(&layout, &mut seen.examined)).await;
+    let dead = cluster.dead_nodes(&layout, &mut seen.down_since);
+    if !dead.is_empty() {
+        result = result.and(cluster.replace_dead_voter(&dead, &cluster.picture(&layout)).await);
+    }
+    result.and(Box::pin(keep(node, &layout, &dead)).await)?;
+    Ok(Next::Pause)
 }
 
 async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result<(), Failure> {
     let cluster = node.cluster();
-    if !dead.is_empty()
-        && let Err(failure) = cluster.replace_dead_voter(dead, &cluster.picture(layout)).await
-    {
-        debug!(%failure, "cannot pass the vote of a dead node on; will retry");
-    }
     if cluster.next_layout(layout, dead).is_some() {
         let turn = cluster.layout_turn().await?;
         let layout = node.shards().layout().unwrap_or_default();

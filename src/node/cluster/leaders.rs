@@ -9,14 +9,20 @@ use std::{
 use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{
     Cluster, bootstrap::ask_peers_for_time, changes::refused, intake::has_missing, let_lead,
     reports::Fitness, spare::Absence,
 };
-use crate::{Node, catalog::Turn, outcome::Failure, raft::Replica, shards::ShardHandle};
+use crate::{
+    Node,
+    catalog::Turn,
+    outcome::Failure,
+    raft::Replica,
+    shards::ShardHandle,
+    tasks::{Next, Step, Task, Tasks},
+};
 
 /// Interval at which the leaders are checked.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -38,7 +44,7 @@ const READY_MS: u64 = 30_000;
 /// Pause before a preferred leader is asked again to lead a shard.
 const ASKED_AGAIN: Duration = Duration::from_mins(10);
 
-/// Which preferred leaders this node has asked to lead.
+/// The leaderships that this node has given away.
 #[derive(Debug, Default)]
 struct Returns {
     /// The preferred leaders at the last check.
@@ -46,53 +52,57 @@ struct Returns {
     /// Shards that an operator gave to another node since: they move at once.
     ordered: BTreeSet<u32>,
     asked: BTreeMap<u32, Instant>,
+    /// When this node last gave its leaderships up for a full disk.
+    left_at: Option<Instant>,
 }
 
-/// Transfers shards that this node leads to their intended leaders, until the node stops: the preferred leader, or else
-/// the node that leads the metadata shard. A node whose disk is full leads no shard if others can, and neither
-/// does one with a broken link, or with a replica under repair.
-pub(crate) async fn keep_leaderships(node: Arc<Node>, stop: CancellationToken) {
-    let mut left_at: Option<Instant> = None;
-    let mut returns = Returns::default();
-    while !stop.is_cancelled() {
-        ask_peers_for_time(&node).await;
-        let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
-        if is_full && left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE) {
-            leave(&node).await;
-            left_at = Some(Instant::now());
-        }
-        returns.note_changes(node.catalog());
-        returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
-        let catalog = node.catalog();
-        let better = node.cluster().better_connected();
-        let leader = node
-            .leader_elsewhere(0)
-            .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
-        for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-            let cluster = node.cluster();
-            let own = cluster.fitness(node.node_id(), handle.number);
-            let is_fit = |other: u64| cluster.fitness(other, handle.number) >= own;
-            if let Some(fitter) = cluster.fitter_voter(&handle) {
-                hand_over(&node, &handle, fitter.member.node_id).await;
-            } else if let Some((better, _)) = better.as_ref().filter(|(it, _)| is_fit(*it)) {
-                hand_over(&node, &handle, *better).await;
-            } else if let Some(preferred) = catalog.leaders.get(&handle.number) {
-                if is_fit(*preferred) {
-                    returns.give_back(&node, &handle, *preferred).await;
-                }
-            } else if let Some(leader) = leader.as_ref().filter(|it| is_fit(it.node_id))
-                && !node.shards().has_row(handle.number)
-            {
-                // It may have become the leader of the metadata shard before it had a vote in this one.
-                let _late =
-                    timeout(TRANSFER_TIME_MAX, let_lead(&node, &handle, leader.node_id)).await;
+/// Moves leaderships to their intended nodes, and lets unfit replicas lead where no other can.
+pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
+    tasks.repeat(Task::new("move leaderships", PAUSE), Returns::default(), |node, returns| {
+        Box::pin(move_leaderships(node, returns))
+    });
+    tasks.repeat(Task::new("lead as the last resort", PAUSE), BTreeMap::new(), |node, checks| {
+        Box::pin(lead_as_last_resort(node, checks))
+    });
+}
+
+/// Transfers shards that this node leads to their intended leaders: the preferred leader, or else the node that leads the
+/// metadata shard. A node whose disk is full leads no shard if others can, and neither does one with a broken link, or
+/// with a replica under repair.
+async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
+    ask_peers_for_time(node).await;
+    let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
+    if is_full && returns.left_at.is_none_or(|at| at.elapsed() > FULL_DISK_PAUSE) {
+        leave(node).await;
+        returns.left_at = Some(Instant::now());
+    }
+    returns.note_changes(node.catalog());
+    returns.ordered.retain(|shard| node.shard(*shard).is_ok_and(|handle| handle.leads_group()));
+    let catalog = node.catalog();
+    let better = node.cluster().better_connected();
+    let leader = node
+        .leader_elsewhere(0)
+        .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
+    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+        let cluster = node.cluster();
+        let own = cluster.fitness(node.node_id(), handle.number);
+        let is_fit = |other: u64| cluster.fitness(other, handle.number) >= own;
+        if let Some(fitter) = cluster.fitter_voter(&handle) {
+            hand_over(node, &handle, fitter.member.node_id).await;
+        } else if let Some((better, _)) = better.as_ref().filter(|(it, _)| is_fit(*it)) {
+            hand_over(node, &handle, *better).await;
+        } else if let Some(preferred) = catalog.leaders.get(&handle.number) {
+            if is_fit(*preferred) {
+                returns.give_back(node, &handle, *preferred).await;
             }
-        }
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = stop.cancelled() => {}
+        } else if let Some(leader) = leader.as_ref().filter(|it| is_fit(it.node_id))
+            && !node.shards().has_row(handle.number)
+        {
+            // It may have become the leader of the metadata shard before it had a vote in this one.
+            let _late = timeout(TRANSFER_TIME_MAX, let_lead(node, &handle, leader.node_id)).await;
         }
     }
+    Ok(Next::Pause)
 }
 
 impl Returns {
@@ -164,31 +174,25 @@ pub(crate) async fn leave(node: &Node) {
 
 /// Lets a drained or damaged replica lead a shard that no other can lead, until another replica has caught up. Its
 /// node may be the only one that runs and has the last writes.
-pub(crate) async fn lead_as_last_resort(node: Arc<Node>, stop: CancellationToken) {
-    let mut without_leader = BTreeMap::<u32, u32>::new();
-    while !stop.is_cancelled() {
-        for handle in node.shards().local() {
-            let checks = without_leader.entry(handle.number).or_default();
-            if !handle.is_drained() && !handle.group.is_damaged() {
-                continue;
-            }
-            if handle.leads_group() {
-                if let Some(next) = next_leader(&node, &handle).filter(|_| handle.is_drained()) {
-                    hand_over(&node, &handle, next).await;
-                }
-            } else if handle.group.read_barrier().await.is_ok() {
-                *checks = 0;
-                handle.group.set_stands_in(false);
-            } else {
-                *checks += 1;
-                handle.group.set_stands_in(*checks >= CHECKS_WITHOUT_LEADER);
-            }
+async fn lead_as_last_resort(node: &Node, without_leader: &mut BTreeMap<u32, u32>) -> Step {
+    for handle in node.shards().local() {
+        let checks = without_leader.entry(handle.number).or_default();
+        if !handle.is_drained() && !handle.group.is_damaged() {
+            continue;
         }
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = stop.cancelled() => {}
+        if handle.leads_group() {
+            if let Some(next) = next_leader(node, &handle).filter(|_| handle.is_drained()) {
+                hand_over(node, &handle, next).await;
+            }
+        } else if handle.group.read_barrier().await.is_ok() {
+            *checks = 0;
+            handle.group.set_stands_in(false);
+        } else {
+            *checks += 1;
+            handle.group.set_stands_in(*checks >= CHECKS_WITHOUT_LEADER);
         }
     }
+    Ok(Next::Pause)
 }
 
 /// Returns the other node that is best placed to lead a shard: it runs, is sound, and has the most entries.

@@ -5,21 +5,20 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::{ErrorCode, command::CollectionProperties};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::{
     Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_missing,
 };
 use crate::{
-    Node, NodeError, VERSION,
+    NodeError, VERSION,
     catalog::{
         Turn,
         levels::{CLUSTER_ROW, LEVEL, PROPERTY, level_of},
@@ -27,6 +26,7 @@ use crate::{
     core::Phase,
     outcome::Failure,
     raft::Replica,
+    tasks::{Next, Task, Tasks},
 };
 
 /// Interval of checks whether the level can be raised.
@@ -69,21 +69,19 @@ pub(crate) fn check_stored_level(catalog: &Catalog) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::NewerFormat, reason, "start the node with the newer release".to_owned()))
 }
 
-/// Raises the level when an upgrade has ended, as long as the node runs.
-pub(crate) async fn keep_level(node: Arc<Node>, stop: CancellationToken) {
-    let raising = async {
-        while level_of(&node.catalog()) < LEVEL {
-            tokio::time::sleep(PAUSE).await;
-            if let Err(failure) = node.cluster().raise_if_reported().await {
-                debug!(%failure, "cannot raise the level of the cluster; will retry");
+/// Raises the level when an upgrade has ended.
+pub(crate) fn keep_level(tasks: &mut Tasks) {
+    // Not cancellable: the catalogue's lock must be held while an entry is pending.
+    let task = Task::new("raise the level of the cluster", PAUSE).delayed();
+    tasks.repeat(task, (), |node, ()| {
+        Box::pin(async move {
+            if node.cluster().has_level(LEVEL) {
+                return Ok(Next::Never);
             }
-        }
-    };
-    // Not cancelled in the middle of a write: the catalogue's lock must be held while an entry is pending.
-    tokio::select! {
-        () = raising => {}
-        _lock = async { stop.cancelled().await; node.catalog_lock().lock().await } => {}
-    }
+            node.cluster().raise_if_reported().await?;
+            Ok(Next::Pause)
+        })
+    });
 }
 
 impl Cluster<'_> {

@@ -53,7 +53,7 @@ pub(super) use ends::check_directory;
 pub(super) use intake::admit_candidates;
 pub(super) use joining::stay_member;
 pub(super) use layout_upkeep::keep_layout;
-pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
+pub(super) use leaders::{keep_leaderships, leave};
 pub(super) use levels::{check_stored_level, keep_level};
 pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};

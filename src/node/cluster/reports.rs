@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    future::ready,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -9,7 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
-use tokio_util::sync::CancellationToken;
+use tokio::task::JoinSet;
 
 use super::Cluster;
 use crate::{
@@ -17,6 +18,7 @@ use crate::{
     placement::Leader,
     raft::{Member, Replica},
     shards::ShardHandle,
+    tasks::{Next, Task, Tasks},
 };
 
 /// Interval of checks whether this node has news for the others.
@@ -66,22 +68,33 @@ pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64>
 
 /// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have, and when one of
 /// its replicas is found damaged or is sound again.
-pub(crate) async fn announce_changes(node: Arc<Node>, stop: CancellationToken) {
-    let mut announced = (Vec::new(), Vec::new());
-    // A node that does not answer must not delay the next announcement.
-    let mut announcing = tokio::task::JoinSet::new();
-    while stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
+pub(crate) fn announce_changes(tasks: &mut Tasks) {
+    let task = Task::new("announce changes", PAUSE).delayed();
+    tasks.repeat(task, Announced::default(), |node, last| Box::pin(ready(Ok(last.renew(node)))));
+}
+
+#[derive(Debug, Default)]
+struct Announced {
+    /// The led shards with their terms, and the damaged shards.
+    news: (Vec<(u32, u64)>, Vec<u32>),
+    /// A node that does not answer must not delay the next announcement.
+    calls: JoinSet<()>,
+}
+
+impl Announced {
+    fn renew(&mut self, node: &Arc<Node>) -> Next {
         let led =
             node.shards().local().filter(|it| it.is_leading() && node.shards().has_row(it.number));
-        let led: Vec<(u32, u64)> = led.map(|handle| (handle.number, handle.term())).collect();
+        let led = led.map(|handle| (handle.number, handle.term())).collect();
         let damaged = node.shards().local().filter(|handle| handle.group.is_damaged());
-        let now = (led, damaged.map(|handle| handle.number).collect::<Vec<u32>>());
-        if now != announced {
-            announced = now;
-            let node = Arc::clone(&node);
-            announcing.spawn(async move { node.cluster().refresh_reports().await });
+        let news = (led, damaged.map(|handle| handle.number).collect());
+        if news != self.news {
+            self.news = news;
+            let node = Arc::clone(node);
+            self.calls.spawn(async move { node.cluster().refresh_reports().await });
         }
-        while announcing.try_join_next().is_some() {}
+        while self.calls.try_join_next().is_some() {}
+        Next::Pause
     }
 }
 

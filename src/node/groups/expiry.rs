@@ -1,10 +1,9 @@
 //! Deletes the groups that have had no member and no commit for `--group-expiry`.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tokio::time::Instant;
+use tracing::info;
 
 use super::{
     Change, CommitKey, Edit, RowEdit,
@@ -12,31 +11,38 @@ use super::{
     rows::{self, COLLECTION},
     store,
 };
-use crate::{Node, outcome::Failure};
+use crate::{
+    Node,
+    outcome::Failure,
+    tasks::{Next, Step, Task, Tasks},
+};
 
 /// The shortest and the longest interval of checks. Between them it is a tenth of the expiry.
 const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_hours(1));
 /// How long the deletion of one group may take.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Deletes the idle groups that this node coordinates, until `stop`.
-pub(crate) async fn expire_idle(node: Arc<Node>, stop: CancellationToken) {
-    let expiry = node.config().group_expiry;
-    let expiring = async {
-        while !expiry.is_zero() {
-            sleep((expiry / 10).clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1)).await;
-            for shard in store::terms(&node).into_keys() {
-                // The next round tries again.
-                for name in store::names_in(&node, shard).await.unwrap_or_default() {
-                    if let Err(failure) = expire(&node, shard, &name, expiry).await {
-                        debug!(group = name, %failure, "cannot check whether a group has expired");
-                    }
-                    tokio::task::coop::consume_budget().await;
-                }
-            }
+/// Deletes the idle groups that this node coordinates.
+pub(crate) fn expire_idle(tasks: &mut Tasks) {
+    let expiry = tasks.owner.config().group_expiry;
+    if !expiry.is_zero() {
+        let pause = (expiry / 10).clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
+        let task = Task::new("delete idle groups", pause).delayed().cancellable();
+        tasks.repeat(task, expiry, |node, expiry| Box::pin(expire_all(node, *expiry)));
+    }
+}
+
+async fn expire_all(node: &Node, expiry: Duration) -> Step {
+    let mut result = Ok(());
+    for shard in store::terms(node).into_keys() {
+        // The next round tries again.
+        for name in store::names_in(node, shard).await.unwrap_or_default() {
+            result = result.and(expire(node, shard, &name, expiry).await);
+            tokio::task::coop::consume_budget().await;
         }
-    };
-    stop.run_until_cancelled(expiring).await;
+    }
+    result?;
+    Ok(Next::Pause)
 }
 
 async fn expire(node: &Node, shard: u32, name: &str, expiry: Duration) -> Result<(), Failure> {

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use prkdb_storage::dir::DataDir;
-use tokio::{runtime::Handle, task::JoinHandle};
-use tokio_util::sync::CancellationToken;
+use tokio::runtime::Handle;
 
 use super::sync_time;
 use crate::{
@@ -16,15 +15,15 @@ use crate::{
         Host, own_replica,
         recovery::{Found, Open},
     },
+    tasks::Tasks,
     threads::off_runtime,
 };
 
 /// The background work of a node.
 pub(crate) struct Booted {
     node: Arc<Node>,
-    tasks: Vec<JoinHandle<()>>,
+    tasks: Tasks,
     scrubber: Scrubber,
-    stop: CancellationToken,
 }
 
 /// Starts the shards and the tasks. With `begins` the node's replicas are the first ones of the cluster.
@@ -82,31 +81,33 @@ pub(crate) async fn start(
         }
     }
     node.cluster().resume_repairs();
-    let stop = CancellationToken::new();
-    let tasks = vec![
-        tokio::spawn(cluster::keep_replicas_sound(Arc::clone(node), fatal.clone(), stop.clone())),
-        tokio::spawn(cluster::keep_layout(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::announce_changes(Arc::clone(node), stop.clone())),
-        tokio::spawn(crate::groups::keep_remote_lags(Arc::clone(node), stop.clone())),
-        tokio::spawn(crate::groups::expire_idle(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::admit_candidates(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::keep_leaderships(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::lead_as_last_resort(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::stay_member(Arc::clone(node), fatal.clone(), stop.clone())),
-        tokio::spawn(cluster::keep_addresses(Arc::clone(node), stop.clone())),
-        tokio::spawn(cluster::keep_level(Arc::clone(node), stop.clone())),
-        tokio::spawn(catalog::announce_renames(Arc::clone(node), stop.clone())),
-        tokio::spawn(crate::reshape::finish_splits_and_moves(Arc::clone(node), stop.clone())),
-        tokio::spawn(crate::transactions::keep(Arc::clone(node), stop.clone())),
-        tokio::spawn(crate::archive::keep(Arc::clone(node), stop.clone())),
-        tokio::spawn(clock_offset::keep(Arc::clone(node), Arc::clone(directory), stop.clone())),
-    ];
+    let tasks = start_tasks(node, directory, fatal);
     let scrubber = Scrubber::start(node).map_err(|source| NodeError::Io {
         action: "start a thread that reads logs of",
         path: directory.path().to_path_buf(),
         source,
     })?;
-    Ok(Booted { node: Arc::clone(node), tasks, scrubber, stop })
+    Ok(Booted { node: Arc::clone(node), tasks, scrubber })
+}
+
+fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tasks {
+    let mut tasks = Tasks::new(Arc::clone(node), Arc::clone(&node.failing_tasks));
+    tasks.spawn(|node, stop| cluster::keep_replicas_sound(node, fatal.clone(), stop));
+    cluster::keep_layout(&mut tasks);
+    cluster::announce_changes(&mut tasks);
+    crate::groups::keep_remote_lags(&mut tasks);
+    crate::groups::expire_idle(&mut tasks);
+    cluster::admit_candidates(&mut tasks);
+    cluster::keep_leaderships(&mut tasks);
+    cluster::stay_member(&mut tasks, fatal.clone());
+    tasks.spawn(cluster::keep_addresses);
+    cluster::keep_level(&mut tasks);
+    tasks.spawn(catalog::announce_renames);
+    tasks.spawn(crate::reshape::finish_splits_and_moves);
+    crate::transactions::keep(&mut tasks);
+    tasks.spawn(crate::archive::keep);
+    clock_offset::keep(&mut tasks, Arc::clone(directory));
+    tasks
 }
 
 /// Returns whether the metadata shard has no replica but this node's.
@@ -123,11 +124,7 @@ fn is_alone(node: &Node, metadata: &Found<Open>) -> Result<bool, NodeError> {
 impl Booted {
     /// Ends the tasks, stops the shards, and releases the data directory.
     pub(crate) async fn stop(self) {
-        self.stop.cancel();
-        for task in self.tasks {
-            // A panic of the task has ended the process already.
-            let _ended = task.await;
-        }
+        self.tasks.stop().await;
         let _stopped = off_runtime("stop", move || self.scrubber.stop()).await;
         self.node.shards().stop_all().await;
     }

@@ -1,11 +1,10 @@
 //! Lets no transaction stay open: timeouts, ends that were interrupted, and records that no row knows.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use prkdb_proto::v1;
 use prkdb_types::command::{BeginTransaction, EndTransaction};
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::{
@@ -13,7 +12,11 @@ use super::{
     coordinator::{change, cluster, end_here, new_producer, now_ms},
     memory, store,
 };
-use crate::{Node, outcome::Failure};
+use crate::{
+    Node,
+    outcome::Failure,
+    tasks::{Next, Step, Task, Tasks},
+};
 
 /// Interval of the checks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -24,44 +27,34 @@ const IDS_AT_ONCE: usize = 256;
 /// `status` reports a transaction that has outlived its timeout by this much.
 const STUCK_MS: i64 = 5000;
 
-/// Runs until `stop`.
-pub(crate) async fn keep(node: Arc<Node>, stop: CancellationToken) {
-    let coordinating = async {
-        loop {
-            if let Err(failure) = finish_due(&node).await {
-                debug!(%failure, "cannot check the transactions; will retry");
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
-    let leading = async {
-        loop {
-            for handle in node.shards().local().filter(|handle| handle.is_leading()) {
-                node.transactions.requests.lead((handle.number, handle.term()));
-                if let Err(failure) = abort_unknown(&node, handle.number).await {
-                    debug!(shard = handle.number, %failure, "cannot check the open transactions; will retry");
-                }
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
-    let forgetting = async {
-        let (bytes_max, mut warned) = (node.config().transactional_id_memory, None);
-        loop {
-            if let Err(failure) = memory::make_room(&node, bytes_max, &mut warned).await {
-                debug!(%failure, "cannot remove idle transactional ids; will retry");
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
-    };
-    stop.run_until_cancelled(async { tokio::join!(coordinating, leading, forgetting) }).await;
+/// Starts the checks.
+pub(crate) fn keep(tasks: &mut Tasks) {
+    let task = |name| Task::new(name, INTERVAL).cancellable();
+    tasks.repeat(task("finish transactions"), (), |node, ()| Box::pin(finish_due(node)));
+    tasks.repeat(task("check open transactions"), (), |node, ()| Box::pin(check_open(node)));
+    tasks.repeat(task("remove idle transactional ids"), None, |node, warned| {
+        Box::pin(async move {
+            memory::make_room(node, node.config().transactional_id_memory, warned).await?;
+            Ok(Next::Pause)
+        })
+    });
+}
+
+async fn check_open(node: &Node) -> Step {
+    let mut result = Ok(());
+    for handle in node.shards().local().filter(|handle| handle.is_leading()) {
+        node.transactions.requests.lead((handle.number, handle.term()));
+        result = result.and(abort_unknown(node, handle.number).await);
+    }
+    result?;
+    Ok(Next::Pause)
 }
 
 /// Aborts the transactions that have timed out or were restored, and completes those that are decided.
-async fn finish_due(node: &Node) -> Result<(), Failure> {
+async fn finish_due(node: &Node) -> Step {
     if !node.shard(0)?.is_leading() {
         node.transactions.resign();
-        return Ok(());
+        return Ok(Next::Pause);
     }
     let now_ms = now_ms(node)?;
     let is_due =
@@ -88,7 +81,7 @@ async fn finish_due(node: &Node) -> Result<(), Failure> {
         }
     };
     stream::iter(due).for_each_concurrent(IDS_AT_ONCE, finish).await;
-    Ok(())
+    Ok(Next::Pause)
 }
 
 /// Aborts the open transactions of a shard that no coordinator would end, such as those of a shard that was restored
@@ -171,6 +164,8 @@ pub(crate) fn stuck(node: &Node) -> Option<v1::Reason> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use prkdb_storage::{
         kv::catalog::CollectionEntry,
         sequencer::{PendingBatch, WriteRequest},
