@@ -42,6 +42,7 @@ mod machine;
 pub mod metrics;
 mod monitoring;
 pub mod outcome;
+mod peers;
 mod placement;
 pub mod problems;
 mod proposer;

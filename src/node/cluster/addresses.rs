@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use super::introduction::NO_ANSWER;
+use super::introduction::Unanswered;
 use crate::{Node, raft::Replica};
 
 /// How often the members are asked.
@@ -30,8 +30,8 @@ enum Found {
 
 async fn ask(node: &Node, replica: u64, place: &str) -> Found {
     match node.cluster().introduce(place).await {
-        Err(reason) if reason == NO_ANSWER => Found::Silent,
-        Err(_) => Found::No,
+        Err(Unanswered::Silent) => Found::Silent,
+        Err(Unanswered::Failed(_)) => Found::No,
         Ok(reply) => {
             let is_it = reply.from.is_some_and(|from| {
                 let runs = from.replicas.iter().any(|one| one.replica == replica);
@@ -86,12 +86,12 @@ async fn search_for(
     let before = node.connections().address(&member);
     match ask(node, id, &before).await {
         Found::Yes => {
-            node.connections().set_down(member.node_id, false);
+            node.peers().set_down(member.node_id, false);
             return None;
         }
         Found::Silent => {
             let since = silent_since.copied().unwrap_or_else(Instant::now);
-            node.connections().set_down(member.node_id, since.elapsed() >= PAUSE);
+            node.peers().set_down(member.node_id, since.elapsed() >= PAUSE);
             if since.elapsed() < SILENCE_TIME_MAX {
                 return Some((id, since));
             }
@@ -100,13 +100,13 @@ async fn search_for(
     }
     let named = node.config().peers.iter().find(|(node_id, _)| *node_id == member.node_id);
     let mut places = vec![member.address.clone()];
-    places.extend(node.connections().announced(member.node_id));
+    places.extend(node.peers().announced(member.node_id));
     places.extend(named.map(|(_, address)| address.clone()));
     let found = find_replica(node, id, &places).await;
-    node.connections().set_down(member.node_id, found.is_none());
+    node.peers().set_down(member.node_id, found.is_none());
     if let Some(found) = found {
         info!(node = member.node_id, from = before, to = found, "a node has moved");
-        node.connections().set_address(member.node_id, found);
+        node.peers().set_address(member.node_id, found);
     }
     None
 }

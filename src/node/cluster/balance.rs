@@ -8,7 +8,7 @@ use prkdb_proto::v1;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, changes::refused, introduction::NO_ANSWER, leaders::hand_over};
+use super::{Cluster, changes::refused, introduction::Unanswered, leaders::hand_over};
 use crate::{
     Node,
     catalog::{Turn, levels::LEVEL_OF_LEADERS},
@@ -144,7 +144,10 @@ impl Cluster<'_> {
             let from = match self.introduce(&address).await {
                 Ok(reply) => reply.from.unwrap_or_default(),
                 Err(reason) => {
-                    let reason = if reason == NO_ANSWER { "does not answer" } else { &reason };
+                    let reason = match &reason {
+                        Unanswered::Silent => "does not answer",
+                        Unanswered::Failed(reason) => reason,
+                    };
                     let message = format!("node {node} ({address}): {reason}");
                     return Err(
                         refused(message).with_hint("start it, or take it out: prkdb member remove")
@@ -153,7 +156,7 @@ impl Cluster<'_> {
             };
             if from.node_id == node && from.cluster_id == self.node.cluster_id().as_slice() {
                 // A node that has just started would otherwise get no replica.
-                self.node.connections().set_down(node, false);
+                self.node.peers().set_down(node, false);
             }
             if from.level < LEVEL_OF_LEADERS {
                 let message =

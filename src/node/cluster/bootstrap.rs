@@ -69,7 +69,7 @@ async fn ask_all(node: &Node) -> Vec<Met> {
     peers.extend(members);
     let asked = peers.iter().map(async |(id, address)| {
         // Both are kept for messages.
-        (*id, address.clone(), node.cluster().introduce(address).await)
+        (*id, address.clone(), node.cluster().introduce(address).await.map_err(|it| it.to_string()))
     });
     let met: Vec<Met> = futures_util::future::join_all(asked).await;
     let said = met.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref());

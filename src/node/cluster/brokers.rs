@@ -3,34 +3,24 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicU64},
+    sync::{OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::Cluster;
 
 /// How often the other nodes are asked.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that is silent for this long is no longer advertised to clients.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The advertised Kafka addresses.
+/// The Kafka listeners of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Brokers {
-    /// One for each listener.
+    /// The advertised address of each.
     own: OnceLock<Vec<String>>,
     connections: AtomicU64,
-    /// By node id, with the time of the last answer.
-    others: Mutex<BTreeMap<u64, (Vec<String>, Instant)>>,
-}
-
-impl Brokers {
-    fn others(&self) -> MutexGuard<'_, BTreeMap<u64, (Vec<String>, Instant)>> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<'a> Cluster<'a> {
@@ -59,11 +49,12 @@ impl<'a> Cluster<'a> {
 
     /// Returns the address of one Kafka listener of each node that is up and has it, by node id.
     pub fn brokers(self, listener: usize) -> BTreeMap<u64, String> {
-        let others = self.brokers.others();
-        let others = others.iter().map(|(id, (addresses, _))| (*id, addresses.as_slice()));
-        let all = others.chain([(self.node.node_id(), self.kafka_addresses())]);
-        let all = all.filter_map(|(id, addresses)| Some((id, addresses.get(listener)?.clone())));
-        all.filter(|(_, address)| !address.is_empty()).collect()
+        let mut all = self.node.peers().brokers(listener);
+        all.extend(
+            self.kafka_addresses().get(listener).map(|own| (self.node.node_id(), own.clone())),
+        );
+        all.retain(|_, address| !address.is_empty());
+        all
     }
 
     /// Returns the rack of a node, if it has named one.
@@ -87,7 +78,7 @@ impl<'a> Cluster<'a> {
             let is_there = |node: &&u64| **node == self.node.node_id() || answered.contains(node);
             // A node that is cut off still names the others: its clients may reach them. Only these answers tell in time.
             if voters.iter().filter(is_there).count() > voters.len() / 2 {
-                self.brokers.others().retain(|_, (_, answered)| answered.elapsed() < SILENCE_MAX);
+                self.node.peers().expire_brokers();
             }
             sleep(ASK_INTERVAL).await;
         }
@@ -98,7 +89,7 @@ impl<'a> Cluster<'a> {
         let answer = self.introduce(address).await.ok()?.from;
         let from = answer.filter(|from| *from.cluster_id == self.node.cluster_id())?;
         let addresses = [vec![from.kafka_address], from.further_kafka_addresses].concat();
-        self.brokers.others().insert(from.node_id, (addresses, Instant::now()));
+        self.node.peers().note_broker(from.node_id, addresses);
         Some(from.node_id)
     }
 }

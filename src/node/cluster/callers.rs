@@ -71,15 +71,16 @@ impl Cluster<'_> {
         let (connections, metadata) = (self.node.connections(), self.node.shards().get(0));
         let members =
             metadata.map(|it| it.replicas()).unwrap_or_default().into_iter().map(|it| it.member);
-        let calls =
-            members.filter(|member| connections.is_down(member.node_id)).map(async |member| {
+        let calls = members.filter(|member| connections.peers.is_down(member.node_id)).map(
+            async |member| {
                 loop {
                     sleep(CALL_INTERVAL).await;
                     if self.introduce(&connections.address(&member)).await.is_ok() {
                         return;
                     }
                 }
-            });
+            },
+        );
         join_all(calls).await;
         std::future::pending::<()>().await;
     }

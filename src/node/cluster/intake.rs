@@ -125,7 +125,7 @@ async fn reached(node: &Node, candidates: Vec<Candidate>) -> Vec<Candidate> {
         let places =
             [node.connections().address(&candidate.member), candidate.member.address.clone()];
         let found = find_replica(node, candidate.replica, &places).await?;
-        node.connections().set_address(candidate.member.node_id, found);
+        node.peers().set_address(candidate.member.node_id, found);
         Some(candidate)
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()

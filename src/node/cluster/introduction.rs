@@ -14,10 +14,17 @@ use crate::{
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;
-/// Message for a peer whose introduction times out.
-pub(super) const NO_ANSWER: &str = "no answer";
 /// Time limit of a peer's introduction.
 const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Why a peer has not introduced itself.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unanswered {
+    #[error("no answer")]
+    Silent,
+    #[error("{0}")]
+    Failed(String),
+}
 
 /// Returns the number of data shards that every node of a member's cluster has.
 pub(super) fn data_shards_everywhere(member: &v1::Introduction) -> u32 {
@@ -91,25 +98,24 @@ impl Cluster<'_> {
     }
 
     /// Exchanges introductions with the node at an address.
-    pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, String> {
+    pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, Unanswered> {
         let mut client = self
             .node
             .connections()
             .at(address, Purpose::Control)
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| Unanswered::Failed(error.to_string()))?;
         let request = v1::IntroduceRequest { from: Some(self.introduction()) };
         let asked = tokio::time::timeout(INTRODUCTION_TIME_MAX, client.introduce(request)).await;
-        let replied = asked.map_err(|_| NO_ANSWER.to_owned())?;
-        let reply = replied.map_err(|status| status.message().to_owned())?.into_inner();
+        let replied = asked.map_err(|_| Unanswered::Silent)?;
+        let reply =
+            replied.map_err(|status| Unanswered::Failed(status.message().to_owned()))?.into_inner();
         if let Some((peer, fence)) = reply.from.as_ref().zip(reply.fence.as_ref()) {
             self.node.fencing().offer(peer.cluster_id.clone(), fence.clone());
         }
         if let Some(peer) =
             reply.from.as_ref().filter(|peer| *peer.cluster_id == self.node.cluster_id())
         {
-            self.levels.note(peer);
-            self.note_links(peer);
-            self.note_report(peer);
+            self.node.peers().note_answer(peer.clone(), &self.down());
         }
         Ok(reply)
     }

@@ -201,7 +201,7 @@ pub(super) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
     others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
     let rank = |replica: &Replica| {
         let id = replica.member.node_id;
-        let runs = !node.connections().is_down(id) && handle.is_near(replica);
+        let runs = !node.peers().is_down(id) && handle.is_near(replica);
         (runs, node.cluster().fitness(id, handle.number), replica.matched)
     };
     others.into_iter().max_by_key(rank).map(|replica| replica.member.node_id)

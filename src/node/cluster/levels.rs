@@ -3,11 +3,7 @@
 //! The leader of the metadata shard raises it when every member has reported a higher one. From then on the
 //! features of that level are used, and older nodes are refused.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
@@ -31,20 +27,6 @@ use crate::{
 
 /// Interval of checks whether the level can be raised.
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// The level that each other node reported last, by node id.
-#[derive(Debug, Default)]
-pub(super) struct Levels(Mutex<BTreeMap<u64, u32>>);
-
-impl Levels {
-    fn reported(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn note(&self, peer: &v1::Introduction) {
-        self.reported().insert(peer.node_id, peer.level);
-    }
-}
 
 /// Refuses a node that lacks the cluster's level. The level of this release does not matter: it is higher during an
 /// upgrade.
@@ -107,7 +89,7 @@ impl Cluster<'_> {
             let (node, address) =
                 (replica.member.node_id, self.node.connections().address(&replica.member));
             let state = match self.introduce(&address).await {
-                Ok(_) if self.levels.reported().get(&node) >= Some(&needed) => continue,
+                Ok(_) if self.node.peers().level(node) >= needed => continue,
                 Ok(_) => "runs an older one",
                 Err(_) => "does not answer",
             };
@@ -139,9 +121,7 @@ impl Cluster<'_> {
         {
             return Ok(());
         }
-        let reported = |replica: &Replica| {
-            self.levels.reported().get(&replica.member.node_id).copied().unwrap_or(0)
-        };
+        let reported = |replica: &Replica| node.peers().level(replica.member.node_id);
         let lowest = others.iter().map(reported).fold(LEVEL, u32::min);
         self.require_level(&Turn::take(node).await?, lowest, "a higher level").await
     }
@@ -155,6 +135,8 @@ impl Cluster<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn storing(level: u32) -> Catalog {

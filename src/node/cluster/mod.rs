@@ -62,10 +62,10 @@ pub(super) use repair::{Repair, keep_replicas_sound};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
 
-use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
+use self::{admission::Candidates, brokers::Brokers, joining::Adoption};
 use crate::Node;
 
-/// What a node remembers about the other nodes.
+/// The state of joins, changes and repairs. What other nodes have said is in [`crate::peers`].
 #[derive(Debug, Default)]
 pub(crate) struct ClusterState {
     candidates: Candidates,
@@ -73,9 +73,6 @@ pub(crate) struct ClusterState {
     member_changes: tokio::sync::Mutex<()>,
     brokers: Brokers,
     callers: callers::Callers,
-    levels: Levels,
-    links: links::Links,
-    reports: reports::Reports,
     repairs: repair::Repairs,
 }
 
@@ -89,36 +86,12 @@ pub struct Cluster<'a> {
     member_changes: &'a tokio::sync::Mutex<()>,
     brokers: &'a Brokers,
     callers: &'a callers::Callers,
-    levels: &'a Levels,
-    links: &'a links::Links,
-    reports: &'a reports::Reports,
     pub(crate) repairs: &'a repair::Repairs,
 }
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self {
-            candidates,
-            adoption,
-            member_changes,
-            brokers,
-            callers,
-            levels,
-            links,
-            reports,
-            repairs,
-        } = self;
-        Cluster {
-            node,
-            candidates,
-            adoption,
-            member_changes,
-            brokers,
-            callers,
-            levels,
-            links,
-            reports,
-            repairs,
-        }
+        let Self { candidates, adoption, member_changes, brokers, callers, repairs } = self;
+        Cluster { node, candidates, adoption, member_changes, brokers, callers, repairs }
     }
 }

@@ -161,7 +161,7 @@ impl Cluster<'_> {
             let reason = format!("the leader does not reach the node at {}", member.address);
             return Err(reply(State::Blocked, reason));
         };
-        self.node.connections().set_address(member.node_id, found);
+        self.node.peers().set_address(member.node_id, found);
         Ok(())
     }
 

@@ -1,14 +1,8 @@
 //! What other nodes say about their replicas and disks, which shards they lead, and which of them are fit to.
 
-use std::{
-    collections::BTreeMap,
-    future::ready,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use tokio::task::JoinSet;
 
@@ -23,10 +17,6 @@ use crate::{
 
 /// Interval of checks whether this node has news for the others.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// The last introduction of each other node, by node id.
-#[derive(Debug, Default)]
-pub(super) struct Reports(Mutex<BTreeMap<u64, Arc<v1::Introduction>>>);
 
 #[derive(Clone, Debug, Default)]
 struct Report {
@@ -134,23 +124,12 @@ impl Cluster<'_> {
             .map_or((0, 0), |it| (it.free, it.total))
     }
 
-    /// Keeps what another node of this cluster says about itself.
-    pub(crate) fn note_report(self, peer: &v1::Introduction) {
-        lock(&self.reports.0).insert(peer.node_id, Arc::new(peer.clone()));
-    }
-
-    /// Forgets what a lost node has said, such as which shards it leads.
-    pub(super) fn forget_report(self, node_id: u64) {
-        lock(&self.reports.0).remove(&node_id);
-        self.node.connections().set_down(node_id, true);
-    }
-
     /// Exchanges introductions with every member that is up.
     pub(super) async fn refresh_reports(self) {
         let others = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();
         let others = others.into_iter().map(|replica| replica.member).filter(|member| {
             ![0, self.node.node_id()].contains(&member.node_id)
-                && !self.node.connections().is_down(member.node_id)
+                && !self.node.peers().is_down(member.node_id)
         });
         join_all(
             others.map(async |member| {
@@ -167,7 +146,7 @@ impl Cluster<'_> {
             node_id: peer.node_id,
             is_standby: false,
         };
-        lock(&self.reports.0).values().map(member).collect()
+        self.node.peers().reports().iter().map(member).collect()
     }
 
     /// Returns what a node has last said about itself.
@@ -175,7 +154,7 @@ impl Cluster<'_> {
         if node_id == self.node.node_id() {
             return Some(Arc::new(self.introduction()));
         }
-        lock(&self.reports.0).get(&node_id).cloned()
+        self.node.peers().report(node_id)
     }
 
     /// Returns the last report of another node that is up and leads a shard.
@@ -184,12 +163,8 @@ impl Cluster<'_> {
         shard: u32,
         read: impl FnOnce(&v1::Introduction, &v1::ClusterShard) -> T,
     ) -> Option<T> {
-        let reports = lock(&self.reports.0);
-        let claims = reports.values().filter_map(|peer| {
-            let led = peer.led.iter().find(|led| led.shard == shard)?;
-            (!self.node.connections().is_down(peer.node_id)).then_some((peer, led))
-        });
-        claims.max_by_key(|(_, led)| led.term).map(|(peer, led)| read(peer, led))
+        let peer = self.node.peers().leader_of(shard)?;
+        Some(read(&peer, peer.led.iter().find(|led| led.shard == shard)?))
     }
 
     /// Returns the other node that leads a shard, by the reports.
@@ -200,9 +175,8 @@ impl Cluster<'_> {
     /// Returns some other node that is up and serves a shard, by the reports.
     pub(crate) fn reported_holder(self, shard: u32) -> Option<Leader> {
         let nodes = self.node.nodes_of_shard(shard);
-        let up = nodes.iter().filter(|node| !self.node.connections().is_down(**node));
-        let reports = lock(&self.reports.0);
-        up.filter_map(|node| reports.get(node)).find_map(|peer| self.holder(peer, shard))
+        let up = nodes.iter().filter(|node| !self.node.peers().is_down(**node));
+        up.filter_map(|node| self.node.peers().report(*node)).find_map(|it| self.holder(&it, shard))
     }
 
     pub(super) fn holder(self, peer: &v1::Introduction, shard: u32) -> Option<Leader> {
@@ -218,15 +192,15 @@ impl Cluster<'_> {
 
     /// Returns whether another node has reported a replica of a shard.
     pub(super) fn is_reported(self, shard: u32) -> bool {
-        let reports = lock(&self.reports.0);
-        let mut up = reports.values().filter(|peer| self.is_up(peer.node_id));
+        let reports = self.node.peers().reports();
+        let mut up = reports.iter().filter(|peer| self.is_up(peer.node_id));
         up.any(|peer| serving(&peer.replicas, shard).is_some())
     }
 
     /// Returns whether a node is a member, and answers this one.
     pub(crate) fn is_up(self, node_id: u64) -> bool {
         node_id == self.node.node_id()
-            || (!self.node.connections().is_down(node_id)
+            || (!self.node.peers().is_down(node_id)
                 && self.members().iter().any(|member| member.node_id == node_id))
     }
 
@@ -234,11 +208,11 @@ impl Cluster<'_> {
         if node_id == self.node.node_id() {
             return Report { replicas: self.own_reports(), is_ready: self.ready_ms() > 0 };
         }
-        let report = |peer: &Arc<v1::Introduction>| Report {
+        let report = |peer: Arc<v1::Introduction>| Report {
             replicas: peer.replicas.clone(),
             is_ready: peer.ready_ms > 0,
         };
-        lock(&self.reports.0).get(&node_id).map(report).unwrap_or_default()
+        self.node.peers().report(node_id).map(report).unwrap_or_default()
     }
 
     /// Returns the id of another node's replica of a shard, if it has reported one.
@@ -267,8 +241,7 @@ impl Cluster<'_> {
             let node = replica.member.node_id;
             let report = self.report_of(node);
             let fitness = report.fitness(handle.number);
-            let can_lead =
-                replica.is_voter && report.is_ready && !self.node.connections().is_down(node);
+            let can_lead = replica.is_voter && report.is_ready && !self.node.peers().is_down(node);
             (can_lead && fitness > own)
                 .then_some(((handle.is_near(&replica), fitness, replica.matched), replica))
         });

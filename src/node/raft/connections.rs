@@ -5,7 +5,7 @@ use std::{
     fmt::Debug,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU8, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use super::membership::Member;
 use crate::{
     config::{CONNECTION_STREAMS_MAX, WINDOW_BYTES},
     fence::{Channel, Fencing},
+    peers::Peers,
 };
 
 /// Time limit for connecting.
@@ -31,9 +32,6 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Largest message between nodes: an entry and what it is wrapped in, and entries of a mebibyte at once.
 const MESSAGE_BYTES_MAX: usize = 80 << 20;
-
-/// Maximum number of nodes whose announced address is remembered.
-const ANNOUNCED_MAX: usize = 1024;
 
 /// The purpose of a connection between two nodes. Each has its own, so that no heartbeat waits behind entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,15 +70,10 @@ pub(crate) struct PeerConnections {
     security: Option<Arc<dyn Dial>>,
     /// Decides which nodes may talk to this one.
     pub(crate) fencing: Arc<Fencing>,
-    /// Addresses that override those in the membership.
-    addresses: Mutex<BTreeMap<u64, String>>,
-    /// Addresses that nodes announced; not verified.
-    announced: Mutex<BTreeMap<u64, String>>,
+    pub(crate) peers: Peers,
     channels: Mutex<BTreeMap<(String, Purpose), Channel>>,
     /// Counts forwarded requests.
     requests: AtomicU8,
-    /// Nodes that answer nowhere.
-    down: Mutex<BTreeSet<u64>>,
     /// When a node did not answer in time.
     silences: Mutex<BTreeMap<String, Instant>>,
     /// Nodes that accept no entries; each is logged once.
@@ -90,7 +83,9 @@ pub(crate) struct PeerConnections {
 impl PeerConnections {
     /// Creates an empty set of connections to nodes at these addresses.
     pub(crate) fn new(addresses: BTreeMap<u64, String>, security: Arc<dyn Dial>) -> Self {
-        Self { security: Some(security), addresses: Mutex::new(addresses), ..Self::default() }
+        let peers = Peers::default();
+        addresses.into_iter().for_each(|(node, address)| peers.set_address(node, address));
+        Self { security: Some(security), peers, ..Self::default() }
     }
 
     /// Returns a client of the node at an address. It connects when it is used.
@@ -157,45 +152,7 @@ impl PeerConnections {
 
     /// Returns where a member answers its peers.
     pub(crate) fn address(&self, member: &Member) -> String {
-        let known = self.addresses().get(&member.node_id).cloned();
-        known.unwrap_or_else(|| member.address.clone())
-    }
-
-    /// Changes the address of a node.
-    pub(crate) fn set_address(&self, node_id: u64, address: String) {
-        self.addresses().insert(node_id, address);
-    }
-
-    /// Notes whether a node answers.
-    pub(crate) fn set_down(&self, node_id: u64, is_down: bool) {
-        let mut down = self.down.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_down {
-            down.insert(node_id);
-        } else {
-            down.remove(&node_id);
-        }
-    }
-
-    /// Returns whether a node answers nowhere.
-    pub(crate) fn is_down(&self, node_id: u64) -> bool {
-        self.down.lock().unwrap_or_else(PoisonError::into_inner).contains(&node_id)
-    }
-
-    /// Stores the address that a node announced.
-    pub(crate) fn announce(&self, node_id: u64, address: &str) {
-        let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
-        if announced.len() < ANNOUNCED_MAX || announced.contains_key(&node_id) {
-            announced.insert(node_id, address.to_owned());
-        }
-    }
-
-    /// Returns the address that a node announced.
-    pub(crate) fn announced(&self, node_id: u64) -> Option<String> {
-        self.announced.lock().unwrap_or_else(PoisonError::into_inner).get(&node_id).cloned()
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.address(member.node_id).unwrap_or_else(|| member.address.clone())
     }
 
     /// Gives up the connections to a node that did not answer in time. TCP would wait for minutes where a firewall has

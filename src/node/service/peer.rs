@@ -106,11 +106,11 @@ impl Peer for PeerService {
             if peer.replica == 0 && node.fencing().number() > 0 {
                 fence = Some(v1::Fence::clone(&node.fencing().get()));
             }
-            node.connections().announce(peer.node_id, &peer.address);
+            node.peers().announce(peer.node_id, &peer.address);
             node.cluster().note_caller(&peer);
             // Of a process that is no member, for example a second one with a member's id, nothing is kept.
             if peer.replica != 0 && peer.cluster_id == node.cluster_id().as_slice() {
-                node.cluster().note_report(&peer);
+                node.peers().note_call(peer);
             }
         }
         let from = Some(node.cluster().introduction());

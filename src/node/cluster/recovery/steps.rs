@@ -187,7 +187,7 @@ async fn set_fence(node: &Arc<Node>, new: v1::Fence) -> Result<(), Failure> {
     // Shards are about to go back in time.
     node.figures.forget();
     node.confirmed_rows.forget();
-    lost.iter().for_each(|id| node.cluster().forget_report(*id));
+    lost.iter().for_each(|id| node.peers().forget(*id));
     warn!(number, ?lost, "recovery: the fence is stored");
     Ok(())
 }

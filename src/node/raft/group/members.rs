@@ -75,7 +75,7 @@ impl Group {
         let replicas = self.replicas();
         let voters: Vec<&Replica> = replicas.iter().filter(|replica| replica.is_voter).collect();
         let is_there = |replica: &&&Replica| {
-            replica.id == own || !self.links.connections.is_down(replica.member.node_id)
+            replica.id == own || !self.links.connections.peers.is_down(replica.member.node_id)
         };
         voters.iter().filter(is_there).count() <= voters.len() / 2
     }

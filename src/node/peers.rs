@@ -1,0 +1,172 @@
+//! The one table of what a node knows about other nodes: where they are, whether they answer, and what they have said.
+//!
+//! Does not know: who is a member, and how peers are asked.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use prkdb_driver::signal::lock;
+use prkdb_proto::v1::Introduction;
+use tokio::time::Instant;
+
+/// A node's announced address is dropped if the table has this many other nodes.
+const ANNOUNCED_MAX: usize = 1024;
+/// A link counts as broken when another node has reached its far end for this long. Nodes notice at different times
+/// that a member has died.
+const BROKEN_AFTER: Duration = Duration::from_secs(5);
+/// A node that is silent for this long is no longer advertised to Kafka clients.
+const BROKER_SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The other nodes, by id.
+#[derive(Debug, Default)]
+pub(crate) struct Peers(Mutex<BTreeMap<u64, Peer>>);
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// The address that overrides the one in the membership.
+    address: Option<String>,
+    /// The address that it announced; not verified.
+    announced: Option<String>,
+    /// It answers nowhere.
+    is_down: bool,
+    /// Its last introduction, in a call or in an answer.
+    report: Option<Arc<Introduction>>,
+    /// The level in its last answer.
+    level: u32,
+    /// The members that it does not reach, by its last answer.
+    misses: Option<BTreeSet<u64>>,
+    /// Since when it can lead, and reaches every member that this node does and more.
+    better_since: Option<Instant>,
+    /// Its Kafka addresses, and when it last answered at its advertised address.
+    broker: Option<(Vec<String>, Instant)>,
+}
+
+impl Peers {
+    fn read<T>(&self, node: u64, read: impl FnOnce(&Peer) -> Option<T>) -> Option<T> {
+        lock(&self.0).get(&node).and_then(read)
+    }
+
+    fn update(&self, node: u64, update: impl FnOnce(&mut Peer)) {
+        update(lock(&self.0).entry(node).or_default());
+    }
+
+    /// Returns the address of a node, if it overrides the one in the membership.
+    pub(crate) fn address(&self, node: u64) -> Option<String> {
+        self.read(node, |peer| peer.address.clone())
+    }
+
+    pub(crate) fn set_address(&self, node: u64, address: String) {
+        self.update(node, |peer| peer.address = Some(address));
+    }
+
+    /// Returns the address that a node announced.
+    pub(crate) fn announced(&self, node: u64) -> Option<String> {
+        self.read(node, |peer| peer.announced.clone())
+    }
+
+    pub(crate) fn announce(&self, node: u64, address: &str) {
+        let mut peers = lock(&self.0);
+        if peers.len() < ANNOUNCED_MAX || peers.contains_key(&node) {
+            peers.entry(node).or_default().announced = Some(address.to_owned());
+        }
+    }
+
+    /// Returns whether a node answers nowhere.
+    pub(crate) fn is_down(&self, node: u64) -> bool {
+        lock(&self.0).get(&node).is_some_and(|peer| peer.is_down)
+    }
+
+    pub(crate) fn set_down(&self, node: u64, is_down: bool) {
+        self.update(node, |peer| peer.is_down = is_down);
+    }
+
+    /// Keeps the introduction of a member that calls this node.
+    pub(crate) fn note_call(&self, said: Introduction) {
+        self.update(said.node_id, |peer| peer.report = Some(Arc::new(said)));
+    }
+
+    /// Keeps the answer of a node of this cluster. `down` has the members that this node does not reach.
+    pub(crate) fn note_answer(&self, said: Introduction, down: &BTreeSet<u64>) {
+        self.update(said.node_id, |peer| {
+            peer.misses = said.links.as_ref().map(|links| links.down.iter().copied().collect());
+            let misses_fewer = |misses: &BTreeSet<u64>| misses.is_subset(down) && misses != down;
+            let is_better = said.ready_ms > 0 && peer.misses.as_ref().is_some_and(misses_fewer);
+            peer.better_since = is_better.then(|| peer.better_since.unwrap_or_else(Instant::now));
+            peer.level = said.level;
+            peer.report = Some(Arc::new(said));
+        });
+    }
+
+    /// Forgets the report of a lost node, such as which shards it leads.
+    pub(crate) fn forget(&self, node: u64) {
+        self.update(node, |peer| (peer.report, peer.is_down) = (None, true));
+    }
+
+    /// Returns the last introduction of a node.
+    pub(crate) fn report(&self, node: u64) -> Option<Arc<Introduction>> {
+        self.read(node, |peer| peer.report.clone())
+    }
+
+    /// Returns the last introduction of each node that has made one.
+    pub(crate) fn reports(&self) -> Vec<Arc<Introduction>> {
+        lock(&self.0).values().filter_map(|peer| peer.report.clone()).collect()
+    }
+
+    /// Returns the report of the node that is up and claims to lead a shard, in the highest term.
+    pub(crate) fn leader_of(&self, shard: u32) -> Option<Arc<Introduction>> {
+        let peers = lock(&self.0);
+        let up = peers.values().filter(|peer| !peer.is_down).filter_map(|it| it.report.as_ref());
+        let claims =
+            up.filter_map(|said| Some((said.led.iter().find(|it| it.shard == shard)?.term, said)));
+        claims.max_by_key(|(term, _)| *term).map(|(_, said)| Arc::clone(said))
+    }
+
+    /// Returns the level of a node; 0 if it has not answered.
+    pub(crate) fn level(&self, node: u64) -> u32 {
+        lock(&self.0).get(&node).map_or(0, |peer| peer.level)
+    }
+
+    /// Returns one of the voters that has reached some of the members in `down` for a while, and those members.
+    pub(crate) fn better_connected(
+        &self,
+        down: &BTreeSet<u64>,
+        voters: &BTreeSet<u64>,
+    ) -> Option<(u64, Vec<u64>)> {
+        let peers = lock(&self.0);
+        voters.difference(down).find_map(|node| {
+            let peer = peers.get(node)?;
+            let only_there: Vec<u64> = down.difference(peer.misses.as_ref()?).copied().collect();
+            let has_lasted = peer.better_since?.elapsed() >= BROKEN_AFTER;
+            (has_lasted && !only_there.is_empty()).then_some((*node, only_there))
+        })
+    }
+
+    /// Returns whether a node misses a member that is not in `down`.
+    pub(crate) fn is_worse_connected(&self, node: u64, down: &BTreeSet<u64>) -> bool {
+        self.read(node, |peer| Some(!peer.misses.as_ref()?.is_subset(down))).unwrap_or(false)
+    }
+
+    /// Keeps the Kafka addresses of a node that has answered at its advertised address.
+    pub(crate) fn note_broker(&self, node: u64, addresses: Vec<String>) {
+        self.update(node, |peer| peer.broker = Some((addresses, Instant::now())));
+    }
+
+    /// Forgets the Kafka addresses of the nodes that have been silent for long.
+    pub(crate) fn expire_brokers(&self) {
+        for peer in lock(&self.0).values_mut() {
+            peer.broker.take_if(|(_, answered)| answered.elapsed() >= BROKER_SILENCE_MAX);
+        }
+    }
+
+    /// Returns the address of one Kafka listener of each node that has it.
+    pub(crate) fn brokers(&self, listener: usize) -> BTreeMap<u64, String> {
+        let address = |peer: &Peer| peer.broker.as_ref()?.0.get(listener).cloned();
+        lock(&self.0).iter().filter_map(|(node, peer)| Some((*node, address(peer)?))).collect()
+    }
+}
