@@ -8,14 +8,20 @@ use prkdb_proto::v1;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, sleep};
 
-use super::{Cluster, changes::refused, introduction::Unanswered, leaders::hand_over};
+use super::{
+    Cluster,
+    changes::refused,
+    introduction::Unanswered,
+    leaders::hand_over,
+    next_change::{for_next_leader, of_node},
+};
 use crate::{
     Node,
     catalog::{Turn, levels::LEVEL_OF_LEADERS},
     core::Phase,
     forward::replica_address,
     outcome::Failure,
-    raft::Purpose,
+    raft::{Purpose, Replica},
     shards::ShardHandle,
 };
 
@@ -235,22 +241,14 @@ pub(crate) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
     let member =
         members.into_iter().find(|replica| replica.is_voter && replica.member.node_id == to);
     let Some(member) = member else { return };
-    let here = handle.replicas().into_iter().find(|replica| replica.member.node_id == to);
-    let changed = match here {
-        None => {
-            let id = node.cluster().reported_replica(to, handle.number).unwrap_or(member.id);
-            handle.group.add_learners(BTreeMap::from([(id, member.member)])).await
-        }
-        Some(here) if !here.is_voter && handle.is_near(&here) => {
-            handle.group.add_voters(BTreeSet::from([here.id])).await
-        }
-        Some(_) => {
-            hand_over(node, handle, to).await;
-            Ok(())
-        }
-    };
-    if let Err(reason) = changed {
-        tracing::debug!(shard = handle.number, reason, "cannot transfer the leadership yet");
+    let id = node.cluster().reported_replica(to, handle.number).unwrap_or(member.id);
+    let decide = |replicas: &[Replica]| for_next_leader(replicas, id, &member.member);
+    let is_behind = of_node(&handle.replicas(), to).is_some_and(|here| !handle.is_near(here));
+    if is_behind || decide(&handle.group.replicas()).is_none() {
+        return hand_over(node, handle, to).await;
+    }
+    if let Err(reason) = handle.group.change_members(decide).await {
+        tracing::debug!(shard = handle.number, %reason, "cannot transfer the leadership yet");
     }
 }
 

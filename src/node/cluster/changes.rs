@@ -15,24 +15,44 @@ use super::{
     Cluster,
     admission::{VOTERS_MAX, node_of},
     leaders::leave,
+    next_change::for_promotion,
     spare::Absence,
 };
 use crate::{
     outcome::Failure,
-    raft::{Member, Purpose, Replica},
+    raft::{CHANGE_TIME_MAX, Change, ChangeError, Purpose, Replica},
+    shards::ShardHandle,
 };
 
-/// How long a change of the replicas of one shard may take: a majority must answer.
-const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a change waits for the one before it.
 const TURN_TIME_MAX: Duration = Duration::from_secs(5);
 /// Time limit for an invited node to start following.
 const ADOPTION_TIME_MAX: Duration = Duration::from_secs(8);
-/// Polling interval while waiting for that.
+/// Polling interval while waiting for that, or for a majority.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn refused(message: String) -> Failure {
     Failure::new(ErrorCode::MemberRefused, message)
+}
+
+/// Applies an operator's change, which no task repeats. So it waits for a leader that was elected a moment ago, and
+/// for replicas that are busy.
+async fn change_patiently(
+    handle: &ShardHandle,
+    decide: impl Fn(&[Replica]) -> Option<Change>,
+) -> Result<(), ChangeError> {
+    let mut last = ChangeError::TimedOut;
+    let changing = async {
+        loop {
+            match handle.group.change_members(&decide).await {
+                Err(error @ (ChangeError::Unconfirmed(_) | ChangeError::Behind(_))) => last = error,
+                ended => return ended,
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let changed = timeout(CHANGE_TIME_MAX, changing).await;
+    changed.unwrap_or(Err(last))
 }
 
 /// The nodes that vote, before and after a change.
@@ -93,7 +113,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// As [`Cluster::take_turn`]. Unless this is a dry run, this node then leads all shards.
-    async fn begin_change(self, is_dry_run: bool) -> Result<MutexGuard<'a, ()>, Failure> {
+    async fn gather_shards(self, is_dry_run: bool) -> Result<MutexGuard<'a, ()>, Failure> {
         let turn = self.take_turn().await?;
         if !is_dry_run {
             self.lead_all().await?;
@@ -147,7 +167,7 @@ impl<'a> Cluster<'a> {
         removal: Removal,
         is_dry_run: bool,
     ) -> Result<Voters, Failure> {
-        let turn = self.begin_change(is_dry_run).await?;
+        let turn = self.gather_shards(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         if removal == Removal::OfStandby && !known.iter().all(|replica| replica.member.is_standby) {
             return Err(refused(format!("node {node_id} is no standby"))
@@ -184,9 +204,8 @@ impl<'a> Cluster<'a> {
                 if node_of(self.node, &replica) != node_id {
                     continue;
                 }
-                let removed = timeout(CHANGE_TIME_MAX, handle.group.remove(&replica)).await;
-                let removed = removed.unwrap_or_else(|_| Err("no majority answered".to_owned()));
-                removed.map_err(|reason| {
+                let removed = change_patiently(&handle, |_| Some(Change::Remove(replica.id)));
+                removed.await.map_err(|reason| {
                     let number = handle.number;
                     let message =
                         format!("node {node_id} may still belong to shard {number}: {reason}");
@@ -205,7 +224,7 @@ impl<'a> Cluster<'a> {
         self,
         asks: v1::AddMemberRequest,
     ) -> Result<(u64, Voters, Added), Failure> {
-        let turn = self.begin_change(asks.dry_run).await?;
+        let turn = self.gather_shards(asks.dry_run).await?;
         let v1::AddMemberRequest { address, node, is_standby, dry_run } = asks;
         let met = self.introduce(&address).await;
         let from = met.map_err(|reason| {
@@ -322,10 +341,10 @@ impl<'a> Cluster<'a> {
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], [`ErrorCode::NodeUnreachable`];
     /// [`ErrorCode::MemberRefused`] for a node that lags, and at the limit of voters.
     pub async fn promote_member(self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
-        let _turn = self.begin_change(is_dry_run).await?;
+        let _turn = self.gather_shards(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
         let before = self.voters()?;
-        let votes = |handle: &crate::shards::ShardHandle| {
+        let votes = |handle: &ShardHandle| {
             let mut replicas = handle.replicas().into_iter();
             replicas.any(|replica| node_of(self.node, &replica) == node_id && replica.is_voter)
         };
@@ -370,18 +389,8 @@ impl<'a> Cluster<'a> {
             return Ok(voters);
         }
         for handle in self.node.shards().everywhere()? {
-            let is_own = |replica: &Replica| replica.member.node_id == node_id;
-            let ids = handle.replicas().into_iter().filter(is_own).map(|it| it.id).collect();
-            // During a repair the node has two replicas, and the new one will get the vote.
-            let members = handle.group.replicas().into_iter().filter(is_own);
-            let members = members.map(|it| (it.id, Member { is_standby: false, ..it.member }));
-            let promoted = async {
-                handle.group.rename(members.collect()).await?;
-                handle.group.add_voters(ids).await
-            };
-            let promoted = timeout(CHANGE_TIME_MAX, promoted).await;
-            let promoted = promoted.unwrap_or_else(|_| Err("no majority answered".to_owned()));
-            promoted.map_err(|reason| {
+            let promoted = change_patiently(&handle, |replicas| for_promotion(replicas, node_id));
+            promoted.await.map_err(|reason| {
                 let number = handle.number;
                 let message = format!("node {node_id} may not vote in shard {number}: {reason}");
                 Failure::unknown(message)

@@ -7,24 +7,22 @@ use std::{
 };
 
 use prkdb_storage::bug::bug;
-use tokio::time::timeout;
 use tracing::info;
 
 use super::{
     addresses::find_replica,
     admission::{Candidate, VOTERS_MAX, node_of},
+    next_change::{Joins, for_joins, of_node},
 };
 use crate::{
     Node,
-    raft::{Member, Replica},
+    raft::{Change, ChangeError, Replica},
     shards::ShardHandle,
     tasks::{Next, Step, Task, Tasks},
 };
 
 /// Interval of checks for candidates that are not replicas yet.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long finishing a change of the voters of one shard may take: a majority must answer.
-const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Adds the nodes that ask for membership to every shard that this node leads.
 pub(crate) fn admit_candidates(tasks: &mut Tasks) {
@@ -36,7 +34,12 @@ async fn admit(node: &Node, goals: &mut Goals) -> Step {
     // Skip this while an operator changes the members.
     let Ok(_turn) = node.cluster().member_changes.try_lock() else { return Ok(Next::Pause) };
     // A shard that fails must not hold up the others.
-    let mut result = finish_changes(node).await;
+    let mut result = Ok(());
+    let in_shard = |shard: u32| move |error: ChangeError| format!("shard {shard}: {error}");
+    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
+        let finished = handle.group.finish_abandoned_change().await;
+        result = result.and(finished.map_err(in_shard(handle.number)));
+    }
     let candidates = missing(node);
     if !candidates.is_empty() {
         node.cluster().lead_all().await?;
@@ -46,7 +49,7 @@ async fn admit(node: &Node, goals: &mut Goals) -> Step {
         let caught_up = caught_up(node, &reached, goals);
         for handle in led_everywhere(node) {
             let taken = take_in(node, &handle, &reached, &caught_up).await;
-            result = result.and(taken.map_err(|why| format!("shard {}: {why}", handle.number)));
+            result = result.and(taken.map_err(in_shard(handle.number)));
         }
     }
     result?;
@@ -56,20 +59,6 @@ async fn admit(node: &Node, goals: &mut Goals) -> Step {
 /// Returns the shards that this node leads, and that every node has.
 fn led_everywhere(node: &Node) -> impl Iterator<Item = Arc<ShardHandle>> {
     node.shards().local().filter(|it| it.leads_group() && !node.shards().has_row(it.number))
-}
-
-/// Finishes changes of the voters that were begun by a leader that died, or that an operator has not waited for.
-async fn finish_changes(node: &Node) -> Result<(), String> {
-    let mut result = Ok(());
-    for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-        if handle.group.is_half_changed() && !handle.group.is_changing() {
-            info!(shard = handle.number, "finished an interrupted change of voters");
-            let finished = timeout(CHANGE_TIME_MAX, handle.group.finish_change()).await;
-            let finished = finished.unwrap_or_else(|_| Err("no majority answered".into()));
-            result = result.and(finished.map_err(|why| format!("shard {}: {why}", handle.number)));
-        }
-    }
-    result
 }
 
 /// Returns whether the membership has an outdated address of this leader.
@@ -84,11 +73,6 @@ fn has_moved(node: &Node) -> bool {
 /// Returns whether nodes are joining.
 pub(super) fn has_missing(node: &Node) -> bool {
     !missing(node).is_empty()
-}
-
-/// Returns the replica that a node has in a membership.
-fn of_node(replicas: &[Replica], node_id: u64) -> Option<&Replica> {
-    replicas.iter().find(|replica| replica.member.node_id == node_id)
 }
 
 /// Returns whether the metadata shard has a node, by a change that is committed.
@@ -162,52 +146,40 @@ async fn take_in(
     handle: &ShardHandle,
     reached: &[Candidate],
     caught_up: &BTreeSet<u64>,
-) -> Result<(), String> {
-    let replicas = handle.replicas();
-    let mut running: BTreeMap<u64, Member> =
-        reached.iter().map(|it| (it.id_in(handle.number), it.member.clone())).collect();
-    let mut new = running.clone();
-    new.retain(|id, member| {
-        of_node(&replicas, member.node_id).is_none() && replicas.iter().all(|it| it.id != *id)
-    });
-    // A node that a data shard names, and the metadata shard does not, would take that for its removal.
-    new.retain(|_, member| handle.number == 0 || is_member(node, member.node_id));
-    if !new.is_empty() {
-        let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
-        info!(shard = handle.number, ?nodes, "replicas are added");
-        return handle.group.add_learners(new).await;
-    }
-    // A replica that was registered alone has no node id yet.
-    running.insert(handle.group.replica(), node.cluster().own_member());
-    let moved = replicas.iter().filter_map(|replica| {
-        let Member { address, node_id, .. } = running.get(&replica.id)?.clone();
-        let member = Member { address, node_id, is_standby: replica.member.is_standby };
-        (member != replica.member).then_some((replica.id, member))
-    });
-    let moved: BTreeMap<u64, Member> = moved.collect();
-    if !moved.is_empty() {
-        info!(shard = handle.number, replicas = ?moved, "replicas have another address");
-        return handle.group.rename(moved).await;
-    }
-    let voters = replicas.iter().filter(|replica| replica.is_voter);
-    let voters: BTreeSet<u64> = voters.map(|replica| node_of(node, replica)).collect();
-    let mut nodes = caught_up.clone();
-    nodes.retain(|id| {
-        of_node(&replicas, *id).is_some_and(|it| !it.is_voter && !it.member.is_standby)
-    });
-    // While every node has every shard, all shards must choose alike.
-    if node.shards().is_placed() {
-        nodes = node.cluster().racks().next_voter(&voters, &nodes).into_iter().collect();
-    }
-    let ready: BTreeSet<u64> = replicas
-        .iter()
-        .filter(|replica| nodes.contains(&replica.member.node_id))
-        .take(VOTERS_MAX.saturating_sub(voters.len()))
-        .map(|replica| replica.id)
-        .collect();
-    if ready.is_empty() || (bug!(VoteInOneShard) && handle.number != 0) {
+) -> Result<(), ChangeError> {
+    let shard = handle.number;
+    let nodes = reached.iter().map(|it| it.member.node_id);
+    let joins = Joins {
+        running: reached.iter().map(|it| (it.id_in(shard), it.member.clone())).collect(),
+        own: (handle.group.replica(), node.cluster().own_member()),
+        // A node that a data shard names, and the metadata shard does not, would take that for its removal.
+        admitted: nodes.filter(|id| shard == 0 || is_member(node, *id)).collect(),
+        caught_up: caught_up.clone(),
+    };
+    let decide = |replicas: &[Replica]| {
+        let voters = replicas.iter().filter(|it| it.is_voter).map(|it| node_of(node, it));
+        let choose = |nodes| {
+            // While every node has every shard, all shards must choose alike.
+            if !node.shards().is_placed() {
+                return nodes;
+            }
+            node.cluster().racks().next_voter(&voters.collect(), &nodes).into_iter().collect()
+        };
+        for_joins(replicas, &joins, choose)
+    };
+    if decide(&handle.group.replicas()).is_none() {
         return Ok(());
     }
-    info!(shard = handle.number, replicas = ready.len(), "replicas get a vote");
-    handle.group.add_voters(ready).await
+    let guard = handle.group.begin_change().await?;
+    let Some(change) = decide(&guard.replicas) else { return Ok(()) };
+    match &change {
+        Change::AddLearners(new) => {
+            let nodes: Vec<u64> = new.values().map(|member| member.node_id).collect();
+            info!(shard, ?nodes, "replicas are added");
+        }
+        Change::Rename(moved) => info!(shard, replicas = ?moved, "replicas have another address"),
+        _ if bug!(VoteInOneShard) && shard != 0 => return Ok(()),
+        _ => {}
+    }
+    guard.apply(change).await
 }

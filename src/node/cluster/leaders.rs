@@ -56,6 +56,35 @@ struct Returns {
     left_at: Option<Instant>,
 }
 
+/// The nodes that may be better leaders of a shard than this one.
+#[derive(Clone, Copy, Debug, Default)]
+struct Options {
+    fitter: Option<u64>,
+    better_connected: Option<u64>,
+    preferred: Option<u64>,
+    /// The leader of the metadata shard, if every node has this shard.
+    of_metadata: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    AtOnce(u64),
+    Preferred(u64),
+    OfMetadata(u64),
+}
+
+impl Options {
+    /// Decides which node is to lead. `is_fit` says whether a node is at least as fit for it as this one.
+    fn wanted(self, is_fit: impl Fn(u64) -> bool) -> Option<Wanted> {
+        let fit = |node: Option<u64>| node.filter(|node| is_fit(*node));
+        match self.fitter.or_else(|| fit(self.better_connected)) {
+            Some(node) => Some(Wanted::AtOnce(node)),
+            None if self.preferred.is_some() => fit(self.preferred).map(Wanted::Preferred),
+            None => fit(self.of_metadata).map(Wanted::OfMetadata),
+        }
+    }
+}
+
 /// Moves leaderships to their intended nodes, and lets unfit replicas lead where no other can.
 pub(crate) fn keep_leaderships(tasks: &mut Tasks) {
     tasks.repeat(Task::new("move leaderships", PAUSE), Returns::default(), |node, returns| {
@@ -86,20 +115,23 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
         let cluster = node.cluster();
         let own = cluster.fitness(node.node_id(), handle.number);
-        let is_fit = |other: u64| cluster.fitness(other, handle.number) >= own;
-        if let Some(fitter) = cluster.fitter_voter(&handle) {
-            hand_over(node, &handle, fitter.member.node_id).await;
-        } else if let Some((better, _)) = better.as_ref().filter(|(it, _)| is_fit(*it)) {
-            hand_over(node, &handle, *better).await;
-        } else if let Some(preferred) = catalog.leaders.get(&handle.number) {
-            if is_fit(*preferred) {
-                returns.give_back(node, &handle, *preferred).await;
-            }
-        } else if let Some(leader) = leader.as_ref().filter(|it| is_fit(it.node_id))
-            && !node.shards().has_row(handle.number)
-        {
+        let options = Options {
+            fitter: cluster.fitter_voter(&handle).map(|it| it.member.node_id),
+            better_connected: better.as_ref().map(|(node, _)| *node),
+            preferred: catalog.leaders.get(&handle.number).copied(),
+            of_metadata: leader
+                .as_ref()
+                .map(|it| it.node_id)
+                .filter(|_| !node.shards().has_row(handle.number)),
+        };
+        match options.wanted(|other| cluster.fitness(other, handle.number) >= own) {
+            None => {}
+            Some(Wanted::AtOnce(next)) => hand_over(node, &handle, next).await,
+            Some(Wanted::Preferred(next)) => returns.give_back(node, &handle, next).await,
             // It may have become the leader of the metadata shard before it had a vote in this one.
-            let _late = timeout(TRANSFER_TIME_MAX, let_lead(node, &handle, leader.node_id)).await;
+            Some(Wanted::OfMetadata(next)) => {
+                let _late = timeout(TRANSFER_TIME_MAX, let_lead(node, &handle, next)).await;
+            }
         }
     }
     Ok(Next::Pause)
@@ -289,5 +321,23 @@ impl Cluster<'_> {
             }
         }
         Ok(node_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_and_links_count_before_the_preferred_leader_and_that_of_shard_0() {
+        let mut options = Options { of_metadata: Some(2), ..Options::default() };
+        assert_eq!(options.wanted(|_| true), Some(Wanted::OfMetadata(2)));
+        options.preferred = Some(3);
+        assert_eq!(options.wanted(|node| node != 3), None);
+        options.better_connected = Some(4);
+        assert_eq!(options.wanted(|node| node != 4), Some(Wanted::Preferred(3)));
+        assert_eq!(options.wanted(|_| true), Some(Wanted::AtOnce(4)));
+        options.fitter = Some(5);
+        assert_eq!(options.wanted(|_| true), Some(Wanted::AtOnce(5)));
     }
 }

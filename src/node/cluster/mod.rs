@@ -10,7 +10,7 @@
 //! their replicas (`moving`), each shard's leader changes its own members (`arranging`), and the leader of the metadata shard
 //! replaces dead nodes (`layout_upkeep`), lets a new shard that has lost a node begin again (`founding`), and spreads its own votes
 //! (`voting`). No command takes a node that a shard needs (`spare`). After the loss of a majority, an operator lets the
-//! rest go on (`recovery`).
+//! rest go on (`recovery`). Pure functions decide each change of a shard's members (`next_change`).
 //!
 //! Does not know: the requests of clients.
 
@@ -32,6 +32,7 @@ mod leaders;
 mod levels;
 mod links;
 mod moving;
+mod next_change;
 mod placing;
 mod plan;
 mod quorum;

@@ -11,12 +11,12 @@ use tracing::{debug, info};
 use super::{Cluster, addresses::find_replica, admission::node_of, moving::Holding};
 use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
-    raft::{Member, Replacement, Replica},
+    raft::{CHANGE_TIME_MAX, Change, Member, Replacement, Replica},
     shards::ShardHandle,
 };
 
-/// How long one step may take: a majority must answer.
-pub(super) const STEP_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long the leader may take for one step, with its checks.
+pub(super) const STEP_TIME_MAX: Duration = CHANGE_TIME_MAX;
 
 fn reply(state: State, reason: String) -> v1::ReplaceReply {
     v1::ReplaceReply { state: state.into(), reason, ..v1::ReplaceReply::default() }
@@ -65,9 +65,9 @@ impl Cluster<'_> {
         new: Option<(u64, Member)>,
     ) -> Result<v1::ReplaceReply, String> {
         self.node.catch_up_catalog().await.map_err(|failure| failure.to_string())?;
-        let _alone = handle.group.begin_change().await?;
+        let guard = handle.group.begin_change().await?;
         let (shard, role) = (handle.number, self.role_in(handle.number, node));
-        let mut own = handle.group.replicas();
+        let mut own = guard.replicas.clone();
         own.retain(|replica| node_of(self.node, replica) == node);
         let state = match (own.as_slice(), new.zip(role)) {
             _ if !handle.group.is_membership_applied() => State::Underway,
@@ -83,7 +83,7 @@ impl Cluster<'_> {
                 }
                 info!(shard, node, replica = id, "a new replica is filled");
                 let member = Member { is_standby: role == Holding::Standby, ..member };
-                handle.group.add_learners([(id, member)].into()).await?;
+                guard.apply(Change::AddLearners([(id, member)].into())).await?;
                 State::Underway
             }
             ([one], Some(((id, _), role)))
@@ -119,13 +119,12 @@ impl Cluster<'_> {
         let Ok(_turn) = timeout(STEP_TIME_MAX / 10, self.member_changes.lock()).await else {
             return reply(State::Underway, String::new());
         };
-        let step = timeout(STEP_TIME_MAX, handle.group.replace(from.node_id, (new, member))).await;
-        match step.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
+        match handle.group.replace(from.node_id, (new, member)).await {
             Ok(Replacement::Underway) => reply(State::Underway, String::new()),
             Ok(Replacement::Blocked(reason)) => reply(State::Blocked, reason),
             Ok(Replacement::Done) => reply(State::Done, String::new()),
             Err(reason) => {
-                debug!(shard = handle.number, reason, "cannot go on with a repair; will retry");
+                debug!(shard = handle.number, %reason, "cannot go on with a repair; will retry");
                 v1::ReplaceReply::default()
             }
         }

@@ -5,17 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1;
-use tokio::time::timeout;
-use tracing::info;
 
 use super::{
     Cluster, VOTERS_MAX,
     admission::node_of,
     changes::refused,
+    next_change::for_passed_vote,
     plan::{Picture, Racks},
-    replacing::STEP_TIME_MAX,
 };
-use crate::{VERSION, catalog::levels::LEVEL_OF_VOTES, outcome::Failure, raft::Replica};
+use crate::{VERSION, catalog::levels::LEVEL_OF_VOTES, outcome::Failure, raft::ChangeError};
 
 impl Cluster<'_> {
     /// Returns the racks of the members that can vote.
@@ -111,26 +109,15 @@ impl Cluster<'_> {
         let _turn = self.take_turn().await?;
         let group = &self.node.shard(0)?.group;
         let passing = async {
-            let _alone = group.begin_change().await?;
-            let replicas = group.replicas();
-            // A node with two replicas is being repaired.
-            let only = |node: u64, is_voter: bool| {
-                let own: Vec<&Replica> =
-                    replicas.iter().filter(|it| it.member.node_id == node).collect();
-                match own[..] {
-                    [one] if one.is_voter == is_voter && !one.member.is_standby => Ok(one),
-                    _ => Err(format!("the replicas of node {node} are changing")),
-                }
-            };
-            let (old, new) = (only(from, true)?, only(to, false)?);
-            if !self.is_up(to) || !group.catches_up(new).await {
-                return Err(format!("node {to} has not caught up"));
+            let guard = group.begin_change().await?;
+            let change = for_passed_vote(&guard.replicas, from, to)
+                .map_err(|node| format!("the replicas of node {node} are changing"))?;
+            if !self.is_up(to) {
+                return Err(ChangeError::Behind(to).into());
             }
-            info!(from, to, "a vote of shard 0 is passed on");
-            group.pass_vote_and_follow(old, new.id).await
+            Ok(guard.apply(change).await?)
         };
-        let passed = timeout(STEP_TIME_MAX, passing).await;
-        passed.unwrap_or_else(|_| Err("no majority answered".to_owned())).map_err(|reason| {
+        passing.await.map_err(|reason: String| {
             refused(format!(
                 "node {to} may not have got the vote of node {from} in shard 0: {reason}"
             ))

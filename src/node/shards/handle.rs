@@ -157,12 +157,7 @@ impl ShardHandle {
 
     /// Returns one replica of each node. During a repair, that is the one with the vote.
     pub fn replicas(&self) -> Vec<Replica> {
-        let all = self.group.replicas();
-        let rank = |it: &Replica| (it.is_voter, !it.is_leaving, it.matched, it.id);
-        let is_outranked = |one: &Replica| {
-            all.iter().any(|it| it.member.node_id == one.member.node_id && rank(it) > rank(one))
-        };
-        all.iter().filter(|one| !is_outranked(one)).cloned().collect()
+        Replica::one_per_node(&self.group.replicas())
     }
 
     /// As [`Group::is_near`].

@@ -23,7 +23,7 @@ use crate::{
     config::SHARDS_MAX,
     fence, groups,
     outcome::Failure,
-    raft::{Member, Purpose},
+    raft::{Change, Member, Purpose},
     shards::{Cause, Finding, ShardHandle},
 };
 
@@ -222,16 +222,19 @@ async fn tidy(node: &Node, shard: u32, Tidy { lost, promoted }: &Tidy) -> Result
     let handle =
         node.shards().both(shard).find(|it| it.leads_group()).ok_or("it does not lead any more")?;
     let changing = async {
-        let _alone = handle.group.begin_change().await?;
-        for gone in handle.group.replicas().iter().filter(|it| lost.contains(&node_of(node, it))) {
-            handle.group.remove(gone).await?;
+        let guard = handle.group.begin_change().await?;
+        for gone in guard.replicas.iter().filter(|it| lost.contains(&node_of(node, it))) {
+            guard.apply(Change::Remove(gone.id)).await?;
             info!(shard, node = gone.member.node_id, "recovery: a lost node is removed");
         }
         let standbys =
             handle.group.replicas().into_iter().filter(|it| promoted.contains(&it.member.node_id));
         let members: BTreeMap<_, _> =
             standbys.map(|it| (it.id, Member { is_standby: false, ..it.member })).collect();
-        if members.is_empty() { Ok(()) } else { handle.group.rename(members).await }
+        if !members.is_empty() {
+            guard.apply(Change::Rename(members)).await?;
+        }
+        Ok(())
     };
     timeout(LOOK_TIME_MAX, changing)
         .await

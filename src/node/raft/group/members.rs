@@ -1,22 +1,20 @@
-//! Adds and removes replicas, and transfers the leadership.
+//! The replicas of a shard, how far they have come, and the transfer of the leadership.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use openraft::ChangeMembers;
 use openraft_rt::Instant as _;
 
 use super::Group;
 use crate::raft::{
-    membership::{Member, membership_from_bytes, passes_vote_to_another_node},
+    membership::{Member, membership_from_bytes},
     transfer::Transfer,
 };
 
 /// Largest lag at which a replica counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1000;
 const LAG_BYTES_MAX: u64 = 32 << 20;
+/// How long one call waits for the new replica to get the leader's last entry.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A replica of a shard, as the membership has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +33,17 @@ pub struct Replica {
     pub silence: Option<Duration>,
     /// It is being sent a snapshot.
     pub is_getting_snapshot: bool,
+}
+
+impl Replica {
+    /// Returns one replica of each node. During a repair, that is the one with the vote.
+    pub(crate) fn one_per_node(all: &[Self]) -> Vec<Self> {
+        let rank = |it: &Self| (it.is_voter, !it.is_leaving, it.matched, it.id);
+        let is_outranked = |one: &Self| {
+            all.iter().any(|it| it.member.node_id == one.member.node_id && rank(it) > rank(one))
+        };
+        all.iter().filter(|one| !is_outranked(one)).cloned().collect()
+    }
 }
 
 impl Group {
@@ -69,6 +78,31 @@ impl Group {
         })
     }
 
+    /// The rule for every new vote: returns whether a replica is near, and soon gets the entry that is the last one now.
+    /// One that cannot be sent some entry never does.
+    pub(crate) async fn catches_up(&self, replica: &Replica) -> bool {
+        if !self.is_near(replica) {
+            return false;
+        }
+        let goal = self.last_index();
+        let wait = self.raft.wait(Some(CATCH_UP_TIME_MAX));
+        let reached = wait.metrics(
+            |metrics| {
+                let matched = metrics.replication.as_ref().and_then(|all| *all.get(&replica.id)?);
+                matched.is_some_and(|id| id.index >= goal)
+            },
+            "the new replica has caught up",
+        );
+        reached.await.is_ok()
+    }
+
+    /// Returns whether the last change of the members is committed and applied.
+    pub(crate) fn is_membership_applied(&self) -> bool {
+        let applied = self.shard.applied().1.map(|(id, _)| id.index);
+        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+        applied == metrics.membership_config.log_id().map(|id| id.index)
+    }
+
     /// Returns whether no majority answers this node. Its view of the leader is then outdated, or soon will be.
     pub(crate) fn is_cut_off(&self) -> bool {
         let own = self.options.own.id;
@@ -94,19 +128,6 @@ impl Group {
     pub(crate) fn is_half_changed(&self) -> bool {
         let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
         metrics.membership_config.membership().get_joint_config().len() > 1
-    }
-
-    /// Finishes a change of voters that an earlier leader began. Replicas that lose their vote are
-    /// removed, unless the change was [`Group::pass_vote_and_follow`].
-    ///
-    /// # Errors
-    /// As [`Group::add_learners`].
-    pub(crate) async fn finish_change(&self) -> Result<(), String> {
-        let retain = self.options.shard == 0 && {
-            let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
-            passes_vote_to_another_node(metrics.membership_config.membership())
-        };
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), retain).await
     }
 
     /// Returns whether replicas have come or gone since the shard began.
@@ -135,53 +156,6 @@ impl Group {
     /// Returns the last entry of this replica's log.
     pub(crate) fn last_index(&self) -> u64 {
         self.shard.log_state().last.map_or(0, |last| last.index)
-    }
-
-    /// Adds replicas without a vote.
-    ///
-    /// # Errors
-    /// This replica does not lead, or that another change is in progress.
-    pub(crate) async fn add_learners(&self, members: BTreeMap<u64, Member>) -> Result<(), String> {
-        self.change(ChangeMembers::AddNodes(members), true).await
-    }
-
-    /// Updates the addresses and standby flags of replicas. Their identities must not change.
-    ///
-    /// # Errors
-    /// As [`Group::add_learners`].
-    pub(crate) async fn rename(&self, members: BTreeMap<u64, Member>) -> Result<(), String> {
-        self.change(ChangeMembers::SetNodes(members), true).await
-    }
-
-    /// Promotes learners to voters.
-    ///
-    /// # Errors
-    /// As [`Group::add_learners`].
-    pub(crate) async fn add_voters(&self, replicas: BTreeSet<u64>) -> Result<(), String> {
-        self.change(ChangeMembers::AddVoterIds(replicas), true).await
-    }
-
-    /// Removes a replica.
-    ///
-    /// # Errors
-    /// As [`Group::add_learners`].
-    pub(crate) async fn remove(&self, replica: &Replica) -> Result<(), String> {
-        let id = BTreeSet::from([replica.id]);
-        let change = if replica.is_voter {
-            ChangeMembers::RemoveVoters(id)
-        } else {
-            ChangeMembers::RemoveNodes(id)
-        };
-        self.change(change, false).await
-    }
-
-    pub(super) async fn change(
-        &self,
-        change: ChangeMembers<u64, Member>,
-        retain: bool,
-    ) -> Result<(), String> {
-        let changed = self.raft.change_membership(change, retain).await;
-        changed.map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns the term: each election raises it.

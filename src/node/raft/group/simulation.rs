@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use openraft::ChangeMembers;
 use prkdb_driver::{DriverParts, FlushMode, Inline, NoReserve};
 use prkdb_storage::{
     Shard,
@@ -199,8 +200,14 @@ impl Replica {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let members = others.iter().map(|other| (other.group.replica(), member_of(other.id)));
-        self.group.add_learners(members.collect()).await?;
-        self.group.add_voters(others.iter().map(|other| other.group.replica()).collect()).await
+        let voters = others.iter().map(|other| other.group.replica()).collect();
+        // Without the guard: the first replicas need not catch up before they vote.
+        for change in
+            [ChangeMembers::AddNodes(members.collect()), ChangeMembers::AddVoterIds(voters)]
+        {
+            self.group.raft.change_membership(change, true).await.map_err(|it| it.to_string())?;
+        }
+        Ok(())
     }
 
     /// Takes the next step, as the leader, in putting a new replica in the place of its node's old one.
@@ -208,7 +215,7 @@ impl Replica {
     /// # Errors
     /// It does not lead.
     pub async fn replace(&self, new: &Self) -> Result<Replacement, String> {
-        self.group.replace(new.id, (new.group.replica(), member_of(new.id))).await
+        Ok(self.group.replace(new.id, (new.group.replica(), member_of(new.id))).await?)
     }
 
     /// Reads the whole log, as the scrubber does; returns whether the replica is damaged.
