@@ -8,6 +8,7 @@ use std::{cell::LazyCell, time::Duration};
 use prkdb_proto::v1;
 
 pub(crate) use self::outage::of_leaderless_start;
+pub use super::security::MaySee;
 use super::{
     Node,
     cluster::Repair,
@@ -27,9 +28,6 @@ const DOWN_AFTER: Duration = Duration::from_secs(5);
 
 /// The reasons that only a client can find.
 pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
-
-/// Says whether the caller may learn the name of a collection.
-pub type MaySee<'a> = &'a dyn Fn(&str) -> bool;
 
 /// A kind of reason.
 #[derive(Debug)]
@@ -76,6 +74,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
     degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
     degraded("transaction_stuck", "A [Kafka transaction](../guide/exactly-once.md#operate) has outlived its timeout: mend the shard that `prkdb status` names."),
+    degraded("task_failing", "A [background task](../guide/runbooks.md#a-background-task-fails) has failed for 30 seconds: mend the cause that `prkdb status` names."),
     degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new points: mend the cause that `prkdb status` names."),
     degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
     degraded("archive_damaged", "An object of the archive is [missing or damaged](../guide/archive.md#damage): run `prkdb archive sync --base`."),
@@ -182,11 +181,12 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         }
     }
     report_node(node, space, &mut report);
+    report_tasks(node, may_see, &mut report);
     report_layout(node, may_see, &mut report);
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::archive::reasons(node));
-    reasons.extend(crate::catalog::stuck(node, may_see));
+    reasons.extend(crate::reshape::stuck(node, may_see));
     let first = |shard| node.shards().both(shard).next();
     reasons.extend(
         node.shards().numbers().filter_map(|shard| of_log(node, shard, first(shard).as_deref())),
@@ -323,6 +323,22 @@ fn report_layout(
                 _ => {}
             }
         }
+    }
+}
+
+/// Reports the background tasks that keep failing.
+fn report_tasks(
+    node: &Node,
+    may_see: MaySee<'_>,
+    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
+) {
+    for (task, shard, failure) in node.failing_tasks.lasting() {
+        let place = shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
+        // The failure may name any collection.
+        let cause = if may_see("*") { &failure } else { "the log of the node says why" };
+        let message = format!("node {} cannot {task}{place}: {cause}", node.node_id());
+        let hint = "the node keeps trying; mend the other reasons first";
+        report(v1::Severity::Degraded, "task_failing", shard, message, hint);
     }
 }
 

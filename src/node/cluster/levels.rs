@@ -1,72 +1,32 @@
-//! The level of a cluster says which kinds of records and messages every member understands.
+//! Checks and raises the level of the cluster.
 //!
-//! The metadata shard stores it. Its leader raises it when every member has reported a higher one. From then on the
+//! The leader of the metadata shard raises it when every member has reported a higher one. From then on the
 //! features of that level are used, and older nodes are refused.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::{ErrorCode, command::CollectionProperties};
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::info;
 
 use super::{
     Cluster, admission::mismatch, bootstrap::refuse, changes::refused, intake::has_missing,
 };
 use crate::{
-    Node, NodeError, VERSION, catalog::Turn, core::Phase, outcome::Failure, raft::Replica,
+    NodeError, VERSION,
+    catalog::{
+        Turn,
+        levels::{CLUSTER_ROW, LEVEL, PROPERTY, level_of},
+    },
+    core::Phase,
+    outcome::Failure,
+    raft::Replica,
+    tasks::{Next, Task, Tasks},
 };
 
-/// The level of this release.
-pub(super) const LEVEL: u32 = 7;
-/// The level that adds the properties of collections.
-pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
-/// The level that adds preferred leaders.
-pub(super) const LEVEL_OF_LEADERS: u32 = 1;
-/// The level that lets each replica of a node have an id of its own.
-pub(super) const LEVEL_OF_REPAIRS: u32 = 2;
-/// The level that lets a shard be on some nodes only.
-pub(super) const LEVEL_OF_ROWS: u32 = 2;
-/// The level that lets a voter of the metadata shard pass its vote on, and stay a member.
-pub(super) const LEVEL_OF_VOTES: u32 = 5;
-/// The level that lets a new shard give up its replicas, and begin again.
-pub(super) const LEVEL_OF_NEW_BEGINNINGS: u32 = 5;
-/// The level whose nodes keep to the fence of a recovery.
-pub(super) const LEVEL_OF_FENCES: u32 = 6;
-/// The level whose nodes write an archive, and keep the log for it.
-pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
-
-/// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
-const CLUSTER_ROW: u32 = 0;
-const PROPERTY: &str = "level";
 /// Interval of checks whether the level can be raised.
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// The level that each other node reported last, by node id.
-#[derive(Debug, Default)]
-pub(super) struct Levels(Mutex<BTreeMap<u64, u32>>);
-
-impl Levels {
-    fn reported(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn note(&self, peer: &v1::Introduction) {
-        self.reported().insert(peer.node_id, peer.level);
-    }
-}
-
-/// Returns the level of a cluster. One that has stored none has the level of the records that it uses.
-fn level_of(catalog: &Catalog) -> u32 {
-    let stored = catalog.properties.get(&CLUSTER_ROW).and_then(|row| row.get(PROPERTY));
-    let used = u32::from(!catalog.properties.is_empty() || !catalog.leaders.is_empty());
-    stored.map_or(used, |text| text.parse().unwrap_or(u32::MAX))
-}
 
 /// Refuses a node that lacks the cluster's level. The level of this release does not matter: it is higher during an
 /// upgrade.
@@ -91,21 +51,19 @@ pub(crate) fn check_stored_level(catalog: &Catalog) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::NewerFormat, reason, "start the node with the newer release".to_owned()))
 }
 
-/// Raises the level when an upgrade has ended, as long as the node runs.
-pub(crate) async fn keep_level(node: Arc<Node>, stop: CancellationToken) {
-    let raising = async {
-        while level_of(&node.catalog()) < LEVEL {
-            tokio::time::sleep(PAUSE).await;
-            if let Err(failure) = node.cluster().raise_if_reported().await {
-                debug!(%failure, "cannot raise the level of the cluster; will retry");
+/// Raises the level when an upgrade has ended.
+pub(crate) fn keep_level(tasks: &mut Tasks) {
+    // Not cancellable: the catalogue's lock must be held while an entry is pending.
+    let task = Task::new("raise the level of the cluster", PAUSE).delayed();
+    tasks.repeat(task, (), |node, ()| {
+        Box::pin(async move {
+            if node.cluster().has_level(LEVEL) {
+                return Ok(Next::Never);
             }
-        }
-    };
-    // Not cancelled in the middle of a write: the catalogue's lock must be held while an entry is pending.
-    tokio::select! {
-        () = raising => {}
-        _lock = async { stop.cancelled().await; node.catalog_lock().lock().await } => {}
-    }
+            node.cluster().raise_if_reported().await?;
+            Ok(Next::Pause)
+        })
+    });
 }
 
 impl Cluster<'_> {
@@ -131,7 +89,7 @@ impl Cluster<'_> {
             let (node, address) =
                 (replica.member.node_id, self.node.connections().address(&replica.member));
             let state = match self.introduce(&address).await {
-                Ok(_) if self.levels.reported().get(&node) >= Some(&needed) => continue,
+                Ok(_) if self.node.peers().level(node) >= needed => continue,
                 Ok(_) => "runs an older one",
                 Err(_) => "does not answer",
             };
@@ -163,9 +121,7 @@ impl Cluster<'_> {
         {
             return Ok(());
         }
-        let reported = |replica: &Replica| {
-            self.levels.reported().get(&replica.member.node_id).copied().unwrap_or(0)
-        };
+        let reported = |replica: &Replica| node.peers().level(replica.member.node_id);
         let lowest = others.iter().map(reported).fold(LEVEL, u32::min);
         self.require_level(&Turn::take(node).await?, lowest, "a higher level").await
     }
@@ -179,6 +135,8 @@ impl Cluster<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn storing(level: u32) -> Catalog {

@@ -10,7 +10,7 @@
 //! their replicas (`moving`), each shard's leader changes its own members (`arranging`), and the leader of the metadata shard
 //! replaces dead nodes (`layout_upkeep`), lets a new shard that has lost a node begin again (`founding`), and spreads its own votes
 //! (`voting`). No command takes a node that a shard needs (`spare`). After the loss of a majority, an operator lets the
-//! rest go on (`recovery`).
+//! rest go on (`recovery`). Pure functions decide each change of a shard's members (`next_change`).
 //!
 //! Does not know: the requests of clients.
 
@@ -32,6 +32,7 @@ mod leaders;
 mod levels;
 mod links;
 mod moving;
+mod next_change;
 mod placing;
 mod plan;
 mod quorum;
@@ -53,8 +54,8 @@ pub(super) use ends::check_directory;
 pub(super) use intake::admit_candidates;
 pub(super) use joining::stay_member;
 pub(super) use layout_upkeep::keep_layout;
-pub(super) use leaders::{keep_leaderships, lead_as_last_resort, leave};
-pub(super) use levels::{LEVEL_OF_ARCHIVES, LEVEL_OF_PROPERTIES, check_stored_level, keep_level};
+pub(super) use leaders::{keep_leaderships, leave};
+pub(super) use levels::{check_stored_level, keep_level};
 pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
 pub use recovery::recover;
@@ -62,10 +63,10 @@ pub(super) use repair::{Repair, keep_replicas_sound};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
 
-use self::{admission::Candidates, brokers::Brokers, joining::Adoption, levels::Levels};
+use self::{admission::Candidates, brokers::Brokers, joining::Adoption};
 use crate::Node;
 
-/// What a node remembers about the other nodes.
+/// The state of joins, changes and repairs. What other nodes have said is in [`crate::peers`].
 #[derive(Debug, Default)]
 pub(crate) struct ClusterState {
     candidates: Candidates,
@@ -73,9 +74,6 @@ pub(crate) struct ClusterState {
     member_changes: tokio::sync::Mutex<()>,
     brokers: Brokers,
     callers: callers::Callers,
-    levels: Levels,
-    links: links::Links,
-    reports: reports::Reports,
     repairs: repair::Repairs,
 }
 
@@ -89,36 +87,12 @@ pub struct Cluster<'a> {
     member_changes: &'a tokio::sync::Mutex<()>,
     brokers: &'a Brokers,
     callers: &'a callers::Callers,
-    levels: &'a Levels,
-    links: &'a links::Links,
-    reports: &'a reports::Reports,
     pub(crate) repairs: &'a repair::Repairs,
 }
 
 impl ClusterState {
     pub(crate) fn of<'a>(&'a self, node: &'a Node) -> Cluster<'a> {
-        let Self {
-            candidates,
-            adoption,
-            member_changes,
-            brokers,
-            callers,
-            levels,
-            links,
-            reports,
-            repairs,
-        } = self;
-        Cluster {
-            node,
-            candidates,
-            adoption,
-            member_changes,
-            brokers,
-            callers,
-            levels,
-            links,
-            reports,
-            repairs,
-        }
+        let Self { candidates, adoption, member_changes, brokers, callers, repairs } = self;
+        Cluster { node, candidates, adoption, member_changes, brokers, callers, repairs }
     }
 }

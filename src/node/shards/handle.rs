@@ -27,7 +27,6 @@ use crate::{
     outcome::Failure,
     proposer::queue::QueueSender,
     raft::{Group, Leadership, Replica},
-    scrub::ShardDamage,
 };
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -158,12 +157,7 @@ impl ShardHandle {
 
     /// Returns one replica of each node. During a repair, that is the one with the vote.
     pub fn replicas(&self) -> Vec<Replica> {
-        let all = self.group.replicas();
-        let rank = |it: &Replica| (it.is_voter, !it.is_leaving, it.matched, it.id);
-        let is_outranked = |one: &Replica| {
-            all.iter().any(|it| it.member.node_id == one.member.node_id && rank(it) > rank(one))
-        };
-        all.iter().filter(|one| !is_outranked(one)).cloned().collect()
+        Replica::one_per_node(&self.group.replicas())
     }
 
     /// As [`Group::is_near`].
@@ -266,4 +260,13 @@ impl ShardHandle {
             Failure::new(ErrorCode::NoLeader, format!("shard {}: {reason}", self.number))
         })
     }
+}
+
+/// The damage in a shard's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardDamage {
+    /// How many places.
+    pub places: u64,
+    /// The first of them, in words.
+    pub first: String,
 }
