@@ -24,10 +24,6 @@ const LAYERS: &[&[&str]] = &[
 ];
 const LAYER_MODULES_MAX: usize = 8;
 
-/// The imports that still point upwards. This list may only shrink.
-const UPWARDS: [(&str, &str); 3] =
-    [("config", "archive"), ("raft", "archive"), ("shards", "archive")];
-
 /// `core` has `Node`, which holds the state of all modules and is passed to all of them. The others are no layers.
 const OUTSIDE: [&str; 5] = ["core", "lib", "fuzz", "testing", "tests"];
 
@@ -87,6 +83,5 @@ fn the_modules_of_the_node_import_only_from_below() {
             }
         }
     }
-    let upwards: Vec<(&str, &str)> = upwards.iter().map(|(from, to)| (&**from, &**to)).collect();
-    assert_eq!(upwards, UPWARDS, "move what both modules need to a lower layer");
+    assert!(upwards.is_empty(), "move what both modules need to a lower layer: {upwards:?}");
 }

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::future::join_all;
 use prkdb::{
-    node::archive::{ArchiveConfig, Destination},
+    node::config::{ArchiveConfig, Destination},
     storage::{
         clock::{SeededRng, SystemClock},
         dir::{DataDir, Kind, Wanted},

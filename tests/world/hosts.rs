@@ -11,7 +11,10 @@ use std::{
 };
 
 use prkdb::{
-    node::{self, Config, Machine, archive::ArchiveConfig, config::HttpListen},
+    node::{
+        self, Config, Machine,
+        config::{ArchiveConfig, HttpListen},
+    },
     storage::{
         clock::{Clock, SystemClock},
         disk::sim::{Calls, Failure, Fault, Loss, Repeat, SimDisk},

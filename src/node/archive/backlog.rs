@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use prkdb_archive::Mark;
-use prkdb_driver::signal::lock;
+use prkdb_driver::{Purge, signal::lock};
 use prkdb_storage::{Shard, log::entry::LogId};
 use tokio::runtime::Handle;
 
@@ -17,35 +17,33 @@ use crate::Node;
 /// The default backlog is this part of the disk.
 const DISK_PARTS: u64 = 10;
 
-/// The part of a replica's log that the archive still needs.
+/// Purges a replica's log as far as the archive allows.
 #[derive(Debug)]
-pub(crate) struct Backlog {
+struct Backlog {
     node: Weak<Node>,
     number: u32,
     shard: Arc<Shard>,
     runtime: Handle,
+    unlimited: Box<dyn Purge>,
 }
 
-impl Backlog {
-    /// Needs the runtime of the node's requests.
-    pub(crate) fn new(node: &Arc<Node>, number: u32, shard: &Arc<Shard>) -> Self {
-        Self {
-            node: Arc::downgrade(node),
-            number,
-            shard: Arc::clone(shard),
-            runtime: Handle::current(),
-        }
+/// Limits the purges of a shard. Needs the runtime of the node's requests.
+pub(crate) fn keep_backlog(
+    node: &Arc<Node>,
+    (number, shard): (u32, &Arc<Shard>),
+    unlimited: Box<dyn Purge>,
+) -> Box<dyn Purge> {
+    let (node, shard) = (Arc::downgrade(node), Arc::clone(shard));
+    Box::new(Backlog { node, number, shard, runtime: Handle::current(), unlimited })
+}
+
+impl Purge for Backlog {
+    fn suspect_damage(&self) {
+        self.unlimited.suspect_damage();
     }
 
-    /// Lets `purge` move the purge mark to an entry, or as far as the archive allows. Blocks.
-    ///
-    /// # Errors
-    /// Why the mark is not at that entry.
-    pub(crate) fn purge(
-        &self,
-        up_to: LogId,
-        purge: impl Fn(LogId) -> Result<(), String>,
-    ) -> Result<(), String> {
+    fn purge(&self, up_to: LogId) -> Result<(), String> {
+        let purge = |up_to| self.unlimited.purge(up_to);
         let Some(node) = self.node.upgrade().filter(|node| super::is_used(node)) else {
             return purge(up_to);
         };

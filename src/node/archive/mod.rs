@@ -2,7 +2,7 @@
 //!
 //! The leader of shard 0 is the *writer*: it alone adds pages to the journal, in rounds (`round`), and sweeps (`sweep`).
 //! The leader of each shard answers its steps (`steps`): it compares the archive with its log (`compare`), takes bases
-//! (`bases`), stops proposing for a moment (`hold`), and uploads (`upload`). Every replica keeps the entries that are not
+//! (`bases`), stops proposing for a moment (`raft/hold`), and uploads (`upload`). Every replica keeps the entries that are not
 //! archived (`backlog`).
 //!
 //! No write, election or start waits for anything here, except for a hold, which ends by itself.
@@ -10,8 +10,6 @@
 mod backlog;
 mod bases;
 mod compare;
-mod config;
-mod hold;
 mod report;
 mod round;
 mod settings;
@@ -30,15 +28,13 @@ use prkdb_types::ErrorCode;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::{
-    backlog::Backlog,
-    hold::Hold,
+    backlog::keep_backlog,
     report::{hold_time, lag, oldest_point, reasons, traffic},
     steps::answer,
     sync::{prepare_last_point, take_last_point},
     writer::keep,
 };
 pub use self::{
-    config::{ArchiveConfig, Destination},
     report::status,
     sync::{is_used, sync},
 };

@@ -8,12 +8,15 @@ use prkdb_storage::bug::bug;
 use tokio::time::Instant;
 
 use super::{
-    hold::{Cut, HOLD_TIME_MAX},
     steps::{Ask, Asked, End, Leads, Step, Target, Upload, Uploaded, call_leader},
     unavailable,
     writer::Journal,
 };
-use crate::{Leader, Node, outcome::Failure};
+use crate::{
+    Leader, Node,
+    outcome::Failure,
+    raft::hold::{Cut, HOLD_TIME_MAX},
+};
 
 /// A hold ends by itself after this many times the slowest answer of the round, but not before its shortest time.
 const HOLD_PER_ANSWER: u32 = 4;

@@ -9,13 +9,14 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::{
-    Destination, conflict,
+    conflict,
     steps::{self, Step},
     unavailable,
 };
 use crate::{
     Node,
     catalog::{Turn, levels::LEVEL_OF_ARCHIVES},
+    config::Destination,
     outcome::Failure,
 };
 

@@ -11,11 +11,15 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     compare, conflict,
-    hold::Cut,
     settings::{AGREE_HINT, Settings},
     unavailable, upload,
 };
-use crate::{Leader, Node, forward::failure_of, outcome::Failure, raft::of_peer};
+use crate::{
+    Leader, Node,
+    forward::failure_of,
+    outcome::Failure,
+    raft::{hold::Cut, of_peer},
+};
 
 /// Time limits of the steps.
 const QUESTION_TIME_MAX: Duration = Duration::from_secs(1);

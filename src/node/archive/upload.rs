@@ -14,11 +14,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     LOGS_IN_MEMORY,
     compare::{Led, applied, confirm},
-    hold::Cut,
     steps::{End, Upload, Uploaded},
     unavailable,
 };
-use crate::{Node, outcome::Failure, proposer::no_leader, shards::ShardHandle};
+use crate::{Node, outcome::Failure, proposer::no_leader, raft::hold::Cut, shards::ShardHandle};
 
 /// After so many bytes or so much time, an upload begins no further object. The next round follows at once.
 const ROUND_BYTES_MAX: u64 = 1 << 30;

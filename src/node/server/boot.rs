@@ -72,6 +72,7 @@ pub(crate) async fn start(
         is_alone,
         election_timeout,
         start_janitors: crate::janitor::start,
+        limit_purge: crate::archive::keep_backlog,
     };
     node.shards().start_all(node, host, opened).await?;
     crate::budget::warn_at_start(node);

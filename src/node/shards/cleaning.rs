@@ -13,12 +13,11 @@ use crate::{Node, raft::Group};
 pub(super) struct ThroughRaft {
     pub(super) group: Arc<Group>,
     pub(super) consensus: Handle,
-    pub(super) backlog: crate::archive::Backlog,
 }
 
 impl Purge for ThroughRaft {
     fn purge(&self, up_to: LogId) -> Result<(), String> {
-        self.backlog.purge(up_to, |up_to| self.consensus.block_on(self.group.purge_shared(up_to)))
+        self.consensus.block_on(self.group.purge_shared(up_to))
     }
 
     fn suspect_damage(&self) {

@@ -9,7 +9,9 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use prkdb_driver::{Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer};
+use prkdb_driver::{
+    Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer, Purge,
+};
 use prkdb_storage::{dir::DataDir, sequencer::SequencerLimits};
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -39,6 +41,9 @@ const IN_FLIGHT_ENTRIES_MAX: usize = 1024;
 
 /// Starts the background work of a shard's leader, which ends when the token is cancelled.
 type StartJanitors = fn(&Arc<Node>, &Arc<ShardHandle>, &CancellationToken) -> Vec<JoinHandle<()>>;
+/// Wraps the way to purge a shard's log, so that entries stay which other parts of the node need.
+type LimitPurge =
+    fn(&Arc<Node>, (u32, &Arc<prkdb_storage::Shard>), Box<dyn Purge>) -> Box<dyn Purge>;
 
 /// What the shards of a node share.
 pub(crate) struct Host {
@@ -52,6 +57,7 @@ pub(crate) struct Host {
     pub(crate) is_alone: bool,
     pub(crate) election_timeout: (Duration, Duration),
     pub(crate) start_janitors: StartJanitors,
+    pub(crate) limit_purge: LimitPurge,
 }
 
 /// The threads and tasks of a shard.
@@ -89,6 +95,7 @@ impl Running {
             is_alone,
             election_timeout,
             start_janitors,
+            limit_purge,
         } = *host;
         let stop = CancellationToken::new();
         let config = node.config();
@@ -172,11 +179,11 @@ impl Running {
             metadata: Some(Box::new(CatalogOf(Arc::downgrade(node)))),
             checkpointer: checkpointer.clone(),
             clock: Arc::clone(&node.clock),
-            purge: Box::new(ThroughRaft {
-                group: Arc::clone(&group),
-                consensus: consensus.clone(),
-                backlog: crate::archive::Backlog::new(node, number, &shard),
-            }),
+            purge: limit_purge(
+                node,
+                (number, &shard),
+                Box::new(ThroughRaft { group: Arc::clone(&group), consensus: consensus.clone() }),
+            ),
             observer,
         })
         .map_err(|source| NodeError::Io {

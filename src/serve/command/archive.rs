@@ -5,7 +5,7 @@ use std::path::{Path, absolute};
 use prkdb_archive::Location;
 use prkdb_commands::serve::{ArchiveArgs, ArchiveUrl};
 use prkdb_documents::failure::{Failure, Result};
-use prkdb_node::archive::{ArchiveConfig, Destination};
+use prkdb_node::config::{ArchiveConfig, Destination};
 
 /// # Errors
 /// 2 for an archive inside the data directory.

@@ -1,4 +1,4 @@
-//! Stops the proposals of a shard for a moment. If all shards are held at one time, their last proposals are a state that a
+//! Stops the proposals of a shard for a point of the archive. If all shards are held at one time, their last proposals are a state that a
 //! power cut could have left. Writes are still decided meanwhile, and gather in the next entry.
 
 use std::{
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::Instant};
 
 /// No hold lasts longer, whatever the writer asks for.
-pub(super) const HOLD_TIME_MAX: Duration = Duration::from_millis(250);
+pub(crate) const HOLD_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// The last proposal of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Cut {
-    pub(super) term: u64,
+pub(crate) struct Cut {
+    pub(crate) term: u64,
     /// Counts the sequencers of this replica. After a refused entry, the next one uses its sequence again.
-    pub(super) sequencer: u64,
-    pub(super) sequence: u64,
+    pub(crate) sequencer: u64,
+    pub(crate) sequence: u64,
 }
 
 #[derive(Debug, Default)]
@@ -58,14 +58,14 @@ impl Hold {
         }
     }
 
-    pub(super) fn begin(&self, time: Duration) -> Cut {
+    pub(crate) fn begin(&self, time: Duration) -> Cut {
         let (last, until) = &mut *lock(&self.state);
         *until = Some(Instant::now() + time.min(HOLD_TIME_MAX));
         *last
     }
 
     /// Ends a hold. It has lasted if the result is still the cut of its beginning.
-    pub(super) fn release(&self) -> Cut {
+    pub(crate) fn release(&self) -> Cut {
         let (last, until) = &mut *lock(&self.state);
         if until.take().is_some() {
             self.released.notify_one();
@@ -73,7 +73,7 @@ impl Hold {
         *last
     }
 
-    pub(super) fn last(&self) -> Cut {
+    pub(crate) fn last(&self) -> Cut {
         lock(&self.state).0
     }
 }
