@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume http batches servers kafka monitoring backups packages chart guides)
+PARTS=(crates python root resume http batches servers kafka monitoring backups packages bucket chart guides)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -97,6 +97,17 @@ need_packages() {
   suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
   debian debootstrap dpkg-dev iproute2 lintian systemd
   once "$suite $hadolint" minimal_debian "$suite" "$hadolint"
+}
+
+minio_server() {
+  micromamba create --quiet --yes --prefix "$tools/env" --channel conda-forge "$1"
+  mkdir "$tools/bin"
+  ln -s "$tools/env/bin/minio" "$tools/bin/"
+}
+
+need_bucket() {
+  debian openssl
+  once 2025.01 minio_server minio-server=2025.01
 }
 
 kubernetes_programs() {

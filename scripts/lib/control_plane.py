@@ -11,12 +11,10 @@ import socket
 import ssl
 import subprocess
 import threading
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from .nodes import TIME_LIMIT_SECONDS
+from .nodes import TIME_LIMIT_SECONDS, wait_until
 
 Json = dict[str, Any]
 API_PORT = 6443
@@ -29,15 +27,6 @@ class Refused(Exception):
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
         self.status = status
-
-
-def wait_until(what: str, holds: Callable[[], object]) -> None:
-    """Waits for a condition, and fails if it does not hold within the time limit."""
-    end = time.monotonic() + TIME_LIMIT_SECONDS
-    while not holds():
-        if time.monotonic() > end:
-            raise SystemExit(f"FAILED: waited {TIME_LIMIT_SECONDS} s until {what}")
-        time.sleep(0.3)
 
 
 class ControlPlane:

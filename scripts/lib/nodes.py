@@ -16,13 +16,28 @@ import tempfile
 import threading
 import time
 import urllib.request
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Self
 
 TIME_LIMIT_SECONDS = 120
 # `prkdb bench` refuses to measure while the nodes still finish the work of the run before.
 BUSY_TRIES = 20
+
+
+def expect(holds: object, what: object) -> None:
+    """Fails unless something holds."""
+    if not holds:
+        raise SystemExit(f"FAILED: {what}")
+
+
+def wait_until(what: str, holds: Callable[[], object]) -> None:
+    """Waits for a condition, and fails if it does not hold within the time limit."""
+    end = time.monotonic() + TIME_LIMIT_SECONDS
+    while not holds():
+        if time.monotonic() > end:
+            raise SystemExit(f"FAILED: waited {TIME_LIMIT_SECONDS} s until {what}")
+        time.sleep(0.3)
 
 
 def free_addresses(count: int) -> list[str]:
@@ -189,10 +204,14 @@ class Cluster(contextlib.ExitStack):
         self.callback(kill, process)
         return process
 
+    def attempt(self, line: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs a prkdb command that may fail."""
+        command = [self.binary, *shlex.split(line)]
+        return subprocess.run(command, cwd=self.home, env=self.env, input=stdin, capture_output=True, text=True)
+
     def run(self, line: str, stdin: str = "") -> str:
         """Runs a prkdb command that must succeed, and returns its output."""
-        command = [self.binary, *shlex.split(line)]
-        done = subprocess.run(command, cwd=self.home, env=self.env, input=stdin, capture_output=True, text=True)
+        done = self.attempt(line, stdin)
         if done.returncode:
             raise SystemExit(f"FAILED: prkdb {line}: exit code {done.returncode}\n{done.stderr}")
         return done.stdout
