@@ -5,6 +5,7 @@
 set -euo pipefail
 binary=$(realpath "${1:?usage: chart-check.sh PRKDB-BINARY}")
 source "$(dirname "$0")/install.sh"
+need bucket
 need chart
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -15,12 +15,14 @@ import subprocess
 import sys
 import threading
 import time
+import tomllib
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from lib.control_plane import ControlPlane, Json, wait_until
-from lib.kubelet import Kubelet, Pod, shell
-from lib.nodes import TIME_LIMIT_SECONDS
+from lib.control_plane import ControlPlane, Json
+from lib.kubelet import NETWORK, Kubelet, Pod, shell
+from lib.minio import BUCKET, Minio, variables
+from lib.nodes import TIME_LIMIT_SECONDS, Node, expect, wait_until
 
 PROJECT = Path(__file__).resolve().parents[2]
 CHART = str(PROJECT / "packaging/helm/prkdb")
@@ -28,6 +30,7 @@ SERVICE = "prkdb.db.svc.cluster.local"
 # The addresses that the guide gives to clients.
 SERVERS = f"{SERVICE},prkdb-1.prkdb-nodes.db.svc.cluster.local"
 CORE = "/api/v1/namespaces/db"
+JOBS = "/apis/batch/v1/namespaces/db/jobs"
 MONITORING = "/apis/monitoring.coreos.com/v1/namespaces/db"
 EXIT_REMOVED = 7
 VALUES = {
@@ -47,6 +50,7 @@ VALUES = {
     "fileSecrets": ["variables"],
     "monitoring": {"enabled": True, "secret": "monitor"},
 }
+ARCHIVE = {"url": f"s3://{BUCKET}/chart", "interval": "1s", "window": "2d", "secret": "archive"}
 # Values that must not install, with words of the error.
 WRONG_VALUES = {
     "clusterKeySecret=": "prkdb auth init",
@@ -54,13 +58,10 @@ WRONG_VALUES = {
     "replicas=-1": "replicas",
     "config.node_id=2": "config.node_id",
     "monitoring.enabled=true": "monitoring.secret",
+    "archive.url=file:///data/archive": "archive/url",
+    "archive.window=7": "archive/window",
+    "config.archive_window=7d": "archive.window",
 }
-
-
-def expect(holds: object, what: object) -> None:
-    """Fails unless something holds."""
-    if not holds:
-        raise SystemExit(f"FAILED: {what}")
 
 
 class Release:
@@ -113,6 +114,19 @@ class Release:
         """Creates a Secret."""
         data = {key: base64.b64encode(text.encode()).decode() for key, text in entries.items()}
         self.api.call("POST", f"{CORE}/secrets", {"metadata": {"name": name}, "data": data})
+
+    def restore(self, manifest: str) -> None:
+        """Creates the claim and the Job of a manifest, and waits until the Job has succeeded."""
+        claim, job = manifest.split("---\n")
+        self.api.request("POST", f"{CORE}/persistentvolumeclaims", claim)
+        name = json.loads(self.api.request("POST", JOBS, job))["metadata"]["name"]
+
+        def has_succeeded() -> bool:
+            status = self.api.call("GET", f"{JOBS}/{name}")["status"]
+            expect(not status.get("failed") and not self.kubelet.errors, f"{name} has failed\n{''.join(self.kubelet.errors)}")
+            return bool(status.get("succeeded"))
+
+        wait_until(f"{name} has succeeded", has_succeeded)
 
     def nodes(self) -> list[Pod]:
         """Returns the pods of all nodes that have ever run."""
@@ -186,7 +200,7 @@ def lint(release: Release) -> None:
         done = release.api.helm("template", CHART, "--set=clusterKeySecret=key", f"--set={value}")
         expect(done.returncode and words in done.stderr, f"--set {value} is not refused with '{words}': {done.stderr}")
     version = release.prkdb("--version").split()[1]
-    for file in "prkdb/Chart.yaml", "prkdb/values.yaml", "restore.yaml":
+    for file in "prkdb/Chart.yaml", "prkdb/values.yaml", "restore.yaml", "restore-archive.yaml":
         named = re.findall(
             r"(?:^version: |^appVersion: |image: prkdb:)(\S+)", Path(CHART).parent.joinpath(file).read_text(), re.M
         )
@@ -281,7 +295,7 @@ def scale_and_restart(release: Release) -> Load:
 
 
 def stop_and_restore(release: Release, load: Load) -> None:
-    """Scales to 0 and back. Then loses all claims, and installs the chart on a backup."""
+    """Scales to 0 and back. Then loses all claims, and installs the chart on a backup, with an archive."""
     api = release.api
     backup = release.nodes()[-1].execute("backup", "create", "-", "--compress=zstd", f"--timeout={TIME_LIMIT_SECONDS}s")
     for replicas in 0, 3:
@@ -299,15 +313,26 @@ def stop_and_restore(release: Release, load: Load) -> None:
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     api.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": spec})
     (release.kubelet.claim("backups") / "prkdb.backup").write_bytes(backup)
-    claim, job = Path(CHART).with_name("restore.yaml").read_text().split("---\n")
-    api.request("POST", f"{CORE}/persistentvolumeclaims", claim)
-    jobs = "/apis/batch/v1/namespaces/db/jobs"
-    api.request("POST", jobs, job)
-    wait_until("the backup is restored", lambda: api.call("GET", f"{jobs}/prkdb-restore")["status"].get("succeeded"))
-    release.change("install", f"--values={release.home}/values.json", "--set=apply=")
+    release.restore(Path(CHART).with_name("restore.yaml").read_text())
+    archive = f"--set-json=archive={json.dumps(ARCHIVE)}"
+    release.change("install", f"--values={release.home}/values.json", "--set=apply=", archive)
     release.await_rows("member list", ["node"], [[1], [2], [3]])
     load.verify()
     release.say("restored from a backup, with all data")
+
+
+def restore_archive(release: Release, load: Load) -> None:
+    """Restores the archive of the release into another claim, and reads that with a node outside of Kubernetes."""
+    settings = tomllib.loads(release.kubelet.entries("configmaps", "prkdb-config")["server.toml"])
+    expect((settings["archive_interval"], settings["archive_window"]) == (ARCHIVE["interval"], ARCHIVE["window"]), settings)
+    release.prkdb("archive sync")
+    manifest = Path(CHART).with_name("restore-archive.yaml").read_text()
+    release.restore(manifest.replace("s3://BUCKET/PREFIX", ARCHIVE["url"]).replace("data-prkdb-1", "copy"))
+    key = f"--cluster-key={release.home}/cluster.key"
+    with Node(release.binary, release.kubelet.claim("copy"), key, name="node", env={}) as node:
+        release.env["PRKDB_SERVER"] = node.server
+        load.verify()
+    release.say("restored from the archive, with all data")
 
 
 def judge_nodes(release: Release) -> None:
@@ -327,7 +352,12 @@ def main(binary: str, home: str) -> None:
         lint(release)
         install(release)
         scrape(release)
-        stop_and_restore(release, scale_and_restart(release))
+        load = scale_and_restart(release)
+        # The bridge of the pods exists only in this network namespace, so the port is free.
+        with Minio(release.home, f"{NETWORK}.1:9000") as minio:
+            release.secret(ARCHIVE["secret"], variables(minio.endpoint))
+            stop_and_restore(release, load)
+            restore_archive(release, load)
         judge_nodes(release)
     except BaseException:
         for log in [Path(home, "kube-controller-manager.log"), *sorted(Path(home).glob("prkdb-*.log"))]:

@@ -23,6 +23,17 @@ resources:
 # Serve Kafka clients on port 9092.
 kafka: true
 
+# A continuous backup in a bucket. A change restarts the pods, one by one.
+archive:
+  # s3://BUCKET/PREFIX. To end an archive, set it to none: an empty URL is then a conflict.
+  url: ""
+  # Time between two points, and how far back a restore reaches. Empty: 5s and 7d.
+  interval: ""
+  window: ""
+  # Name of a Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, if needed, AWS_ENDPOINT_URL.
+  # Without it, the nodes use the role of serviceAccountName.
+  secret: ""
+
 # Keys of the server file, such as `segment_bytes: 64MiB`. A change restarts the pods, one by one.
 config: {}
 # Variables of the nodes, as in a pod.

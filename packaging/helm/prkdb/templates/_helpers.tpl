@@ -38,13 +38,21 @@ app.kubernetes.io/component: node
 {{/* The server file. Helm reads every number of a values file as a float, which toToml would print as one. */}}
 {{- define "prkdb.serverFile" -}}
 {{- $own := list "node_id" "peers" "join" "standby" "listen" "advertise" "http" "kafka" "data_dir" "cluster_key" "rack" }}
+{{- $archive := dict "archive" "url" "archive_interval" "interval" "archive_window" "window" }}
 {{- range $key, $value := omit (.Values.config | default dict) "http_name" }}
 {{- if has $key $own }}
 {{- fail (printf "config.%s: the chart decides this key for each pod; remove it from the values" $key) }}
+{{- else if hasKey $archive $key }}
+{{- fail (printf "config.%s: set archive.%s instead" $key (get $archive $key)) }}
 {{- else if kindIs "float64" $value }}
 {{ $key }} = {{ int64 $value }}
 {{- else if not (kindIs "invalid" $value) }}
 {{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- range $key, $name := $archive }}
+{{- with get ($.Values.archive | default dict) $name }}
+{{ $key }} = {{ toJson . }}
 {{- end }}
 {{- end }}
 http_name = {{ include "prkdb.names" . | toJson }}

@@ -73,7 +73,7 @@ spec:
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          {{- with .Values.envSecrets }}
+          {{- with append (.Values.envSecrets | default list) (get (.Values.archive | default dict) "secret") | compact }}
           envFrom:
             {{- range . }}
             - secretRef: {name: {{ quote . }}}

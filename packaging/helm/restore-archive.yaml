@@ -1,0 +1,47 @@
+# Fills the claim of pod 1 from an archive, before the release `prkdb` is installed. See docs/guide/kubernetes.md.
+# Set the image, the size and class of the claim, the URL, and the Secret or the service account.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-prkdb-1
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 20Gi}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: prkdb-restore-archive
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      # For a role, name its service account here, and remove envFrom.
+      serviceAccountName: default
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: restore
+          image: prkdb:0.1.5
+          # Add --at=TIME for an earlier point, and --cluster=ID if the URL has several clusters.
+          args: [archive, restore, "s3://BUCKET/PREFIX", --data-dir=/data/node, --node-id=1]
+          envFrom:
+            - secretRef: {name: archive}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+      volumes:
+        - name: data
+          persistentVolumeClaim: {claimName: data-prkdb-1}
