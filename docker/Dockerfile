@@ -7,6 +7,8 @@ RUN cargo build --profile dist --locked --package prkdb
 
 FROM debian:bookworm-slim
 COPY --from=build /source/target/dist/prkdb /usr/local/bin/prkdb
+# The base image trusts no authority, and an archive in a bucket needs HTTPS.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 RUN groupadd --gid 10001 prkdb \
     && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /data --shell /usr/sbin/nologin prkdb \
     && install -d -m 700 -o 10001 -g 10001 /data

@@ -76,7 +76,7 @@ instruction() { sed -z 's/\\\n//g; s/.*\nFROM //' docker/Dockerfile | sed -n "s/
 
 check_image() {
   local environment command health run volume
-  install "$binary" "$root$(instruction COPY | awk '{ print $NF }')"
+  install "$binary" "$root$(instruction COPY | awk '/prkdb$/ { print $NF }')"
   inside sh -c "$(instruction RUN)"
   inside sh -c "prkdb auth init /cluster.key && $(sed -n 's/^\$ \(sudo chown .*\)/\1/p' docs/guide/install.md | sed 's/sudo //g')"
   volume=$root$(instruction VOLUME)
