@@ -6,6 +6,7 @@ usage: chart_check.py PRKDB-BINARY DIRECTORY
 import base64
 import http.client
 import json
+import math
 import os
 import re
 import shlex
@@ -33,6 +34,8 @@ CORE = "/api/v1/namespaces/db"
 JOBS = "/apis/batch/v1/namespaces/db/jobs"
 MONITORING = "/apis/monitoring.coreos.com/v1/namespaces/db"
 EXIT_REMOVED = 7
+# The default of minReadySeconds. The check sets 0, and pauses only while a put needs it.
+POD_PAUSE_SECONDS = 30
 VALUES = {
     "clusterKeySecret": "key",
     "minReadySeconds": 0,
@@ -154,6 +157,8 @@ class Load:
         self.release, self.is_over = release, threading.Event()
         self.puts, self.records = 0, 0
         self.failures: list[str] = []
+        self.put_began = math.inf
+        release.kubelet.before_stop = self.await_old_put
         line = "produce shop.orders --format lines -q"
         self.producer = subprocess.Popen(release.command(line), env=release.env, stdin=subprocess.PIPE, text=True)
         self.threads = [threading.Thread(target=work, daemon=True) for work in (self.put, self.produce)]
@@ -164,10 +169,21 @@ class Load:
         """Puts keys. No command is repeated."""
         while not self.is_over.wait(0.3):
             command = self.release.command(f"put key-{self.puts} value")
+            self.put_began = time.monotonic()
             done = subprocess.run(command, env=self.release.env, capture_output=True, text=True)
+            self.put_began = math.inf
             self.puts += 1
             if done.returncode:
                 self.failures.append(f"put: exit code {done.returncode}: {done.stderr}")
+
+    def await_old_put(self) -> None:
+        """Stands in for minReadySeconds: delays the stop of a pod while a put runs that is older than the newest pod.
+
+        Such a put may wait for an address that has vanished. A client that starts tries each of its addresses once, so it
+        fails if the other one vanishes meanwhile. Younger puts do not delay the stop, and meet it.
+        """
+        newest, end = self.release.kubelet.last_start, time.monotonic() + POD_PAUSE_SECONDS
+        wait_until("an old put has ended", lambda: self.put_began > newest or time.monotonic() > end)
 
     def produce(self) -> None:
         """Feeds the producer with numbers."""

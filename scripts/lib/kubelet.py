@@ -18,7 +18,7 @@ import subprocess
 import threading
 import time
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from .control_plane import ControlPlane, Json, Refused
@@ -91,6 +91,8 @@ class Pod(threading.Thread):
                 was_ready = is_ready
                 self.is_deleted.wait(probe["periodSeconds"] - PAUSE_SECONDS if is_ready else 0)
         self.has_ended_alone = process.poll() is not None
+        if not self.has_ended_alone:
+            self.kubelet.before_stop()
         process.terminate()
         return process.wait(self.spec["terminationGracePeriodSeconds"])
 
@@ -184,6 +186,9 @@ class Kubelet(threading.Thread):
         # Every pod that has ever run, by its uid.
         self.pods: dict[str, Pod] = {}
         self.errors: list[str] = []
+        # The time at which the newest pod began, and a call that may delay the SIGTERM of a deleted pod.
+        self.last_start = 0.0
+        self.before_stop: Callable[[], None] = lambda: None
         self.hosts.write_text("127.0.0.1 localhost\n")
         (home / "nsswitch.conf").write_text("hosts: files\n")
         shell(f"""mount -t tmpfs tmpfs /run
@@ -224,6 +229,7 @@ class Kubelet(threading.Thread):
                         self.bind(pod["metadata"])
                     elif uid not in self.pods:
                         self.pods[uid] = Pod(self, pod, next(numbers))
+                        self.last_start = time.monotonic()
                         self.pods[uid].start()
                     elif "deletionTimestamp" in pod["metadata"]:
                         self.pods[uid].is_deleted.set()
