@@ -11,6 +11,7 @@ import base64
 import contextlib
 import json
 import random
+import re
 import shutil
 import ssl
 import subprocess
@@ -81,6 +82,10 @@ class Site(Cluster):
         """Returns the document of `status`."""
         return dict(json.loads(self.run("status --fail-on never -o json")))
 
+    def archive(self) -> dict[str, Any]:
+        """Returns the state of the archive; empty during an election."""
+        return dict(self.status().get("archive", {}))
+
     def behind(self) -> str:
         """Returns the message of `archive_behind`; empty if there is none."""
         return "".join(reason["message"] for reason in self.status()["reasons"] if reason["code"] == "archive_behind")
@@ -126,16 +131,25 @@ class Site(Cluster):
             expect(new.keys() == self.written, f"{new.keys()} of {self.written} keys are restored")
 
     def ride_out(self, cause: str, mend: Callable[[], object]) -> str:
-        """Writes until `status` names a cause, mends it, and waits until the archive has caught up by itself."""
-        self.write_until("status reports archive_behind", self.behind)
-        expect(cause in (message := self.behind()), f"status does not name the cause '{cause}': {message}")
+        """Writes until `status` names a cause (a pattern), mends it, and waits until the archive has caught up by itself."""
+        message = ""
+
+        def names_cause() -> object:
+            nonlocal message
+            return re.search(cause, message := self.behind())
+
+        try:
+            self.write_until(f"status reports archive_behind with '{cause}'", names_cause)
+        except SystemExit as error:
+            error.add_note(f"status has last said: {message}")
+            raise
         expect_no_secret(self.nodes[0].metrics(), "the page of metrics")
         self.refuses("archive sync --timeout 2s", EXIT_UNAVAILABLE)
         mend()
 
         def has_no_lag() -> bool:
-            archive = self.status().get("archive")
-            return bool(archive and archive["to"] and archive["lag_ms"] == 0)
+            archive = self.archive()
+            return bool(archive.get("to") and archive["lag_ms"] == 0)
 
         wait_until("the archive has caught up", has_no_lag)
         expect(not self.behind(), "status still reports archive_behind")
@@ -166,9 +180,8 @@ def lost(minio: Minio) -> str:
         with writing(site):
             wait_until("there are 10 keys", lambda: site.keys() >= 10)
             synced = site.keys()
-            site.run("archive sync")
-            point = site.status()["archive"]["to"]
-            wait_until("a point comes by itself", lambda: site.status()["archive"]["to"] > point)
+            point = json.loads(site.run("archive sync -o json"))["time"]
+            wait_until("a point comes by itself", lambda: (site.archive().get("to") or "") > point)
         for node in site.nodes:
             node.process.wait()
             shutil.rmtree(node.dir)
@@ -208,7 +221,7 @@ def down(_: Minio) -> str:
     with tempfile.TemporaryDirectory() as home, Minio(Path(home)) as own, Site(own.endpoint, f"{BUCKET}/down") as site:
         site.sync()
         own.kill()
-        return site.ride_out("refused", own.start)
+        return site.ride_out("Connection refused", own.start)
 
 
 def faulty(minio: Minio, fault: Fault, cause: str) -> str:
@@ -221,19 +234,19 @@ def faulty(minio: Minio, fault: Fault, cause: str) -> str:
 
 def hangs(minio: Minio) -> str:
     """The store takes requests, and does not answer."""
-    return faulty(minio, Fault.HANGS, "slow")
+    return faulty(minio, Fault.HANGS, "is slow|no answer")
 
 
 def full(minio: Minio) -> str:
     """The store refuses puts."""
-    return faulty(minio, Fault.FULL, "full")
+    return faulty(minio, Fault.FULL, "StorageFull")
 
 
 def missing(minio: Minio) -> str:
     """The bucket is created after the node's start."""
     with Site(minio.endpoint, "later/prefix") as site:
         site.refuses_reads(EXIT_NOT_FOUND, "later")
-        return site.ride_out("bucket", lambda: minio.call("PUT", "later"))
+        return site.ride_out("NoSuchBucket", lambda: minio.call("PUT", "later"))
 
 
 def keys(minio: Minio) -> str:

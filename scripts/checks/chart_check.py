@@ -183,6 +183,8 @@ class Load:
         fails if the other one vanishes meanwhile. Younger puts do not delay the stop, and meet it.
         """
         newest, end = self.release.kubelet.last_start, time.monotonic() + POD_PAUSE_SECONDS
+        if self.put_began <= newest:
+            self.release.say("the stop of a pod waits for an old put")
         wait_until("an old put has ended", lambda: self.put_began > newest or time.monotonic() > end)
 
     def produce(self) -> None:
