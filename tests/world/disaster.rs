@@ -160,7 +160,8 @@ impl Disaster<'_> {
         operator::await_healthy(run).await;
         let replicas = chance::one_of(&[0, 0, 0, 1, 2, 3, 3]);
         if replicas > 0 {
-            let shards = chance::one_of(&[2, 3]);
+            // A cluster with an archive may have three already, and none can be removed.
+            let shards = chance::one_of(if run.archived.is_some() { &[3, 3] } else { &[2, 3] });
             log::note(&format!(
                 "the operator runs: rebalance --replicas {replicas} --shards {shards}"
             ));
