@@ -114,6 +114,32 @@ impl Shared {
         }
     }
 
+    /// As [`Shared::call`], at the leader of a key. Also returns the address that has answered; empty for the home server.
+    pub(crate) async fn call_leader<Ask, Answer, Call>(
+        &self,
+        mut attempts: Attempts,
+        (partitions, key): (&Arc<Partitions>, &[u8]),
+        message: Ask,
+        call: impl Fn(Arc<Link>, Request<Ask>) -> Call,
+    ) -> Result<(Answer, String), ClientError>
+    where
+        Ask: Clone,
+        Call: Future<Output = Result<Response<Answer>, Status>>,
+    {
+        let mut address = partitions.leader(partitions.of(key)).to_owned();
+        loop {
+            let fault = match self.call_once((&attempts, None), &address, &message, &call).await {
+                Ok(answer) => return Ok((answer, address)),
+                Err(fault) => fault,
+            };
+            self.routes.forget(partitions);
+            address = match attempts.next(fault).await? {
+                Next::Again => String::new(),
+                Next::Follow(leader) => leader,
+            };
+        }
+    }
+
     async fn call_once<Ask, Answer, Call>(
         &self,
         (attempts, numbering): (&Attempts, Option<Numbering>),

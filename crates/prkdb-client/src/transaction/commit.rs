@@ -49,6 +49,12 @@ fn is_about_another(fault: &Fault) -> bool {
     fault.refused_with().is_some_and(|code| gone.contains(&code))
 }
 
+/// Returns whether the server that was asked may no longer lead.
+fn doubts_leader(fault: &Fault) -> bool {
+    let codes = [ErrorCode::NotLeader, ErrorCode::NoLeader, ErrorCode::Stopping];
+    fault.refused_with().is_none_or(|code| codes.contains(&code))
+}
+
 impl Shared {
     /// Commits, and returns once all of it is durable and applied.
     ///
@@ -97,6 +103,10 @@ impl Shared {
                 let error = attempts.unknown(reason.to_owned());
                 course.failed(&error, true);
                 return Err(error);
+            }
+            if doubts_leader(&fault) {
+                course.routes.iter().for_each(|partitions| self.routes.forget(partitions));
+                course.address.clear();
             }
             let next = attempts.next(fault).await;
             if let Err(error) = &next {

@@ -289,11 +289,11 @@ impl Transaction {
             return Ok(kept.clone());
         }
         let partitions = self.client.partitions(collection).await?;
-        let address = partitions.leader(partitions.of(key)).to_owned();
         let message = v1::BeginTxnRequest { collection: collection.to_owned(), key: key.clone() };
         let call = |link: Arc<Link>, request| async move { link.txn().begin(request).await };
         let attempts = self.attempts("begin");
-        let begun = self.client.shared.call_at(attempts, address.clone(), message, call).await?;
+        let (begun, address) =
+            self.client.shared.call_leader(attempts, (&partitions, key), message, call).await?;
         let kept = Kept { id: begun.snapshot, revision: begun.revision, address };
         self.kept = Some(kept.clone());
         Ok(kept)
