@@ -19,11 +19,12 @@ use std::{
 };
 
 use openraft::{
-    LogState, OptionalSend, RaftLogReader,
+    EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
 use prkdb_driver::Flusher;
+use prkdb_proto::membership::is_of_other;
 use prkdb_storage::{
     Shard, StorageError,
     bug::bug,
@@ -35,6 +36,7 @@ use prkdb_storage::{
 
 use super::{
     damage::Damage,
+    membership::OwnReplica,
     types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote},
 };
 
@@ -55,6 +57,8 @@ pub(super) struct LogStore {
     /// Set when the leader wants entries removed that are applied here.
     contradiction: Arc<OnceLock<Contradiction>>,
     damage: Arc<Damage>,
+    /// The replica that takes the place of all members of another cluster.
+    own: Option<Arc<OwnReplica>>,
 }
 
 /// The leader lacks entries that this replica has applied.
@@ -85,7 +89,24 @@ impl LogStore {
     /// Returns a view of the shard that `flusher` flushes.
     pub(super) fn new(shard: Arc<Shard>, flusher: Flusher, damage: Arc<Damage>) -> Self {
         let is_starting = Arc::new(AtomicBool::new(true));
-        Self { shard, flusher, is_starting, contradiction: Arc::default(), damage }
+        Self { shard, flusher, is_starting, contradiction: Arc::default(), damage, own: None }
+    }
+
+    /// Names the replica that has the log.
+    pub(super) fn of_replica(self, own: OwnReplica) -> Self {
+        Self { own: Some(Arc::new(own)), ..self }
+    }
+
+    /// Returns an entry as this replica is to act on it. A backup can have memberships after its checkpoint, and the
+    /// restored replica must not wait for those members.
+    fn to_own_entry(&self, entry: &Entry) -> io::Result<EntryOf<TypeConfig>> {
+        match (&entry.payload, &self.own) {
+            (Payload::Membership(bytes), Some(own)) if is_of_other(bytes, own.cluster_id) => {
+                let payload = EntryPayload::Membership(own.membership(bytes)?);
+                Ok(openraft::Entry { log_id: to_log_id(entry.id), payload })
+            }
+            _ => to_entry(entry),
+        }
     }
 
     /// Reads entries one by one, up to the first that is damaged. If that is the very first, notes the damage.
@@ -166,7 +187,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let Some(last) = read.last() else { break };
             range.start = last.id.index + 1;
             for entry in &read {
-                entries.push(to_entry(entry)?);
+                entries.push(self.to_own_entry(entry)?);
             }
         }
         Ok(entries)
