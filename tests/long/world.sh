@@ -12,6 +12,7 @@ while (($#)); do
 done
 world() { cargo --config .ci/optimised.toml test --locked --workspace --test world -- --nocapture --test-threads 1 "$@"; }
 PRKDB_SEEDS=$seeds world seeds_keep_every_promise
+PRKDB_SEEDS=$seeds world all_kinds_of_clients
 PRKDB_SEEDS=$seeds world recoveries_keep
 PRKDB_SEEDS=$seeds world an_archive
 PRKDB_SEEDS=20 world the_same_bytes

@@ -357,7 +357,7 @@ impl Disaster<'_> {
             };
             match client.latest().recover(asks.clone()).await {
                 Ok(plan) if asks.dry_run => {
-                    (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id)
+                    (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id);
                 }
                 Ok(done) => {
                     self.run.count_up("changes", done.changes.len());

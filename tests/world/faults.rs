@@ -44,34 +44,45 @@ pub(crate) async fn cause(run: &Run) {
         if run.is_ending() {
             return;
         }
-        let time = chance::millis(if chance::one_in(4) { 3000..9000 } else { 100..3000 });
-        run.count("faults");
-        match chance::below(11) {
-            0..=3 => stop(run, host, time).await,
-            4..=6 => cut(run, host, time).await,
-            7 => {
-                log::note(&format!("node {host} freezes for {time:?}"));
-                run.hosts.freeze(host, time);
-                sleep(time).await;
-            }
-            8 => {
-                log::note(&format!("the connections of node {host} are reset"));
-                network::reset(host);
-            }
-            9 => {
-                log::note(&format!(
-                    "a sync of node {host} fails, and the machine is restarted after {time:?}"
-                ));
-                run.hosts.fail_sync(host);
-                sleep(time).await;
-                run.hosts.kill(host, Some(draw_loss()));
-                run.hosts.start(host, false);
-            }
-            _ => {
-                let ahead_ms = chance::one_of(&[-3_600_000, -2000, 2000, 3_600_000]);
-                log::note(&format!("the clock of node {host} is set to be {ahead_ms} ms ahead"));
-                run.hosts.set_clock(host, ahead_ms);
-            }
+        strike(run, host).await;
+    }
+}
+
+/// Causes a number of faults, one after the other.
+pub(crate) async fn cause_some(run: &Run, count: u64) {
+    for _ in 0..count {
+        strike(run, aim(run).await).await;
+    }
+}
+
+async fn strike(run: &Run, host: u8) {
+    let time = chance::millis(if chance::one_in(4) { 3000..9000 } else { 100..3000 });
+    run.count("faults");
+    match chance::below(11) {
+        0..=3 => stop(run, host, time).await,
+        4..=6 => cut(run, host, time).await,
+        7 => {
+            log::note(&format!("node {host} freezes for {time:?}"));
+            run.hosts.freeze(host, time);
+            sleep(time).await;
+        }
+        8 => {
+            log::note(&format!("the connections of node {host} are reset"));
+            network::reset(host);
+        }
+        9 => {
+            log::note(&format!(
+                "a sync of node {host} fails, and the machine is restarted after {time:?}"
+            ));
+            run.hosts.fail_sync(host);
+            sleep(time).await;
+            run.hosts.kill(host, Some(draw_loss()));
+            run.hosts.start(host, false);
+        }
+        _ => {
+            let ahead_ms = chance::one_of(&[-3_600_000, -2000, 2000, 3_600_000]);
+            log::note(&format!("the clock of node {host} is set to be {ahead_ms} ms ahead"));
+            run.hosts.set_clock(host, ahead_ms);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    net::SocketAddr,
     path::PathBuf,
     sync::{
         Arc, OnceLock,
@@ -62,6 +63,10 @@ pub(crate) fn address(host: u8) -> String {
     network::address(host, 9090).to_string()
 }
 
+pub(crate) fn kafka_address(host: u8) -> SocketAddr {
+    network::address(host, 9092).into()
+}
+
 /// Returns the data directory of every node. No real machine has it.
 pub(crate) fn data_dir() -> PathBuf {
     "/simulated".into()
@@ -79,6 +84,10 @@ fn draw_config() -> Config {
         repairs_per_day: 100,
         ..Config::new(data_dir(), 1 << 30)
     }
+}
+
+fn wait_for_sync() {
+    scheduler::pause(chance::millis(if chance::one_in(100) { 0..200 } else { 0..4 }));
 }
 
 impl Hosts {
@@ -130,8 +139,9 @@ impl Hosts {
 
     /// Starts one more node, which waits for a cluster. Returns its number.
     pub(crate) fn add_standby(&self) -> u8 {
-        let number = u8::try_from(self.0.borrow().len()).unwrap() + 1;
-        let first = self.with(1, |host| host.config.clone());
+        let number = self.next_number();
+        let mut first = self.config(1);
+        first.kafka.listen.iter_mut().for_each(|at| *at = kafka_address(number));
         let listen = network::address(number, 9090).into();
         let config = Config {
             node_id: number.into(),
@@ -156,7 +166,7 @@ impl Hosts {
 
     /// Starts a cluster of one node on a restored disk. Returns the number of its host, which stays apart.
     pub(crate) fn add_restored(&self, disk: SimDisk, node_id: u64) -> u8 {
-        let number = u8::try_from(self.0.borrow().len()).unwrap() + 1;
+        let number = self.next_number();
         let config =
             Config { node_id, listen: network::address(number, 9090).into(), ..draw_config() };
         let host =
@@ -164,6 +174,57 @@ impl Hosts {
         self.0.borrow_mut().push(host);
         self.start(number, false);
         number
+    }
+
+    /// Returns the number that the next new host gets.
+    pub(crate) fn next_number(&self) -> u8 {
+        u8::try_from(self.0.borrow().len()).unwrap() + 1
+    }
+
+    /// Starts a node of another cluster, with these hosts as `--peers`. Its host stays apart.
+    pub(crate) fn add_apart(&self, disk: SimDisk, peers: &[u8]) -> u8 {
+        let number = self.next_number();
+        let config = Config {
+            node_id: number.into(),
+            listen: network::address(number, 9090).into(),
+            peers: peers.iter().map(|host| ((*host).into(), address(*host))).collect(),
+            ..draw_config()
+        };
+        let host =
+            Host { config, disk, clock: Arc::default(), starts: 0, is_apart: true, running: None };
+        self.0.borrow_mut().push(host);
+        self.start(number, false);
+        number
+    }
+
+    /// Makes the syncs of a running node slow for some time.
+    pub(crate) async fn slow_syncs(&self, number: u8, time: Duration) {
+        let disk = self.with(number, |host| host.disk.clone());
+        disk.before_each_sync(|| scheduler::pause(Duration::from_millis(200)));
+        sleep(time).await;
+        disk.before_each_sync(wait_for_sync);
+    }
+
+    /// Starts a node again on an empty disk, with the options that it had.
+    pub(crate) fn wipe(&self, number: u8) {
+        self.kill(number, None);
+        self.with(number, |host| host.disk = SimDisk::new());
+        self.start(number, false);
+    }
+
+    /// Gives every node a Kafka listener at its next start.
+    pub(crate) fn listen_for_kafka(&self) {
+        for (number, host) in (1..).zip(self.0.borrow_mut().iter_mut()) {
+            host.config.kafka.listen = vec![kafka_address(number)];
+        }
+    }
+
+    pub(crate) fn config(&self, number: u8) -> Config {
+        self.with(number, |host| host.config.clone())
+    }
+
+    pub(crate) fn is_standby(&self, number: u8) -> bool {
+        self.with(number, |host| host.config.is_standby)
     }
 
     pub(crate) fn has_standby(&self) -> bool {
@@ -193,9 +254,7 @@ impl Hosts {
             let (process, end) = (Process { host: number, start: host.starts }, Arc::default());
             host.running = Some((process, Arc::clone(&end)));
             network::set_power(number, true);
-            host.disk.before_each_sync(|| {
-                scheduler::pause(chance::millis(if chance::one_in(100) { 0..200 } else { 0..4 }));
-            });
+            host.disk.before_each_sync(wait_for_sync);
             let config = Config { trusts_log, ..host.config.clone() };
             let machine = Machine { clock: host.clock.clone(), disk: Arc::new(host.disk.clone()) };
             scheduler::spawn(process, move || {
@@ -221,7 +280,7 @@ impl Hosts {
 
     /// Starts a node again on an empty disk.
     pub(crate) fn renew(&self, number: u8) {
-        self.renew_beside(number, if number == 1 { 2 } else { 1 });
+        self.renew_beside(number, self.all().into_iter().find(|it| *it != number).unwrap());
     }
 
     /// As [`Hosts::renew`]. The node joins another one, unless that is among its peers.

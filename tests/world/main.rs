@@ -9,22 +9,33 @@
 #![expect(clippy::indexing_slicing, reason = "a host that is not there is a defect of the test")]
 
 mod archive;
+mod backups;
 mod bucket;
 mod chance;
 mod disaster;
 mod faults;
+mod groups;
 #[path = "../cluster/history.rs"]
 mod history;
 mod hosts;
+mod kafka;
+mod kafka_groups;
+mod kafka_transactions;
 mod keys;
 mod ledger;
 mod log;
+mod names;
 mod network;
 mod operator;
 mod os;
+mod outage;
 mod run;
 mod scheduler;
+mod scripts;
 mod streams;
+mod table;
+mod transfers;
+mod wide;
 
 use std::{
     env, fs,
@@ -35,6 +46,8 @@ use std::{
     thread,
 };
 
+use run::Story;
+
 /// What follows is the result of a run.
 const MARK: &str = "\n== result: ";
 
@@ -44,13 +57,17 @@ const RECOVERY: &str = "recovery-";
 /// The same two, for a cluster with an archive.
 const ARCHIVE: &str = "archive-";
 const ARCHIVE_RECOVERY: &str = "archive-recovery-";
+/// More kinds of clients, and an outage during which progress is checked.
+const WIDE: &str = "wide-";
+/// A fixed story, whose number is that of the seed.
+const SCRIPT: &str = "script-";
 
 fn number(variable: &str, default: u64) -> u64 {
     env::var(variable).map_or(default, |text| text.parse().expect(variable))
 }
 
 fn print(text: &str) {
-    writeln!(io::stdout(), "{text}").unwrap();
+    io::stdout().write_all(format!("{text}\n").as_bytes()).unwrap();
 }
 
 /// Prints the log and a result, and ends the process with all its nodes.
@@ -64,9 +81,16 @@ fn end(code: i32, result: &str) -> ! {
 #[ignore = "the other tests start it in a new process for each seed"]
 fn one_seed() {
     let name = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
-    let seed = name.trim_start_matches(ARCHIVE).trim_start_matches(RECOVERY);
+    let seed = name.rsplit('-').next().unwrap();
+    let story = match name.trim_start_matches(ARCHIVE).trim_end_matches(seed) {
+        FAULTS => Story::Faults,
+        RECOVERY => Story::Disaster,
+        WIDE => Story::Wide,
+        SCRIPT => Story::Script,
+        kind => panic!("no seed begins with {kind}"),
+    };
     std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
-    end(0, &run::run(seed.parse().unwrap(), name.contains(RECOVERY), name.starts_with(ARCHIVE)));
+    end(0, &run::run(seed.parse().unwrap(), story, name.starts_with(ARCHIVE)));
 }
 
 /// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
@@ -102,6 +126,21 @@ fn seeds_keep_every_promise() {
 }
 
 #[test]
+fn all_kinds_of_clients_get_through_an_outage() {
+    assert_seeds_pass_from(WIDE, 2, 1);
+}
+
+#[test]
+fn transactions_follow_the_next_leader() {
+    simulate(SCRIPT, 1, None).unwrap();
+}
+
+#[test]
+fn a_stale_backup_from_a_change_of_members_serves() {
+    simulate(SCRIPT, 2, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }
@@ -117,7 +156,11 @@ fn an_archive_goes_on_after_a_recovery() {
 }
 
 fn assert_seeds_pass(kind: &str, seeds: u64) {
-    let (first, failed) = (number("PRKDB_SEED", 1), AtomicU64::new(0));
+    assert_seeds_pass_from(kind, 1, seeds);
+}
+
+fn assert_seeds_pass_from(kind: &str, first: u64, seeds: u64) {
+    let (first, failed) = (number("PRKDB_SEED", first), AtomicU64::new(0));
     for_seeds(&(first..first + number("PRKDB_SEEDS", seeds)), |seed| {
         let result = simulate(kind, seed, None);
         failed.fetch_add(result.is_err().into(), Ordering::Relaxed);

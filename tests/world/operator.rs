@@ -3,7 +3,7 @@
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, latest::wire};
-use tokio::time::sleep;
+use tokio::{sync::Mutex, time::sleep};
 
 use crate::{
     chance,
@@ -20,6 +20,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(crate) struct Operator {
     /// Nodes of which `member replace` was asked. They may be told that they are removed.
     replaced: RefCell<BTreeSet<u8>>,
+    /// The operator takes no step while another task holds this lock.
+    pub(crate) turn: Mutex<()>,
 }
 
 /// Creates the collections of the workloads.
@@ -38,7 +40,7 @@ pub(crate) async fn create_collections(run: &Run) {
 }
 
 /// Returns whether `health --ready` succeeds at every node, one after the other.
-async fn are_ready(run: &Run) -> bool {
+pub(crate) async fn are_ready(run: &Run) -> bool {
     let is_ready = async |host| {
         let client = Hosts::try_client_of(host).await?;
         let serves = client.health("").await.ok()? == Health::Serving;
@@ -59,6 +61,7 @@ impl Operator {
         let client = run.hosts.client(Some(Duration::from_secs(5))).await;
         loop {
             sleep(chance::millis(0..chance::one_of(&[400, 2500, 2500]))).await;
+            let _turn = self.turn.lock().await;
             if run.is_ending() {
                 return;
             }
@@ -114,12 +117,8 @@ impl Operator {
                 say(format!("split {}:{partition} --at {at}", keys::COLLECTION));
                 client.split_partition(keys::COLLECTION, partition, Some(at.as_bytes())).await?;
             }
-            7 => {
-                say(format!("member replace {host}"));
-                self.replaced.borrow_mut().insert(host);
-                client.replace_member(host.into(), false).await?;
-                run.hosts.renew(host);
-            }
+            _ if run.hosts.is_standby(host) => {}
+            7 => self.replace(run, client, host).await?,
             // The guide allows a new disk when every node is ready.
             _ if are_ready(run).await => {
                 say(format!("node {host} gets an empty disk"));
@@ -127,6 +126,20 @@ impl Operator {
             }
             _ => {}
         }
+        Ok(())
+    }
+
+    /// Runs `member replace`. If that succeeds, the node gets an empty disk.
+    pub(crate) async fn replace(
+        &self,
+        run: &Run,
+        client: &Client,
+        host: u8,
+    ) -> Result<(), ClientError> {
+        log::note(&format!("the operator runs: member replace {host}"));
+        self.replaced.borrow_mut().insert(host);
+        client.replace_member(host.into(), false).await?;
+        run.hosts.renew(host);
         Ok(())
     }
 
@@ -150,14 +163,18 @@ impl Operator {
     }
 }
 
+/// Returns the reasons in the `status` of a node; `None` if it does not answer.
+pub(crate) async fn reasons_of(host: u8) -> Option<Vec<wire::Reason>> {
+    Some(Hosts::try_client_of(host).await?.latest().status().await.ok()?.reasons)
+}
+
 /// Returns what is wrong with the cluster. A clock that was set, and the racks that were drawn, stay as they are.
 async fn problems(run: &Run) -> Vec<wire::Reason> {
     let other = |message: String| wire::Reason { message, ..Default::default() };
     let mut found = Vec::new();
     for host in run.hosts.all() {
-        let status = async { Hosts::try_client_of(host).await?.latest().status().await.ok() };
         let silent = || vec![other(format!("node {host} does not answer"))];
-        found.extend(status.await.map_or_else(silent, |status| status.reasons));
+        found.extend(reasons_of(host).await.unwrap_or_else(silent));
     }
     found.retain(|reason| !["clock_skew", "rack_majority"].contains(&reason.code.as_str()));
     if found.is_empty() {

@@ -20,17 +20,30 @@ use crate::{
     keys::Keys,
     log, network,
     operator::{self, Operator},
-    scheduler,
+    scheduler, scripts,
     streams::Streams,
+    wide,
 };
 
 /// How long new faults begin.
 const FAULTS_TIME: Duration = Duration::from_secs(20);
 /// After that, the cluster has this long to heal, and the clients to finish.
-const HEALING_TIME_MAX: Duration = Duration::from_secs(90);
+pub(crate) const HEALING_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The name of a defect that needs no switch in the nodes.
 pub(crate) const DISKS_GO_BACK: &str = "DisksGoBack";
+
+#[derive(Clone, Copy)]
+pub(crate) enum Story {
+    /// Faults that end by themselves.
+    Faults,
+    /// A lost majority.
+    Disaster,
+    /// More kinds of clients, and an outage.
+    Wide,
+    /// A fixed story on three nodes.
+    Script,
+}
 
 pub(crate) struct Run {
     pub(crate) hosts: Hosts,
@@ -64,6 +77,10 @@ impl Run {
     pub(crate) fn count_up(&self, what: &'static str, by: usize) {
         *self.counts.borrow_mut().entry(what).or_default() += by;
     }
+
+    pub(crate) fn counted(&self, what: &str) -> usize {
+        self.counts.borrow().get(what).copied().unwrap_or_default()
+    }
 }
 
 #[track_caller]
@@ -72,7 +89,7 @@ pub(crate) fn refuse_internal(error: &ClientError) {
 }
 
 /// Runs a seed on the calling thread, and returns a summary. Once in a process; a wrong result panics.
-pub(crate) fn run(seed: u64, is_disaster: bool, has_archive: bool) -> String {
+pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
     chance::seed(seed);
     scheduler::begin();
     // This thread has drawn the keys of its hash maps already.
@@ -80,12 +97,21 @@ pub(crate) fn run(seed: u64, is_disaster: bool, has_archive: bool) -> String {
         log::begin();
         network::begin();
         let (archived, archive) = has_archive.then(Archived::draw).unzip();
-        let counts: &[u8] = if is_disaster { &[3, 3, 3, 4, 5] } else { &[3, 3, 3, 4, 5, 5, 7] };
+        let counts: &[u8] = match story {
+            Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
+            Story::Disaster => &[3, 3, 3, 4, 5],
+            Story::Wide => &[3, 3, 4, 4, 5, 5, 7],
+            Story::Script => &[3],
+        };
         let hosts = Hosts::draw(counts, archive);
         let run = Run { hosts, archived, counts: RefCell::default(), is_ending: Cell::default() };
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let story =
-            if is_disaster { disaster::live(&run).boxed_local() } else { live(&run).boxed_local() };
+        let story = match story {
+            Story::Faults => live(&run).boxed_local(),
+            Story::Disaster => disaster::live(&run).boxed_local(),
+            Story::Wide => wide::live(&run).boxed_local(),
+            Story::Script => scripts::live(&run, seed).boxed_local(),
+        };
         runtime.block_on(async {
             let Some(archived) = &run.archived else { return story.await };
             tokio::select! {

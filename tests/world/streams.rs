@@ -14,7 +14,7 @@ pub(crate) const PARTITIONS: u32 = 3;
 const PRODUCERS: usize = 2;
 
 /// Values by partition and offset.
-type Records = BTreeMap<(u32, u64), String>;
+pub(crate) type Records = BTreeMap<(u32, u64), String>;
 
 #[derive(Default)]
 pub(crate) struct Streams {
@@ -39,6 +39,23 @@ async fn read_next(reader: &mut Consumer, got: &RefCell<Records>) {
         let value = str::from_utf8(record.value.unwrap()).unwrap();
         got.insert((partition, next), value.trim().to_owned());
     }
+}
+
+/// Returns the offset that the next record of each partition gets.
+pub(crate) async fn ends(client: &Client, collection: &str) -> Vec<u64> {
+    let described = client.describe_collection(collection).await.unwrap();
+    described.partitions.iter().map(|partition| partition.log_end).collect()
+}
+
+/// Checks that a restored cluster has some records.
+pub(crate) async fn check_restored(client: &Client, wanted: &Records) {
+    let (count, got) = (ends(client, COLLECTION).await.iter().sum::<u64>(), RefCell::default());
+    let mut reader = open_reader(client).await;
+    while (Records::len(&got.borrow()) as u64) < count {
+        read_next(&mut reader, &got).await;
+    }
+    let wrong = wanted.iter().find(|(at, value)| got.borrow().get(at) != Some(value));
+    assert_eq!(wrong, None, "a backup lacks a record that was acknowledged before it");
 }
 
 impl Streams {
@@ -81,6 +98,10 @@ impl Streams {
         loop {
             read_next(&mut reader, &self.followed).await;
         }
+    }
+
+    pub(crate) fn acknowledged(&self) -> Records {
+        self.acknowledged.borrow().clone()
     }
 
     /// Checks that the follower, a new reader and the ends of the partitions agree with the acknowledgements.

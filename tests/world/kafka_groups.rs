@@ -1,0 +1,208 @@
+//! Members of a group of Kafka's classic protocol. Only an owner commits, and no commit is lost or goes back.
+
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::future::join_all;
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        ConsumerProtocolAssignment, ConsumerProtocolSubscription, HeartbeatRequest,
+        JoinGroupRequest, OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
+        SyncGroupRequest,
+        consumer_protocol_assignment::TopicPartition,
+        join_group_request::JoinGroupRequestProtocol,
+        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
+        offset_fetch_request::OffsetFetchRequestTopic,
+        sync_group_request::SyncGroupRequestAssignment,
+    },
+    protocol::{Decodable as _, Encodable, StrBytes},
+};
+use tokio::time::sleep;
+
+use crate::{
+    chance,
+    groups::{self, Offsets},
+    kafka::{Kafka, text},
+    run::Run,
+    scheduler, streams,
+};
+
+const GROUP: &str = "kafka-readers";
+const MEMBERS: usize = 2;
+const SESSION_MS: i32 = 3000;
+/// A join waits for the other members, at most for their session.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(7);
+
+#[derive(Default)]
+pub(crate) struct KafkaGroups {
+    /// The highest offsets that were acknowledged to a member, or fetched.
+    committed: RefCell<Offsets>,
+    /// By partition, when the latest join began that has given it to a member. Generations cannot order owners: their
+    /// numbers begin anew in an empty group.
+    claimed: RefCell<BTreeMap<i32, Duration>>,
+}
+
+struct Member<'a> {
+    kafka: Kafka<'a>,
+    id: StrBytes,
+    generation: i32,
+}
+
+/// Encodes a subscription or an assignment, after its version.
+fn embedded(message: &impl Encodable) -> Bytes {
+    let mut bytes = BytesMut::new();
+    bytes.put_i16(0);
+    message.encode(&mut bytes, 0).unwrap();
+    bytes.freeze()
+}
+
+impl Member<'_> {
+    /// Joins the next generation; returns the member's partitions.
+    async fn join(&mut self) -> Result<Vec<i32>, ResponseError> {
+        let topics =
+            ConsumerProtocolSubscription::default().with_topics(vec![text(streams::COLLECTION)]);
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(text("range"))
+            .with_metadata(embedded(&topics));
+        let request = JoinGroupRequest::default()
+            .with_group_id(text(GROUP))
+            .with_member_id(self.id.clone())
+            .with_session_timeout_ms(SESSION_MS)
+            .with_rebalance_timeout_ms(SESSION_MS)
+            .with_protocol_type(text("consumer"))
+            .with_protocols(vec![protocol]);
+        let joined = self.kafka.ask((None, 3), &request, |it| it.error_code).await?;
+        (self.id, self.generation) = (joined.member_id, joined.generation_id);
+        // Only the group's leader gets the list of members. Each generation gives a partition to another one.
+        let count = i32::try_from(joined.members.len()).unwrap();
+        let assignments = (0..).zip(joined.members).map(|(place, member)| {
+            let own = (0..streams::PARTITIONS.cast_signed())
+                .filter(|it| (it + self.generation) % count == place);
+            let own = TopicPartition::default()
+                .with_topic(text(streams::COLLECTION))
+                .with_partitions(own.collect());
+            let assignment =
+                ConsumerProtocolAssignment::default().with_assigned_partitions(vec![own]);
+            SyncGroupRequestAssignment::default()
+                .with_member_id(member.member_id)
+                .with_assignment(embedded(&assignment))
+        });
+        let request = SyncGroupRequest::default()
+            .with_group_id(text(GROUP))
+            .with_member_id(self.id.clone())
+            .with_generation_id(self.generation)
+            .with_assignments(assignments.collect());
+        let synced = self.kafka.ask((None, 2), &request, |it| it.error_code).await?;
+        let assignment =
+            ConsumerProtocolAssignment::decode(&mut synced.assignment.slice(2..), 0).unwrap();
+        Ok(assignment.assigned_partitions.into_iter().flat_map(|it| it.partitions).collect())
+    }
+
+    async fn commit(&mut self, partition: i32, offset: u64) -> Result<(), ResponseError> {
+        let offset = OffsetCommitRequestPartition::default()
+            .with_partition_index(partition)
+            .with_committed_offset(offset.cast_signed());
+        let topic = OffsetCommitRequestTopic::default()
+            .with_name(text(streams::COLLECTION))
+            .with_partitions(vec![offset]);
+        let request = OffsetCommitRequest::default()
+            .with_group_id(text(GROUP))
+            .with_member_id(self.id.clone())
+            .with_generation_id_or_member_epoch(self.generation)
+            .with_topics(vec![topic]);
+        self.kafka
+            .ask((None, 6), &request, |it| it.topics[0].partitions[0].error_code)
+            .await
+            .map(drop)
+    }
+
+    async fn heartbeat(&mut self) -> Result<(), ResponseError> {
+        let request = HeartbeatRequest::default()
+            .with_group_id(text(GROUP))
+            .with_member_id(self.id.clone())
+            .with_generation_id(self.generation);
+        self.kafka.ask((None, 2), &request, |it| it.error_code).await.map(drop)
+    }
+}
+
+impl KafkaGroups {
+    /// Joins and commits until the run ends.
+    pub(crate) async fn work(&self, run: &Run) {
+        let member = async |_| {
+            let kafka = Kafka::new(run, ANSWER_TIME_MAX);
+            let mut member = Member { kafka, id: StrBytes::default(), generation: 0 };
+            while !run.is_ending() {
+                match self.take_part(run, &mut member).await {
+                    Ok(()) | Err(ResponseError::UnknownMemberId) => member.id = StrBytes::default(),
+                    Err(ResponseError::RebalanceInProgress | ResponseError::IllegalGeneration) => {}
+                    Err(error) => panic!("a Kafka member is told: {error:?}"),
+                }
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        join_all((0..MEMBERS).map(member)).await;
+    }
+
+    /// Commits during one generation. Returns `Ok` if the member is to be given up.
+    async fn take_part(&self, run: &Run, member: &mut Member<'_>) -> Result<(), ResponseError> {
+        let (begun, partitions, joined) =
+            (scheduler::now(), member.join().await?, scheduler::now());
+        for partition in &partitions {
+            let mut claimed = self.claimed.borrow_mut();
+            let latest = claimed.entry(*partition).or_default();
+            *latest = begun.max(*latest);
+        }
+        let (mut offsets, unanswered) =
+            (self.fetch(&mut member.kafka).await, member.kafka.unanswered);
+        // In Kafka, a delayed commit can undo a later one of the same member.
+        while member.kafka.unanswered == unanswered && !run.is_ending() {
+            let stalls = chance::one_in(60);
+            sleep(chance::millis(if stalls { 4000..6000 } else { 0..400 })).await;
+            if !partitions.is_empty() {
+                let partition = chance::one_of(&partitions);
+                let is_taken = self.claimed.borrow()[&partition] > joined;
+                let offset = offsets.entry(partition.cast_unsigned()).or_default();
+                *offset += 1;
+                member.commit(partition, *offset).await?;
+                assert!(!is_taken, "a former owner of partition {partition} has committed");
+                groups::raise(&self.committed, partition.cast_unsigned(), *offset);
+                run.count("kafka_commits");
+            }
+            member.heartbeat().await?;
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, kafka: &mut Kafka<'_>) -> Offsets {
+        let before = self.committed.borrow().clone();
+        let all = (0..streams::PARTITIONS.cast_signed()).collect();
+        let topic = OffsetFetchRequestTopic::default()
+            .with_name(text(streams::COLLECTION))
+            .with_partition_indexes(all);
+        let request =
+            OffsetFetchRequest::default().with_group_id(text(GROUP)).with_topics(Some(vec![topic]));
+        let code = |it: &OffsetFetchResponse| {
+            let partitions = it.topics.iter().flat_map(|topic| &topic.partitions);
+            partitions.map(|it| it.error_code).find(|code| *code != 0).unwrap_or(it.error_code)
+        };
+        let response = kafka.ask((None, 5), &request, code).await.unwrap();
+        let found: Offsets = response.topics[0]
+            .partitions
+            .iter()
+            .map(|it| {
+                (it.partition_index.cast_unsigned(), it.committed_offset.max(0).cast_unsigned())
+            })
+            .collect();
+        let is_kept = before.iter().all(|(partition, offset)| found[partition] >= *offset);
+        assert!(is_kept, "a Kafka commit is lost, or has gone back: {found:?} after {before:?}");
+        found
+            .iter()
+            .for_each(|(partition, offset)| groups::raise(&self.committed, *partition, *offset));
+        found
+    }
+
+    pub(crate) async fn check(&self, run: &Run) {
+        self.fetch(&mut Kafka::new(run, ANSWER_TIME_MAX)).await;
+    }
+}

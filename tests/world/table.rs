@@ -1,0 +1,149 @@
+//! Counters in a collection that splits and moves, with the readers that see many keys: scans, stale scans and watches.
+
+use std::{cell::RefCell, collections::BTreeMap, time::Duration};
+
+use prkdb_client::{Client, ClientError, Consistency, EventType, Outcome, Put, Scan, Watch, wire};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    chance,
+    hosts::Hosts,
+    keys::LETTERS,
+    run::{Run, refuse_internal},
+};
+
+pub(crate) const COLLECTION: &str = "table";
+
+/// Values by key. Each write adds 1, and a key without an entry has 0.
+pub(crate) type Counters = BTreeMap<String, u64>;
+
+#[derive(Default)]
+pub(crate) struct Table {
+    acknowledged: RefCell<Counters>,
+    /// What the present watch has got.
+    watched: RefCell<Counters>,
+}
+
+/// Returns all keys, in order.
+fn keys() -> Vec<String> {
+    LETTERS
+        .iter()
+        .flat_map(|letter| (0..4).map(move |number| format!("{letter}{number}")))
+        .collect()
+}
+
+fn counter(key: &[u8], value: &[u8]) -> (String, u64) {
+    (str::from_utf8(key).unwrap().to_owned(), str::from_utf8(value).unwrap().parse().unwrap())
+}
+
+/// Scans the table. It must have each key once, with at least its value in `before`.
+pub(crate) async fn scan(
+    client: &Client,
+    consistency: Consistency,
+    before: &Counters,
+) -> Result<(), ClientError> {
+    let mut scan = client.scan(Scan::new(COLLECTION).consistency(consistency)).await?;
+    let mut found = Vec::new();
+    while let Some(row) = scan.next_row().await? {
+        let (key, value) = counter(&row.key, &row.value);
+        let least = before.get(&key).copied().unwrap_or_default();
+        assert!(value >= least, "a scan ({consistency:?}) has {value} for {key}, after {least}");
+        found.push(key);
+    }
+    assert_eq!(found, keys(), "a scan ({consistency:?}) lacks or repeats keys");
+    Ok(())
+}
+
+impl Table {
+    pub(crate) async fn create(client: &Client) {
+        let settings = wire::CollectionSettings::default();
+        client.create_range_collection(COLLECTION, settings, ["c"]).await.unwrap();
+        for key in keys() {
+            client.put(Put::new(COLLECTION, key, "0")).await.unwrap();
+        }
+    }
+
+    pub(crate) fn acknowledged(&self) -> Counters {
+        self.acknowledged.borrow().clone()
+    }
+
+    /// Writes, splits and scans until the run ends.
+    pub(crate) async fn work(&self, run: &Run) {
+        let split = async {
+            let client = run.hosts.client(Some(Duration::from_secs(3))).await;
+            sleep(chance::millis(0..10_000)).await;
+            let split = client.split_partition(COLLECTION, 0, Some(b"b")).await;
+            let _refused = split.inspect_err(refuse_internal);
+        };
+        tokio::join!(self.write(run), self.read(run), split);
+    }
+
+    async fn write(&self, run: &Run) {
+        let (client, mut keys) = (run.hosts.client(None).await, keys());
+        while !run.is_ending() {
+            let key = chance::one_of(&keys.iter().collect::<Vec<_>>()).clone();
+            let next = self.acknowledged.borrow().get(&key).map_or(1, |value| value + 1);
+            match client
+                .put(Put::new(COLLECTION, key.clone(), next.to_string()))
+                .await
+                .inspect_err(refuse_internal)
+            {
+                Ok(_) => drop(self.acknowledged.borrow_mut().insert(key, next)),
+                Err(error) if error.outcome() == Some(Outcome::NotApplied) => {}
+                // The write may still be applied, so no other may follow it.
+                Err(_) => keys.retain(|other| *other != key),
+            }
+            sleep(chance::millis(0..150)).await;
+        }
+    }
+
+    async fn read(&self, run: &Run) {
+        use Consistency::{Follower, Linearizable, Stale};
+        while !run.is_ending() {
+            sleep(chance::millis(0..100)).await;
+            let Some(client) = Hosts::try_client_of(run.hosts.any()).await else { continue };
+            for _ in 0..4 {
+                let consistency = chance::one_of(&[Linearizable, Follower, Stale]);
+                let before =
+                    if consistency == Stale { Counters::new() } else { self.acknowledged() };
+                if scan(&client, consistency, &before).await.inspect_err(refuse_internal).is_err() {
+                    break;
+                }
+                run.count_up("scans", (consistency != Stale).into());
+                sleep(chance::millis(0..200)).await;
+            }
+        }
+    }
+
+    /// Runs one watch after the other. Never returns.
+    pub(crate) async fn follow(&self, run: &Run) {
+        let client = run.hosts.client(None).await;
+        loop {
+            let _over =
+                timeout(chance::millis(2000..30_000), Box::pin(self.watch(run, &client))).await;
+        }
+    }
+
+    async fn watch(&self, run: &Run, client: &Client) {
+        self.watched.take();
+        let mut watch = client.watch(Watch::new(COLLECTION, "").initial()).await.unwrap();
+        loop {
+            let Some(event) = watch.next_or_progress().await.unwrap() else { continue };
+            assert_eq!(event.event_type(), EventType::Put);
+            let (key, value) = counter(&event.key, &event.value);
+            let last = self.watched.borrow_mut().insert(key.clone(), value);
+            let wanted = if event.initial { None } else { value.checked_sub(1) };
+            assert_eq!(last, wanted, "a watch has a gap or a repeat at {value} of {key}");
+            run.count_up("watched", (!event.initial).into());
+        }
+    }
+
+    /// Scans once more, and waits until the watch has every acknowledged write.
+    pub(crate) async fn check(&self, client: &Client) {
+        let wanted = self.acknowledged();
+        scan(client, Consistency::Linearizable, &wanted).await.unwrap();
+        while wanted.iter().any(|(key, value)| self.watched.borrow().get(key) < Some(value)) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Another kind of run: many kinds of clients work through short faults and one long outage.
+
+use std::{cell::Cell, time::Duration};
+
+use futures_util::{FutureExt as _, future::join_all};
+use prkdb_client::{Client, latest::wire};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    backups::{Backups, Sources},
+    chance, faults,
+    groups::Groups,
+    hosts,
+    kafka_groups::KafkaGroups,
+    kafka_transactions::{self, KafkaTransactions},
+    keys::Keys,
+    log, names,
+    operator::{self, Operator},
+    outage,
+    run::{HEALING_TIME_MAX, Run, refuse_internal},
+    streams::Streams,
+    table::{self, Table},
+    transfers::{self, Transfers},
+};
+
+/// The counts that must rise during an outage that leaves every shard its majority.
+const PROGRESS: &[&str] = &[
+    "calls",
+    "records",
+    "commits",
+    "transfers",
+    "kafka_commits",
+    "kafka_transactions",
+    "scans",
+    "watched",
+];
+/// The collections whose partitions move, besides those that the operator knows.
+const MOVED: &[&str] = &[transfers::ORDERS, kafka_transactions::TOPIC, table::COLLECTION];
+
+#[derive(Default)]
+struct Wide {
+    operator: Operator,
+    keys: Keys,
+    streams: Streams,
+    groups: Groups,
+    transfers: Transfers,
+    kafka_groups: KafkaGroups,
+    kafka_transactions: KafkaTransactions,
+    table: Table,
+    backups: Backups,
+    awaited: Cell<&'static str>,
+}
+
+pub(crate) async fn live(run: &Run) {
+    let wide = Wide::default();
+    wide.await_that("the cluster is set up", wide.set_up(run)).await;
+    let story = async {
+        tokio::join!(wide.cause_faults(run), wide.work(run));
+        wide.check(run).await;
+    };
+    let limit = async {
+        while !run.is_ending() {
+            sleep(Duration::from_millis(500)).await;
+        }
+        sleep(HEALING_TIME_MAX).await;
+    };
+    tokio::select! {
+        () = Box::pin(story) => {}
+        () = wide.follow(run) => {}
+        () = limit => panic!("waited in vain until {}", wide.awaited.get()),
+    }
+    wide.await_that("the backups are restored", wide.backups.check(run)).await;
+}
+
+/// Moves partitions between shards, until the run ends.
+async fn move_partitions(run: &Run) {
+    let client = run.hosts.client(Some(Duration::from_secs(3))).await;
+    while !run.is_ending() {
+        let (name, partition) = (chance::one_of(MOVED), chance::one_of(&[0, 1, 2]));
+        let moved = client.move_partition(name, partition, chance::one_of(&[1, 2, 3])).await;
+        let _refused = moved.inspect_err(refuse_internal);
+        sleep(chance::millis(0..2000)).await;
+    }
+}
+
+/// Gives the leader of shard 2 an empty disk while it fills a replica. If the shard is new, no other node votes in it yet.
+async fn lose_filling_leader(run: &Run, seen: usize) {
+    loop {
+        let lines = log::lines(seen);
+        if let Some(line) = lines.iter().find(|it| it.contains("a new replica is filled shard=2")) {
+            let host = line.split_whitespace().nth(2).unwrap().parse().unwrap();
+            log::note(&format!("node {host} gets an empty disk"));
+            return run.hosts.renew(host);
+        }
+        sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Adds a standby to the cluster.
+async fn add_standby(run: &Run, client: &Client) {
+    let standby = run.hosts.add_standby();
+    log::note(&format!("node {standby} is a standby"));
+    sleep(Duration::from_millis(200)).await;
+    client.start_replication(&hosts::address(standby), false).await.unwrap();
+}
+
+impl Wide {
+    async fn await_that(&self, what: &str, work: impl Future<Output = ()>) {
+        let ended = timeout(HEALING_TIME_MAX, Box::pin(work)).await;
+        assert!(ended.is_ok(), "waited in vain until {what}");
+    }
+
+    async fn set_up(&self, run: &Run) {
+        run.hosts.listen_for_kafka();
+        run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
+        operator::await_healthy(run).await;
+        let client = run.hosts.client(None).await;
+        operator::create_collections(run).await;
+        Transfers::create(&client).await;
+        KafkaTransactions::create(&client).await;
+        Table::create(&client).await;
+        if chance::one_in(2) {
+            log::note("the operator runs: rebalance --replicas 3 --shards 2");
+            let seen = log::len();
+            let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 };
+            let _refused = client.latest().rebalance(request).await.inspect_err(refuse_internal);
+            if chance::one_in(2) {
+                let _no_move =
+                    timeout(Duration::from_secs(2), lose_filling_leader(run, seen)).await;
+                operator::await_healthy(run).await;
+            }
+        }
+        if chance::one_in(4) {
+            add_standby(run, &client).await;
+        }
+        operator::await_healthy(run).await;
+    }
+
+    async fn cause_faults(&self, run: &Run) {
+        faults::cause_some(run, 2 + chance::below(3)).await;
+        let returned = outage::happen(run, &self.operator, PROGRESS).await;
+        if let Some(host) = returned {
+            self.backups.take_stale(run, host).await;
+        }
+        faults::cause_some(run, chance::below(2)).await;
+        run.end();
+        log::note("no further fault begins");
+        self.awaited.set("the cluster is healthy");
+        operator::await_healthy(run).await;
+        self.awaited.set("the clients have their answers");
+    }
+
+    /// Runs the clients that end with the faults.
+    async fn work(&self, run: &Run) {
+        let sources = Sources {
+            streams: &self.streams,
+            groups: &self.groups,
+            transactions: &self.kafka_transactions,
+            table: &self.table,
+        };
+        join_all([
+            self.operator.work(run).boxed_local(),
+            move_partitions(run).boxed_local(),
+            self.keys.work(run).boxed_local(),
+            self.streams.produce(run).boxed_local(),
+            self.transfers.order(run).boxed_local(),
+            self.kafka_groups.work(run).boxed_local(),
+            self.kafka_transactions.work(run).boxed_local(),
+            self.table.work(run).boxed_local(),
+            names::work(run).boxed_local(),
+            self.backups.work(run, sources).boxed_local(),
+        ])
+        .await;
+    }
+
+    /// Runs the clients that go on until they have read everything. Never returns.
+    async fn follow(&self, run: &Run) {
+        join_all([
+            self.operator.supervise(run).boxed_local(),
+            self.streams.follow(run).boxed_local(),
+            self.groups.follow(run).boxed_local(),
+            Transfers::follow(run).boxed_local(),
+            self.table.follow(run).boxed_local(),
+        ])
+        .await;
+    }
+
+    async fn check(&self, run: &Run) {
+        self.awaited.set("the cluster is healthy after the operator's last step");
+        operator::await_healthy(run).await;
+        let client = run.hosts.client(None).await;
+        self.awaited.set("the readers have everything");
+        self.keys.check(&client).await;
+        self.streams.check(&client).await;
+        self.awaited.set("the group has committed everything");
+        self.groups.check(&client).await;
+        self.awaited.set("every order is carried out");
+        self.transfers.check(&client).await;
+        self.awaited.set("no Kafka transaction is open");
+        self.kafka_groups.check(run).await;
+        self.kafka_transactions.check(&client).await;
+        self.awaited.set("the watch has every change");
+        self.table.check(&client).await;
+    }
+}
