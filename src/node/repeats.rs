@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prkdb_proto::v1;
-use prkdb_storage::ShardSnapshot;
+use prkdb_storage::{ShardSnapshot, bug::bug};
 use prkdb_types::{Cleanup, CollectionSettings, ErrorCode};
 use tokio::time::Instant;
 
@@ -84,7 +84,7 @@ pub(crate) async fn admit(context: &Context, attempt: Attempt) -> Result<(), Fai
         noted.map_err(|failure| Failure::new(ErrorCode::NoLeader, failure.message))?;
     }
     let noted = attempt.noted(node, &rows::read(node, 0).await?)?;
-    if noted.is_some_and(|(last, _)| last > attempt.number) {
+    if noted.is_some_and(|(last, _)| last > attempt.number) && !bug!(LateAttemptApplied) {
         return Err(Failure::new(
             ErrorCode::Deadline,
             "the request arrived after its client had repeated it or given up",

@@ -133,6 +133,36 @@ pub enum Bug {
     PartitionGivenTwice,
     /// A watch starts to follow the log only when its initial keys have ended.
     WatchFollowsAfterInitial,
+    /// A move of a partition is committed without a seal.
+    MoveWithoutSeal,
+    /// A shard serves reads of a partition that has moved away.
+    OldShardServes,
+    /// A part of a read is answered by another version of the route.
+    PartOfAnyRoute,
+    /// A node deletes a replica although the shard's leader has not said that it is removed.
+    DeletedUnasked,
+    /// A new replica serves before it has caught up.
+    NewReplicaServesEarly,
+    /// A read that meets damage counts only the voters that answer as sound.
+    SilentVoterUnsound,
+    /// A coordinator takes a stored decision for complete, and does not send it to the shards.
+    DecidedTakenForComplete,
+    /// An attempt that arrives after its repeat is applied.
+    LateAttemptApplied,
+    /// A new shard that has lost a node does not begin again.
+    NoNewBeginning,
+    /// A node is ready before it has its data shards.
+    ReadyWithoutData,
+    /// Only the metadata shard is asked whether it can spare a node.
+    OnlyShardZeroAsked,
+    /// The votes of the metadata shard are not spread over racks, and `status` does not warn of that.
+    RacksOfVotesIgnored,
+    /// An empty node begins a cluster although a member of another one calls it.
+    CallersIgnored,
+    /// A stale backup takes the node's own replicas however old they are, and a start waits for partitions that have left.
+    BackupMixesTimes,
+    /// A peer that is still opening its data directory counts as empty.
+    OpeningTakenForEmpty,
 }
 
 #[cfg(debug_assertions)]

@@ -29,6 +29,7 @@ mod network;
 mod operator;
 mod os;
 mod outage;
+mod planted;
 mod run;
 mod scheduler;
 mod scripts;

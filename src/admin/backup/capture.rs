@@ -11,7 +11,7 @@ use prkdb_proto::v1::{
     self,
     backup_reply::{Message, Shard},
 };
-use prkdb_storage::{ShardCopy, log::entry::LogId};
+use prkdb_storage::{ShardCopy, bug::bug, log::entry::LogId};
 use prkdb_types::ErrorCode;
 use tokio::time::{sleep, timeout};
 
@@ -70,7 +70,7 @@ async fn one(
     let sound = node.shards().get(shard).filter(|handle| !handle.is_damaged());
     let best = match (survey, sound) {
         (None, _) => node.holder_elsewhere(shard)?.map_or(Best::Here, Best::At),
-        (Some(_), Some(_)) if !request.is_stale => Best::Here,
+        (Some(_), Some(_)) if !request.is_stale || bug!(BackupMixesTimes) => Best::Here,
         (Some(survey), None) if !request.is_stale => survey.soundest(shard),
         (Some(survey), None) => survey.newest(shard),
         (Some(survey), Some(handle)) => {

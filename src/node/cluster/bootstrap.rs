@@ -7,7 +7,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use prkdb_proto::v1;
-use prkdb_storage::dir::{ClusterId, Identity, ReplicaDir};
+use prkdb_storage::{
+    bug::bug,
+    dir::{ClusterId, Identity, ReplicaDir},
+};
 use prkdb_types::ErrorCode;
 
 use super::{
@@ -346,7 +349,9 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
     let may_have_data = |peer: &&&v1::Introduction| {
         peer.is_opening || (!peer.cluster_id.is_empty() && peer.cluster_id != own.said.cluster_id)
     };
-    if let Some(v1::Introduction { node_id, address, .. }) = said.iter().find(may_have_data) {
+    if let Some(v1::Introduction { node_id, address, .. }) = said.iter().find(may_have_data)
+        && !bug!(OpeningTakenForEmpty)
+    {
         return Ok(Decision::Wait(format!(
             "waiting for node {node_id} ({address}) to open its data directory; a new cluster needs empty ones"
         )));

@@ -10,6 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Cluster;
@@ -43,7 +44,7 @@ impl Cluster<'_> {
 
     /// Notes the introduction of a node that calls this one.
     pub(crate) fn note_caller(self, peer: &v1::Introduction) {
-        if peer.replica != 0 && !self.node.shards().is_open() {
+        if peer.replica != 0 && !self.node.shards().is_open() && !bug!(CallersIgnored) {
             *lock(&self.callers.last) = Some((peer.node_id, peer.address.clone(), Instant::now()));
         }
     }

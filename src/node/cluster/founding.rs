@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -98,6 +99,7 @@ impl Cluster<'_> {
                         row.founder = Some(founder);
                     }
                 }
+                Some(_) if bug!(NoNewBeginning) => {}
                 Some(_) if has_replicas && !is_intact(&survey, *shard) => {
                     let catalog = self.node.catalog();
                     let mut places = catalog.live().flat_map(|row| row.partitions.iter());

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use prkdb_proto::v1::replace_reply::State;
+use prkdb_storage::bug::bug;
 use tracing::info;
 
 use super::{Cluster, repair::Question};
@@ -64,7 +65,7 @@ pub(super) async fn found(
 /// Deletes the replicas of a shard if its leader says that this node has none in it.
 pub(super) async fn check_removed(node: &Arc<Node>, shard: u32) -> Result<(), NodeError> {
     let reply = node.cluster().ask_leader(shard, Question::IsRemoved).await;
-    if reply.is_some_and(|reply| reply.state() == State::Removed) {
+    if reply.is_some_and(|reply| reply.state() == State::Removed) || bug!(DeletedUnasked) {
         delete(node, shard).await
     } else {
         Ok(())

@@ -13,6 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use prkdb_proto::v1::{self, replace_reply::State};
+use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -165,11 +166,13 @@ async fn step(
 /// Returns whether a new replica is to take over the requests of the old one.
 fn is_due_to_serve(node: &Node, new: &Arc<ShardHandle>) -> bool {
     node.shards().second(new.number).is_some()
-        && new.group.has_vote()
+        && (new.group.has_vote() || bug!(NewReplicaServesEarly))
         && node.shards().get(new.number).is_none_or(|old| {
             // No reader may go back in time.
             !Arc::ptr_eq(&old, new)
-                && (new.shard.revision() >= old.shard.revision() || new.leads_group())
+                && (new.shard.revision() >= old.shard.revision()
+                    || new.leads_group()
+                    || bug!(NewReplicaServesEarly))
         })
 }
 
@@ -329,7 +332,9 @@ impl Cluster<'_> {
     /// A voter that is down or not ready counts too: it can come back, and what this node knows of it may be a second old.
     pub(crate) fn read_elsewhere(self, handle: &ShardHandle) -> Option<Failure> {
         let is_sound = |node: u64| {
-            node != self.node.node_id() && self.fitness(node, handle.number) != Fitness::Damaged
+            node != self.node.node_id()
+                && self.fitness(node, handle.number) != Fitness::Damaged
+                && (!bug!(SilentVoterUnsound) || self.is_up(node))
         };
         self.sound_leader(handle).or_else(|| {
             let message = format!(

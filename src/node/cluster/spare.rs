@@ -7,6 +7,7 @@ use std::{
 };
 
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, Survey, changes::refused, survey::has_log};
@@ -128,7 +129,9 @@ impl Cluster<'_> {
         let until = Instant::now() + ANSWER_TIME_MAX;
         loop {
             let survey = self.survey().await;
-            let mut shards = self.node.shards().numbers().filter_map(|it| self.votes(&survey, it));
+            let asked =
+                self.node.shards().numbers().filter(|it| *it == 0 || !bug!(OnlyShardZeroAsked));
+            let mut shards = asked.filter_map(|it| self.votes(&survey, it));
             let Some((objection, votes)) =
                 shards.find_map(|votes| Some((votes.objection(node, absence)?, votes)))
             else {

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1;
+use prkdb_storage::bug::bug;
 
 use super::{
     Cluster, VOTERS_MAX,
@@ -27,7 +28,9 @@ impl Cluster<'_> {
     /// Returns a warning for each rack whose loss would stop a shard now.
     pub(crate) fn rack_risks(self) -> Vec<String> {
         let voters = |shard| (shard, self.node.voters_of_shard(shard));
-        self.racks().risks(&self.node.shards().numbers().map(voters).collect())
+        let shards =
+            self.node.shards().numbers().filter(|it| *it != 0 || !bug!(RacksOfVotesIgnored));
+        self.racks().risks(&shards.map(voters).collect())
     }
 
     /// Returns the warnings about a plan, in which `voters` vote in the metadata shard. Without a picture they vote in
@@ -66,7 +69,7 @@ impl Cluster<'_> {
             ));
             (moves, voters) = (Vec::new(), self.node.voters_of_shard(0));
         }
-        for (from, to) in moves {
+        for (from, to) in moves.into_iter().filter(|_| !bug!(RacksOfVotesIgnored)) {
             if !is_dry_run {
                 self.pass_vote(from, to).await?;
             }

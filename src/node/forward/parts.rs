@@ -5,6 +5,7 @@ use std::{pin::Pin, time::Duration};
 
 use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, admin_client::AdminClient, groups_client::GroupsClient};
+use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
@@ -73,7 +74,7 @@ impl Context {
                 let here = self.node.shards();
                 Ok(shards.any(|shard| here.get(shard).is_none() && here.has_row(shard)))
             }
-            Some(part) if part == Part::of(route, part.shard) => Ok(false),
+            Some(part) if part == Part::of(route, part.shard) || bug!(PartOfAnyRoute) => Ok(false),
             Some(_) => {
                 let message = format!("collection '{}' is being changed", route.collection.name);
                 Err(Failure::new(ErrorCode::NoLeader, message))

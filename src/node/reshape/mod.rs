@@ -16,6 +16,7 @@ mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use prkdb_storage::bug::bug;
 use prkdb_types::command::PartitionPlace;
 
 use self::steps::ask;
@@ -46,7 +47,7 @@ impl Node {
         shard: u32,
         mut places: impl Iterator<Item = PartitionPlace>,
     ) -> Result<(), Failure> {
-        if !route.collection.can_reshape() {
+        if !route.collection.can_reshape() || bug!(OldShardServes) {
             return Ok(());
         }
         let catalog = self.shard(shard)?.shard.catalog();

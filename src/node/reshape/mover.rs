@@ -294,7 +294,7 @@ async fn copy(
         info!(collection = %row.name, partition = number, "a move from before the restore is cancelled");
         return write(&turn, &mut row).await;
     }
-    row.set_sealed(number, true);
+    row.set_sealed(number, !bug!(MoveWithoutSeal));
     write(&turn, &mut row).await?;
     reached(&row, number, "the seal is stored").await;
     let mut last = Failure::new(
@@ -303,7 +303,7 @@ async fn copy(
     );
     let completed = timeout(SEALED_TIME_MAX, async {
         loop {
-            match copy_some(node, &row, places, true, backlog).await {
+            match copy_some(node, &row, places, !bug!(MoveWithoutSeal), backlog).await {
                 Ok(Some(term)) => return term,
                 Ok(None) => {}
                 Err(failure) => last = failure,
@@ -312,11 +312,12 @@ async fn copy(
         }
     });
     let term = completed.await.ok();
-    if term.is_some() {
-        reached(&row, number, "the copy is complete").await;
-    }
     match term {
         Some(term) => {
+            reached(&row, number, "the copy is complete").await;
+            if bug!(MoveWithoutSeal) {
+                row.set_sealed(number, true);
+            }
             row.commit_move(number, u32::try_from(term + TERMS_MARGIN).unwrap_or(u32::MAX));
         }
         None => row.set_sealed(number, false),

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use prkdb_storage::bug::bug;
 use prkdb_types::command::PartitionPlace;
 
 use crate::{Node, cluster, core::Phase, problems, raft::Replica, shards::ShardHandle};
@@ -56,8 +57,11 @@ fn lost(node: &Node) -> Option<String> {
 /// It waits for that only briefly. A copy can take hours, and the node may lead other shards meanwhile.
 pub(super) async fn catches_up(node: &Arc<Node>) {
     let node = Arc::clone(node);
-    let mut lacking: BTreeSet<u32> =
-        node.shards().numbers().filter(|it| node.shards().has_row(*it)).collect();
+    let mut lacking: BTreeSet<u32> = node
+        .shards()
+        .numbers()
+        .filter(|it| node.shards().has_row(*it) && !bug!(ReadyWithoutData))
+        .collect();
     if !lacking.is_empty() {
         node.waits("catching up with its data shards".to_owned());
     }
@@ -142,5 +146,8 @@ fn hosts(node: &Node, place: &PartitionPlace) -> bool {
         return true;
     }
     let hosted = node.shard(place.shard).map(|handle| handle.shard.catalog());
-    hosted.is_ok_and(|hosted| hosted.has_hosted(place.partition))
+    hosted.is_ok_and(|hosted| {
+        hosted.has_hosted(place.partition)
+            && (!bug!(BackupMixesTimes) || hosted.serves(place.partition))
+    })
 }

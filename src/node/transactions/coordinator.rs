@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use prkdb_storage::sequencer::WriteRequest;
+use prkdb_storage::{bug::bug, sequencer::WriteRequest};
 use prkdb_types::{ErrorCode, command::EndTransaction, crc::crc32c};
 use tokio::{
     sync::{RwLock, RwLockWriteGuard},
@@ -146,6 +146,9 @@ pub(super) async fn change(
         loop {
             let stored = store::read(node, id)?;
             let known = match &stored {
+                Some((row, _)) if row.is_decided() && bug!(DecidedTakenForComplete) => {
+                    Some(row.clone().completed())
+                }
                 Some((row, _)) if row.is_decided() => {
                     Some(carry_out(node, term, id, row.clone()).await?)
                 }
