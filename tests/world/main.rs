@@ -128,7 +128,7 @@ fn seeds_keep_every_promise() {
 
 #[test]
 fn all_kinds_of_clients_get_through_an_outage() {
-    assert_seeds_pass_from(WIDE, 2, 1);
+    assert_seeds_pass(WIDE, 1);
 }
 
 #[test]
@@ -157,11 +157,7 @@ fn an_archive_goes_on_after_a_recovery() {
 }
 
 fn assert_seeds_pass(kind: &str, seeds: u64) {
-    assert_seeds_pass_from(kind, 1, seeds);
-}
-
-fn assert_seeds_pass_from(kind: &str, first: u64, seeds: u64) {
-    let (first, failed) = (number("PRKDB_SEED", first), AtomicU64::new(0));
+    let (first, failed) = (number("PRKDB_SEED", 1), AtomicU64::new(0));
     for_seeds(&(first..first + number("PRKDB_SEEDS", seeds)), |seed| {
         let result = simulate(kind, seed, None);
         failed.fetch_add(result.is_err().into(), Ordering::Relaxed);

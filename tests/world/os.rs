@@ -85,6 +85,8 @@ replace! {
         scheduler::wait(Awaited::Time, unsafe { deadline(time, flags == libc::TIMER_ABSTIME) });
         0
     };
+    // Members of groups send it.
+    fn getpid() -> libc::pid_t, |_| 4242;
     fn sched_yield() -> c_int, |_| {
         scheduler::wait(Awaited::Nothing, None);
         0
