@@ -374,8 +374,20 @@ impl Disaster<'_> {
                     asks.give_up.extend(
                         shard.and_then(|(_, rest)| rest.split(' ').next()?.parse::<u32>().ok()),
                     );
+                    self.renew_strays(fates);
                     sleep(Duration::from_millis(200)).await;
                 }
+            }
+        }
+    }
+
+    /// An empty node can join the lost nodes when they return, and is then shut out with them. Its hint is to empty it again.
+    fn renew_strays(&self, fates: &Fates) {
+        let hosts = &self.run.hosts;
+        for host in &fates.emptied {
+            if let Some(end) = hosts.end_of(*host).filter(|end| end.contains("was declared lost")) {
+                log::note(&format!("node {host} gets an empty disk: {end}"));
+                hosts.renew_beside(*host, fates.survivors[0]);
             }
         }
     }
