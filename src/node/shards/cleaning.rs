@@ -17,7 +17,12 @@ pub(super) struct ThroughRaft {
 
 impl Purge for ThroughRaft {
     fn purge(&self, up_to: LogId) -> Result<(), String> {
-        self.consensus.block_on(self.group.purge_shared(up_to))
+        // As a task: after a failed write the runtime ends first, and a timer on this thread would panic.
+        let group = Arc::clone(&self.group);
+        let purged = self.consensus.spawn(async move { group.purge_shared(up_to).await });
+        self.consensus.block_on(purged).map_err(|error| error.to_string())??;
+        self.group.forget_incoming();
+        Ok(())
     }
 
     fn suspect_damage(&self) {

@@ -69,9 +69,7 @@ impl Group {
                 return Err(format!("another replica needs the log from entry {shared} on"));
             }
         }
-        self.purge(up_to).await.map_err(|error| error.to_string())?;
-        self.forget_incoming();
-        Ok(())
+        self.purge(up_to).await.map_err(|error| error.to_string())
     }
 
     /// Moves the purge mark past each damaged entry that replication meets. A new leader reads old entries to find out
@@ -100,7 +98,7 @@ impl Group {
     }
 
     /// A replica that follows the log needs no snapshot of which a part has arrived.
-    fn forget_incoming(&self) {
+    pub(crate) fn forget_incoming(&self) {
         if let Ok(_alone) = self.receiving.try_lock() {
             // The next snapshot overwrites or removes leftover files.
             let _removed = self.options.disk.remove_dir_all(&self.options.incoming);
