@@ -3,18 +3,23 @@
 use std::time::Duration;
 
 use prkdb::storage::disk::sim::Loss;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{chance, log, network, run::Run};
 
 /// What nodes log in the middle of a change. A fault right then is the most likely to find a defect.
-const STEPS: [&str; 7] = [
+pub(crate) const STEPS: [&str; 12] = [
+    "replicas are added",
+    "replicas get a vote",
     "a new replica is filled",
-    "a replica gets a vote",
+    "a node is promoted",
+    "a new replica takes the place of the old one",
+    "a replica is removed",
     "a replica is deleted",
+    "a replica needs a repair",
     "a vote of shard 0 is passed on",
     "leadership is handed over",
-    "snapshot",
+    "a snapshot of the leader is installed",
     "move: ",
 ];
 
@@ -24,17 +29,23 @@ pub(crate) fn draw_loss() -> Loss {
 
 /// Waits for some time, or until a node logs a step of a change; returns a host to strike.
 async fn aim(run: &Run) -> u8 {
-    let (is_aimed, mut seen) = (chance::one_in(2), log::len());
-    for _ in 0..if is_aimed { 1000 } else { 100 + chance::below(500) } {
-        sleep(Duration::from_millis(3)).await;
-        let lines = log::lines(std::mem::replace(&mut seen, log::len()));
-        let step = lines.iter().find(|line| STEPS.iter().any(|step| line.contains(step)));
-        let host = step.and_then(|line| line.split_whitespace().nth(2)?.parse().ok());
-        if let Some(host) = host.filter(|_| is_aimed && chance::one_in(2)) {
-            return host;
-        }
+    if chance::one_in(2) {
+        sleep(chance::millis(300..1800)).await;
+        return run.hosts.any();
     }
-    run.hosts.any()
+    // Moves are frequent, and would otherwise take all strikes.
+    let steps = if chance::one_in(3) { &STEPS } else { &STEPS[..STEPS.len() - 1] };
+    let mut tail = log::Tail::new();
+    let step = async {
+        loop {
+            let (host, _) = tail.next(steps).await;
+            if chance::one_in(2) && run.hosts.all().contains(&host) {
+                sleep(chance::millis(0..4)).await;
+                return host;
+            }
+        }
+    };
+    timeout(Duration::from_secs(3), step).await.unwrap_or_else(|_| run.hosts.any())
 }
 
 /// Causes one fault after the other, until the run ends them.

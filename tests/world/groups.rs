@@ -30,6 +30,8 @@ pub(crate) struct Groups {
     committed: RefCell<Offsets>,
     /// The ends of what members have got.
     delivered: RefCell<Offsets>,
+    /// By partition, how many batches members have got.
+    batches: RefCell<BTreeMap<u32, u64>>,
 }
 
 pub(crate) fn raise(offsets: &RefCell<Offsets>, partition: u32, offset: u64) {
@@ -83,8 +85,11 @@ impl Groups {
             let client = run.hosts.client(Some(Duration::from_secs(4))).await;
             loop {
                 let mut member = join(&client, GROUP, streams::COLLECTION).await;
-                let _crashed =
-                    timeout(chance::millis(1000..15_000), self.read(run, &mut member)).await;
+                let _crashed = timeout(
+                    chance::millis(1000..15_000),
+                    Box::pin(self.read(run, &client, &mut member)),
+                )
+                .await;
                 if chance::one_in(2) {
                     let _refused = member.leave().await.inspect_err(refuse_internal);
                 }
@@ -93,7 +98,7 @@ impl Groups {
         tokio::join!(join_all((0..MEMBERS).map(member)), self.observe(run));
     }
 
-    async fn read(&self, run: &Run, member: &mut GroupConsumer) {
+    async fn read(&self, run: &Run, client: &Client, member: &mut GroupConsumer) {
         loop {
             let batch = match member.next_batch().await {
                 Ok(batch) => batch.unwrap(),
@@ -107,14 +112,30 @@ impl Groups {
             let end = self.delivered.borrow().get(&partition).copied().unwrap_or_default();
             assert!(batch.base_offset() <= end, "the group skips records of partition {partition}");
             raise(&self.delivered, partition, next);
+            *self.batches.borrow_mut().entry(partition).or_default() += 1;
             if chance::one_in(150) && !run.is_ending() {
                 // Another member gets the partition, and commits later offsets.
                 sleep(MEMBER_TIMEOUT * 2).await;
+            } else if chance::one_in(10) && !run.is_ending() {
+                self.process(client, member, partition).await;
             }
             if member.commit().await.inspect_err(refuse_internal).is_ok() {
                 raise(&self.committed, partition, next);
                 run.count("commits");
             }
+        }
+    }
+
+    /// Takes some time over a batch. No other member may get its partition meanwhile, unless this one is removed.
+    async fn process(&self, client: &Client, member: &GroupConsumer, partition: u32) {
+        // Only this shows the member's id.
+        let (shown, before) = (format!("{member:?}"), self.batches.borrow()[&partition]);
+        sleep(chance::millis(0..600)).await;
+        let is_shared = self.batches.borrow()[&partition] != before;
+        if is_shared && let Ok(described) = client.describe_groups(vec![GROUP.to_owned()]).await {
+            let is_member =
+                described[0].members.iter().any(|it| shown.contains(&format!("{:?}", it.id)));
+            assert!(!is_member, "two members have partition {partition} at once: {described:?}");
         }
     }
 

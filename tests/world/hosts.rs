@@ -25,7 +25,7 @@ use prkdb_client::{Client, ClientOptions};
 use tokio::time::sleep;
 
 use crate::{
-    chance, log, network,
+    chance, disks, log, network,
     scheduler::{self, Process},
 };
 
@@ -199,7 +199,7 @@ impl Hosts {
 
     /// Makes the syncs of a running node slow for some time.
     pub(crate) async fn slow_syncs(&self, number: u8, time: Duration) {
-        let disk = self.with(number, |host| host.disk.clone());
+        let disk = self.disk(number);
         disk.before_each_sync(|| scheduler::pause(Duration::from_millis(200)));
         sleep(time).await;
         disk.before_each_sync(wait_for_sync);
@@ -212,11 +212,20 @@ impl Hosts {
         self.start(number, false);
     }
 
-    /// Gives every node a Kafka listener at its next start.
-    pub(crate) fn listen_for_kafka(&self) {
-        for (number, host) in (1..).zip(self.0.borrow_mut().iter_mut()) {
-            host.config.kafka.listen = vec![kafka_address(number)];
-        }
+    /// Changes the options of every node, from its next start on.
+    pub(crate) fn configure(&self, change: impl Fn(u8, &mut Config)) {
+        (1..)
+            .zip(self.0.borrow_mut().iter_mut())
+            .for_each(|(number, host)| change(number, &mut host.config));
+    }
+
+    pub(crate) fn disk(&self, number: u8) -> SimDisk {
+        self.with(number, |host| host.disk.clone())
+    }
+
+    /// Returns whether the clock of any host is wrong, or was.
+    pub(crate) fn has_set_clock(&self) -> bool {
+        self.0.borrow().iter().any(|host| host.clock.ahead_ms.load(Ordering::Relaxed) != 0)
     }
 
     pub(crate) fn config(&self, number: u8) -> Config {
@@ -275,6 +284,7 @@ impl Hosts {
             }
             host.disk =
                 loss.map_or_else(|| host.disk.clone_image(), |loss| host.disk.crash_image(loss));
+            disks::check_votes(number, &host.disk);
         });
     }
 

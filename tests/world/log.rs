@@ -2,11 +2,13 @@
 
 use std::{io, sync::Mutex};
 
+use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;
 
 use crate::scheduler;
 
 static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static ADDED: Notify = Notify::const_new();
 
 /// Adds each write to the log as a line.
 struct Writer;
@@ -35,6 +37,7 @@ pub(crate) fn note(text: &str) {
         host => format!("node {host}"),
     };
     LINES.lock().unwrap().push(format!("{:8.3} {who} {text}", scheduler::now().as_secs_f64()));
+    ADDED.notify_waiters();
 }
 
 pub(crate) fn len() -> usize {
@@ -44,4 +47,32 @@ pub(crate) fn len() -> usize {
 /// Returns the lines from a number on.
 pub(crate) fn lines(from: usize) -> Vec<String> {
     LINES.lock().unwrap()[from..].to_vec()
+}
+
+/// Follows the log.
+pub(crate) struct Tail {
+    seen: usize,
+}
+
+impl Tail {
+    /// Begins behind the last line.
+    pub(crate) fn new() -> Self {
+        Self { seen: len() }
+    }
+
+    /// Waits for a line of a node that has one of some phrases; returns the host and the line.
+    pub(crate) async fn next(&mut self, phrases: &[&str]) -> (u8, String) {
+        loop {
+            let added = ADDED.notified();
+            for line in lines(self.seen) {
+                self.seen += 1;
+                if let ["node", host] = line[9..].split(' ').take(2).collect::<Vec<_>>()[..]
+                    && phrases.iter().any(|phrase| line.contains(phrase))
+                {
+                    return (host.parse().unwrap(), line);
+                }
+            }
+            added.await;
+        }
+    }
 }

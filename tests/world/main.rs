@@ -1,7 +1,8 @@
 //! Whole nodes and real clients in a simulation. A seed draws a cluster, its faults and an operator's steps, and repeats a
 //! run exactly. `docs/internals/simulation.md` describes it.
 //!
-//! `PRKDB_SEEDS` sets how many seeds run, from `PRKDB_SEED` on. This runs one again, and prints the logs of its nodes:
+//! `PRKDB_SEEDS` sets how many seeds run, from `PRKDB_SEED` on, and `PRKDB_JOBS` how many at once. This runs one again, and
+//! prints the logs of its nodes:
 //! `PRKDB_SIM_SEED=17 cargo test --workspace --test world -- --ignored one_seed`
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -13,6 +14,8 @@ mod backups;
 mod bucket;
 mod chance;
 mod disaster;
+mod disks;
+mod expiry;
 mod faults;
 mod groups;
 #[path = "../cluster/history.rs"]
@@ -33,21 +36,27 @@ mod planted;
 mod run;
 mod scheduler;
 mod scripts;
+mod seeds;
 mod streams;
 mod table;
 mod transfers;
 mod wide;
 
 use std::{
-    env, fs,
+    collections::BTreeMap,
+    env,
     io::{self, Write as _},
-    ops::Range,
-    process::{self, Command},
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    process,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
+    time::{Duration, Instant},
 };
 
 use run::Story;
+use seeds::{Totals, chosen, cores, for_seeds, number, simulate};
 
 /// What follows is the result of a run.
 const MARK: &str = "\n== result: ";
@@ -63,8 +72,10 @@ const WIDE: &str = "wide-";
 /// A fixed story, whose number is that of the seed.
 const SCRIPT: &str = "script-";
 
-fn number(variable: &str, default: u64) -> u64 {
-    env::var(variable).map_or(default, |text| text.parse().expect(variable))
+/// Returns the kind that a seed has in a run of all kinds.
+fn kind_of(seed: u64) -> &'static str {
+    const KINDS: [&str; 8] = [WIDE, FAULTS, WIDE, RECOVERY, WIDE, ARCHIVE, WIDE, ARCHIVE_RECOVERY];
+    KINDS[usize::try_from(seed % 8).unwrap()]
 }
 
 fn print(text: &str) {
@@ -92,33 +103,6 @@ fn one_seed() {
     };
     std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
     end(0, &run::run(seed.parse().unwrap(), story, name.starts_with(ARCHIVE)));
-}
-
-/// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
-fn simulate(kind: &str, seed: u64, bug: Option<&str>) -> Result<String, String> {
-    let seed = format!("{kind}{seed}");
-    let output = tempfile::NamedTempFile::new().unwrap();
-    let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", "one_seed", "--ignored", "--nocapture"]).env("PRKDB_SIM_SEED", &seed);
-    command.envs(bug.map(|name| ("PRKDB_PLANTED_BUG", name)));
-    let status = command.stdout(output.reopen().unwrap()).status().unwrap();
-    let printed = fs::read_to_string(output.path()).unwrap();
-    let result =
-        printed.rsplit_once(MARK).map_or(status.to_string(), |(_, it)| it.trim().to_owned());
-    if status.success() { Ok(result) } else { Err(format!("PRKDB_SIM_SEED={seed}: {result}")) }
-}
-
-/// Works on seeds with all cores, until the work returns false.
-fn for_seeds(seeds: &Range<u64>, work: impl Fn(u64) -> bool + Sync) {
-    let (next, goes_on) = (AtomicU64::new(seeds.start), AtomicBool::new(true));
-    let job = || {
-        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        for seed in own.take_while(|seed| seeds.contains(seed) && goes_on.load(Ordering::Relaxed)) {
-            goes_on.fetch_and(work(seed), Ordering::Relaxed);
-        }
-    };
-    let cores = thread::available_parallelism().unwrap().get();
-    thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(job))));
 }
 
 #[test]
@@ -156,71 +140,52 @@ fn an_archive_goes_on_after_a_recovery() {
     assert_seeds_pass(ARCHIVE_RECOVERY, 1);
 }
 
-fn assert_seeds_pass(kind: &str, seeds: u64) {
-    let (first, failed) = (number("PRKDB_SEED", 1), AtomicU64::new(0));
-    for_seeds(&(first..first + number("PRKDB_SEEDS", seeds)), |seed| {
-        let result = simulate(kind, seed, None);
-        failed.fetch_add(result.is_err().into(), Ordering::Relaxed);
-        print(&result.map_or_else(|wrong| wrong, |summary| format!("seed {seed}: {summary}")));
+fn assert_seeds_pass(kind: &str, count: u64) {
+    let totals = Totals::default();
+    for_seeds(&chosen(count), |seed| {
+        totals.run(kind, seed);
         true
     });
-    assert_eq!(failed.into_inner(), 0, "seeds have failed");
+    totals.assert_passed();
 }
 
 #[test]
-fn a_seed_sends_the_same_bytes_at_the_same_times() {
-    let first = number("PRKDB_SEED", 1);
-    for_seeds(&(first..first + number("PRKDB_SEEDS", 1)), |seed| {
-        assert_eq!(simulate(FAULTS, seed, None), simulate(FAULTS, seed, None));
-        true
+#[ignore = "it takes PRKDB_SECONDS; tests/long.sh world runs it"]
+fn new_seeds_of_all_kinds_pass() {
+    let end = Instant::now() + Duration::from_secs(number("PRKDB_SECONDS", 600));
+    let totals = Totals::default();
+    for_seeds(&chosen(1 << 30), |seed| {
+        totals.run(kind_of(seed), seed);
+        Instant::now() < end
     });
+    totals.assert_passed();
+    totals.assert_reached_every_step();
 }
 
-/// Runs seeds with a planted defect, until one fails with any of these words.
-fn assert_caught(kind: &str, bug: &str, words: &[&str]) {
-    let is_caught = AtomicBool::new(false);
-    for_seeds(&(1..101), |seed| {
-        if let Err(wrong) = simulate(kind, seed, Some(bug))
-            && words.iter().any(|words| wrong.contains(words))
-        {
-            print(&format!("{bug}, {}", wrong.lines().take(2).collect::<Vec<_>>().join(" ")));
-            is_caught.store(true, Ordering::Relaxed);
+#[test]
+fn a_seed_sends_the_same_bytes_beside_busy_loops() {
+    let (seeds, quiet) = (chosen(1), Mutex::new(BTreeMap::new()));
+    for_seeds(&seeds, |seed| {
+        let summary = simulate(kind_of(seed), seed, None).unwrap();
+        quiet.lock().unwrap().insert(seed, summary);
+        true
+    });
+    let (is_over, busy) = (AtomicBool::new(false), Mutex::new(BTreeMap::new()));
+    thread::scope(|scope| {
+        for _ in 0..cores() {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
         }
-        !is_caught.load(Ordering::Relaxed)
+        for_seeds(&seeds, |seed| {
+            let summary = simulate(kind_of(seed), seed, None).unwrap_or_else(|wrong| wrong);
+            print(&format!("{}{seed}: {summary}", kind_of(seed)));
+            busy.lock().unwrap().insert(seed, summary);
+            true
+        });
+        is_over.store(true, Ordering::Relaxed);
     });
-    assert!(is_caught.into_inner(), "no seed has found {bug}");
-}
-
-#[test]
-fn planted_loss_of_acknowledged_writes_is_caught() {
-    assert_caught(FAULTS, run::DISKS_GO_BACK, &["world/keys.rs", "world/streams.rs"]);
-}
-
-#[test]
-#[ignore = "it waits until the time for healing is over; tests/long.sh world runs it"]
-fn planted_shards_that_never_get_their_voters_are_caught() {
-    assert_caught(FAULTS, "LearnersGetNoVote", &["until the cluster is healthy"]);
-}
-
-#[test]
-fn planted_recovery_without_a_fence_is_caught() {
-    assert_caught(RECOVERY, "NoFence", &["is not shut out", "has followed a lost node"]);
-}
-
-#[test]
-#[ignore = "few seeds have two survivors that differ; tests/long.sh world runs it"]
-fn planted_recovery_from_the_oldest_log_is_caught() {
-    assert_caught(RECOVERY, "OldestLogWins", &["which a survivor had", "the recovery ends"]);
-}
-
-#[test]
-#[ignore = "it takes several seeds; tests/long.sh world runs it"]
-fn planted_point_without_a_hold_is_caught() {
-    assert_caught(ARCHIVE, "PointWithoutHold", &["a state that the cluster never had"]);
-}
-
-#[test]
-#[ignore = "it takes several seeds; tests/long.sh world runs it"]
-fn planted_sweep_by_a_deposed_leader_is_caught() {
-    assert_caught(ARCHIVE, "SweepByDeposed", &["a sweep has deleted a kept point"]);
+    assert_eq!(quiet.into_inner().unwrap(), busy.into_inner().unwrap());
 }

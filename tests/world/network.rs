@@ -19,7 +19,7 @@ use tokio::{
     net::unix::{ReadHalf, WriteHalf},
     runtime::{Builder, Handle},
     sync::watch,
-    time::sleep,
+    time::{Instant, sleep_until},
 };
 
 use crate::{
@@ -34,6 +34,8 @@ struct Faults {
     cut: BTreeSet<(u8, u8)>,
     /// What the first host of a pair sends to the second takes this much longer.
     slow: BTreeMap<(u8, u8), Duration>,
+    /// One in so many pieces of a client's bytes makes its connection lag; see [`draw_lag`].
+    lag_odds: Option<u64>,
     /// Hosts without power.
     off: BTreeSet<u8>,
     dead: BTreeSet<Process>,
@@ -100,6 +102,11 @@ pub(crate) fn cut(links: impl IntoIterator<Item = (u8, u8)>) {
 /// Delays what the first host of each pair sends to the second. All other links are quick.
 pub(crate) fn slow_down(links: impl IntoIterator<Item = ((u8, u8), Duration)>) {
     FAULTS.send_modify(|faults| faults.slow = links.into_iter().collect());
+}
+
+/// Lets single connections lag, by chance. `None` ends that.
+pub(crate) fn set_lag_odds(odds: Option<u64>) {
+    FAULTS.send_modify(|faults| faults.lag_odds = odds);
 }
 
 /// Breaks the connections that a host has now.
@@ -207,21 +214,57 @@ async fn join(ends: [(UnixStream, Process); 2]) {
     tokio::select! {
         biased;
         _ = breaks => {}
-        _ = async { tokio::try_join!(there, back) } => {}
+        _ = async { tokio::join!(there, back) } => {}
     }
 }
 
+/// Returns by how much a connection begins to lag, if it does.
+///
+/// A client's lags for so long that the client repeats its request on another one. A node's mostly lags a little, so
+/// that the node learns some changes later than others.
+fn draw_lag(odds: u64, (from, to): (u8, u8)) -> Option<Duration> {
+    let millis = match (from, to) {
+        (0, _) if chance::one_in(odds) => 6000..9000,
+        (1.., 1..) if chance::one_in(odds * 20) => 400..3000,
+        (1.., 1..) if chance::one_in(odds * 2) => 20..400,
+        _ => return None,
+    };
+    Some(chance::millis(millis))
+}
+
+/// Carries one direction of a connection until it is closed. What was sent before still arrives.
 async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) -> io::Result<()> {
     let (mut bytes, mut faults) = (vec![0; 32 << 10], FAULTS.subscribe());
+    // Pieces with the times at which they arrive. An empty one is the end.
+    let mut underway = VecDeque::<(Instant, Vec<u8>)>::new();
+    let (mut lag, mut lags_until) = (Duration::ZERO, Instant::now());
     loop {
-        let len = from.read(&mut bytes).await?;
-        (scheduler::now(), link, &bytes[..len]).hash(&mut sockets().trace);
-        let delay = faults.borrow().slow.get(&link).copied().unwrap_or_default();
-        sleep(delay + chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 })).await;
-        drop(faults.wait_for(|faults| faults.passes(link.0, link.1)).await);
-        if len == 0 {
-            return to.shutdown().await;
+        // A connection that lags goes on taking bytes, so that they arrive at the intervals at which they were sent.
+        let takes =
+            underway.back().is_none_or(|(_, last)| !last.is_empty() && Instant::now() < lags_until);
+        let due = underway.front().map(|(due, _)| *due);
+        tokio::select! {
+            biased;
+            () = sleep_until(due.unwrap_or(lags_until)), if due.is_some() => {
+                drop(faults.wait_for(|faults| faults.passes(link.0, link.1)).await);
+                let (_, piece) = underway.pop_front().unwrap();
+                if piece.is_empty() {
+                    return to.shutdown().await;
+                }
+                to.write_all(&piece).await?;
+            }
+            read = from.read(&mut bytes), if takes => {
+                let (piece, now) = (bytes[..read.unwrap_or(0)].to_vec(), Instant::now());
+                (scheduler::now(), link, &piece).hash(&mut sockets().trace);
+                let faults = faults.borrow();
+                if now >= lags_until {
+                    lag = faults.lag_odds.and_then(|odds| draw_lag(odds, link)).unwrap_or_default();
+                    lags_until = now + lag * 2;
+                }
+                let slow = faults.slow.get(&link).copied().unwrap_or_default();
+                let jitter = chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 });
+                underway.push_back((now + lag + slow + jitter, piece));
+            }
         }
-        to.write_all(&bytes[..len]).await?;
     }
 }

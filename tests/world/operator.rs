@@ -3,7 +3,10 @@
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, latest::wire};
-use tokio::{sync::Mutex, time::sleep};
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
 
 use crate::{
     chance,
@@ -39,20 +42,45 @@ pub(crate) async fn create_collections(run: &Run) {
     }
 }
 
-/// Returns whether `health --ready` succeeds at every node, one after the other.
-pub(crate) async fn are_ready(run: &Run) -> bool {
-    let is_ready = async |host| {
+/// Returns whether `health --ready` succeeds at a node.
+async fn is_ready(host: u8) -> bool {
+    let asked = async {
         let client = Hosts::try_client_of(host).await?;
         let serves = client.health("").await.ok()? == Health::Serving;
         let reads = client.get(Get::new("default", "health")).await.is_ok();
         Some(serves && reads && !client.latest().is_catching_up().await.ok()?)
     };
+    asked.await == Some(true)
+}
+
+/// Returns whether every node is ready, one after the other.
+pub(crate) async fn are_ready(run: &Run) -> bool {
     for host in run.hosts.all() {
-        if is_ready(host).await != Some(true) {
+        if !is_ready(host).await {
             return false;
         }
     }
     true
+}
+
+/// Gives a node an empty disk, and perhaps the next ones in turn. The guide allows each when every node is ready.
+async fn renew_in_turn(run: &Run, first: u8) {
+    let mut hosts = run.hosts.all();
+    hosts.retain(|host| !run.hosts.is_standby(*host));
+    hosts.sort_by_key(|host| *host < first);
+    for host in hosts.into_iter().take(chance::one_of(&[1, 3])) {
+        if run.is_ending() || !are_ready(run).await {
+            return;
+        }
+        log::note(&format!("the operator runs: node {host} gets an empty disk"));
+        run.hosts.renew(host);
+        let _late = timeout(Duration::from_secs(2), async {
+            while !is_ready(host).await {
+                sleep(Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+    }
 }
 
 impl Operator {
@@ -119,12 +147,7 @@ impl Operator {
             }
             _ if run.hosts.is_standby(host) => {}
             7 => self.replace(run, client, host).await?,
-            // The guide allows a new disk when every node is ready.
-            _ if are_ready(run).await => {
-                say(format!("node {host} gets an empty disk"));
-                run.hosts.renew(host);
-            }
-            _ => {}
+            _ => renew_in_turn(run, host).await,
         }
         Ok(())
     }

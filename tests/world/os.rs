@@ -16,7 +16,7 @@
 )]
 
 use std::{
-    ffi::{CStr, c_int, c_long, c_uint, c_void},
+    ffi::{CStr, c_char, c_int, c_long, c_uint, c_void},
     mem,
     net::{Ipv4Addr, SocketAddrV4},
     os::fd::RawFd,
@@ -87,6 +87,8 @@ replace! {
     };
     // Members of groups send it.
     fn getpid() -> libc::pid_t, |_| 4242;
+    // The machine's files, such as its name, would make a run depend on it.
+    fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> RawFd, |_| fail(libc::ENOENT);
     fn sched_yield() -> c_int, |_| {
         scheduler::wait(Awaited::Nothing, None);
         0

@@ -9,9 +9,10 @@ use prkdb_client::{Client, ClientError, Get, Put, latest::wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    chance, faults, log, network,
+    chance, disks, faults, log, network,
     operator::{self, Operator},
     run::{HEALING_TIME_MAX, Run, refuse_internal},
+    table,
 };
 
 /// A collection whose partitions stay in their shards.
@@ -20,6 +21,8 @@ const PROBES: &str = "probes";
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// Nodes that are not ready after this time may need the operator's help.
 const READY_TIME: Duration = Duration::from_secs(15);
+/// A node finds damage that no read meets within this time.
+pub(crate) const SCRUB_EVERY: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(200);
 
 struct Outage<'a> {
@@ -36,26 +39,42 @@ pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) ->
     let _turn = operator.turn.lock().await;
     let prepared = timeout(HEALING_TIME_MAX, Box::pin(prepare(run))).await;
     let (outage, keys) = prepared.expect("waited in vain until every node is ready");
-    outage.strike();
-    join_all(keys.iter().map(|(shard, key)| outage.check_shard(*shard, key))).await;
     let is_whole = outage.list.shards.iter().all(|shard| outage.has_majority(shard.shard));
+    let spare = outage.struck.first().copied().filter(|_| is_whole && outage.struck.len() == 1);
+    let damaged = spare.filter(|_| chance::one_in(3));
+    outage.strike(damaged);
+    join_all(keys.iter().map(|(shard, key)| outage.check_shard(*shard, key))).await;
     if is_whole {
         outage.check_clients(progress).await;
     }
-    match (outage.struck.as_slice(), chance::below(3)) {
-        ([host], 0) if is_whole && outage.can_remove(*host) => {
-            let removed = timeout(HEALING_TIME_MAX, Box::pin(outage.remove(*host))).await;
+    match spare {
+        // Clients go on reading at the node, while it learns that it is alone.
+        Some(_) if damaged.is_some() => sleep(SCRUB_EVERY).await,
+        Some(host) if outage.can_remove(host) && chance::one_in(3) => {
+            let removed = timeout(HEALING_TIME_MAX, Box::pin(outage.remove(host))).await;
             assert!(removed.is_ok(), "waited in vain until node {host} is removed");
             network::cut([]);
             return None;
         }
-        ([host], 1) if is_whole => outage.replace_another(operator, *host).await,
-        _ => {}
+        Some(host) => outage.replace_another(operator, host).await,
+        None => {}
     }
     log::note("the outage ends");
     network::cut([]);
     outage.struck.iter().for_each(|host| run.hosts.start(*host, false));
+    if damaged.is_some() {
+        let repaired = timeout(HEALING_TIME_MAX, Box::pin(await_repair(run))).await;
+        assert!(repaired.is_ok(), "waited in vain until the damage is repaired");
+    }
     outage.struck.first().copied()
+}
+
+/// Causes a fault during a repair, and waits for its end. Until then, no other disk may be lost.
+async fn await_repair(run: &Run) {
+    faults::cause_some(run, 1).await;
+    operator::await_healthy(run).await;
+    sleep(SCRUB_EVERY).await;
+    operator::await_healthy(run).await;
 }
 
 /// Returns a key of [`PROBES`] in each shard that has a partition of it.
@@ -95,7 +114,10 @@ async fn prepare(run: &Run) -> (Outage<'_>, BTreeMap<u32, String>) {
     };
     let (all, host) = (run.hosts.all(), run.hosts.any());
     let rack = |host: u8| run.hosts.config(host).rack;
-    let of_rack: Vec<u8> = all.iter().copied().filter(|it| rack(*it) == rack(host)).collect();
+    // Larger racks are drawn more often.
+    let racks = [host, run.hosts.any()]
+        .map(|host| all.iter().copied().filter(|it| rack(*it) == rack(host)).collect::<Vec<u8>>());
+    let of_rack = racks.into_iter().max_by_key(Vec::len).unwrap();
     let (mut struck, is_rack) = match chance::below(5) {
         0 | 1 if of_rack.len() < all.len() => (of_rack, true),
         2 => (vec![host, run.hosts.any()], false),
@@ -118,14 +140,17 @@ impl Outage<'_> {
         self.run.hosts.all().into_iter().filter(|host| !self.struck.contains(host)).collect()
     }
 
-    fn strike(&self) {
+    /// Begins the outage. The disk of `damaged` also gets flipped bits.
+    fn strike(&self, damaged: Option<u8>) {
         let (struck, others) = (&self.struck, self.others());
         let shown = |shard: &wire::ClusterShard| {
             let nodes: Vec<_> = shard.replicas.iter().map(|it| (it.node, it.is_voter)).collect();
             format!("{} {nodes:?}", shard.state)
         };
         let shards: Vec<String> = self.list.shards.iter().map(shown).collect();
-        let how = chance::one_of(&["lose power", "are killed", "are cut off from the other nodes"]);
+        let ways = ["are cut off from the other nodes", "lose power", "are killed"];
+        let how =
+            chance::one_of(if damaged.is_some() && chance::one_in(2) { &ways[..1] } else { &ways });
         log::note(&format!("an outage: nodes {struck:?} {how}; the shards: {shards:?}"));
         let links =
             |host: u8| others.iter().flat_map(move |other| [(host, *other), (*other, host)]);
@@ -137,6 +162,11 @@ impl Outage<'_> {
             }
             "are killed" => struck.iter().for_each(|host| self.run.hosts.kill(*host, None)),
             _ => network::cut(struck.iter().copied().flat_map(links)),
+        }
+        if let Some(host) = damaged {
+            let count = disks::damage(&self.run.hosts.disk(host), table::MARK);
+            log::note(&format!("{count} values on the disk of node {host} are damaged"));
+            self.run.count_up("damaged_disks", count.min(1));
         }
     }
 
@@ -252,7 +282,15 @@ impl Outage<'_> {
 
     /// Stops a second node, and asks to give up its disk. A shard that needs the node must refuse that.
     async fn replace_another(&self, operator: &Operator, down: u8) {
-        let (hosts, host) = (&self.run.hosts, chance::one_of(&self.others()));
+        // Two draws, and the one that shares more shards with the node that is down.
+        let shared = |host: &u8| {
+            let has = |shard: &wire::ClusterShard, host| {
+                shard.replicas.iter().any(|it| is_among(&[host], it))
+            };
+            self.list.shards.iter().filter(|it| has(it, down) && has(it, *host)).count()
+        };
+        let drawn = [(); 2].map(|()| chance::one_of(&self.others()));
+        let (hosts, host) = (&self.run.hosts, drawn.into_iter().max_by_key(shared).unwrap());
         // Otherwise the shards may have other voters by now.
         let are_voters_known = !(1..60).contains(&hosts.config(host).replace_after.as_secs());
         if hosts.is_standby(host) || !are_voters_known || !self.is_settled() {

@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::{
     archive::{self, Archived},
-    chance, disaster, faults,
+    chance, disaster, disks, faults,
     hosts::Hosts,
     keys::Keys,
     log, network,
@@ -83,9 +83,11 @@ impl Run {
     }
 }
 
+/// Fails the run on an error that no fault of it excuses.
 #[track_caller]
 pub(crate) fn refuse_internal(error: &ClientError) {
     assert_ne!(error.code(), ErrorCode::Internal, "{error}");
+    assert_ne!(error.code(), ErrorCode::Corrupt, "a voter has a sound replica: {error}");
 }
 
 /// Runs a seed on the calling thread, and returns a summary. Once in a process; a wrong result panics.
@@ -121,9 +123,16 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             let checked = timeout(HEALING_TIME_MAX, Box::pin(archived.check(&run))).await;
             assert!(checked.is_ok(), "waited in vain until the archive is restored");
         });
+        let lines = log::lines(0);
+        let is_reached = |step: &&str| lines.iter().any(|line| line.contains(step));
+        let reached: String =
+            faults::STEPS.iter().map(|it| if is_reached(it) { '+' } else { '-' }).collect();
         let counts = run.counts.take().into_iter().map(|(what, count)| format!("{what}={count} "));
         let (seconds, trace) = (scheduler::now().as_secs(), network::trace());
-        format!("{}seconds={seconds} trace={trace:016x}", counts.collect::<String>())
+        format!(
+            "{}seconds={seconds} reached={reached} trace={trace:016x}",
+            counts.collect::<String>()
+        )
     })
     .join()
     .unwrap()
@@ -177,6 +186,7 @@ async fn live(run: &Run) {
         () = checks => {}
         () = following => {}
         () = operator.supervise(run) => {}
+        () = disks::watch_deletions(run) => {}
         () = limit => panic!("waited in vain until {}", awaited.get()),
     }
 }

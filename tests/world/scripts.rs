@@ -63,14 +63,9 @@ async fn stale_backup_in_a_change_of_members(run: &Run, client: &Client) {
     let (last, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let standby = run.hosts.add_standby();
     sleep(Duration::from_millis(500)).await;
-    let (seen, address) = (log::len(), hosts::address(standby));
-    let is_begun = async {
-        while !log::lines(seen).iter().any(|line| line.contains("replicas are added shard=0")) {
-            sleep(Duration::from_millis(1)).await;
-        }
-    };
+    let (mut tail, address) = (log::Tail::new(), hosts::address(standby));
     tokio::select! {
-        () = is_begun => {}
+        _ = tail.next(&["replicas are added shard=0"]) => sleep(Duration::from_millis(1)).await,
         added = client.start_replication(&address, false) => panic!("the answer came first: {added:?}"),
     }
     // The entry reaches the followers, and their answers are lost.

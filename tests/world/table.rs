@@ -2,6 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
+use futures_util::future::join_all;
 use prkdb_client::{Client, ClientError, Consistency, EventType, Outcome, Put, Scan, Watch, wire};
 use tokio::time::{sleep, timeout};
 
@@ -9,10 +10,13 @@ use crate::{
     chance,
     hosts::Hosts,
     keys::LETTERS,
+    log,
     run::{Run, refuse_internal},
 };
 
 pub(crate) const COLLECTION: &str = "table";
+/// Each value begins with this, so that it can be found on a disk.
+pub(crate) const MARK: &str = "counter#";
 
 /// Values by key. Each write adds 1, and a key without an entry has 0.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -33,7 +37,9 @@ fn keys() -> Vec<String> {
 }
 
 fn counter(key: &[u8], value: &[u8]) -> (String, u64) {
-    (str::from_utf8(key).unwrap().to_owned(), str::from_utf8(value).unwrap().parse().unwrap())
+    let number =
+        str::from_utf8(value).unwrap().strip_prefix(MARK).expect("a damaged value is read");
+    (str::from_utf8(key).unwrap().to_owned(), number.parse().unwrap())
 }
 
 /// Scans the table. It must have each key once, with at least its value in `before`.
@@ -54,12 +60,34 @@ pub(crate) async fn scan(
     Ok(())
 }
 
+/// Scans at every node right after one has logged a step that changes where the keys are.
+async fn read_during_changes(run: &Run) {
+    let steps = ["collection=table", "a new replica is filled", "a replica needs a repair"];
+    while !run.is_ending() {
+        if timeout(Duration::from_secs(1), log::Tail::new().next(&steps)).await.is_err() {
+            continue;
+        }
+        let scans = async |host| {
+            let client = Hosts::hasty_client_of(host, Duration::from_millis(300)).await?;
+            for _ in 0..3 {
+                scan(&client, Consistency::Stale, &Counters::new())
+                    .await
+                    .inspect_err(refuse_internal)
+                    .ok()?;
+                sleep(chance::millis(0..80)).await;
+            }
+            Some(())
+        };
+        join_all(run.hosts.all().into_iter().map(scans)).await;
+    }
+}
+
 impl Table {
     pub(crate) async fn create(client: &Client) {
         let settings = wire::CollectionSettings::default();
         client.create_range_collection(COLLECTION, settings, ["c"]).await.unwrap();
         for key in keys() {
-            client.put(Put::new(COLLECTION, key, "0")).await.unwrap();
+            client.put(Put::new(COLLECTION, key, format!("{MARK}0"))).await.unwrap();
         }
     }
 
@@ -75,7 +103,7 @@ impl Table {
             let split = client.split_partition(COLLECTION, 0, Some(b"b")).await;
             let _refused = split.inspect_err(refuse_internal);
         };
-        tokio::join!(self.write(run), self.read(run), split);
+        tokio::join!(self.write(run), self.read(run), read_during_changes(run), split);
     }
 
     async fn write(&self, run: &Run) {
@@ -84,7 +112,7 @@ impl Table {
             let key = chance::one_of(&keys.iter().collect::<Vec<_>>()).clone();
             let next = self.acknowledged.borrow().get(&key).map_or(1, |value| value + 1);
             match client
-                .put(Put::new(COLLECTION, key.clone(), next.to_string()))
+                .put(Put::new(COLLECTION, key.clone(), format!("{MARK}{next}")))
                 .await
                 .inspect_err(refuse_internal)
             {
@@ -124,6 +152,7 @@ impl Table {
         }
     }
 
+    /// Watches from the initial keys on. At times it stops, and goes on from its token.
     async fn watch(&self, run: &Run, client: &Client) {
         self.watched.take();
         let mut watch = client.watch(Watch::new(COLLECTION, "").initial()).await.unwrap();
@@ -132,9 +161,16 @@ impl Table {
             assert_eq!(event.event_type(), EventType::Put);
             let (key, value) = counter(&event.key, &event.value);
             let last = self.watched.borrow_mut().insert(key.clone(), value);
-            let wanted = if event.initial { None } else { value.checked_sub(1) };
+            // A key that changes before the watch has reached it is not among the initial ones.
+            let wanted = if event.initial || last.is_none() { None } else { value.checked_sub(1) };
             assert_eq!(last, wanted, "a watch has a gap or a repeat at {value} of {key}");
             run.count_up("watched", (!event.initial).into());
+            if chance::one_in(if event.initial { 16 } else { 100 }) {
+                let resumed = Watch::new(COLLECTION, "").after(watch.token());
+                drop(watch);
+                sleep(chance::millis(0..1000)).await;
+                watch = client.watch(resumed).await.unwrap();
+            }
         }
     }
 

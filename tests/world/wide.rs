@@ -8,13 +8,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     backups::{Backups, Sources},
-    chance, faults,
+    chance, disks, expiry, faults,
     groups::Groups,
     hosts,
     kafka_groups::KafkaGroups,
     kafka_transactions::{self, KafkaTransactions},
     keys::Keys,
-    log, names,
+    log, names, network,
     operator::{self, Operator},
     outage,
     run::{HEALING_TIME_MAX, Run, refuse_internal},
@@ -35,7 +35,13 @@ const PROGRESS: &[&str] = &[
     "watched",
 ];
 /// The collections whose partitions move, besides those that the operator knows.
-const MOVED: &[&str] = &[transfers::ORDERS, kafka_transactions::TOPIC, table::COLLECTION];
+const MOVED: &[&str] = &[
+    transfers::ORDERS,
+    kafka_transactions::TOPIC,
+    table::COLLECTION,
+    table::COLLECTION,
+    expiry::COLLECTION,
+];
 
 #[derive(Default)]
 struct Wide {
@@ -84,16 +90,10 @@ async fn move_partitions(run: &Run) {
 }
 
 /// Gives the leader of shard 2 an empty disk while it fills a replica. If the shard is new, no other node votes in it yet.
-async fn lose_filling_leader(run: &Run, seen: usize) {
-    loop {
-        let lines = log::lines(seen);
-        if let Some(line) = lines.iter().find(|it| it.contains("a new replica is filled shard=2")) {
-            let host = line.split_whitespace().nth(2).unwrap().parse().unwrap();
-            log::note(&format!("node {host} gets an empty disk"));
-            return run.hosts.renew(host);
-        }
-        sleep(Duration::from_millis(2)).await;
-    }
+async fn lose_filling_leader(run: &Run, mut tail: log::Tail) {
+    let (host, _) = tail.next(&["a new replica is filled shard=2"]).await;
+    log::note(&format!("node {host} gets an empty disk"));
+    run.hosts.renew(host);
 }
 
 /// Adds a standby to the cluster.
@@ -111,7 +111,10 @@ impl Wide {
     }
 
     async fn set_up(&self, run: &Run) {
-        run.hosts.listen_for_kafka();
+        run.hosts.configure(|host, config| {
+            (config.kafka.listen, config.scrub_every) =
+                (vec![hosts::kafka_address(host)], outage::SCRUB_EVERY);
+        });
         run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
         operator::await_healthy(run).await;
         let client = run.hosts.client(None).await;
@@ -119,14 +122,15 @@ impl Wide {
         Transfers::create(&client).await;
         KafkaTransactions::create(&client).await;
         Table::create(&client).await;
-        if chance::one_in(2) {
+        expiry::create(&client).await;
+        if !chance::one_in(if run.hosts.all().len() > 3 { 5 } else { 2 }) {
             log::note("the operator runs: rebalance --replicas 3 --shards 2");
-            let seen = log::len();
+            let tail = log::Tail::new();
             let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 };
             let _refused = client.latest().rebalance(request).await.inspect_err(refuse_internal);
             if chance::one_in(2) {
                 let _no_move =
-                    timeout(Duration::from_secs(2), lose_filling_leader(run, seen)).await;
+                    timeout(Duration::from_secs(2), lose_filling_leader(run, tail)).await;
                 operator::await_healthy(run).await;
             }
         }
@@ -137,7 +141,11 @@ impl Wide {
     }
 
     async fn cause_faults(&self, run: &Run) {
+        let odds = chance::one_of(&[None, Some(100), Some(400)]);
+        log::note(&format!("the odds that a connection lags: {odds:?}"));
+        network::set_lag_odds(odds);
         faults::cause_some(run, 2 + chance::below(3)).await;
+        network::set_lag_odds(None);
         let returned = outage::happen(run, &self.operator, PROGRESS).await;
         if let Some(host) = returned {
             self.backups.take_stale(run, host).await;
@@ -167,6 +175,7 @@ impl Wide {
             self.kafka_groups.work(run).boxed_local(),
             self.kafka_transactions.work(run).boxed_local(),
             self.table.work(run).boxed_local(),
+            expiry::work(run).boxed_local(),
             names::work(run).boxed_local(),
             self.backups.work(run, sources).boxed_local(),
         ])
@@ -177,6 +186,7 @@ impl Wide {
     async fn follow(&self, run: &Run) {
         join_all([
             self.operator.supervise(run).boxed_local(),
+            disks::watch_deletions(run).boxed_local(),
             self.streams.follow(run).boxed_local(),
             self.groups.follow(run).boxed_local(),
             Transfers::follow(run).boxed_local(),

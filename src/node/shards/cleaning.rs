@@ -39,3 +39,25 @@ impl Metadata for CatalogOf {
         self.0.upgrade().map(|node| node.catalog()).unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Builder;
+
+    use super::*;
+    use crate::testing::Running;
+
+    #[test]
+    fn a_purge_after_the_runtime_has_ended_fails_without_a_panic() {
+        let dir = tempfile::tempdir().unwrap();
+        let running = Running::start(dir.path());
+        let handle = running.node.shard(1).unwrap();
+        running.runtime.block_on(handle.checkpoint()).unwrap();
+        let (covered, _) = handle.shard.last_checkpoint().unwrap();
+        let ended = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let purge =
+            ThroughRaft { group: Arc::clone(&handle.group), consensus: ended.handle().clone() };
+        drop(ended);
+        assert!(purge.purge(covered).is_err());
+    }
+}

@@ -1,0 +1,108 @@
+//! Runs seeds, each in a process of its own, and adds up their summaries.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env, fs,
+    ops::Range,
+    process::Command,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    thread,
+};
+
+use crate::{MARK, faults::STEPS, print};
+
+pub(crate) fn number(variable: &str, default: u64) -> u64 {
+    env::var(variable).map_or(default, |text| text.parse().expect(variable))
+}
+
+pub(crate) fn cores() -> u64 {
+    thread::available_parallelism().unwrap().get() as u64
+}
+
+/// Returns the seeds that the environment asks for, or else the first `count`.
+pub(crate) fn chosen(count: u64) -> Range<u64> {
+    let first = number("PRKDB_SEED", 1);
+    first..first + number("PRKDB_SEEDS", count)
+}
+
+/// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
+pub(crate) fn simulate(kind: &str, seed: u64, bug: Option<&str>) -> Result<String, String> {
+    let seed = format!("{kind}{seed}");
+    let output = tempfile::NamedTempFile::new().unwrap();
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", "one_seed", "--ignored", "--nocapture"]).env("PRKDB_SIM_SEED", &seed);
+    command.envs(bug.map(|name| ("PRKDB_PLANTED_BUG", name)));
+    let status = command.stdout(output.reopen().unwrap()).status().unwrap();
+    let printed = fs::read_to_string(output.path()).unwrap();
+    let result =
+        printed.rsplit_once(MARK).map_or(status.to_string(), |(_, it)| it.trim().to_owned());
+    if status.success() { Ok(result) } else { Err(format!("PRKDB_SIM_SEED={seed}: {result}")) }
+}
+
+/// Works on seeds with several threads, until the work returns false.
+pub(crate) fn for_seeds(seeds: &Range<u64>, work: impl Fn(u64) -> bool + Sync) {
+    let (next, goes_on) = (AtomicU64::new(seeds.start), AtomicBool::new(true));
+    let job = || {
+        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in own.take_while(|seed| seeds.contains(seed) && goes_on.load(Ordering::Relaxed)) {
+            goes_on.fetch_and(work(seed), Ordering::Relaxed);
+        }
+    };
+    thread::scope(|scope| (0..number("PRKDB_JOBS", cores())).for_each(|_| drop(scope.spawn(job))));
+}
+
+/// What some seeds have done together.
+#[derive(Default)]
+pub(crate) struct Totals {
+    counts: Mutex<BTreeMap<String, u64>>,
+    /// The steps of [`STEPS`] that a node has logged.
+    reached: Mutex<BTreeSet<&'static str>>,
+    failed: Mutex<Vec<String>>,
+}
+
+impl Totals {
+    /// Runs a seed, prints its result, and counts it.
+    pub(crate) fn run(&self, kind: &str, seed: u64) {
+        let summary = match simulate(kind, seed, None) {
+            Ok(summary) => summary,
+            Err(wrong) => {
+                print(&wrong);
+                return self.failed.lock().unwrap().push(format!("{kind}{seed}"));
+            }
+        };
+        print(&format!("{kind}{seed}: {summary}"));
+        let mut counts = self.counts.lock().unwrap();
+        for (what, value) in
+            summary.split(' ').filter_map(|it| it.split_once('=')).chain([("seeds", "1")])
+        {
+            match what {
+                "trace" => {}
+                "reached" => {
+                    let reached =
+                        STEPS.into_iter().zip(value.chars()).filter(|(_, mark)| *mark == '+');
+                    self.reached.lock().unwrap().extend(reached.map(|(step, _)| step));
+                }
+                _ => *counts.entry(what.to_owned()).or_default() += value.parse::<u64>().unwrap(),
+            }
+        }
+    }
+
+    pub(crate) fn assert_passed(&self) {
+        print(&format!("passed, in all: {:?}", self.counts.lock().unwrap()));
+        let failed = self.failed.lock().unwrap();
+        assert!(failed.is_empty(), "seeds have failed: {failed:?}");
+    }
+
+    /// Fails if faults could not be aimed at a step, perhaps because nodes log it in other words by now.
+    pub(crate) fn assert_reached_every_step(&self) {
+        let reached = self.reached.lock().unwrap();
+        assert_eq!(
+            STEPS.iter().find(|step| !reached.contains(*step)),
+            None,
+            "no seed has reached a step"
+        );
+    }
+}
