@@ -64,6 +64,7 @@ pub mod testing;
 mod tests;
 mod threads;
 pub mod transactions;
+mod wake;
 pub mod watch;
 
 pub use cluster::{

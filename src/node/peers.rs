@@ -15,6 +15,8 @@ use prkdb_driver::signal::lock;
 use prkdb_proto::v1::Introduction;
 use tokio::time::Instant;
 
+use crate::wake::Wake;
+
 /// A node's announced address is dropped if the table has this many other nodes.
 const ANNOUNCED_MAX: usize = 1024;
 /// A link counts as broken when another node has reached its far end for this long. Nodes notice at different times
@@ -25,7 +27,10 @@ const BROKER_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The other nodes, by id.
 #[derive(Debug, Default)]
-pub(crate) struct Peers(Mutex<BTreeMap<u64, Peer>>);
+pub(crate) struct Peers {
+    table: Mutex<BTreeMap<u64, Peer>>,
+    wake: Wake,
+}
 
 #[derive(Debug, Default)]
 struct Peer {
@@ -47,13 +52,40 @@ struct Peer {
     broker: Option<(Vec<String>, Instant)>,
 }
 
+impl Peer {
+    /// Returns the facts that tasks act on. Clocks, sizes and log ends are left out: they differ in each report.
+    fn gist(&self) -> impl PartialEq + use<> {
+        let report = self.report.as_ref().map(|said| {
+            let replicas = said.replicas.iter();
+            let replicas = replicas.map(|it| (it.shard, it.replica, it.is_damaged, it.is_filling));
+            let led = said.led.iter().flat_map(|led| {
+                led.replicas.iter().map(|it| (led.shard, led.term, it.replica, it.is_voter))
+            });
+            (said.incarnation, said.ready_ms > 0, Vec::from_iter(replicas), Vec::from_iter(led))
+        });
+        (self.is_down, self.level, self.misses.clone(), report)
+    }
+}
+
 impl Peers {
+    /// Returns a table with the addresses that the operator has named.
+    pub(crate) fn new(addresses: impl Iterator<Item = (u64, String)>, wake: Wake) -> Self {
+        let peer = |(node, address)| (node, Peer { address: Some(address), ..Peer::default() });
+        Self { table: Mutex::new(addresses.map(peer).collect()), wake }
+    }
+
     fn read<T>(&self, node: u64, read: impl FnOnce(&Peer) -> Option<T>) -> Option<T> {
-        lock(&self.0).get(&node).and_then(read)
+        lock(&self.table).get(&node).and_then(read)
     }
 
     fn update(&self, node: u64, update: impl FnOnce(&mut Peer)) {
-        update(lock(&self.0).entry(node).or_default());
+        let mut peers = lock(&self.table);
+        let peer = peers.entry(node).or_default();
+        let before = peer.gist();
+        update(peer);
+        if peer.gist() != before {
+            self.wake.all();
+        }
     }
 
     /// Returns the address of a node, if it overrides the one in the membership.
@@ -71,7 +103,7 @@ impl Peers {
     }
 
     pub(crate) fn announce(&self, node: u64, address: &str) {
-        let mut peers = lock(&self.0);
+        let mut peers = lock(&self.table);
         if peers.len() < ANNOUNCED_MAX || peers.contains_key(&node) {
             peers.entry(node).or_default().announced = Some(address.to_owned());
         }
@@ -79,7 +111,7 @@ impl Peers {
 
     /// Returns whether a node answers nowhere.
     pub(crate) fn is_down(&self, node: u64) -> bool {
-        lock(&self.0).get(&node).is_some_and(|peer| peer.is_down)
+        lock(&self.table).get(&node).is_some_and(|peer| peer.is_down)
     }
 
     pub(crate) fn set_down(&self, node: u64, is_down: bool) {
@@ -115,12 +147,12 @@ impl Peers {
 
     /// Returns the last introduction of each node that has made one.
     pub(crate) fn reports(&self) -> Vec<Arc<Introduction>> {
-        lock(&self.0).values().filter_map(|peer| peer.report.clone()).collect()
+        lock(&self.table).values().filter_map(|peer| peer.report.clone()).collect()
     }
 
     /// Returns the report of the node that is up and claims to lead a shard, in the highest term.
     pub(crate) fn leader_of(&self, shard: u32) -> Option<Arc<Introduction>> {
-        let peers = lock(&self.0);
+        let peers = lock(&self.table);
         let up = peers.values().filter(|peer| !peer.is_down).filter_map(|it| it.report.as_ref());
         let claims =
             up.filter_map(|said| Some((said.led.iter().find(|it| it.shard == shard)?.term, said)));
@@ -129,7 +161,7 @@ impl Peers {
 
     /// Returns the level of a node; 0 if it has not answered.
     pub(crate) fn level(&self, node: u64) -> u32 {
-        lock(&self.0).get(&node).map_or(0, |peer| peer.level)
+        lock(&self.table).get(&node).map_or(0, |peer| peer.level)
     }
 
     /// Returns one of the voters that has reached some of the members in `down` for a while, and those members.
@@ -138,7 +170,7 @@ impl Peers {
         down: &BTreeSet<u64>,
         voters: &BTreeSet<u64>,
     ) -> Option<(u64, Vec<u64>)> {
-        let peers = lock(&self.0);
+        let peers = lock(&self.table);
         voters.difference(down).find_map(|node| {
             let peer = peers.get(node)?;
             let only_there: Vec<u64> = down.difference(peer.misses.as_ref()?).copied().collect();
@@ -159,7 +191,7 @@ impl Peers {
 
     /// Forgets the Kafka addresses of the nodes that have been silent for long.
     pub(crate) fn expire_brokers(&self) {
-        for peer in lock(&self.0).values_mut() {
+        for peer in lock(&self.table).values_mut() {
             peer.broker.take_if(|(_, answered)| answered.elapsed() >= BROKER_SILENCE_MAX);
         }
     }
@@ -167,6 +199,6 @@ impl Peers {
     /// Returns the address of one Kafka listener of each node that has it.
     pub(crate) fn brokers(&self, listener: usize) -> BTreeMap<u64, String> {
         let address = |peer: &Peer| peer.broker.as_ref()?.0.get(listener).cloned();
-        lock(&self.0).iter().filter_map(|(node, peer)| Some((*node, address(peer)?))).collect()
+        lock(&self.table).iter().filter_map(|(node, peer)| Some((*node, address(peer)?))).collect()
     }
 }

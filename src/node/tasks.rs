@@ -16,7 +16,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::Node;
+use crate::{
+    Node,
+    wake::{Wake, Wakeups},
+};
 
 /// A task whose steps have failed for this long gets a warning, and a reason in `status`.
 const FAILING_TIME: Duration = Duration::from_secs(30);
@@ -26,8 +29,27 @@ const FAILING_TIME: Duration = Duration::from_secs(30);
 pub(crate) enum Next {
     /// After the pause of the task.
     Pause,
+    /// At the next wake-up, but not before the end of the pause. The task has no work that time alone advances.
+    Change,
     After(Duration),
     Never,
+}
+
+impl Next {
+    /// Returns [`Next::Pause`] for a task that has work, and else [`Next::Change`].
+    pub(crate) fn pause_if(has_work: bool) -> Self {
+        if has_work { Self::Pause } else { Self::Change }
+    }
+
+    /// Waits until the step is due.
+    pub(crate) async fn due(self, pause: Duration, wakeups: &mut Wakeups) {
+        match self {
+            Self::Pause => sleep(pause).await,
+            Self::Change => wakeups.wait(pause).await,
+            Self::After(pause) => sleep(pause).await,
+            Self::Never => std::future::pending().await,
+        }
+    }
 }
 
 /// The result of a step. After a failure, the next one is due after the pause of the task.
@@ -64,13 +86,14 @@ impl Task {
 pub(crate) struct Tasks<O = Node> {
     pub(crate) owner: Arc<O>,
     failures: Arc<Failures>,
+    wake: Wake,
     stop: CancellationToken,
     running: Vec<JoinHandle<()>>,
 }
 
 impl<O: Send + Sync + 'static> Tasks<O> {
-    pub(crate) fn new(owner: Arc<O>, failures: Arc<Failures>) -> Self {
-        Self { owner, failures, stop: CancellationToken::new(), running: Vec::new() }
+    pub(crate) fn new(owner: Arc<O>, failures: Arc<Failures>, wake: Wake) -> Self {
+        Self { owner, failures, wake, stop: CancellationToken::new(), running: Vec::new() }
     }
 
     /// Repeats a step until the stop. `state` is what one step leaves to the next.
@@ -80,12 +103,12 @@ impl<O: Send + Sync + 'static> Tasks<O> {
         mut state: S,
         step: for<'a> fn(&'a Arc<O>, &'a mut S) -> BoxFuture<'a, Step>,
     ) {
-        let failures = Arc::clone(&self.failures);
+        let (failures, mut wakeups) = (Arc::clone(&self.failures), self.wake.subscribe());
         self.spawn(move |owner, stop| async move {
-            let mut pause = task.is_delayed.then_some(task.pause);
+            let mut next = task.is_delayed.then_some(Next::Pause);
             while !stop.is_cancelled() {
-                if let Some(pause) = pause
-                    && stop.run_until_cancelled(sleep(pause)).await.is_none()
+                if let Some(next) = next
+                    && stop.run_until_cancelled(next.due(task.pause, &mut wakeups)).await.is_none()
                 {
                     return;
                 }
@@ -97,16 +120,12 @@ impl<O: Send + Sync + 'static> Tasks<O> {
                 };
                 let Some(result) = ended else { return };
                 failures.note(task.name, None, &result);
-                pause = match result {
-                    Ok(Next::Pause) | Err(_) => Some(task.pause),
-                    Ok(Next::After(pause)) => Some(pause),
-                    Ok(Next::Never) => return,
-                };
+                next = Some(result.unwrap_or(Next::Pause));
             }
         });
     }
 
-    /// Starts a task that has a loop of its own, because it waits for events or runs several steps at once.
+    /// Starts a task that has a loop of its own, because it runs several steps at once or stops in its own way.
     pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
         &mut self,
         task: impl FnOnce(Arc<O>, CancellationToken) -> F,
@@ -177,7 +196,7 @@ mod tests {
     }
 
     fn tasks() -> Tasks<AtomicU32> {
-        Tasks::new(Arc::default(), Arc::default())
+        Tasks::new(Arc::default(), Arc::default(), Wake::default())
     }
 
     #[tokio::test(start_paused = true)]
@@ -197,6 +216,32 @@ mod tests {
             assert_eq!(tasks.owner.load(Relaxed), steps);
             sleep(SECOND).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_task_waits_for_a_wake_up_or_the_fallback() {
+        let mut tasks = tasks();
+        tasks.repeat(Task::new("count", SECOND / 10), (), |steps, ()| {
+            count(steps);
+            Box::pin(async { Ok(Next::Change) })
+        });
+        sleep(SECOND * 3 / 2).await;
+        assert_eq!(tasks.owner.load(Relaxed), 2);
+        tasks.wake.all();
+        sleep(SECOND / 100).await;
+        assert_eq!(tasks.owner.load(Relaxed), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wake_up_during_a_step_is_kept_and_does_not_shorten_the_pause() {
+        let mut tasks = tasks();
+        tasks.repeat(Task::new("count", SECOND / 10), tasks.wake.clone(), |steps, wake| {
+            count(steps);
+            wake.all();
+            Box::pin(async { Ok(Next::Change) })
+        });
+        sleep(SECOND / 4).await;
+        assert_eq!(tasks.owner.load(Relaxed), 3);
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use prkdb_archive::{Folder, Mark, Page, Point, Row};
 use prkdb_driver::signal::lock;
 use prkdb_storage::dir::ClusterId;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -26,7 +26,7 @@ const TIME_PER_HOLD: u32 = 100;
 const SPARED_INTERVALS_MAX: u32 = 4;
 /// After so many rounds without a point, the writer reads the folder again.
 const MISSES_PER_CHECK: u32 = 8;
-/// Interval at which a node checks whether it has become the writer.
+/// Shortest time between two checks whether a node has become the writer.
 const LEAD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) const COPY_HINT: &str =
@@ -107,7 +107,7 @@ pub(crate) async fn keep(node: Arc<Node>, stop: CancellationToken) {
 }
 
 async fn write(node: &Arc<Node>) {
-    let state = &node.archive;
+    let (state, mut wakeups) = (&node.archive, node.wake.subscribe());
     let mut writer: Option<Writer> = None;
     loop {
         let term = node.shards().get(0).map_or(0, |metadata| metadata.term());
@@ -120,7 +120,7 @@ async fn write(node: &Arc<Node>) {
             return;
         }
         if term == 0 || node.phase() == Phase::Replaying {
-            sleep(LEAD_CHECK_INTERVAL).await;
+            wakeups.wait(LEAD_CHECK_INTERVAL).await;
             continue;
         }
         let writer = writer.get_or_insert_with(|| Writer::new(node, term));

@@ -1,15 +1,18 @@
 //! Creates the first collection of a cluster, finishes interrupted changes, and announces renames.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
-use prkdb_storage::kv::catalog::{CONTROL_PARTITION, CollectionEntry};
+use prkdb_storage::kv::catalog::CollectionEntry;
 use prkdb_types::{CollectionName, CollectionSettings};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{Turn, create, forget::forget_dropped};
-use crate::{Node, append_notifier::Subscriber, outcome::Failure, shards::ShardHandle};
+use crate::{
+    Node,
+    outcome::Failure,
+    tasks::{Next, Task, Tasks},
+};
 
 /// Interval of checks of the catalogue.
 const CATALOG_EVERY: Duration = Duration::from_secs(10);
@@ -75,19 +78,11 @@ async fn reconcile(node: &Arc<Node>) -> Result<(), Failure> {
     forget_dropped(node, &turn).await
 }
 
-/// Makes open streams check their collection after each rename, until `stop`.
-pub(crate) async fn announce_renames(node: Arc<Node>, stop: CancellationToken) {
-    let changes = Arc::new(Subscriber::default());
-    let listen = |metadata: Arc<ShardHandle>| {
-        (metadata.append_notifier().listen(vec![CONTROL_PARTITION], &changes), metadata)
-    };
-    let (mut listening, mut known) = (node.shards().get(0).map(listen), node.catalog());
-    while stop.run_until_cancelled(changes.wait()).await.is_some() {
-        changes.take();
-        if listening.as_ref().is_some_and(|(_, metadata)| metadata.is_stopped()) {
-            // A repair has put another replica in its place.
-            listening = node.shards().get(0).map(listen);
-        }
+/// Makes open streams check their collection after each rename.
+pub(crate) fn announce_renames(tasks: &mut Tasks) {
+    // Without a pause: a stream may have lost its right.
+    let (task, known) = (Task::new("announce renames", Duration::ZERO), tasks.owner.catalog());
+    tasks.repeat(task, known, |node, known| {
         let catalog = node.catalog();
         let is_renamed = |(id, row): &(u32, CollectionEntry)| {
             known.collections.get(id).is_some_and(|before| before.name != row.name)
@@ -95,6 +90,7 @@ pub(crate) async fn announce_renames(node: Arc<Node>, stop: CancellationToken) {
         if catalog.collections.unshared(&known.collections).any(is_renamed) {
             node.security().check_streams_again();
         }
-        known = catalog;
-    }
+        *known = catalog;
+        Box::pin(ready(Ok(Next::Change)))
+    });
 }

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{
-    Cluster, ends::short_logs, introduction::PROTOCOL, levels::check_member, reports::serving,
+    Cluster, ends::short_logs, intake::has_missing, introduction::PROTOCOL, levels::check_member,
+    reports::serving,
 };
 use crate::{
     Node,
@@ -230,6 +231,11 @@ impl Cluster<'_> {
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
             known.asking.insert(id, candidate);
+        }
+        drop(known);
+        // Members ask too, and need no work.
+        if has_missing(self.node) {
+            self.node.wake.all();
         }
         Ok(id)
     }

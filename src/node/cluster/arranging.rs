@@ -20,21 +20,26 @@ use crate::{
 
 impl Cluster<'_> {
     /// Takes the next step with the members of a shard, if it has a row and this node leads it.
-    pub(super) async fn arrange(self, shard: u32) {
+    pub(super) async fn arrange(self, shard: u32) -> Next {
         let result = self.change_members(shard).await;
         self.node.failing_tasks.note("move replicas", Some(shard), &result);
+        result.unwrap_or(Next::Pause)
     }
 
     async fn change_members(self, shard: u32) -> Step {
-        let is_due = |handle: &Arc<ShardHandle>| {
-            handle.is_leading()
-                && self.node.shards().has_row(shard)
-                && !self.node.is_recovering()
-                && self.next_arrangement(handle, &handle.group.replicas()).is_some()
+        let is_led = |handle: &Arc<ShardHandle>| {
+            handle.is_leading() && self.node.shards().has_row(shard) && !self.node.is_recovering()
         };
-        let Some(handle) = &self.node.shards().get(shard).filter(is_due) else {
-            return Ok(Next::Pause);
+        let Some(handle) = &self.node.shards().get(shard).filter(is_led) else {
+            return Ok(Next::Change);
         };
+        let replicas = handle.group.replicas();
+        if self.next_arrangement(handle, &replicas).is_none() {
+            // No wake-up tells when a learner has caught up.
+            return Ok(Next::pause_if(
+                replicas.iter().any(|it| !it.is_voter && !it.member.is_standby),
+            ));
+        }
         // With an outdated row, this leader would undo the work of the one before it.
         self.node.catch_up_catalog().await?;
         let guard = handle.group.begin_change().await?;

@@ -21,7 +21,7 @@ use crate::{
     tasks::{Next, Step, Task, Tasks},
 };
 
-/// Interval of checks for candidates that are not replicas yet.
+/// Interval of the steps while a node joins.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Adds the nodes that ask for membership to every shard that this node leads.
@@ -44,7 +44,8 @@ async fn admit(node: &Node, goals: &mut Goals) -> Step {
     if !candidates.is_empty() {
         node.cluster().lead_all().await?;
     }
-    if !candidates.is_empty() || has_moved(node) {
+    let has_work = !candidates.is_empty() || has_moved(node);
+    if has_work {
         let reached = reached(node, candidates).await;
         let caught_up = caught_up(node, &reached, goals);
         for handle in led_everywhere(node) {
@@ -53,7 +54,9 @@ async fn admit(node: &Node, goals: &mut Goals) -> Step {
         }
     }
     result?;
-    Ok(Next::Pause)
+    // The holder of a shard's lock may give up in the middle of a change.
+    let is_half_changed = |it: Arc<ShardHandle>| it.leads_group() && it.group.is_half_changed();
+    Ok(Next::pause_if(has_work || node.shards().local().any(is_half_changed)))
 }
 
 /// Returns the shards that this node leads, and that every node has.

@@ -15,12 +15,12 @@ use tracing::{info, warn};
 use super::{Cluster, Removal, founding::Examined, plan::Picture};
 use crate::{
     Node, catalog,
-    layout::{Founder, Layout},
+    layout::{Founder, Layout, Row},
     outcome::Failure,
     tasks::{Next, Step, Task, Tasks},
 };
 
-/// Interval of the checks.
+/// Interval of the checks while the layout changes, or a node is down.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// What this node has seen as the leader. Nothing earlier counts: it may have been cut off itself.
@@ -40,7 +40,7 @@ async fn step(node: &Arc<Node>, seen: &mut Seen) -> Step {
     let leads = node.shard(0).is_ok_and(|it| it.is_leading() && !it.group.is_cut_off());
     let Some(layout) = node.shards().layout().filter(|_| leads) else {
         *seen = Seen::default();
-        return Ok(Next::Pause);
+        return Ok(Next::Change);
     };
     // A part that fails must not hold up the others.
     let cluster = node.cluster();
@@ -50,7 +50,14 @@ async fn step(node: &Arc<Node>, seen: &mut Seen) -> Step {
         result = result.and(cluster.replace_dead_voter(&dead, &cluster.picture(&layout)).await);
     }
     result.and(Box::pin(keep(node, &layout, &dead)).await)?;
-    Ok(Next::Pause)
+    Ok(Next::pause_if(!is_quiet(&layout) || layout.spreads || !seen.down_since.is_empty()))
+}
+
+/// Returns whether each shard has begun and has its number of nodes, and no node is leaving.
+fn is_quiet(layout: &Layout) -> bool {
+    // A recovery leaves rows short if too few nodes are left.
+    let is_whole = |row: &Row| row.founder.is_none() && row.nodes.len() >= layout.replicas as usize;
+    layout.rows.values().all(is_whole) && layout.leaving.is_empty()
 }
 
 async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result<(), Failure> {
@@ -124,12 +131,7 @@ impl Cluster<'_> {
 
     /// Returns the layout and its picture if they have to change.
     fn next_layout(self, layout: &Layout, dead: &BTreeSet<u64>) -> Option<(Layout, Picture)> {
-        // A recovery leaves rows short if too few nodes are left.
-        let is_quiet = layout
-            .rows
-            .values()
-            .all(|row| row.founder.is_none() && row.nodes.len() >= layout.replicas as usize);
-        if is_quiet && dead.is_empty() && layout.leaving.is_empty() {
+        if is_quiet(layout) && dead.is_empty() {
             return None;
         }
         let (mut next, before) = (layout.clone(), self.picture(layout));

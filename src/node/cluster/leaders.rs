@@ -24,7 +24,7 @@ use crate::{
     tasks::{Next, Step, Task, Tasks},
 };
 
-/// Interval at which the leaders are checked.
+/// Interval at which the leaders are checked while one may have to change.
 const PAUSE: Duration = Duration::from_millis(250);
 /// A drained or damaged replica leads after this many consecutive checks without a leader.
 const CHECKS_WITHOUT_LEADER: u32 = 3;
@@ -112,6 +112,11 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
     let leader = node
         .leader_elsewhere(0)
         .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
+    // No wake-up tells of the clock of a peer, the age of a broken link, or the progress of a repair.
+    let mut has_work = is_full
+        || (node.clock_ahead_ms().is_none() && node.config().has_other_peers())
+        || !node.cluster().down().is_empty()
+        || node.cluster().repairs.is_any_open();
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
         let cluster = node.cluster();
         let own = cluster.fitness(node.node_id(), handle.number);
@@ -124,7 +129,9 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
                 .map(|it| it.node_id)
                 .filter(|_| !node.shards().has_row(handle.number)),
         };
-        match options.wanted(|other| cluster.fitness(other, handle.number) >= own) {
+        let wanted = options.wanted(|other| cluster.fitness(other, handle.number) >= own);
+        has_work |= wanted.is_some_and(|wanted| wanted != Wanted::Preferred(node.node_id()));
+        match wanted {
             None => {}
             Some(Wanted::AtOnce(next)) => hand_over(node, &handle, next).await,
             Some(Wanted::Preferred(next)) => returns.give_back(node, &handle, next).await,
@@ -134,7 +141,7 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
             }
         }
     }
-    Ok(Next::Pause)
+    Ok(Next::pause_if(has_work))
 }
 
 impl Returns {
@@ -207,11 +214,10 @@ pub(crate) async fn leave(node: &Node) {
 /// Lets a drained or damaged replica lead a shard that no other can lead, until another replica has caught up. Its
 /// node may be the only one that runs and has the last writes.
 async fn lead_as_last_resort(node: &Node, without_leader: &mut BTreeMap<u32, u32>) -> Step {
-    for handle in node.shards().local() {
+    let mut next = Next::Change;
+    for handle in node.shards().local().filter(|it| it.is_drained() || it.is_damaged()) {
+        next = Next::Pause;
         let checks = without_leader.entry(handle.number).or_default();
-        if !handle.is_drained() && !handle.group.is_damaged() {
-            continue;
-        }
         if handle.leads_group() {
             if let Some(next) = next_leader(node, &handle).filter(|_| handle.is_drained()) {
                 hand_over(node, &handle, next).await;
@@ -224,7 +230,7 @@ async fn lead_as_last_resort(node: &Node, without_leader: &mut BTreeMap<u32, u32
             handle.group.set_stands_in(*checks >= CHECKS_WITHOUT_LEADER);
         }
     }
-    Ok(Next::Pause)
+    Ok(next)
 }
 
 /// Returns the other node that is best placed to lead a shard: it runs, is sound, and has the most entries.

@@ -25,7 +25,7 @@ use crate::{
     tasks::{Next, Task, Tasks},
 };
 
-/// Interval of checks whether the level can be raised.
+/// Shortest time between two checks whether the level can be raised.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Refuses a node that lacks the cluster's level. The level of this release does not matter: it is higher during an
@@ -61,7 +61,7 @@ pub(crate) fn keep_level(tasks: &mut Tasks) {
                 return Ok(Next::Never);
             }
             node.cluster().raise_if_reported().await?;
-            Ok(Next::Pause)
+            Ok(Next::Change)
         })
     });
 }

@@ -59,7 +59,7 @@ pub(super) use levels::{check_stored_level, keep_level};
 pub use placing::Retirement;
 pub use quorum::{Quorum, QuorumMember};
 pub use recovery::recover;
-pub(super) use repair::{Repair, keep_replicas_sound};
+pub(super) use repair::{Repair, keep_replicas_sound, watch_replicas};
 pub(super) use reports::announce_changes;
 pub use survey::{Best, Survey};
 

@@ -23,28 +23,31 @@ pub(super) enum Holding {
 }
 
 /// Finds out whether this node is to get or lose a replica of a shard, which it neither repairs nor fills at present.
-pub(super) async fn check_place(node: &Arc<Node>, shard: u32) -> Result<(), NodeError> {
-    let (cluster, now_ms) = (node.cluster(), node.clock().wall_ms());
+/// Returns whether it is.
+pub(super) async fn check_place(node: &Arc<Node>, shard: u32) -> Result<bool, NodeError> {
+    let cluster = node.cluster();
     let is_wanted = cluster.role_in(shard, node.node_id()).is_some();
     let moved = || Finding::new(Cause::Moved, &"it is moving here");
     match node.shards().get(shard) {
-        None if cluster.founds(shard) => cluster.repairs.begin(shard, &moved(), now_ms),
+        None if cluster.founds(shard) => cluster.begin_repair(shard, &moved()),
         None if is_wanted => match cluster.ask_leader(shard, Question::Fill(0)).await {
             Some(reply) if reply.is_repair => {
-                let finding = Finding::new(Cause::Missing, &"its directory is missing");
-                cluster.repairs.begin(shard, &finding, now_ms);
+                cluster.begin_repair(
+                    shard,
+                    &Finding::new(Cause::Missing, &"its directory is missing"),
+                );
             }
             Some(reply) if reply.state() == State::Underway => {
-                cluster.repairs.begin(shard, &moved(), now_ms);
+                cluster.begin_repair(shard, &moved())
             }
             _ => {}
         },
         Some(handle) if !is_wanted || cluster.is_left_out(&handle) => {
             check_removed(node, shard).await?;
         }
-        _ => {}
+        _ => return Ok(false),
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Begins the log of a new shard, with this node as its only voter. `empty` is its replica, if that runs already.

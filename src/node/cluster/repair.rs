@@ -9,7 +9,7 @@
 mod room;
 mod state;
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use prkdb_proto::v1::{self, replace_reply::State};
@@ -29,10 +29,11 @@ use crate::{
     outcome::Failure,
     raft::Purpose,
     shards::{Cause, Finding, ShardHandle, files},
+    tasks::{Next, Task, Tasks},
     threads::off_runtime,
 };
 
-/// Interval at which a replica is checked, and a repair asks for its next step.
+/// Interval at which a repair asks for its next step.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The pause of a repair that is blocked.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
@@ -54,58 +55,70 @@ pub(super) enum Question {
 /// Repairs, starts and deletes replicas as they need it, until the node stops.
 pub(crate) async fn keep_replicas_sound(node: Arc<Node>, fatal: Fatal, stop: CancellationToken) {
     let keep = async |shard| {
-        let (mut pause, mut leaderless_since) = (Duration::ZERO, None);
-        while stop.run_until_cancelled(sleep(pause)).await.is_some() {
-            stop.run_until_cancelled(node.cluster().arrange(shard)).await;
-            let next = match founding::abandon(&node, shard).await {
-                Ok(false) => step(&node, shard, &mut leaderless_since, &stop).await,
-                given_up => given_up.map(|_| PAUSE),
-            };
-            match next {
-                Ok(next) => pause = next,
+        let (mut wakeups, mut leaderless_since) = (node.wake.subscribe(), None);
+        while let Some(arranged) = stop.run_until_cancelled(node.cluster().arrange(shard)).await {
+            let next = match keep_replica(&node, shard, &mut leaderless_since, &stop).await {
+                Ok(next) => next.map_or(arranged, Next::After),
                 Err(error) => return fatal.raise(error),
-            }
+            };
+            stop.run_until_cancelled(next.due(PAUSE, &mut wakeups)).await;
         }
     };
-    let repairs = async {
-        let (mut keeping, mut count) = (FuturesUnordered::new(), 0);
-        while !stop.is_cancelled() {
-            // A rebalance adds shards.
-            let end = node.shards().numbers().end.max(count);
-            keeping.extend((std::mem::replace(&mut count, end)..end).map(&keep));
-            if matches!(timeout(PAUSE, keeping.next()).await, Ok(None)) {
-                return;
-            }
+    let (mut keeping, mut count, mut wakeups) = (FuturesUnordered::new(), 0, node.wake.subscribe());
+    while !stop.is_cancelled() {
+        // A rebalance adds shards.
+        let end = node.shards().numbers().end.max(count);
+        keeping.extend((std::mem::replace(&mut count, end)..end).map(&keep));
+        tokio::select! {
+            biased;
+            ended = keeping.next() => if ended.is_none() { return },
+            () = wakeups.wait(PAUSE) => {}
         }
-        keeping.count().await;
-    };
-    // A step can wait for a leader for seconds, and reads must not.
-    let watching = async {
-        while stop.run_until_cancelled(sleep(PAUSE)).await.is_some() {
-            node.shards().local().for_each(|handle| node.cluster().watch_damage(&handle));
-        }
-    };
-    tokio::join!(repairs, watching);
+    }
+    keeping.count().await;
 }
 
-/// Takes the next step in the repair of a shard, if it has one; returns the pause before the next.
+/// Acts on damage and on a lack of room. This is a task of its own: a repair can wait for a leader for seconds, and reads
+/// must not.
+pub(crate) fn watch_replicas(tasks: &mut Tasks) {
+    tasks.repeat(Task::new("watch for damage", PAUSE).delayed(), (), |node, ()| {
+        node.shards().local().for_each(|handle| node.cluster().watch_damage(&handle));
+        Box::pin(ready(Ok(Next::pause_if(node.cluster().repairs.is_any_open()))))
+    });
+}
+
+/// Takes the next step with this node's replica of a shard. Returns the pause before the next; `None` if it needs none.
+async fn keep_replica(
+    node: &Arc<Node>,
+    shard: u32,
+    leaderless_since: &mut Option<Instant>,
+    stop: &CancellationToken,
+) -> Result<Option<Duration>, NodeError> {
+    if founding::abandon(node, shard).await? {
+        return Ok(Some(PAUSE));
+    }
+    let (repairs, has_row) = (node.cluster().repairs, node.shards().has_row(shard));
+    if has_row {
+        node.shards().mark_placed(node).await?;
+    }
+    if let Some(finding) = repairs.finding(shard) {
+        return step(node, shard, finding, leaderless_since, stop).await.map(Some);
+    }
+    *leaderless_since = None;
+    let is_moving = has_row && moving::check_place(node, shard).await?;
+    Ok(repairs.finding(shard).map(|_| Duration::ZERO).or(is_moving.then_some(PAUSE)))
+}
+
+/// Takes the next step in the repair of a shard; returns the pause before the next.
 async fn step(
     node: &Arc<Node>,
     shard: u32,
+    finding: Finding,
     leaderless_since: &mut Option<Instant>,
     stop: &CancellationToken,
 ) -> Result<Duration, NodeError> {
     let since = leaderless_since.take().unwrap_or_else(Instant::now);
     let (cluster, shards) = (node.cluster(), node.shards());
-    if shards.has_row(shard) {
-        shards.mark_placed(node).await?;
-    }
-    let Some(finding) = cluster.repairs.finding(shard) else {
-        if shards.has_row(shard) {
-            moving::check_place(node, shard).await?;
-        }
-        return Ok(if cluster.repairs.finding(shard).is_some() { Duration::ZERO } else { PAUSE });
-    };
     let new = shards.both(shard).find(|handle| cluster.repairs.is_filling(handle));
     if new.as_ref().is_some_and(|new| is_due_to_serve(node, new)) {
         shards.exchange(shard).await;
@@ -196,6 +209,14 @@ async fn finish(node: &Arc<Node>, new: &Arc<ShardHandle>) -> Result<(), NodeErro
 }
 
 impl Cluster<'_> {
+    /// Notes that a shard needs a repair, unless it has one.
+    pub(super) fn begin_repair(self, shard: u32, finding: &Finding) {
+        if self.repairs.finding(shard).is_none() {
+            self.repairs.begin(shard, finding, self.node.clock().wall_ms());
+            self.node.wake.all();
+        }
+    }
+
     /// Blocks a repair that has found no leader since a time, if that is long ago.
     fn note_no_leader(self, shard: u32, since: Instant) {
         if since.elapsed() >= LEADERLESS_TIME_MAX && self.repairs.of(shard).is_some() {
@@ -281,11 +302,7 @@ impl Cluster<'_> {
             .get(shard)
             .is_some_and(|handle| Some(handle.group.replica()) == reported)
         {
-            self.repairs.begin(
-                shard,
-                &Finding::new(Cause::OldCopy, &reason),
-                self.node.clock().wall_ms(),
-            );
+            self.begin_repair(shard, &Finding::new(Cause::OldCopy, &reason));
         }
         Ok(())
     }
@@ -309,7 +326,7 @@ impl Cluster<'_> {
         }
         if !handle.group.is_alone() {
             let finding = Finding::new(Cause::DamagedRecord, &handle.damage().first);
-            self.repairs.begin(handle.number, &finding, self.node.clock().wall_ms());
+            self.begin_repair(handle.number, &finding);
         }
         // The catalogue is read from memory, and every request needs it.
         let leader = self.sound_leader(handle).filter(|_| handle.number != 0);

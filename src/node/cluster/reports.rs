@@ -15,7 +15,7 @@ use crate::{
     tasks::{Next, Task, Tasks},
 };
 
-/// Interval of checks whether this node has news for the others.
+/// Shortest time between two announcements.
 const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Default)]
@@ -84,7 +84,7 @@ impl Announced {
             self.calls.spawn(async move { node.cluster().refresh_reports().await });
         }
         while self.calls.try_join_next().is_some() {}
-        Next::Pause
+        Next::Change
     }
 }
 

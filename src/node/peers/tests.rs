@@ -70,3 +70,23 @@ fn announced_addresses_are_limited_and_override_nothing() {
     assert_eq!([1, 1999].map(|node| peers.announced(node)), [Some("b:1".to_owned()), None]);
     assert_eq!(peers.address(1), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_report_wakes_the_tasks_only_if_it_has_news() {
+    let peers = Peers::default();
+    let mut wakeups = peers.wake.subscribe();
+    let mut is_woken = async || {
+        let began = Instant::now();
+        wakeups.wait(Duration::ZERO).await;
+        began.elapsed() < crate::wake::FALLBACK
+    };
+    peers.note_call(said(2, &[]));
+    assert!(is_woken().await);
+    peers.note_call(Introduction { wall_ms: 5, ready_ms: 9, disk_free_bytes: 7, ..said(2, &[]) });
+    peers.set_down(2, false);
+    assert!(!is_woken().await);
+    peers.note_answer(said(2, &[]), &BTreeSet::new());
+    assert!(is_woken().await, "only an answer sets the level");
+    peers.set_down(2, true);
+    assert!(is_woken().await);
+}

@@ -81,10 +81,8 @@ pub(crate) struct PeerConnections {
 }
 
 impl PeerConnections {
-    /// Creates an empty set of connections to nodes at these addresses.
-    pub(crate) fn new(addresses: BTreeMap<u64, String>, security: Arc<dyn Dial>) -> Self {
-        let peers = Peers::default();
-        addresses.into_iter().for_each(|(node, address)| peers.set_address(node, address));
+    /// Creates an empty set of connections.
+    pub(crate) fn new(peers: Peers, security: Arc<dyn Dial>) -> Self {
         Self { security: Some(security), peers, ..Self::default() }
     }
 

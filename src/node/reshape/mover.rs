@@ -27,7 +27,7 @@ use crate::{
     transactions,
 };
 
-/// Interval of checks for a change of the catalogue.
+/// Shortest time between two checks for a change of the catalogue.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause after a step that failed.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -76,7 +76,8 @@ fn jobs_of(catalog: &Catalog) -> BTreeSet<Job> {
 /// Works on the jobs of the catalogue until `stop`.
 pub(crate) async fn finish_splits_and_moves(node: Arc<Node>, stop: CancellationToken) {
     let working = async {
-        let (mut seen, mut jobs) = (Arc::default(), BTreeSet::new());
+        let (mut seen, mut jobs, mut wakeups) =
+            (Arc::default(), BTreeSet::new(), node.wake.subscribe());
         // A job that is waiting or running has its progress here, or with its step.
         let (mut known, mut waiting, mut running) =
             (BTreeMap::<Job, Progress>::new(), VecDeque::new(), FuturesUnordered::new());
@@ -109,7 +110,7 @@ pub(crate) async fn finish_splits_and_moves(node: Arc<Node>, stop: CancellationT
                     known.insert(job, progress);
                     waiting.push_back(job);
                 }
-                () = sleep(CHECK_INTERVAL) => {}
+                () = wakeups.wait(CHECK_INTERVAL) => {}
             }
         }
     };

@@ -68,6 +68,7 @@ pub(crate) async fn start(
         directory: Arc::clone(directory),
         consensus: consensus.clone(),
         fatal: fatal.clone(),
+        wake: node.wake.clone(),
         metadata: Arc::new(ArcSwap::new(Arc::clone(&metadata.log.shard))),
         is_alone,
         election_timeout,
@@ -92,8 +93,10 @@ pub(crate) async fn start(
 }
 
 fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tasks {
-    let mut tasks = Tasks::new(Arc::clone(node), Arc::clone(&node.failing_tasks));
+    let mut tasks =
+        Tasks::new(Arc::clone(node), Arc::clone(&node.failing_tasks), node.wake.clone());
     tasks.spawn(|node, stop| cluster::keep_replicas_sound(node, fatal.clone(), stop));
+    cluster::watch_replicas(&mut tasks);
     cluster::keep_layout(&mut tasks);
     cluster::announce_changes(&mut tasks);
     crate::groups::keep_remote_lags(&mut tasks);
@@ -103,7 +106,7 @@ fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tas
     cluster::stay_member(&mut tasks, fatal.clone());
     tasks.spawn(cluster::keep_addresses);
     cluster::keep_level(&mut tasks);
-    tasks.spawn(catalog::announce_renames);
+    catalog::announce_renames(&mut tasks);
     tasks.spawn(crate::reshape::finish_splits_and_moves);
     crate::transactions::keep(&mut tasks);
     tasks.spawn(crate::archive::keep);

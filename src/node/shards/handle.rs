@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use prkdb_driver::{Checkpointer, NoCheckpoint, signal::lock};
-use prkdb_storage::{Shard, ShardCopy, dir::ReplicaDir};
+use prkdb_storage::{Shard, ShardCopy, dir::ReplicaDir, kv::catalog::CONTROL_PARTITION};
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::watch,
@@ -22,11 +22,12 @@ use tokio_util::sync::CancellationToken;
 use super::Finding;
 use crate::{
     Node,
-    append_notifier::AppendNotifier,
+    append_notifier::{AppendNotifier, Subscriber},
     log_time::SharedLogTime,
     outcome::Failure,
     proposer::queue::QueueSender,
     raft::{Group, Leadership, Replica},
+    wake::Wake,
 };
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -131,8 +132,14 @@ impl ShardHandle {
     /// node's budget. Runs until the shard stops.
     pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
         let (mut last_seen, mut last_there) = (Instant::now(), Instant::now());
+        let mut was_full = false;
         while self.stop.run_until_cancelled(sleep(LEADER_CHECK_INTERVAL)).await.is_some() {
             self.shard.fit_into_budget();
+            // The storage cannot wake the task that gives the leaderships away.
+            let is_full = self.shard.disk_is_full();
+            if std::mem::replace(&mut was_full, is_full) != is_full {
+                node.wake.all();
+            }
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
             if vanished.is_none() {
@@ -147,6 +154,35 @@ impl ShardHandle {
             if !self.is_leaderless.swap(is_leaderless, Ordering::Relaxed) && is_leaderless {
                 self.append_notifier().changed();
             }
+        }
+    }
+
+    /// Wakes the node's tasks when the shard's leader or members change, or the catalogue. Runs until the shard stops.
+    ///
+    /// It must run on the thread of consensus: Raft reports a change before it publishes the state that tasks read.
+    pub(super) async fn wake_tasks(self: Arc<Self>, wake: Wake) {
+        let (mut servers, mut leading) = (self.group.watch(), self.leading());
+        let (commands, mut catalog) = (Arc::new(Subscriber::default()), None);
+        // A listener in a data shard would make each of its writes take a lock.
+        let _listener = (self.number == 0)
+            .then(|| self.append_notifier().listen(vec![CONTROL_PARTITION], &commands));
+        // Covers the changes before these subscriptions.
+        wake.all();
+        loop {
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                Ok(()) = servers.server_changed() => {}
+                Ok(()) = leading.changed() => {}
+                () = commands.wait() => {
+                    commands.take();
+                    let now = self.shard.catalog();
+                    if catalog.replace(Arc::clone(&now)).is_some_and(|it| Arc::ptr_eq(&it, &now)) {
+                        continue;
+                    }
+                }
+            }
+            wake.all();
         }
     }
 

@@ -317,5 +317,6 @@ impl Shards {
         };
         self.handles.store(handles(&started.running));
         self.seconds.store(handles(&started.seconds));
+        started.host.wake.all();
     }
 }

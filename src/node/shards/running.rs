@@ -31,6 +31,7 @@ use crate::{
     raft::{Group, GroupOptions, OwnReplica},
     router::Metadata,
     threads::off_runtime,
+    wake::Wake,
 };
 
 /// Maximum bytes of pending entries in a shard; every new write waits for them. Enough for one
@@ -52,6 +53,7 @@ pub(crate) struct Host {
     /// The runtime of Raft and the proposers.
     pub(crate) consensus: Handle,
     pub(crate) fatal: Fatal,
+    pub(crate) wake: Wake,
     pub(crate) metadata: Metadata,
     /// The node has been the only one, and names no peers.
     pub(crate) is_alone: bool,
@@ -96,6 +98,7 @@ impl Running {
             election_timeout,
             start_janitors,
             limit_purge,
+            ..
         } = *host;
         let stop = CancellationToken::new();
         let config = node.config();
@@ -131,6 +134,7 @@ impl Running {
             own: own_replica(node, id),
             log_time: log_time.clone(),
             connections: Arc::clone(&node.connections),
+            wake: node.wake.clone(),
             disk: Arc::clone(&node.disk),
             incoming: dir.incoming(),
             catch_up_bytes: config.catch_up_bytes,
@@ -210,6 +214,7 @@ impl Running {
         });
         let mut janitors = start_janitors(node, &handle, &handle.stop);
         janitors.push(tokio::spawn(Arc::clone(&handle).watch_leader(Arc::clone(node))));
+        janitors.push(consensus.spawn(Arc::clone(&handle).wake_tasks(node.wake.clone())));
         Ok(Self { handle, janitors, proposer, driver, cleaner, consensus: consensus.clone() })
     }
 

@@ -37,8 +37,7 @@ impl Cluster<'_> {
                 let detail = format!(
                     "it needs the leader's {bytes} bytes, which do not fit beside its own files"
                 );
-                let finding = Finding::new(Cause::NoRoom, &detail);
-                self.repairs.begin(handle.number, &finding, self.node.clock().wall_ms());
+                self.begin_repair(handle.number, &Finding::new(Cause::NoRoom, &detail));
             }
             None => self.repairs.forget_unbegun(handle.number, Cause::NoRoom),
         }

@@ -143,6 +143,11 @@ impl Repairs {
         u32::try_from(earlier.count()).unwrap_or(u32::MAX)
     }
 
+    /// Returns whether any replica is being repaired, or is moving here.
+    pub(crate) fn is_any_open(&self) -> bool {
+        !lock(&self.0).open.is_empty()
+    }
+
     /// Returns the repair of a shard, if it has one.
     pub(crate) fn of(&self, shard: u32) -> Option<Repair> {
         lock(&self.0).open.get(&shard).filter(|it| it.finding.cause != Cause::Moved).cloned()

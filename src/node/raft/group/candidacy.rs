@@ -45,6 +45,7 @@ impl Group {
     pub(crate) fn set_drained(&self, is_drained: bool) {
         *self.candidacy.reasons() = Reasons { is_drained, stands_in: false };
         self.update_candidacy();
+        self.options.wake.all();
     }
 
     /// Returns whether this replica is drained.
@@ -61,8 +62,11 @@ impl Group {
     /// Sets whether the log has damaged entries. The replica still votes and appends: it has forgotten no vote, and the
     /// term of no entry.
     pub(crate) fn set_damaged(&self, is_damaged: bool) {
-        self.links.damage.is_known.store(is_damaged, Ordering::Relaxed);
+        let was_damaged = self.links.damage.is_known.swap(is_damaged, Ordering::Relaxed);
         self.update_candidacy();
+        if was_damaged != is_damaged {
+            self.options.wake.all();
+        }
     }
 
     /// Returns whether the log is known to have damaged entries.

@@ -139,6 +139,7 @@ impl Replica {
             segment_bytes: 0,
             heartbeat: Duration::from_millis(100),
             election_timeout: (Duration::from_millis(500), Duration::from_millis(800)),
+            wake: crate::wake::Wake::default(),
             cut_tail,
         };
         let links = Links {
