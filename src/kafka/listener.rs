@@ -70,12 +70,7 @@ pub async fn serve(port: Port, number: usize) {
             });
         }
     };
-    let tracking = async {
-        if number == 0 {
-            node.cluster().track_brokers().await;
-        }
-    };
-    stop.run_until_cancelled(async { tokio::join!(accepting, tracking) }).await;
+    stop.run_until_cancelled(accepting).await;
     drop(listener);
     while connections.join_next().await.is_some() {}
 }

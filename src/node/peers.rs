@@ -189,9 +189,9 @@ impl Peers {
         self.update(node, |peer| peer.broker = Some((addresses, Instant::now())));
     }
 
-    /// Forgets the Kafka addresses of the nodes that have been silent for long.
-    pub(crate) fn expire_brokers(&self) {
-        for peer in lock(&self.table).values_mut() {
+    /// Forgets the Kafka addresses of the nodes that have been silent for long, and have not answered the last probe.
+    pub(crate) fn expire_brokers(&self, answering: &BTreeSet<u64>) {
+        for (_, peer) in lock(&self.table).iter_mut().filter(|(id, _)| !answering.contains(id)) {
             peer.broker.take_if(|(_, answered)| answered.elapsed() >= BROKER_SILENCE_MAX);
         }
     }

@@ -7,7 +7,13 @@ use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use prkdb_types::ErrorCode;
 
-use super::{Node, outcome::Failure, proposer::no_leader, shards::not_here};
+use super::{
+    Node,
+    outcome::Failure,
+    proposer::no_leader,
+    raft::{Member, Replica},
+    shards::not_here,
+};
 
 /// Another node that leads a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,11 +100,24 @@ impl Node {
         holder.map(Some).ok_or_else(|| self.lacks(shard))
     }
 
+    /// Returns one replica of the metadata shard for each member; none while the logs are opened.
+    pub(crate) fn member_replicas(&self) -> Vec<Replica> {
+        self.shards().get(0).map(|metadata| metadata.replicas()).unwrap_or_default()
+    }
+
+    /// As [`Node::member_replicas`], without this node's.
+    pub(crate) fn other_replicas(&self) -> Vec<Replica> {
+        self.member_replicas().into_iter().filter(|it| self.is_other(&it.member)).collect()
+    }
+
+    /// Returns whether a member is another node. A replica that was registered alone names none, and is on this node.
+    pub(crate) fn is_other(&self, member: &Member) -> bool {
+        ![0, self.node_id()].contains(&member.node_id)
+    }
+
     /// Returns all other members of the cluster, for a question to each of them.
     pub(crate) fn other_nodes(&self) -> Vec<Leader> {
-        let replicas = self.shards().get(0).map(|metadata| metadata.replicas()).unwrap_or_default();
-        let others =
-            replicas.into_iter().filter(|it| ![0, self.node_id()].contains(&it.member.node_id));
+        let others = self.other_replicas().into_iter();
         let mut others: Vec<_> = others
             .map(|it| Leader {
                 node_id: it.member.node_id,

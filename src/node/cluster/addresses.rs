@@ -1,111 +1,132 @@
-//! Tracks the addresses of the other members. A node that has moved announces its new address.
+//! Probes the other members: whether they answer, at which address, and where they serve Kafka clients.
 //!
 //! A member is contacted at its last working address. If it does not answer there, the addresses
 //! from the log, the command line and its own announcement are tried. `--peers` alone would be
 //! wrong as soon as a machine is replaced.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use futures_util::future::join_all;
+use prkdb_proto::v1;
+use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::introduction::Unanswered;
-use crate::{Node, raft::Replica};
+use crate::{
+    Node,
+    raft::Replica,
+    tasks::{Next, Step, Task, Tasks},
+};
 
 /// How often the members are asked.
 const PAUSE: Duration = Duration::from_secs(1);
+/// The same on a node with a Kafka listener, whose clients learn of new brokers from it.
+const PAUSE_OF_BROKERS: Duration = Duration::from_millis(500);
 /// Time until other addresses of a silent member are tried. A lossy network may recover, and the
 /// operator's address may be a dedicated link.
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Whether a replica is at an address.
-enum Found {
-    Yes,
-    /// The connection is refused, or another node answers.
-    No,
-    /// The address gives no answer.
-    Silent,
-}
-
-async fn ask(node: &Node, replica: u64, place: &str) -> Found {
-    match node.cluster().introduce(place).await {
-        Err(Unanswered::Silent) => Found::Silent,
-        Err(Unanswered::Failed(_)) => Found::No,
-        Ok(reply) => {
-            let is_it = reply.from.is_some_and(|from| {
-                let runs = from.replicas.iter().any(|one| one.replica == replica);
-                (runs || [from.replica, from.incarnation].contains(&replica))
-                    && from.cluster_id == node.cluster_id().as_slice()
-            });
-            if is_it { Found::Yes } else { Found::No }
-        }
-    }
+/// Returns whether the node that has answered runs a replica of this cluster.
+fn runs(node: &Node, from: &v1::Introduction, replica: u64) -> bool {
+    let is_listed = from.replicas.iter().any(|one| one.replica == replica);
+    (is_listed || [from.replica, from.incarnation].contains(&replica))
+        && *from.cluster_id == node.cluster_id()
 }
 
 /// Returns the first of some addresses at which a replica of this cluster answers.
 pub(super) async fn find_replica(node: &Node, replica: u64, places: &[String]) -> Option<String> {
     for (number, place) in places.iter().enumerate() {
         let is_new = places.iter().take(number).all(|before| before != place);
-        if is_new && !place.is_empty() && matches!(ask(node, replica, place).await, Found::Yes) {
+        if is_new
+            && !place.is_empty()
+            && node.cluster().node_at(place).await.is_some_and(|from| runs(node, &from, replica))
+        {
             return Some(place.clone());
         }
     }
     None
 }
 
-/// Searches for members that have moved, until the node stops.
-pub(crate) async fn keep_addresses(node: Arc<Node>, stop: CancellationToken) {
-    let mut silent_since = BTreeMap::new();
-    loop {
-        let own = [0, node.node_id()];
-        let replicas = node.shards().get(0).map(|metadata| metadata.replicas());
-        let others = replicas
-            .unwrap_or_default()
-            .into_iter()
-            .filter(|replica| !own.contains(&replica.member.node_id));
-        let searches =
-            others.map(|replica| search_for(&node, silent_since.get(&replica.id), replica));
-        let searches = futures_util::future::join_all(searches).await;
-        silent_since = searches.into_iter().flatten().collect();
-        tokio::select! {
-            () = tokio::time::sleep(PAUSE) => {}
-            () = node.cluster().call_absent() => {}
-            () = stop.cancelled() => return,
-        }
-    }
+/// Probes the members again and again.
+pub(crate) fn probe_members(tasks: &mut Tasks) {
+    // The step has the pause, because it calls the absent members meanwhile.
+    let task = Task::new("probe the members", Duration::ZERO).cancellable();
+    tasks.repeat(task, BTreeMap::new(), |node, silent_since| {
+        Box::pin(probe_all(node, silent_since))
+    });
 }
 
-/// Tries other addresses if a member is not at its last one. Returns since when it has been silent there.
+/// `silent_since` has, by replica, since when a member has been silent at its last address.
+async fn probe_all(node: &Node, silent_since: &mut BTreeMap<u64, Instant>) -> Step {
+    let cluster = node.cluster();
+    let is_broker = !cluster.kafka_addresses().is_empty();
+    let probes = node.other_replicas().into_iter().map(async |replica| {
+        let (last, advertised) =
+            (node.connections().address(&replica.member), &replica.member.address);
+        let since = silent_since.get(&replica.id).copied();
+        let at_last = async {
+            let answer = cluster.introduce(&last).await.map(|reply| reply.from);
+            let from = answer.as_ref().ok().and_then(Option::as_ref);
+            let broker = from.filter(|_| is_broker && last == *advertised);
+            let broker = broker.and_then(|from| cluster.note_broker(from));
+            (search_for(node, &replica, &last, answer, since).await, broker)
+        };
+        // Kafka clients are sent to the advertised address, so only an answer there counts for them.
+        let at_advertised = async {
+            let other = (is_broker && last != *advertised).then_some(advertised)?;
+            cluster.note_broker(&cluster.node_at(other).await?)
+        };
+        let ((since, here), there) = tokio::join!(at_last, at_advertised);
+        (since.map(|since| (replica.id, since)), here.or(there))
+    });
+    let (silent, brokers): (Vec<_>, Vec<_>) = join_all(probes).await.into_iter().unzip();
+    *silent_since = silent.into_iter().flatten().collect();
+    let mut brokers: BTreeSet<u64> = brokers.into_iter().flatten().collect();
+    brokers.insert(node.node_id());
+    // A node that is cut off still names the others: its clients may reach them. Only these answers tell in time.
+    let voters = node.voters_of_shard(0);
+    if voters.intersection(&brokers).count() > voters.len() / 2 {
+        node.peers().expire_brokers(&brokers);
+    }
+    let pause = if is_broker { PAUSE_OF_BROKERS } else { PAUSE };
+    let _paused = timeout(pause, cluster.call_absent()).await;
+    Ok(Next::Pause)
+}
+
+/// Tries other addresses if a member has not answered at its last one. Returns since when it has been silent there.
 async fn search_for(
     node: &Node,
-    silent_since: Option<&Instant>,
-    replica: Replica,
-) -> Option<(u64, Instant)> {
-    let Replica { id, member, .. } = replica;
-    let before = node.connections().address(&member);
-    match ask(node, id, &before).await {
-        Found::Yes => {
+    Replica { id, member, .. }: &Replica,
+    last: &str,
+    answer: Result<Option<v1::Introduction>, Unanswered>,
+    silent_since: Option<Instant>,
+) -> Option<Instant> {
+    match answer {
+        Ok(Some(from)) if runs(node, &from, *id) => {
             node.peers().set_down(member.node_id, false);
             return None;
         }
-        Found::Silent => {
-            let since = silent_since.copied().unwrap_or_else(Instant::now);
+        Err(Unanswered::Silent) => {
+            let since = silent_since.unwrap_or_else(Instant::now);
             node.peers().set_down(member.node_id, since.elapsed() >= PAUSE);
             if since.elapsed() < SILENCE_TIME_MAX {
-                return Some((id, since));
+                return Some(since);
             }
         }
-        Found::No => {}
+        // The connection is refused, or another node answers.
+        Ok(_) | Err(Unanswered::Failed(_)) => {}
     }
     let named = node.config().peers.iter().find(|(node_id, _)| *node_id == member.node_id);
     let mut places = vec![member.address.clone()];
     places.extend(node.peers().announced(member.node_id));
     places.extend(named.map(|(_, address)| address.clone()));
-    let found = find_replica(node, id, &places).await;
+    let found = find_replica(node, *id, &places).await;
     node.peers().set_down(member.node_id, found.is_none());
     if let Some(found) = found {
-        info!(node = member.node_id, from = before, to = found, "a node has moved");
+        info!(node = member.node_id, from = last, to = found, "a node has moved");
         node.peers().set_address(member.node_id, found);
     }
     None

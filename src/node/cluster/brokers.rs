@@ -1,19 +1,14 @@
-//! Where the nodes serve Kafka clients. Each node asks the others, and so also learns which of them are up.
+//! Where the nodes serve Kafka clients. The probe in `addresses` finds out which of them are up.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{OnceLock, atomic::AtomicU64},
-    time::Duration,
 };
 
-use futures_util::future::join_all;
-use tokio::time::sleep;
+use prkdb_proto::v1;
 
 use super::Cluster;
-
-/// How often the other nodes are asked.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The Kafka listeners of this node.
 #[derive(Debug, Default)]
@@ -67,29 +62,14 @@ impl<'a> Cluster<'a> {
         Some(rack).filter(|rack| !rack.is_empty())
     }
 
-    /// Keeps [`Cluster::brokers`] up to date. Never returns.
-    pub async fn track_brokers(self) {
-        loop {
-            let mut members = self.members();
-            members.retain(|member| ![0, self.node.node_id()].contains(&member.node_id));
-            let asked = members.iter().map(|member| self.ask_broker(&member.address));
-            let answered: BTreeSet<u64> = join_all(asked).await.into_iter().flatten().collect();
-            let voters = self.node.voters_of_shard(0);
-            let is_there = |node: &&u64| **node == self.node.node_id() || answered.contains(node);
-            // A node that is cut off still names the others: its clients may reach them. Only these answers tell in time.
-            if voters.iter().filter(is_there).count() > voters.len() / 2 {
-                self.node.peers().expire_brokers();
-            }
-            sleep(ASK_INTERVAL).await;
-        }
-    }
-
-    /// Notes the Kafka addresses of the node at an address; returns its id if it answers.
-    async fn ask_broker(self, address: &str) -> Option<u64> {
-        let answer = self.introduce(address).await.ok()?.from;
-        let from = answer.filter(|from| *from.cluster_id == self.node.cluster_id())?;
-        let addresses = [vec![from.kafka_address], from.further_kafka_addresses].concat();
-        self.node.peers().note_broker(from.node_id, addresses);
-        Some(from.node_id)
+    /// Notes the Kafka addresses of a node that has answered at an advertised address. Returns its id, unless it
+    /// belongs to another cluster.
+    pub(super) fn note_broker(self, from: &v1::Introduction) -> Option<u64> {
+        (*from.cluster_id == self.node.cluster_id()).then(|| {
+            let addresses =
+                std::iter::once(&from.kafka_address).chain(&from.further_kafka_addresses);
+            self.node.peers().note_broker(from.node_id, addresses.cloned().collect());
+            from.node_id
+        })
     }
 }

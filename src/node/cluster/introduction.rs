@@ -97,6 +97,11 @@ impl Cluster<'_> {
         replicas.collect()
     }
 
+    /// Returns the introduction of the node at an address, if one answers there.
+    pub(super) async fn node_at(self, address: &str) -> Option<v1::Introduction> {
+        self.introduce(address).await.ok()?.from
+    }
+
     /// Exchanges introductions with the node at an address.
     pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, Unanswered> {
         let mut client = self

@@ -45,7 +45,7 @@ mod spare;
 mod survey;
 mod voting;
 
-pub(super) use addresses::keep_addresses;
+pub(super) use addresses::probe_members;
 pub(super) use admission::VOTERS_MAX;
 pub(super) use balance::let_lead;
 pub(super) use bootstrap::{Role, check_peers, meet};

@@ -58,7 +58,9 @@ async fn a_silent_broker_is_named_until_it_expires() {
     advance(BROKER_SILENCE_MAX).await;
     peers.note_broker(3, vec!["c:1".to_owned(), "c:2".to_owned()]);
     assert_eq!([0, 1, 2].map(|listener| peers.brokers(listener).len()), [2, 1, 0]);
-    peers.expire_brokers();
+    peers.expire_brokers(&[2].into());
+    assert_eq!(peers.brokers(0).len(), 2, "the round of probes was slow");
+    peers.expire_brokers(&BTreeSet::new());
     assert_eq!(peers.brokers(0), [(3, "c:1".to_owned())].into());
 }
 

@@ -104,7 +104,7 @@ fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tas
     cluster::admit_candidates(&mut tasks);
     cluster::keep_leaderships(&mut tasks);
     cluster::stay_member(&mut tasks, fatal.clone());
-    tasks.spawn(cluster::keep_addresses);
+    cluster::probe_members(&mut tasks);
     cluster::keep_level(&mut tasks);
     catalog::announce_renames(&mut tasks);
     tasks.spawn(crate::reshape::finish_splits_and_moves);
