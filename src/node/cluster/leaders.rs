@@ -113,8 +113,9 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
         .leader_elsewhere(0)
         .filter(|leader| !node.cluster().is_worse_connected(leader.node_id));
     // No wake-up tells of the clock of a peer, the age of a broken link, or the progress of a repair.
+    let has_peers = node.config().has_other_peers() || !node.other_replicas().is_empty();
     let mut has_work = is_full
-        || (node.clock_ahead_ms().is_none() && node.config().has_other_peers())
+        || (node.clock_ahead_ms().is_none() && has_peers)
         || !node.cluster().down().is_empty()
         || node.cluster().repairs.is_any_open();
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {

@@ -211,7 +211,7 @@ async fn begin(node: &Arc<Node>, shard: u32) -> Result<(), Failure> {
             .start_second(node, shard, finding.clone())
             .await
             .map_err(|error| of_disk(&error))?;
-        node.cluster().repairs.begin(shard, &finding, node.clock().wall_ms());
+        node.cluster().begin_repair(shard, &finding);
         node.cluster().repairs.fills(&new);
         info!(shard, "recovery: a shard begins empty");
     }
