@@ -42,14 +42,14 @@ impl Node {
         };
         let (replica, member) = Some(&handle).filter(|it| !it.is_leading())?.group.leader()?;
         let is_gone = replica == handle.vanished_leader.load(Ordering::Relaxed);
-        (replica != handle.group.replica() && !is_gone && !handle.group.is_cut_off()).then(|| {
-            Leader {
-                node_id: member.node_id,
-                address: self.connections().address(&member),
-                advertised: member.address,
-                replica,
-            }
-        })
+        (replica != handle.group.replica() && !is_gone && !handle.group.is_cut_off())
+            .then(|| self.leader_at(replica, member))
+    }
+
+    /// Returns how a replica on another node is reached.
+    pub(crate) fn leader_at(&self, replica: u64, member: Member) -> Leader {
+        let address = self.connections().address(&member);
+        Leader { node_id: member.node_id, address, advertised: member.address, replica }
     }
 
     /// Returns the node that leads a shard; `None` while none does.
@@ -115,17 +115,15 @@ impl Node {
         ![0, self.node_id()].contains(&member.node_id)
     }
 
+    /// Returns whether the cluster has no other node.
+    pub(crate) fn is_single(&self) -> Result<bool, Failure> {
+        Ok(!self.shard(0)?.replicas().iter().any(|it| self.is_other(&it.member)))
+    }
+
     /// Returns all other members of the cluster, for a question to each of them.
     pub(crate) fn other_nodes(&self) -> Vec<Leader> {
         let others = self.other_replicas().into_iter();
-        let mut others: Vec<_> = others
-            .map(|it| Leader {
-                node_id: it.member.node_id,
-                address: self.connections().address(&it.member),
-                advertised: it.member.address,
-                replica: it.id,
-            })
-            .collect();
+        let mut others: Vec<_> = others.map(|it| self.leader_at(it.id, it.member)).collect();
         // A node has two replicas while one replaces the other.
         others.sort_by_key(|it| it.node_id);
         others.dedup_by_key(|it| it.node_id);

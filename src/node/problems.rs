@@ -106,8 +106,7 @@ pub(super) struct Follower {
 pub(super) fn followers(node: &Node) -> Vec<Follower> {
     let mut followers = Vec::new();
     for handle in node.shards().local().filter(|handle| handle.leads_group()) {
-        let is_other = |it: &Replica| ![0, node.node_id()].contains(&it.member.node_id);
-        for replica in handle.replicas().into_iter().filter(is_other) {
+        for replica in handle.replicas().into_iter().filter(|it| node.is_other(&it.member)) {
             let matched =
                 replica.matched.or_else(|| node.cluster().known_end(handle.number, replica.id));
             followers.push(Follower {

@@ -155,17 +155,11 @@ pub(crate) async fn preview_level(
     level: u32,
     what: &'static str,
 ) -> Result<(), Failure> {
-    if is_single(node)? || node.cluster().has_level(level) {
+    if node.is_single()? || node.cluster().has_level(level) {
         return Ok(());
     }
     node.check_leads(0)?;
     require_level(node, level, what).await
-}
-
-/// Returns whether the cluster has no other node.
-fn is_single(node: &Node) -> Result<bool, Failure> {
-    let own = [0, node.node_id()];
-    Ok(node.shard(0)?.replicas().iter().all(|it| own.contains(&it.member.node_id)))
 }
 
 /// Creates a collection; returns its row, and whether it is new.

@@ -101,7 +101,7 @@ impl Cluster<'_> {
 
     /// Returns the replicas whose node the metadata shard names differently.
     fn renamed(self, replicas: &[Replica]) -> BTreeMap<u64, Member> {
-        let members = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();
+        let members = self.node.member_replicas();
         let renamed = replicas.iter().filter_map(|replica| {
             let node = node_of(self.node, replica);
             let known = members.iter().find(|known| known.member.node_id == node)?;

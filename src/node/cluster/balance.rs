@@ -138,12 +138,12 @@ impl Cluster<'_> {
     /// Returns the nodes that can lead: they vote, run, and are not drained. Every node that may get a replica has then
     /// reported.
     async fn fit_to_lead(self) -> Result<BTreeSet<u64>, Failure> {
-        let replicas = self.node.shard(0)?.replicas();
         let is_placed = self.node.shards().is_placed();
-        let others = replicas.into_iter().filter(|replica| {
-            (replica.is_voter || (is_placed && !replica.member.is_standby))
-                && ![0, self.node.node_id()].contains(&replica.member.node_id)
-        });
+        let others = self
+            .node
+            .other_replicas()
+            .into_iter()
+            .filter(|replica| replica.is_voter || (is_placed && !replica.member.is_standby));
         let asked = others.map(async |replica| {
             let node = replica.member.node_id;
             let address = self.node.connections().address(&replica.member);
@@ -237,10 +237,8 @@ pub(crate) async fn let_lead(node: &Node, handle: &ShardHandle, to: u64) {
         // Its row alone says which nodes vote.
         return hand_over(node, handle, to).await;
     }
-    let members = node.shard(0).map(|metadata| metadata.replicas()).unwrap_or_default();
-    let member =
-        members.into_iter().find(|replica| replica.is_voter && replica.member.node_id == to);
-    let Some(member) = member else { return };
+    let mut members = node.member_replicas().into_iter();
+    let Some(member) = members.find(|it| it.is_voter && it.member.node_id == to) else { return };
     let id = node.cluster().reported_replica(to, handle.number).unwrap_or(member.id);
     let decide = |replicas: &[Replica]| for_next_leader(replicas, id, &member.member);
     let is_behind = of_node(&handle.replicas(), to).is_some_and(|here| !handle.is_near(here));

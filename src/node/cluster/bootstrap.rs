@@ -63,13 +63,9 @@ pub(super) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError
 async fn ask_all(node: &Node) -> Vec<Met> {
     let mut peers: Vec<(u64, String)> = node.config().other_peers().cloned().collect();
     // Those that joined later.
-    let members = node.cluster().members().into_iter().filter(|member| member.node_id != 0);
-    let members: Vec<(u64, String)> = members
-        .filter(|member| member.node_id != node.node_id())
-        .filter(|member| peers.iter().all(|(id, _)| *id != member.node_id))
-        .map(|member| (member.node_id, member.address))
-        .collect();
-    peers.extend(members);
+    let mut members = node.other_replicas();
+    members.retain(|it| peers.iter().all(|(id, _)| *id != it.member.node_id));
+    peers.extend(members.into_iter().map(|it| (it.member.node_id, it.member.address)));
     let asked = peers.iter().map(async |(id, address)| {
         // Both are kept for messages.
         (*id, address.clone(), node.cluster().introduce(address).await.map_err(|it| it.to_string()))
@@ -178,7 +174,7 @@ pub(super) async fn refuse_twin(
         members.filter(|it| id != 0 && it.node_id == id && it.address != node.advertised());
     let addresses: BTreeSet<String> = elsewhere.map(|member| member.address.clone()).collect();
     for address in addresses {
-        let there = node.cluster().introduce(&address).await.ok().and_then(|reply| reply.from);
+        let there = node.cluster().node_at(&address).await;
         let is_other =
             |there: &v1::Introduction| ![there.replica, there.incarnation].contains(&own);
         if there.is_some_and(|there| there.node_id == id && there.replica != 0 && is_other(&there))

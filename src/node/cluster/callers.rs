@@ -69,19 +69,14 @@ impl Cluster<'_> {
 
     /// Calls the members that are down again and again. Never returns.
     pub(super) async fn call_absent(self) {
-        let (connections, metadata) = (self.node.connections(), self.node.shards().get(0));
-        let members =
-            metadata.map(|it| it.replicas()).unwrap_or_default().into_iter().map(|it| it.member);
-        let calls = members.filter(|member| connections.peers.is_down(member.node_id)).map(
-            async |member| {
-                loop {
+        let members = self.node.member_replicas().into_iter().map(|it| it.member);
+        let calls =
+            members.filter(|it| self.node.peers().is_down(it.node_id)).map(async |member| {
+                sleep(CALL_INTERVAL).await;
+                while self.introduce(&self.node.connections().address(&member)).await.is_err() {
                     sleep(CALL_INTERVAL).await;
-                    if self.introduce(&connections.address(&member)).await.is_ok() {
-                        return;
-                    }
                 }
-            },
-        );
+            });
         join_all(calls).await;
         std::future::pending::<()>().await;
     }

@@ -121,22 +121,14 @@ impl<'a> Cluster<'a> {
         Ok(turn)
     }
 
-    fn voters(self) -> Result<Vec<u64>, Failure> {
-        let replicas = self.node.shard(0)?.replicas();
-        let voters = replicas.iter().filter(|replica| replica.is_voter);
-        let mut voters: Vec<u64> = voters.map(|replica| node_of(self.node, replica)).collect();
-        voters.sort_unstable();
-        Ok(voters)
+    fn voters(self) -> Vec<u64> {
+        self.node.voters_of_shard(0).into_iter().collect()
     }
 
     /// Returns whether a replica's node answers, with the directory that the cluster knows.
     async fn answers(self, replica: &Replica) -> bool {
-        if node_of(self.node, replica) == self.node.node_id() {
-            return true;
-        }
-        let address = self.node.connections().address(&replica.member);
-        let from = self.introduce(&address).await.ok().and_then(|reply| reply.from);
-        from.is_some_and(|from| from.replica == replica.id)
+        !self.node.is_other(&replica.member)
+            || self.ask_member(&replica.member).await.is_some_and(|from| from.replica == replica.id)
     }
 
     /// Refuses to remove a node that a shard needs.
@@ -145,7 +137,7 @@ impl<'a> Cluster<'a> {
         node_id: u64,
         absence: Absence,
     ) -> Result<Voters, Failure> {
-        let before = self.voters()?;
+        let before = self.voters();
         let mut after = before.clone();
         after.retain(|voter| *voter != node_id);
         if after.is_empty() {
@@ -234,7 +226,7 @@ impl<'a> Cluster<'a> {
                 .with_hint("start it with: prkdb serve --standby")
         })?;
         let from = from.from.unwrap_or_default();
-        let voters = self.voters()?;
+        let voters = self.voters();
         let mut after = voters.clone();
         let is_member = from.replica != 0 && from.cluster_id == self.node.cluster_id().as_slice();
         if is_member && !is_standby && self.is_leaving(from.node_id) {
@@ -343,7 +335,7 @@ impl<'a> Cluster<'a> {
     pub async fn promote_member(self, node_id: u64, is_dry_run: bool) -> Result<Voters, Failure> {
         let _turn = self.gather_shards(is_dry_run).await?;
         let known = self.replicas_of(node_id)?;
-        let before = self.voters()?;
+        let before = self.voters();
         let votes = |handle: &ShardHandle| {
             let mut replicas = handle.replicas().into_iter();
             replicas.any(|replica| node_of(self.node, &replica) == node_id && replica.is_voter)

@@ -31,6 +31,11 @@ pub(super) fn data_shards_everywhere(member: &v1::Introduction) -> u32 {
     if member.is_placed { 0 } else { member.data_shards }
 }
 
+/// Returns a node that has introduced itself, as a membership names it.
+pub(super) fn member_of(said: &v1::Introduction) -> Member {
+    Member { address: said.address.clone(), node_id: said.node_id, is_standby: false }
+}
+
 impl Cluster<'_> {
     /// Returns this node's introduction.
     pub(crate) fn introduction(self) -> v1::Introduction {
@@ -86,8 +91,7 @@ impl Cluster<'_> {
 
     /// Returns the members of the cluster as this node knows them.
     pub fn members(self) -> Vec<v1::Member> {
-        let replicas = self.node.shards().get(0).map(|metadata| metadata.replicas());
-        let replicas = replicas.unwrap_or_default().into_iter().map(|replica| v1::Member {
+        let replicas = self.node.member_replicas().into_iter().map(|replica| v1::Member {
             replica: replica.id,
             address: replica.member.address,
             node_id: replica.member.node_id,
@@ -100,6 +104,11 @@ impl Cluster<'_> {
     /// Returns the introduction of the node at an address, if one answers there.
     pub(super) async fn node_at(self, address: &str) -> Option<v1::Introduction> {
         self.introduce(address).await.ok()?.from
+    }
+
+    /// As [`Cluster::node_at`], at the last address of a member. Another node may answer there.
+    pub(super) async fn ask_member(self, member: &Member) -> Option<v1::Introduction> {
+        self.node_at(&self.node.connections().address(member)).await
     }
 
     /// Exchanges introductions with the node at an address.

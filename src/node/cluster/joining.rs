@@ -128,7 +128,7 @@ impl Cluster<'_> {
         let adopted =
             self.adoption.adopted.borrow().as_ref().map(|adopted| adopted.address.clone());
         let members = self.node.shards().local().flat_map(|handle| handle.replicas());
-        let members = members.filter(|it| ![0, self.node.node_id()].contains(&it.member.node_id));
+        let members = members.filter(|it| self.node.is_other(&it.member));
         let members = members.flat_map(|replica| {
             [self.node.connections().address(&replica.member), replica.member.address]
         });

@@ -183,8 +183,8 @@ impl Returns {
         let Some(target) = target.filter(|target| target.is_voter && handle.is_near(target)) else {
             return;
         };
-        let met = node.cluster().introduce(&node.connections().address(&target.member)).await;
-        let ready_ms = met.ok().and_then(|reply| reply.from).map_or(0, |from| from.ready_ms);
+        let ready_ms =
+            node.cluster().ask_member(&target.member).await.map_or(0, |from| from.ready_ms);
         if ready_ms >= if is_ordered { 1 } else { READY_MS } {
             hand_over(node, handle, preferred).await;
             if !self.ordered.remove(&handle.number) {

@@ -85,7 +85,7 @@ impl Cluster<'_> {
             return Ok(());
         }
         // Ask again: a node may have gone back to the older release since its last report.
-        for replica in self.other_replicas()? {
+        for replica in self.node.other_replicas() {
             let (node, address) =
                 (replica.member.node_id, self.node.connections().address(&replica.member));
             let state = match self.introduce(&address).await {
@@ -112,7 +112,7 @@ impl Cluster<'_> {
     /// Raises the level to the lowest one that a member has reported, if this node leads and no node is joining.
     async fn raise_if_reported(self) -> Result<(), Failure> {
         let node = self.node;
-        let others = self.other_replicas()?;
+        let others = node.other_replicas();
         // A single node can go back to an older release until it uses a new feature.
         if others.is_empty()
             || node.phase() != Phase::Serving
@@ -124,12 +124,6 @@ impl Cluster<'_> {
         let reported = |replica: &Replica| node.peers().level(replica.member.node_id);
         let lowest = others.iter().map(reported).fold(LEVEL, u32::min);
         self.require_level(&Turn::take(node).await?, lowest, "a higher level").await
-    }
-
-    fn other_replicas(self) -> Result<Vec<Replica>, Failure> {
-        let mut replicas = self.node.shard(0)?.replicas();
-        replicas.retain(|replica| ![0, self.node.node_id()].contains(&replica.member.node_id));
-        Ok(replicas)
     }
 }
 

@@ -8,7 +8,9 @@ use prkdb_proto::v1::{self, replace_reply::State};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::{Cluster, addresses::find_replica, admission::node_of, moving::Holding};
+use super::{
+    Cluster, addresses::find_replica, admission::node_of, introduction::member_of, moving::Holding,
+};
 use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
     raft::{CHANGE_TIME_MAX, Change, Member, Replacement, Replica},
@@ -41,19 +43,17 @@ impl Cluster<'_> {
                 Err(reason) => reply(State::Blocked, reason),
             };
         }
-        let member =
-            Member { address: from.address.clone(), node_id: from.node_id, is_standby: false };
         let is_own = |it: &Replica| node_of(self.node, it) == from.node_id && it.id != asks.replica;
         let has_old = handle.group.replicas().iter().any(is_own);
         if self.node.shards().has_row(asks.shard) && (asks.asks_if_removed || !has_old) {
-            let new = Some((asks.replica, member)).filter(|_| !asks.asks_if_removed);
+            let new = Some((asks.replica, member_of(&from))).filter(|_| !asks.asks_if_removed);
             let step = timeout(STEP_TIME_MAX, self.take_in(&handle, from.node_id, new)).await;
             return step.ok().and_then(Result::ok).unwrap_or_default();
         }
         if asks.asks_if_removed {
             return v1::ReplaceReply::default();
         }
-        let answer = self.answer_repair(&handle, &from, member, asks.replica).await;
+        let answer = self.answer_repair(&handle, &from, asks.replica).await;
         v1::ReplaceReply { is_repair: true, ..answer }
     }
 
@@ -75,11 +75,8 @@ impl Cluster<'_> {
             ([], Some(((0, _), _))) => State::Underway,
             ([], Some(((id, member), role))) => {
                 let known = self.node.connections().address(&member);
-                // A request may also arrive after its replica was given up.
-                if find_replica(self.node, id, &[known, member.address.clone()]).await.is_none() {
-                    let reason =
-                        format!("the leader does not reach the node at {}", member.address);
-                    return Ok(reply(State::Blocked, reason));
+                if let Err(refusal) = self.reach(id, [known, member.address.clone()]).await {
+                    return Ok(refusal);
                 }
                 info!(shard, node, replica = id, "a new replica is filled");
                 let member = Member { is_standby: role == Holding::Standby, ..member };
@@ -101,10 +98,9 @@ impl Cluster<'_> {
         self,
         handle: &ShardHandle,
         from: &v1::Introduction,
-        member: Member,
         new: u64,
     ) -> v1::ReplaceReply {
-        if let Err(refusal) = self.check_asker(handle, from, &member, new).await {
+        if let Err(refusal) = self.check_asker(handle, from, new).await {
             return refusal;
         }
         if !self.has_level(LEVEL_OF_REPAIRS) {
@@ -119,7 +115,7 @@ impl Cluster<'_> {
         let Ok(_turn) = timeout(STEP_TIME_MAX / 10, self.member_changes.lock()).await else {
             return reply(State::Underway, String::new());
         };
-        match handle.group.replace(from.node_id, (new, member)).await {
+        match handle.group.replace(from.node_id, (new, member_of(from))).await {
             Ok(Replacement::Underway) => reply(State::Underway, String::new()),
             Ok(Replacement::Blocked(reason)) => reply(State::Blocked, reason),
             Ok(Replacement::Done) => reply(State::Done, String::new()),
@@ -135,16 +131,15 @@ impl Cluster<'_> {
         self,
         handle: &ShardHandle,
         from: &v1::Introduction,
-        member: &Member,
         new: u64,
     ) -> Result<(), v1::ReplaceReply> {
         let replicas = handle.group.replicas();
-        let old = replicas.iter().find(|replica| replica.member.node_id == member.node_id);
+        let old = replicas.iter().find(|replica| replica.member.node_id == from.node_id);
         let Some(old) = old.filter(|_| new != 0 && replicas.iter().all(|it| it.id != new)) else {
             return Ok(());
         };
         let known = self.node.connections().address(&old.member);
-        let there = self.introduce(&known).await.ok().and_then(|reply| reply.from);
+        let there = self.node_at(&known).await;
         if there.is_some_and(|there| {
             (&there.cluster_id, there.node_id) == (&from.cluster_id, from.node_id)
                 && there.incarnation != from.incarnation
@@ -154,14 +149,17 @@ impl Cluster<'_> {
                 format!("node {} runs at {known}, with another data directory", from.node_id);
             return Err(reply(State::Refused, reason));
         }
-        // A request may also arrive after its replica was given up.
-        let found = find_replica(self.node, new, &[known, member.address.clone()]).await;
-        let Some(found) = found else {
-            let reason = format!("the leader does not reach the node at {}", member.address);
-            return Err(reply(State::Blocked, reason));
-        };
-        self.node.peers().set_address(member.node_id, found);
+        let found = self.reach(new, [known, from.address.clone()]).await?;
+        self.node.peers().set_address(from.node_id, found);
         Ok(())
+    }
+
+    /// Returns at which address a new replica runs: the node's last one, or the one that it has named. A request may
+    /// also arrive after its replica was given up.
+    async fn reach(self, new: u64, places: [String; 2]) -> Result<String, v1::ReplaceReply> {
+        find_replica(self.node, new, &places).await.ok_or_else(|| {
+            reply(State::Blocked, format!("the leader does not reach the node at {}", places[1]))
+        })
     }
 
     /// Returns the shards that this node leads, and in which a running node is a member, but with none of the replicas

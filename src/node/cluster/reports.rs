@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use prkdb_proto::v1;
 use tokio::task::JoinSet;
 
-use super::Cluster;
+use super::{Cluster, introduction::member_of};
 use crate::{
     Node,
     placement::Leader,
@@ -126,27 +126,14 @@ impl Cluster<'_> {
 
     /// Exchanges introductions with every member that is up.
     pub(super) async fn refresh_reports(self) {
-        let others = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();
-        let others = others.into_iter().map(|replica| replica.member).filter(|member| {
-            ![0, self.node.node_id()].contains(&member.node_id)
-                && !self.node.peers().is_down(member.node_id)
-        });
-        join_all(
-            others.map(async |member| {
-                self.introduce(&self.node.connections().address(&member)).await
-            }),
-        )
-        .await;
+        let others = self.node.other_replicas();
+        let up = others.iter().filter(|it| !self.node.peers().is_down(it.member.node_id));
+        join_all(up.map(|it| self.ask_member(&it.member))).await;
     }
 
     /// Returns the nodes that have introduced themselves, members by this node's log or not.
     pub(super) fn reporting_nodes(self) -> Vec<Member> {
-        let member = |peer: &Arc<v1::Introduction>| Member {
-            address: peer.address.clone(),
-            node_id: peer.node_id,
-            is_standby: false,
-        };
-        self.node.peers().reports().iter().map(member).collect()
+        self.node.peers().reports().iter().map(|peer| member_of(peer)).collect()
     }
 
     /// Returns what a node has last said about itself.
@@ -180,14 +167,7 @@ impl Cluster<'_> {
     }
 
     pub(super) fn holder(self, peer: &v1::Introduction, shard: u32) -> Option<Leader> {
-        let member =
-            Member { address: peer.address.clone(), node_id: peer.node_id, is_standby: false };
-        Some(Leader {
-            node_id: peer.node_id,
-            address: self.node.connections().address(&member),
-            advertised: member.address,
-            replica: serving(&peer.replicas, shard)?,
-        })
+        Some(self.node.leader_at(serving(&peer.replicas, shard)?, member_of(peer)))
     }
 
     /// Returns whether another node has reported a replica of a shard.

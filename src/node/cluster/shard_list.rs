@@ -121,10 +121,7 @@ impl Cluster<'_> {
 
     /// Returns the replica that a follower takes for the leader, if its node says that it has no such replica.
     pub(crate) fn vanished_leader(self, handle: &ShardHandle) -> Option<u64> {
-        let (id, member) = handle
-            .group
-            .leader()
-            .filter(|(_, it)| ![0, self.node.node_id()].contains(&it.node_id))?;
+        let (id, member) = handle.group.leader().filter(|(_, it)| self.node.is_other(it))?;
         has_lost(&*self.introduction_of(member.node_id)?, handle.number, id).then_some(id)
     }
 

@@ -31,14 +31,11 @@ impl<'a> Cluster<'a> {
     /// Asks all nodes for their replicas.
     pub async fn survey(self) -> Survey<'a> {
         let node = self.node;
-        let members = node.shards().get(0).map(|metadata| metadata.replicas()).unwrap_or_default();
-        let members =
-            members.into_iter().map(|replica| replica.member).chain(self.reporting_nodes());
-        let others = members.filter(|member| ![0, node.node_id()].contains(&member.node_id));
-        let addresses: BTreeMap<_, _> =
-            others.map(|it| (it.node_id, node.connections().address(&it))).collect();
-        let asked = addresses.iter().map(async |(id, address)| {
-            let from = self.introduce(address).await.ok()?.from?;
+        let members = node.member_replicas().into_iter().map(|replica| replica.member);
+        let others = members.chain(self.reporting_nodes()).filter(|it| node.is_other(it));
+        let others: BTreeMap<_, _> = others.map(|it| (it.node_id, it)).collect();
+        let asked = others.iter().map(async |(id, member)| {
+            let from = self.ask_member(member).await?;
             (from.node_id == *id && *from.cluster_id == node.cluster_id()).then_some(from)
         });
         let nodes =

@@ -19,7 +19,7 @@ use crate::{VERSION, catalog::levels::LEVEL_OF_VOTES, outcome::Failure, raft::Ch
 impl Cluster<'_> {
     /// Returns the racks of the members that can vote.
     pub(super) fn racks(self) -> Racks {
-        let members = self.node.shards().get(0).map(|it| it.replicas()).unwrap_or_default();
+        let members = self.node.member_replicas();
         let nodes =
             members.iter().filter(|it| !it.member.is_standby).map(|it| node_of(self.node, it));
         Racks(nodes.filter_map(|node| Some((node, self.rack_of(node)?))).collect())

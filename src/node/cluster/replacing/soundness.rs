@@ -6,7 +6,7 @@ use prkdb_proto::v1;
 use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
     cluster::{Cluster, admission::node_of},
-    raft::{Member, Replica},
+    raft::Replica,
     shards::ShardHandle,
 };
 
@@ -70,9 +70,7 @@ impl Cluster<'_> {
                 self.node.node_id()
             ));
         }
-        let member =
-            Member { address: from.address.clone(), node_id: from.node_id, is_standby: false };
-        self.check_asker(handle, from, &member, new).await.map_err(|refusal| refusal.reason)?;
+        self.check_asker(handle, from, new).await.map_err(|refusal| refusal.reason)?;
         let _alone = handle.group.begin_change().await?;
         let mut others = handle.group.replicas();
         others.retain(|replica| node_of(self.node, replica) != from.node_id);
@@ -92,8 +90,7 @@ impl Cluster<'_> {
             (true, Some(self.own_reports()))
         } else {
             let has_all = replica.is_voter && handle.group.catches_up(replica).await;
-            let said = self.introduce(&self.node.connections().address(&replica.member)).await;
-            let said = said.ok().and_then(|reply| reply.from).filter(|said| {
+            let said = self.ask_member(&replica.member).await.filter(|said| {
                 said.node_id == node && said.cluster_id == self.node.cluster_id().as_slice()
             });
             (has_all, said.map(|said| said.replicas))

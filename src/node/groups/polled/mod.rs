@@ -178,8 +178,7 @@ async fn require_levels(context: &Context, heartbeat: &Heartbeat) -> Result<(), 
         return require_level(node, LEVEL_OF_KAFKA_JOBS, "the assignor range").await;
     }
     // A cluster raises its level when its last node is upgraded, and a single node only when it uses a feature.
-    let replicas = node.shard(0)?.replicas();
-    if replicas.iter().all(|replica| [0, node.node_id()].contains(&replica.member.node_id)) {
+    if node.is_single()? {
         return require_level(node, LEVEL_OF_KAFKA_JOBS, "group.protocol=consumer").await;
     }
     require_kafka_level(node, "group.protocol=consumer").await
