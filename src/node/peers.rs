@@ -61,7 +61,8 @@ impl Peer {
             let led = said.led.iter().flat_map(|led| {
                 led.replicas.iter().map(|it| (led.shard, led.term, it.replica, it.is_voter))
             });
-            (said.incarnation, said.ready_ms > 0, Vec::from_iter(replicas), Vec::from_iter(led))
+            let (replicas, led): (Vec<_>, Vec<_>) = (replicas.collect(), led.collect());
+            (said.incarnation, said.ready_ms > 0, replicas, led)
         });
         (self.is_down, self.level, self.misses.clone(), report)
     }

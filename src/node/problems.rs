@@ -13,7 +13,6 @@ use super::{
     Node,
     cluster::Repair,
     condition::lacks_room,
-    raft::Replica,
     shards::{Cause, ShardHandle},
 };
 

@@ -32,7 +32,7 @@ pub(super) async fn forget_dropped(node: &Node, turn: &Turn<'_>) -> Result<(), F
     let catalog = node.catalog();
     let rows = due(&catalog);
     let cluster = node.cluster();
-    if rows.is_empty() || !(cluster.has_level(LEVEL_OF_FORGETTING) || super::is_single(node)?) {
+    if rows.is_empty() || !(cluster.has_level(LEVEL_OF_FORGETTING) || node.is_single()?) {
         return Ok(());
     }
     cluster.require_level(turn, LEVEL_OF_FORGETTING, "forgetting dropped collections").await?;

@@ -38,7 +38,7 @@ pub(super) async fn check_place(node: &Arc<Node>, shard: u32) -> Result<bool, No
                 );
             }
             Some(reply) if reply.state() == State::Underway => {
-                cluster.begin_repair(shard, &moved())
+                cluster.begin_repair(shard, &moved());
             }
             _ => {}
         },
