@@ -6,11 +6,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
+use prkdb_driver::signal::lock;
 use tokio::sync::Notify;
 
 /// The subscribers of each partition of a shard.
@@ -26,11 +27,6 @@ pub struct AppendNotifier {
 pub struct Subscriber {
     grown: Mutex<BTreeSet<u32>>,
     notify: Notify,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic ends the process, and the guarded data stays consistent until then.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Subscriber {

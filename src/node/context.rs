@@ -8,10 +8,11 @@
 
 use std::{
     fmt::Display,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, timeout};
@@ -69,12 +70,6 @@ struct Audited {
     objects: Mutex<Option<Vec<String>>>,
 }
 
-impl Audited {
-    fn objects(&self) -> MutexGuard<'_, Option<Vec<String>>> {
-        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Admission {
     /// Returns the admission to a node under its own users and roles.
     pub fn of_node(node: &Arc<Node>) -> Self {
@@ -124,7 +119,7 @@ impl Context {
             }
             (_, Action::Manage | Action::Reset | Action::Delete) => self.changes(resource),
             (_, Action::Administer | Action::BackUp) => {
-                audited.objects().get_or_insert_default();
+                lock(&audited.objects).get_or_insert_default();
             }
             _ => {}
         }
@@ -196,14 +191,14 @@ impl Context {
     /// their resource themselves.
     pub fn changes(&self, object: impl Display) {
         if let Some(audited) = &self.audited {
-            audited.objects().get_or_insert_default().push(object.to_string());
+            lock(&audited.objects).get_or_insert_default().push(object.to_string());
         }
     }
 
     /// Writes the result of the call to the audit log, if it has changed something or needed an admin.
     pub fn audit(&self, failure: Option<&Failure>) {
         let Some(audited) = &self.audited else { return };
-        let Some(objects) = audited.objects().take() else { return };
+        let Some(objects) = lock(&audited.objects).take() else { return };
         // The leader records the call when the client repeats it there.
         if failure.is_none_or(|failure| failure.code != ErrorCode::NotLeader) {
             let object =

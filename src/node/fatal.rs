@@ -1,11 +1,11 @@
 //! Lets any thread end the node with an error. The first error wins.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use prkdb_driver::Observer;
+use prkdb_driver::{Observer, signal::lock};
 use prkdb_storage::StorageError;
 use tokio::sync::Notify;
 
@@ -54,7 +54,7 @@ struct Inner {
 impl Fatal {
     /// Ends the node with `error`, unless another one did.
     pub(crate) fn raise(&self, error: NodeError) {
-        let mut first = self.0.error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut first = lock(&self.0.error);
         first.get_or_insert(error);
         drop(first);
         self.0.raised.notify_one();
@@ -74,6 +74,6 @@ impl Fatal {
 
     /// Takes the error, if there is one.
     pub(crate) fn take(&self) -> Option<NodeError> {
-        self.0.error.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.0.error).take()
     }
 }

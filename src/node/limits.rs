@@ -7,12 +7,13 @@ use std::{
     collections::BTreeSet,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_types::ErrorCode;
 
 pub use super::{config::CONNECTION_STREAMS_MAX, metrics::limit_names as names};
@@ -178,14 +179,10 @@ impl Limits {
         }
     }
 
-    fn peer_addresses(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
-        self.peer_addresses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Admits a connection if a slot is free. Addresses of other nodes can also use the reserved slots.
     pub fn connect(&self, from: IpAddr) -> Option<Connection> {
         let place = self.connections.try_take(1).or_else(|| {
-            let is_known = self.peer_addresses().contains(&from);
+            let is_known = lock(&self.peer_addresses).contains(&from);
             is_known.then(|| self.peer_connections.try_take(1)).flatten()
         })?;
         Some(Connection::new(from, place, false))
@@ -202,13 +199,13 @@ impl Limits {
         if admitted.is_peer.swap(true, Ordering::Relaxed) {
             return;
         }
-        let mut known = self.peer_addresses();
+        let mut known = lock(&self.peer_addresses);
         if known.len() < PEER_ADDRESSES_MAX {
             known.insert(admitted.from);
         }
         drop(known);
         if let Some(place) = self.peer_connections.try_take(1) {
-            *admitted.place.lock().unwrap_or_else(PoisonError::into_inner) = place;
+            *lock(&admitted.place) = place;
         }
     }
 

@@ -2,10 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
@@ -78,7 +79,7 @@ impl Drop for Leaving<'_> {
 
 impl Candidates {
     pub(super) fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Refuses to admit a node while the returned guard lives.

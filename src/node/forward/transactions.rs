@@ -1,11 +1,8 @@
 //! Transactions on shards that other nodes lead: the leader keeps the snapshot, and this node forwards the calls.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{self, txn_client::TxnClient};
 use prkdb_types::command::{EndTransaction, TransactionRecord};
 use tokio::time::Instant;
@@ -97,10 +94,6 @@ impl RemoteSnapshots {
         Self { by_number: Mutex::default(), limits: (count_max, age_max) }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Remote>> {
-        self.by_number.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a transaction at the leader of its shard.
     pub(crate) async fn begin(
         &self,
@@ -111,7 +104,8 @@ impl RemoteSnapshots {
         let request = mark(request);
         let begun =
             read(&context.node, &keeper, async |mut client| client.begin(request).await).await?;
-        let (mut known, now, (count_max, age_max)) = (self.known(), Instant::now(), self.limits);
+        let (mut known, now, (count_max, age_max)) =
+            (lock(&self.by_number), Instant::now(), self.limits);
         if known.len() >= count_max {
             known.retain(|_, remote| now.duration_since(remote.began) < age_max);
         }
@@ -124,13 +118,13 @@ impl RemoteSnapshots {
     /// Returns the other node that keeps a snapshot, as long as it leads. A snapshot ends with the term of its keeper.
     pub(crate) fn keeper(&self, node: &Node, snapshot: u64) -> Option<Leader> {
         let (shard, keeper) =
-            self.known().get(&snapshot).map(|remote| (remote.shard, remote.keeper))?;
+            lock(&self.by_number).get(&snapshot).map(|remote| (remote.shard, remote.keeper))?;
         node.leader_elsewhere(shard).filter(|leader| leader.replica == keeper)
     }
 
     /// Forgets a snapshot.
     pub(crate) fn forget(&self, snapshot: u64, owner: &str) {
-        let mut known = self.known();
+        let mut known = lock(&self.by_number);
         if known.get(&snapshot).is_some_and(|remote| remote.owner == owner) {
             known.remove(&snapshot);
         }

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     Node, catalog,
     context::Context,
-    outcome::{Failure, to_status},
+    outcome::{Failure, invalid, to_status},
     security::{Action, Resource},
 };
 
@@ -39,10 +39,6 @@ const TEXT_MAX: usize = 255;
 
 /// The replies to a member: its assignments.
 pub type Replies = Pin<Box<dyn Stream<Item = Result<v1::JoinReply, Status>> + Send>>;
-
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(ErrorCode::InvalidArgument, message.into())
-}
 
 /// Adds a member to its group, and returns the replies to it. The member stays in the group as long as the stream
 /// lasts.

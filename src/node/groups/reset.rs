@@ -21,7 +21,7 @@ use crate::{
     Node,
     context::Context,
     forward::figures::{self, resolve_all},
-    outcome::Failure,
+    outcome::{Failure, invalid},
     read::Position,
     router::Route,
     rows::Attempts,
@@ -42,10 +42,6 @@ struct Planner<'a> {
     group: Group,
     out_of_range: OutOfRange,
     offsets: BTreeMap<(String, u32), v1::PlannedOffset>,
-}
-
-fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(ErrorCode::InvalidArgument, message.into())
 }
 
 /// Plans a reset.

@@ -2,10 +2,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1::HistoryPoint;
 use tokio::time::{Instant, sleep};
 
@@ -48,7 +49,7 @@ impl History {
                 get_seconds: latency(&now.get, &before.get),
                 sync_seconds: latency(&now.sync, &before.sync),
             };
-            let mut steps = node.metrics().history.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut steps = lock(&node.metrics().history.0);
             if steps.len() == POINTS_MAX {
                 steps.pop_front();
             }
@@ -59,7 +60,7 @@ impl History {
 
     /// Returns the points that `is_wanted` takes by their time and age, each with its time. The oldest is the first.
     pub fn points(&self, is_wanted: impl Fn(i64, u64) -> bool) -> Vec<(i64, HistoryPoint)> {
-        let steps = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let steps = lock(&self.0);
         let aged = |Step { ended, time_ms, point }: &Step| {
             let age_ms = u64::try_from(ended.elapsed().as_millis()).unwrap_or(u64::MAX);
             is_wanted(*time_ms, age_ms)

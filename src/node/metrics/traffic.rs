@@ -1,9 +1,8 @@
 //! Counts records and bytes by collection.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
+
+use prkdb_driver::signal::lock;
 
 /// Records and bytes.
 type Sum = (u64, u64);
@@ -19,13 +18,9 @@ struct Sums {
 }
 
 impl Traffic {
-    fn lock(&self) -> MutexGuard<'_, Sums> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds batches, each given as the id of its collection, its records and its bytes.
     pub(crate) fn add(&self, batches: impl IntoIterator<Item = (u32, u64, u64)>) {
-        let Sums { total, by_collection } = &mut *self.lock();
+        let Sums { total, by_collection } = &mut *lock(&self.0);
         for (collection, records, bytes) in batches {
             for sum in [&mut *total, by_collection.entry(collection).or_default()] {
                 *sum = (sum.0 + records, sum.1 + bytes);
@@ -35,12 +30,12 @@ impl Traffic {
 
     /// Returns the sum of all collections, dropped ones too.
     pub(super) fn total(&self) -> Sum {
-        self.lock().total
+        lock(&self.0).total
     }
 
     /// Forgets the collections that were dropped, and returns the sums of the others.
     pub(crate) fn sums(&self, is_dropped: impl Fn(u32) -> bool) -> BTreeMap<u32, Sum> {
-        let sums = &mut self.lock().by_collection;
+        let sums = &mut lock(&self.0).by_collection;
         sums.retain(|collection, _| !is_dropped(*collection));
         sums.clone()
     }

@@ -113,7 +113,7 @@ impl Proposer {
                 found @ (Leadership::Unconfirmed(_) | Leadership::Following) => {
                     tokio::select! {
                         () = tokio::time::sleep(QUORUM_CHECK_INTERVAL), if found != Leadership::Following => {}
-                        () = self.group.leadership_changed(&mut watch) => {}
+                        () = watch.changed() => {}
                         () = self.stop.cancelled() => {}
                         write = self.queue.recv() => {
                             (write.reply)(Err(no_leader()));

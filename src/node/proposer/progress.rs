@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_storage::kv::state::Applied;
 use tokio::sync::Notify;
 
@@ -31,13 +32,9 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    fn resolved(&self) -> MutexGuard<'_, Vec<(u64, u64)>> {
-        self.resolved.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the entries applied since the last call.
     pub(super) fn take_resolved(&self) -> Vec<(u64, u64)> {
-        std::mem::take(&mut *self.resolved())
+        std::mem::take(&mut *lock(&self.resolved))
     }
 
     /// Returns whether the chain of the term is broken.
@@ -64,13 +61,9 @@ impl Progress {
         }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, Waiters>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Answers all waiters with an unknown outcome. The entries stay pending.
     pub(super) fn give_up(&self) {
-        let waiting = std::mem::take(&mut *self.waiting());
+        let waiting = std::mem::take(&mut *lock(&self.waiting));
         for reply in waiting.into_values().flat_map(Waiters::into_replies) {
             reply(Err(Failure::unknown("the leader was cut off before the write was applied")));
         }
@@ -78,7 +71,7 @@ impl Progress {
 
     fn end(&self, applied: Option<(u64, u64)>) {
         match applied {
-            Some(applied) => self.resolved().push(applied),
+            Some(applied) => lock(&self.resolved).push(applied),
             None => self.is_broken.store(true, Ordering::Release),
         }
         self.under_way.fetch_sub(1, Ordering::AcqRel);
@@ -132,7 +125,7 @@ impl Ticket {
     /// Returns the ticket of a proposal that is about to be made.
     pub(super) fn new(progress: Arc<Progress>, sequence: u64, waiters: Waiters) -> Self {
         progress.under_way.fetch_add(1, Ordering::AcqRel);
-        progress.waiting().insert(sequence, waiters);
+        lock(&progress.waiting).insert(sequence, waiters);
         Self { progress, sequence, has_ended: false }
     }
 
@@ -140,7 +133,7 @@ impl Ticket {
     pub(super) fn end(mut self, end: ProposalEnd) {
         self.has_ended = true;
         // The waiters may already have got an unknown outcome.
-        let waiters = self.progress.waiting().remove(&self.sequence).unwrap_or_default();
+        let waiters = lock(&self.progress.waiting).remove(&self.sequence).unwrap_or_default();
         match end {
             ProposalEnd::Applied(applied) if !applied.is_void => {
                 waiters.answer(&applied);
@@ -165,7 +158,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         if !self.has_ended {
-            let waiters = self.progress.waiting().remove(&self.sequence).unwrap_or_default();
+            let waiters = lock(&self.progress.waiting).remove(&self.sequence).unwrap_or_default();
             for reply in waiters.into_replies() {
                 reply(Err(Failure::unknown("consensus stopped before the write was applied")));
             }

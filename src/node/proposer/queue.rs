@@ -12,11 +12,12 @@ mod tests;
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
 };
 
+use prkdb_driver::signal::lock;
 use tokio::sync::Notify;
 
 use crate::core::Submission;
@@ -96,16 +97,10 @@ struct Waiting {
     end: u64,
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl QueueSender {
     /// Returns how many writes wait.
     pub(crate) fn waiting(&self) -> usize {
-        self.0.state().waiting.len()
+        lock(&self.0.state).waiting.len()
     }
 
     /// Puts a write after those of its flow. Never blocks.
@@ -114,7 +109,7 @@ impl QueueSender {
     /// The write, if the queue cannot accept it.
     #[expect(clippy::result_large_err, reason = "the write is handed back and answered at once")]
     pub(crate) fn push(&self, write: Submission) -> Result<(), PushError> {
-        let mut state = self.0.state();
+        let mut state = lock(&self.0.state);
         if state.is_closed {
             return Err(PushError::Closed(write));
         }
@@ -182,12 +177,12 @@ fn producer_of(write: &Submission) -> Option<Flow> {
 impl QueueReceiver {
     /// Returns the next write, if one waits.
     pub(crate) fn try_recv(&self) -> Option<Submission> {
-        self.0.state().take()
+        lock(&self.0.state).take()
     }
 
     /// Removes and returns the writes for which `stays` is false, in queue order.
     pub(crate) fn remove_all_but(&self, stays: impl Fn(&Submission) -> bool) -> Vec<Submission> {
-        let mut state = self.0.state();
+        let mut state = lock(&self.0.state);
         let leaving = state.waiting.extract_if(.., |_, write| !stays(write));
         let leaving: Vec<Submission> = leaving.map(|(_, write)| write).collect();
         for write in &leaving {
@@ -211,14 +206,14 @@ impl QueueReceiver {
 
     /// Refuses new writes; waiting ones can still be received.
     pub(crate) fn close(&self) {
-        self.0.state().is_closed = true;
+        lock(&self.0.state).is_closed = true;
     }
 }
 
 impl Drop for QueueReceiver {
     fn drop(&mut self) {
         let waiting = {
-            let mut state = self.0.state();
+            let mut state = lock(&self.0.state);
             state.is_closed = true;
             std::mem::take(&mut state.waiting)
         };

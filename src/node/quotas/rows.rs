@@ -5,10 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prkdb_proto::v1::{self, access_client::AccessClient};
 use prkdb_storage::{ShardSnapshot, kv::paged::PagedMap};
-use prkdb_types::{
-    ErrorCode,
-    quota::{EACH_USER, rate_user, space_pattern},
-};
+use prkdb_types::quota::{EACH_USER, rate_user, space_pattern};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -17,7 +14,7 @@ use crate::{
     Node, catalog,
     context::Context,
     forward::parts::Part,
-    outcome::Failure,
+    outcome::{Failure, invalid},
     rows::{Attempts, RowChanges},
     security::{Action, COLLECTION, Principal, Resource, Users, no_credentials},
 };
@@ -135,10 +132,6 @@ fn read<T: Message + Default + Copy + PartialEq>(
     rows.insert(name, stored) != Some(stored)
 }
 
-fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Failure {
-    Failure::new(ErrorCode::InvalidArgument, message)
-}
-
 /// As [`set`], at any node: for clients that do not follow `not_leader`.
 pub async fn set_at_leader(context: &Context, request: v1::SetQuotaRequest) -> Result<(), Failure> {
     let Some(leader) = context.node.leader_elsewhere(0) else {
@@ -167,7 +160,7 @@ fn admit(context: &Context) -> Result<(), Failure> {
 /// Sets or removes a quota.
 ///
 /// # Errors
-/// The caller is no admin, or the user does not exist; a node runs an older release; [`ErrorCode::NotLeader`].
+/// The caller is no admin, or the user does not exist; a node runs an older release; [`prkdb_types::ErrorCode::NotLeader`].
 pub async fn set(
     context: &Context,
     request: v1::SetQuotaRequest,

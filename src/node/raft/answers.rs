@@ -2,11 +2,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use openraft::{errors::RPCError, raft::StreamAppendResult};
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -40,23 +41,19 @@ impl Unanswered {
         Self(Mutex::new(Waiting { requests: VecDeque::new(), answered: Instant::now() }))
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn sent(&self, bytes: usize) {
-        self.waiting().requests.push_back((Instant::now(), bytes as u64));
+        lock(&self.0).requests.push_back((Instant::now(), bytes as u64));
     }
 
     fn answered(&self) {
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.0);
         waiting.requests.pop_front();
         waiting.answered = Instant::now();
     }
 
     /// Returns whether the next answer should have come. `silent_at`: when the node did not answer on another connection.
     fn is_overdue(&self, silent_at: Option<Instant>) -> bool {
-        let waiting = self.waiting();
+        let waiting = lock(&self.0);
         let Some((sent, bytes)) = waiting.requests.front() else { return false };
         let since = waiting.answered.max(*sent);
         let limit = APPEND_TIME_MAX + Duration::from_millis(bytes / LINE_BYTES_PER_MS);

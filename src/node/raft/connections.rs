@@ -5,7 +5,7 @@ use std::{
     fmt::Debug,
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU8, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1::peer_client::PeerClient;
 use prkdb_tls::{ConnectError, Stream};
 use tokio::time::Instant;
@@ -104,7 +105,7 @@ impl PeerConnections {
     }
 
     fn channel(&self, address: &str, purpose: Purpose) -> io::Result<Channel> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = lock(&self.channels);
         let key = (address.to_owned(), purpose);
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
@@ -136,7 +137,7 @@ impl PeerConnections {
 
     /// Logs when a node stops or resumes accepting entries.
     pub(super) fn heard<T>(&self, address: &str, reply: Result<T, String>) -> Result<T, String> {
-        let mut silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silent = lock(&self.silent);
         match &reply {
             Err(reason) if !silent.contains(address) => {
                 silent.insert(address.to_owned());
@@ -156,15 +157,15 @@ impl PeerConnections {
     /// Gives up the connections to a node that did not answer in time. TCP would wait for minutes where a firewall has
     /// forgotten them, or packets were lost for a while; a new connection gets through at once.
     pub(super) fn give_up(&self, address: &str) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = lock(&self.channels);
         channels.retain(|(to, _), _| to != address);
-        let mut silences = self.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = lock(&self.silences);
         silences.insert(address.to_owned(), Instant::now());
     }
 
     /// Returns when a node did not answer in time, most recently.
     pub(super) fn silent_at(&self, address: &str) -> Option<Instant> {
-        self.silences.lock().unwrap_or_else(PoisonError::into_inner).get(address).copied()
+        lock(&self.silences).get(address).copied()
     }
 }
 

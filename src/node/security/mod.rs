@@ -23,7 +23,7 @@ use std::{
     fmt,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -34,6 +34,7 @@ pub use keys::Keys;
 pub use password::{Passwords, Verifier};
 pub use policy::{Action, AllowAll, DenyAll, MaySee, Policy, Resource};
 pub use principal::{Caller, Credential, Login, Origin, Principal, Proof};
+use prkdb_driver::signal::lock;
 use prkdb_storage::clock::Clock;
 use prkdb_types::ErrorCode;
 pub use rights::no_credentials;
@@ -157,8 +158,4 @@ fn unauthenticated(message: impl Into<Cow<'static, str>>) -> Failure {
 
 fn date(ms: i64) -> chrono::NaiveDate {
     chrono::DateTime::from_timestamp_millis(ms).unwrap_or_default().date_naive()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

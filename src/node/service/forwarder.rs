@@ -6,10 +6,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{self, produce_reply, produce_request};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -80,10 +81,6 @@ impl Forwarder {
 
 /// Batches that another node has and has not answered; `None` once its stream has ended.
 type Waiting = Mutex<Option<BTreeMap<u64, (Responder, HeldBytes)>>>;
-
-fn lock(waiting: &Waiting) -> MutexGuard<'_, Option<BTreeMap<u64, (Responder, HeldBytes)>>> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A stream to another node.
 struct Stream {

@@ -28,7 +28,7 @@ use crate::{
     core::Submission,
     limits::HeldBytes,
     metrics::Method,
-    outcome::{Failure, Outcome, Reply, Written, WrittenKind, to_detail, to_status},
+    outcome::{Failure, Outcome, Reply, Written, WrittenKind, invalid, to_detail, to_status},
     proposer::queue::Flow,
     quotas::Direction,
     reshape::{InFlight, ShardPins},
@@ -222,10 +222,6 @@ impl Reader {
             Err(failure) => responder.send(Err(failure)),
         }
     }
-}
-
-fn invalid(message: &'static str) -> Failure {
-    Failure::new(ErrorCode::InvalidArgument, message)
 }
 
 impl Reader {

@@ -20,7 +20,7 @@ use crate::{
     context::{Admission, Context},
     forward::figures::resolve_all,
     metrics::Method,
-    outcome::{Failure, to_detail, to_status},
+    outcome::{Failure, invalid, to_detail, to_status},
     quotas::Direction,
     read::{Piece, Position, Reader},
     router::Route,
@@ -196,10 +196,6 @@ pub(super) async fn fetch_here(
     let (context, route) = (fetch.context.clone(), Arc::clone(&fetch.route));
     let replies = stream::unfold(fetch, async |mut fetch| Some((fetch.next().await?, fetch)));
     Ok(context.while_readable(Box::pin(replies), route))
-}
-
-fn invalid(message: &'static str) -> Failure {
-    Failure::new(ErrorCode::InvalidArgument, message)
 }
 
 fn check_count(partitions: usize) -> Result<(), Failure> {

@@ -8,10 +8,12 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use prkdb_driver::signal::lock;
 
 use super::Refusal;
 
@@ -50,7 +52,7 @@ struct InTerm {
 
 impl LastRequests {
     fn with<T>(&self, (shard, term): (u32, u64), visit: impl FnOnce(&mut InTerm) -> T) -> T {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         let known = all.entry(shard).or_default();
         if known.term < term || known.by_id.len() > IDS_MAX {
             *known =

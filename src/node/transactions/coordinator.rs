@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
 use futures_util::future::join_all;
+use prkdb_driver::signal::lock;
 use prkdb_storage::{bug::bug, sequencer::WriteRequest};
 use prkdb_types::{ErrorCode, command::EndTransaction, crc::crc32c};
 use tokio::{
@@ -45,13 +46,9 @@ struct Sent {
 }
 
 impl Coordinator {
-    fn sent(&self) -> MutexGuard<'_, HashMap<String, Sent>> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the shards that have not confirmed the decision of a row; `None` if this node has not sent it.
     pub(super) fn waits_for(&self, id: &str, row: &Row) -> Option<BTreeSet<u32>> {
-        let sent = self.sent();
+        let sent = lock(&self.sent);
         sent.get(id)
             .filter(|sent| row.is_decided() && sent.end == end_of(row))
             .map(|sent| sent.left.clone())
@@ -68,7 +65,7 @@ impl Coordinator {
 
     /// Forgets the decisions that were sent, when this node no longer coordinates.
     pub(super) fn resign(&self) {
-        self.sent().clear();
+        lock(&self.sent).clear();
     }
 }
 
@@ -180,7 +177,7 @@ pub(super) async fn change(
                 // The row says "complete" later, with the next transaction or by the upkeep. That saves a write here.
                 return Ok(carry_out(node, term, id, next).await?);
             }
-            node.transactions.sent().remove(id);
+            lock(&node.transactions.sent).remove(id);
             return Ok(next);
         }
     };
@@ -192,13 +189,14 @@ pub(super) async fn change(
 async fn carry_out(node: &Node, term: u64, id: &str, row: Row) -> Result<Row, Failure> {
     let (own, end) = (&node.transactions, end_of(&row));
     let is_it = |sent: &Sent| (sent.end, sent.term) == (end, term);
-    if own.sent().get(id).is_some_and(|sent| is_it(sent) && sent.left.is_empty()) {
+    if lock(&own.sent).get(id).is_some_and(|sent| is_it(sent) && sent.left.is_empty()) {
         return Ok(row.completed());
     }
     let send = |shard| async move {
         end_in(node, shard, end).await?;
         // The last one stays until it is known that no partition has moved.
-        if let Some(sent) = own.sent().get_mut(id).filter(|it| is_it(it) && it.left.len() > 1) {
+        if let Some(sent) = lock(&own.sent).get_mut(id).filter(|it| is_it(it) && it.left.len() > 1)
+        {
             sent.left.remove(&shard);
         }
         Ok::<_, Failure>(())
@@ -206,14 +204,14 @@ async fn carry_out(node: &Node, term: u64, id: &str, row: Row) -> Result<Row, Fa
     loop {
         let places = moves::places(&node.catalog(), &row);
         let left: BTreeSet<u32> = places.iter().map(|place| place.shard).collect();
-        own.sent().insert(id.to_owned(), Sent { end, term, left: left.clone() });
+        lock(&own.sent).insert(id.to_owned(), Sent { end, term, left: left.clone() });
         let failed = join_all(left.into_iter().map(send)).await.into_iter().find_map(Result::err);
         if let Some(failure) = failed {
             // The address of a data shard's leader would mislead a client of the coordinator.
             return Err(Failure::unknown(failure.message));
         }
         if moves::settled_places(node, &row).await == places {
-            own.sent().insert(id.to_owned(), Sent { end, term, left: BTreeSet::new() });
+            lock(&own.sent).insert(id.to_owned(), Sent { end, term, left: BTreeSet::new() });
             return Ok(row.completed());
         }
     }

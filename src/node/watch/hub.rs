@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
+use prkdb_driver::signal::lock;
 use prkdb_types::RecordView;
 use tokio::{
     sync::Notify,
@@ -32,11 +33,6 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
 /// An empty inbox makes room for this many events at its first one.
 const INBOX_EVENTS_FIRST: usize = 16;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic ends the process.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The hubs of a node, by the id of their collection, and their partitions if they watch only some.
 #[derive(Debug, Default)]

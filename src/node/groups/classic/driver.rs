@@ -4,10 +4,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_types::ErrorCode;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -40,10 +41,6 @@ enum Command {
 pub(in crate::groups) struct Drivers(Mutex<BTreeMap<String, mpsc::Sender<Command>>>);
 
 impl Drivers {
-    fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, mpsc::Sender<Command>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts the task of a group, so that its members expire even if none returns.
     pub(in crate::groups) fn start(&self, node: &Arc<Node>, group: &str) {
         self.send(node, group, None);
@@ -67,7 +64,7 @@ impl Drivers {
     }
 
     fn send(&self, node: &Arc<Node>, group: &str, command: Option<Command>) {
-        let mut tasks = self.tasks();
+        let mut tasks = lock(&self.0);
         let task = tasks.entry(group.to_owned()).or_insert_with(|| {
             let (sender, commands) = mpsc::channel(QUEUE_MAX);
             tokio::spawn(run(Arc::clone(node), group.to_owned(), commands));
@@ -93,7 +90,7 @@ async fn run(node: Arc<Node>, name: String, mut commands: mpsc::Receiver<Command
             }
         }
         // Commands are sent under this lock, so none is lost.
-        let mut tasks = node.coordinator().classic.tasks();
+        let mut tasks = lock(&node.coordinator().classic.0);
         if commands.is_empty() {
             tasks.remove(&name);
             return;

@@ -1,6 +1,8 @@
 //! Whether a replica stands for election. One that is drained or damaged leads only if no other can.
 
-use std::sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering};
+use std::sync::{Mutex, atomic::Ordering};
+
+use prkdb_driver::signal::lock;
 
 use super::Group;
 
@@ -15,17 +17,11 @@ struct Reasons {
     stands_in: bool,
 }
 
-impl Candidacy {
-    fn reasons(&self) -> MutexGuard<'_, Reasons> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Group {
     /// Tells consensus whether to start elections, after something that decides it has changed.
     pub(super) fn update_candidacy(&self) {
         // Held to the end, so that the last change is the one that stays.
-        let reasons = self.candidacy.reasons();
+        let reasons = lock(&self.candidacy.0);
         let is_willing = reasons.stands_in || !(reasons.is_drained || self.is_damaged());
         self.raft.runtime_config().elect(is_willing && !self.is_in_doubt() && !self.abstains());
     }
@@ -43,19 +39,19 @@ impl Group {
 
     /// Sets whether an operator has asked this replica not to lead.
     pub(crate) fn set_drained(&self, is_drained: bool) {
-        *self.candidacy.reasons() = Reasons { is_drained, stands_in: false };
+        *lock(&self.candidacy.0) = Reasons { is_drained, stands_in: false };
         self.update_candidacy();
         self.options.wake.all();
     }
 
     /// Returns whether this replica is drained.
     pub(crate) fn is_drained(&self) -> bool {
-        self.candidacy.reasons().is_drained
+        lock(&self.candidacy.0).is_drained
     }
 
     /// Sets whether this replica may be elected although it is drained or damaged.
     pub(crate) fn set_stands_in(&self, stands_in: bool) {
-        self.candidacy.reasons().stands_in = stands_in;
+        lock(&self.candidacy.0).stands_in = stands_in;
         self.update_candidacy();
     }
 

@@ -9,7 +9,7 @@
 //! Until its own log reaches the floor, the replica does not campaign, and votes only for a log that does.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use openraft::{
     raft::{VoteRequest, VoteResponse},
     type_config::alias::{LogIdOf, VoteOf},
 };
+use prkdb_driver::signal::lock;
 use prkdb_storage::{
     bug::bug,
     dir::{Note, ReplicaDir},
@@ -81,13 +82,9 @@ impl Doubt {
         Self { state: Mutex::new(state), ask: Box::new(ask) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the replica may consider a candidate at all.
     fn admits(&self, candidate: &VoteRequest<TypeConfig>) -> bool {
-        match &*self.state() {
+        match &*lock(&self.state) {
             State::Whole => true,
             State::NoFloor => bug!(VotesAfterCut),
             State::Below(floor) => {
@@ -98,7 +95,7 @@ impl Doubt {
 
     /// Keeps the lower of two floors, since a leader's log grows; returns it.
     fn lower(&self, found: Option<Floor>) -> Option<Floor> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let known = if let State::Below(floor) = &*state { Some(floor.clone()) } else { None };
         let lowest = known.into_iter().chain(found).min_by_key(|floor| floor.last)?;
         *state = State::Below(lowest.clone());
@@ -109,7 +106,7 @@ impl Doubt {
 impl Group {
     /// Returns whether this replica may lack entries that it has acknowledged.
     pub(crate) fn is_in_doubt(&self) -> bool {
-        !matches!(*self.doubt.state(), State::Whole)
+        !matches!(*lock(&self.doubt.state), State::Whole)
     }
 
     /// Answers a candidate, or says what the answer would be.
@@ -146,7 +143,7 @@ impl Group {
             let Ok(mark) = self.shard.mark() else { return };
             let Ok(()) = self.installer.flusher.synced(mark).await else { return };
         }
-        *self.doubt.state() = State::Whole;
+        *lock(&self.doubt.state) = State::Whole;
         self.update_candidacy();
         let shard = self.options.shard;
         if !self.is_alone() {

@@ -11,15 +11,11 @@ use prkdb_proto::v1;
 use prkdb_storage::dir::{DirError, Note, ReplicaDir};
 use tracing::info;
 
-use super::Group;
+use super::{Group, peers::failed};
 use crate::{
     raft::{membership_to_bytes, messages},
     threads::off_runtime,
 };
-
-fn failed(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
 
 impl Group {
     /// Returns the last membership of the log, as it stands there.

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::Group;
 use crate::raft::messages;
 
-fn failed(error: impl std::fmt::Display) -> String {
+pub(super) fn failed(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 

@@ -9,11 +9,9 @@
 pub(super) mod inbox;
 mod send;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+
+use prkdb_driver::signal::lock;
 
 pub(super) use send::send;
 
@@ -47,29 +45,25 @@ struct Begun<'a> {
 }
 
 impl Transfers {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Transfer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn of(&self, replica: u64) -> Option<Transfer> {
-        self.known().get(&replica).copied()
+        lock(&self.0).get(&replica).copied()
     }
 
     fn begin(&self, replica: u64, index: u64) -> Begun<'_> {
-        self.known().insert(replica, Transfer::Underway(index));
+        lock(&self.0).insert(replica, Transfer::Underway(index));
         Begun { transfers: self, replica, index }
     }
 }
 
 impl Begun<'_> {
     fn done(self) {
-        self.transfers.known().insert(self.replica, Transfer::Done(self.index));
+        lock(&self.transfers.0).insert(self.replica, Transfer::Done(self.index));
     }
 }
 
 impl Drop for Begun<'_> {
     fn drop(&mut self) {
-        let mut known = self.transfers.known();
+        let mut known = lock(&self.transfers.0);
         if known.get(&self.replica) == Some(&Transfer::Underway(self.index)) {
             known.remove(&self.replica);
         }

@@ -13,7 +13,7 @@ use prkdb_types::{
 use super::snapshots::Kept;
 use crate::{
     context::Context,
-    outcome::Failure,
+    outcome::{Failure, invalid},
     router::Route,
     security::Action,
     service::{convert, kv::Write},
@@ -24,10 +24,6 @@ pub(super) fn cross_shard(one: u32, other: u32) -> Failure {
     let message = format!("keys of shards {one} and {other}: a transaction covers one shard");
     Failure::new(ErrorCode::CrossShard, message)
         .with_hint("collections that share transactions are created with: prkdb collection create NAME --colocate")
-}
-
-pub(super) fn invalid(message: impl Into<String>) -> Failure {
-    Failure::new(ErrorCode::InvalidArgument, message.into())
 }
 
 /// Returns the bounds of a range.

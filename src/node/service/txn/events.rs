@@ -15,14 +15,14 @@ use prkdb_types::{
 };
 
 use super::{
-    commit::{self, Gathered, invalid},
+    commit::{self, Gathered},
     snapshots::Kept,
 };
 use crate::{
     batches,
     context::Context,
     groups::consumed::Consumed,
-    outcome::{Failure, Written},
+    outcome::{Failure, Written, invalid},
     router::Route,
     rows::Attempts,
     security::{Action, Resource},

@@ -6,10 +6,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_storage::{
     ShardSnapshot,
     kv::catalog::{Catalog, CollectionEntry},
@@ -100,17 +101,13 @@ fn gone(id: u64) -> Failure {
 }
 
 impl Snapshots {
-    fn open(&self) -> MutexGuard<'_, BTreeMap<u64, OpenSnapshot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores a snapshot; returns its number.
     pub(super) fn keep(&self, kept: Kept, now: Instant) -> Result<u64, Failure> {
         let drawn = getrandom::u64().map_err(|error| {
             Failure::new(ErrorCode::Internal, format!("draw the number of a snapshot: {error}"))
         })?;
         let id = drawn.max(1);
-        let mut open = self.open();
+        let mut open = lock(&self.0);
         if open.len() >= SNAPSHOTS_MAX {
             open.retain(|_, open| !open.is_over(now));
         }
@@ -125,7 +122,7 @@ impl Snapshots {
 
     /// Returns a snapshot, and resets its idle time.
     pub(super) fn find(&self, id: u64, owner: &str, now: Instant) -> Result<Kept, Failure> {
-        let mut open = self.open();
+        let mut open = lock(&self.0);
         let found = open
             .get_mut(&id)
             .filter(|open| !open.is_over(now) && *open.kept.owner == *owner)
@@ -137,12 +134,12 @@ impl Snapshots {
 
     /// Releases expired snapshots.
     fn sweep_at(&self, now: Instant) {
-        self.open().retain(|_, open| !open.is_over(now));
+        lock(&self.0).retain(|_, open| !open.is_over(now));
     }
 
     /// Releases a snapshot.
     pub(super) fn let_go(&self, id: u64, owner: &str) {
-        let mut open = self.open();
+        let mut open = lock(&self.0);
         if open.get(&id).is_some_and(|open| *open.kept.owner == *owner) {
             open.remove(&id);
         }
@@ -214,8 +211,8 @@ mod tests {
         assert!(refused.message.contains("(transaction-snapshots)"), "{refused}");
         let later = began + IDLE + SWEEP;
         snapshots.keep(one(), later).unwrap();
-        assert_eq!(snapshots.open().len(), 1);
+        assert_eq!(lock(&snapshots.0).len(), 1);
         snapshots.sweep_at(later + IDLE + SWEEP);
-        assert_eq!(snapshots.open().len(), 0);
+        assert_eq!(lock(&snapshots.0).len(), 0);
     }
 }
