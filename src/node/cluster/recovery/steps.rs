@@ -211,8 +211,10 @@ async fn begin(node: &Arc<Node>, shard: u32) -> Result<(), Failure> {
             .start_second(node, shard, finding.clone())
             .await
             .map_err(|error| of_disk(&error))?;
-        node.cluster().begin_repair(shard, &finding);
+        node.cluster().repairs.begin(shard, &finding, node.clock().wall_ms());
         node.cluster().repairs.fills(&new);
+        // Only now: a repair that is seen without its replica would start another one.
+        node.wake.all();
         info!(shard, "recovery: a shard begins empty");
     }
     Ok(())
