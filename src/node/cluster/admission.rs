@@ -2,17 +2,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tracing::debug;
 
 use super::{
-    Cluster, ends::short_logs, introduction::PROTOCOL, levels::check_member, reports::serving,
+    Cluster, ends::short_logs, intake::has_missing, introduction::PROTOCOL, levels::check_member,
+    reports::serving,
 };
 use crate::{
     Node,
@@ -77,7 +79,7 @@ impl Drop for Leaving<'_> {
 
 impl Candidates {
     pub(super) fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Refuses to admit a node while the returned guard lives.
@@ -230,6 +232,11 @@ impl Cluster<'_> {
         let mut known = self.candidates.known();
         if !known.leaving.contains(&id) {
             known.asking.insert(id, candidate);
+        }
+        drop(known);
+        // Members ask too, and need no work.
+        if has_missing(self.node) {
+            self.node.wake.all();
         }
         Ok(id)
     }

@@ -58,7 +58,9 @@ async fn a_silent_broker_is_named_until_it_expires() {
     advance(BROKER_SILENCE_MAX).await;
     peers.note_broker(3, vec!["c:1".to_owned(), "c:2".to_owned()]);
     assert_eq!([0, 1, 2].map(|listener| peers.brokers(listener).len()), [2, 1, 0]);
-    peers.expire_brokers();
+    peers.expire_brokers(&[2].into());
+    assert_eq!(peers.brokers(0).len(), 2, "the round of probes was slow");
+    peers.expire_brokers(&BTreeSet::new());
     assert_eq!(peers.brokers(0), [(3, "c:1".to_owned())].into());
 }
 
@@ -69,4 +71,24 @@ fn announced_addresses_are_limited_and_override_nothing() {
     peers.announce(1, "b:1");
     assert_eq!([1, 1999].map(|node| peers.announced(node)), [Some("b:1".to_owned()), None]);
     assert_eq!(peers.address(1), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_wakes_the_tasks_only_if_it_has_news() {
+    let peers = Peers::default();
+    let mut wakeups = peers.wake.subscribe();
+    let mut is_woken = async || {
+        let began = Instant::now();
+        wakeups.wait(Duration::ZERO).await;
+        began.elapsed() < crate::wake::FALLBACK
+    };
+    peers.note_call(said(2, &[]));
+    assert!(is_woken().await);
+    peers.note_call(Introduction { wall_ms: 5, ready_ms: 9, disk_free_bytes: 7, ..said(2, &[]) });
+    peers.set_down(2, false);
+    assert!(!is_woken().await);
+    peers.note_answer(said(2, &[]), &BTreeSet::new());
+    assert!(is_woken().await, "only an answer sets the level");
+    peers.set_down(2, true);
+    assert!(is_woken().await);
 }

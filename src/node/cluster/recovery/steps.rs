@@ -166,8 +166,8 @@ fn look(node: &Node) -> State {
 
 async fn answering(node: &Node, members: Vec<v1::Member>) -> Vec<u64> {
     let asked = members.into_iter().map(async |v1::Member { address, node_id, .. }| {
-        let address = node.connections().address(&Member { address, node_id, is_standby: false });
-        let from = node.cluster().introduce(&address).await.ok()?.from?;
+        let from =
+            node.cluster().ask_member(&Member { address, node_id, is_standby: false }).await?;
         let is_own = from.cluster_id.is_empty() || *from.cluster_id == node.cluster_id();
         (is_own && from.node_id == node_id).then_some(node_id)
     });
@@ -213,6 +213,8 @@ async fn begin(node: &Arc<Node>, shard: u32) -> Result<(), Failure> {
             .map_err(|error| of_disk(&error))?;
         node.cluster().repairs.begin(shard, &finding, node.clock().wall_ms());
         node.cluster().repairs.fills(&new);
+        // Only now: a repair that is seen without its replica would start another one.
+        node.wake.all();
         info!(shard, "recovery: a shard begins empty");
     }
     Ok(())
