@@ -1,4 +1,4 @@
-//! Values with a time to live, in a collection whose partitions move. Each lasts as long as it was meant to, and stays away.
+//! Values with a time to live, in a collection that splits and moves. Each lasts as long as it was meant to, and stays away.
 
 use std::{ops::Range, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 pub(crate) const COLLECTION: &str = "sessions";
-/// The time of a shard without writes may be about a second behind.
+/// A value may expire about a second late.
 const SLACK: Duration = Duration::from_secs(2);
 
 struct Session {
@@ -23,8 +23,8 @@ struct Session {
 }
 
 pub(crate) async fn create(client: &Client) {
-    let settings = wire::CollectionSettings { partitions: 3, ..Default::default() };
-    client.create_collection(COLLECTION, settings).await.unwrap();
+    let settings = wire::CollectionSettings::default();
+    client.create_range_collection(COLLECTION, settings, ["5"]).await.unwrap();
 }
 
 impl Session {
@@ -61,8 +61,11 @@ pub(crate) async fn work(run: &Run) {
     let mut sessions: Vec<Session> = Vec::new();
     for number in (0..).take_while(|_| !run.is_ending()) {
         if sessions.is_empty() || chance::one_in(4) {
-            let (key, ttl, begun) =
-                (format!("session-{number}"), chance::millis(100..20_000), scheduler::now());
+            let (key, ttl, begun) = (
+                format!("{}-{number}", chance::below(10)),
+                chance::millis(100..20_000),
+                scheduler::now(),
+            );
             let put = client.put(Put::new(COLLECTION, key.clone(), "1").ttl(ttl)).await;
             if put.inspect_err(refuse_internal).is_ok() {
                 sessions.push(Session {
@@ -71,6 +74,12 @@ pub(crate) async fn work(run: &Run) {
                     is_gone: false,
                 });
             }
+        } else if chance::one_in(20) {
+            let at = chance::below(10).to_string();
+            let split = client
+                .split_partition(COLLECTION, chance::one_of(&[0, 1, 2]), Some(at.as_bytes()))
+                .await;
+            let _refused = split.inspect_err(refuse_internal);
         } else {
             let drawn = usize::try_from(chance::below(sessions.len() as u64)).unwrap();
             sessions[drawn].check(run, &client).await;

@@ -126,6 +126,16 @@ fn a_stale_backup_from_a_change_of_members_serves() {
 }
 
 #[test]
+fn a_time_to_live_goes_down_in_an_idle_shard() {
+    simulate(SCRIPT, 3, None).unwrap();
+}
+
+#[test]
+fn a_node_without_power_is_replaced() {
+    simulate(SCRIPT, 4, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

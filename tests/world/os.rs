@@ -217,7 +217,12 @@ pub(crate) fn prepare() {
         assert_eq!(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL), 0);
         libc::alarm(RUN_SECONDS_MAX);
         let mut cores = mem::zeroed();
-        libc::CPU_SET(libc::sched_getcpu() as usize, &mut cores);
+        assert_eq!(libc::sched_getaffinity(0, size_of_val(&cores), &raw mut cores), 0);
+        let allowed: Vec<_> =
+            (0..libc::CPU_SETSIZE as usize).filter(|it| libc::CPU_ISSET(*it, &cores)).collect();
+        let core = allowed[crate::seeds::number("PRKDB_SIM_CORE", 0) as usize % allowed.len()];
+        libc::CPU_ZERO(&mut cores);
+        libc::CPU_SET(core, &mut cores);
         assert_eq!(libc::sched_setaffinity(0, size_of_val(&cores), &raw const cores), 0);
     }
     END.set(key).unwrap();

@@ -4,16 +4,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
     ARCHIVE, FAULTS, RECOVERY, WIDE, print, run,
-    seeds::{for_seeds, simulate},
+    seeds::{Planted, for_seeds, simulate},
 };
 
 /// A defect must be found within so many seeds.
 const SEEDS_MAX: u64 = 200;
 
-fn assert_caught(kind: &str, bug: &str, words: &[&str]) {
+fn assert_caught(kind: &str, bug: &str, clients: &str, words: &[&str]) {
     let is_caught = AtomicBool::new(false);
     for_seeds(&(1..SEEDS_MAX + 1), |seed| {
-        if let Err(wrong) = simulate(kind, seed, Some(bug)) {
+        if let Err(wrong) = simulate(kind, seed, Some(Planted { bug, clients })) {
             let is_expected = words.iter().any(|words| wrong.contains(words));
             let (verdict, lines) =
                 (if is_expected { "is caught" } else { "fails otherwise" }, wrong.lines().take(2));
@@ -27,20 +27,21 @@ fn assert_caught(kind: &str, bug: &str, words: &[&str]) {
 
 #[test]
 fn planted_loss_of_acknowledged_writes_is_caught() {
-    assert_caught(FAULTS, run::DISKS_GO_BACK, &["world/keys.rs", "world/streams.rs"]);
+    assert_caught(FAULTS, run::DISKS_GO_BACK, "", &["world/keys.rs", "world/streams.rs"]);
 }
 
 #[test]
 fn planted_recovery_without_a_fence_is_caught() {
-    assert_caught(RECOVERY, "NoFence", &["is not shut out", "has followed a lost node"]);
+    assert_caught(RECOVERY, "NoFence", "", &["is not shut out", "has followed a lost node"]);
 }
 
+/// Each line has the kind of seeds, the defect, the clients of a `wide` seed, and the words of the checks that must see it.
 macro_rules! planted {
-    ($($test:ident: $kind:ident, $bug:literal, $words:expr;)*) => {$(
+    ($($test:ident: $kind:ident, $bug:literal, $clients:literal, $words:expr;)*) => {$(
         #[test]
         #[ignore = "it takes several seeds; tests/long.sh world runs it"]
         fn $test() {
-            assert_caught($kind, $bug, &$words);
+            assert_caught($kind, $bug, $clients, &$words);
         }
     )*};
 }
@@ -57,30 +58,30 @@ const UNHEALTHY: [&str; 3] =
     ["until the cluster is healthy", "until every node is ready", "makes no progress"];
 
 planted! {
-    planted_move_without_a_seal_is_caught: WIDE, "MoveWithoutSeal", WRONG_DATA;
-    planted_read_from_the_old_shard_is_caught: WIDE, "OldShardServes", ["world/keys.rs", "a scan"];
-    planted_part_of_another_route_is_caught: WIDE, "PartOfAnyRoute", ["a scan", "world/streams.rs"];
-    planted_deletion_without_the_leader_is_caught: WIDE, "DeletedUnasked", ["has deleted a replica that votes"];
-    planted_replica_that_serves_early_is_caught: WIDE, "NewReplicaServesEarly", ["a scan", "world/keys.rs"];
-    planted_decision_that_is_not_sent_is_caught: WIDE, "DecidedTakenForComplete", ["once and whole", "transaction is lost", "no Kafka transaction is open"];
-    planted_late_attempt_is_caught: WIDE, "LateAttemptApplied", ["world/names.rs"];
-    planted_new_shard_that_never_begins_again_is_caught: WIDE, "NoNewBeginning", ["until the cluster is set up"];
-    planted_readiness_without_data_is_caught: WIDE, "ReadyWithoutData", UNHEALTHY;
-    planted_replacement_that_takes_a_majority_is_caught: WIDE, "OnlyShardZeroAsked", ["has taken the majority"];
-    planted_votes_in_one_rack_are_caught: WIDE, "RacksOfVotesIgnored", ["should have a majority"];
-    planted_empty_cluster_beside_a_standby_is_caught: WIDE, "CallersIgnored", ["beside a standby with data"];
-    planted_backup_of_mixed_times_is_caught: WIDE, "BackupMixesTimes", ["until the backups are restored", "a scan"];
-    planted_empty_cluster_beside_a_restored_node_is_caught: WIDE, "OpeningTakenForEmpty", ["a restored cluster"];
-    planted_damage_that_is_not_read_elsewhere_is_caught: WIDE, "SilentVoterUnsound", ["a voter has a sound replica"];
-    planted_stale_catalogue_is_caught: WIDE, "StaleCatalog", ["world/names.rs", "a scan"];
-    planted_vote_in_one_shard_is_caught: WIDE, "VoteInOneShard", ["until the cluster is set up"];
-    planted_end_of_another_transaction_is_caught: WIDE, "EndOfAnyNumber", ["world/kafka_transactions.rs"];
-    planted_partition_with_two_owners_is_caught: WIDE, "PartitionGivenTwice", ["two members have partition"];
-    planted_copy_with_a_new_time_to_live_is_caught: WIDE, "CopyRestartsTtl", ["world/expiry.rs"];
-    planted_snapshot_that_replaces_a_vote_is_caught: WIDE, "InstallTakesVote", ["has forgotten a vote"];
-    planted_watch_that_follows_too_late_is_caught: WIDE, "WatchFollowsAfterInitial", ["a watch has a gap", "the watch has every change"];
-    planted_shards_that_never_get_their_voters_are_caught: FAULTS, "LearnersGetNoVote", ["until the cluster is healthy"];
-    planted_recovery_from_the_oldest_log_is_caught: RECOVERY, "OldestLogWins", ["which a survivor had", "the recovery ends"];
-    planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", ["a state that the cluster never had"];
-    planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", ["a sweep has deleted a kept point"];
+    planted_move_without_a_seal_is_caught: WIDE, "MoveWithoutSeal", "keys,streams,table,moves", WRONG_DATA;
+    planted_read_from_the_old_shard_is_caught: WIDE, "OldShardServes", "keys,table,moves", ["world/keys.rs", "a scan"];
+    planted_part_of_another_route_is_caught: WIDE, "PartOfAnyRoute", "table,moves", ["a scan", "world/streams.rs"];
+    planted_deletion_without_the_leader_is_caught: WIDE, "DeletedUnasked", "", ["has deleted a replica that votes"];
+    planted_replica_that_serves_early_is_caught: WIDE, "NewReplicaServesEarly", "table", ["a scan", "world/keys.rs"];
+    planted_decision_that_is_not_sent_is_caught: WIDE, "DecidedTakenForComplete", "kafka_transactions", ["once and whole", "transaction is lost", "no Kafka transaction is open"];
+    planted_late_attempt_is_caught: WIDE, "LateAttemptApplied", "names", ["world/names.rs"];
+    planted_new_shard_that_never_begins_again_is_caught: WIDE, "NoNewBeginning", "", ["until the cluster is set up"];
+    planted_readiness_without_data_is_caught: WIDE, "ReadyWithoutData", "", UNHEALTHY;
+    planted_replacement_that_takes_a_majority_is_caught: WIDE, "OnlyShardZeroAsked", "", ["has taken the majority"];
+    planted_votes_in_one_rack_are_caught: WIDE, "RacksOfVotesIgnored", "", ["should have a majority"];
+    planted_empty_cluster_beside_a_standby_is_caught: WIDE, "CallersIgnored", "backups", ["beside a standby with data"];
+    planted_backup_of_mixed_times_is_caught: WIDE, "BackupMixesTimes", "backups,moves", ["until the backups are restored", "a scan"];
+    planted_empty_cluster_beside_a_restored_node_is_caught: WIDE, "OpeningTakenForEmpty", "backups", ["a restored cluster"];
+    planted_damage_that_is_not_read_elsewhere_is_caught: WIDE, "SilentVoterUnsound", "table", ["a voter has a sound replica"];
+    planted_stale_catalogue_is_caught: WIDE, "StaleCatalog", "names", ["world/names.rs", "a scan"];
+    planted_vote_in_one_shard_is_caught: WIDE, "VoteInOneShard", "", ["until the cluster is set up"];
+    planted_end_of_another_transaction_is_caught: WIDE, "EndOfAnyNumber", "kafka_transactions", ["world/kafka_transactions.rs"];
+    planted_partition_with_two_owners_is_caught: WIDE, "PartitionGivenTwice", "streams", ["two members have partition"];
+    planted_copy_with_a_new_time_to_live_is_caught: WIDE, "CopyRestartsTtl", "expiry,moves", ["world/expiry.rs"];
+    planted_snapshot_that_replaces_a_vote_is_caught: WIDE, "InstallTakesVote", "keys", ["has forgotten a vote"];
+    planted_watch_that_follows_too_late_is_caught: WIDE, "WatchFollowsAfterInitial", "table", ["a watch has a gap", "the watch has every change"];
+    planted_shards_that_never_get_their_voters_are_caught: FAULTS, "LearnersGetNoVote", "", ["until the cluster is healthy"];
+    planted_recovery_from_the_oldest_log_is_caught: RECOVERY, "OldestLogWins", "", ["which a survivor had", "the recovery ends"];
+    planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
+    planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

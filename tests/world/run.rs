@@ -41,7 +41,7 @@ pub(crate) enum Story {
     Disaster,
     /// More kinds of clients, and an outage.
     Wide,
-    /// A fixed story on three nodes.
+    /// A fixed story.
     Script,
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Wide => &[3, 3, 4, 4, 5, 5, 7],
-            Story::Script => &[3],
+            Story::Script => &[scripts::nodes(seed)],
         };
         let hosts = Hosts::draw(counts, archive);
         let run = Run { hosts, archived, counts: RefCell::default(), is_ending: Cell::default() };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Isolation};
+use prkdb_client::{Client, Get, Isolation, Put, Scan, latest::wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -11,16 +11,34 @@ use crate::{
 };
 
 const TIME_MAX: Duration = Duration::from_secs(60);
+/// Longer than a node waits before it looks for a silent member at other addresses.
+const REPLACE_AFTER: Duration = Duration::from_secs(36);
+
+/// Returns how many nodes a script has.
+pub(crate) fn nodes(number: u64) -> u8 {
+    match number {
+        3 => 1,
+        4 => 4,
+        _ => 3,
+    }
+}
 
 pub(crate) async fn live(run: &Run, number: u64) {
     let story = async {
+        if number == 4 {
+            run.hosts
+                .configure(|_, config| (config.replace_after, config.shards) = (REPLACE_AFTER, 1));
+        }
         run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
         operator::await_healthy(run).await;
         operator::create_collections(run).await;
         let client = run.hosts.client(None).await;
         match number {
             1 => transactions_follow_the_leader(run, &client).await,
-            _ => stale_backup_in_a_change_of_members(run, &client).await,
+            2 => stale_backup_in_a_change_of_members(run, &client).await,
+            3 => time_to_live_in_an_idle_shard(&client).await,
+            4 => silent_node_is_replaced(run, &client).await,
+            _ => panic!("there is no script {number}"),
         }
     };
     timeout(TIME_MAX, Box::pin(story)).await.expect("the script ends");
@@ -77,4 +95,25 @@ async fn stale_backup_in_a_change_of_members(run: &Run, client: &Client) {
     backups.take_stale(run, last).await;
     assert_eq!(run.counted("stale_backups"), 1);
     backups.check(run).await;
+}
+
+/// The time that a value has left goes down although nothing is written.
+async fn time_to_live_in_an_idle_shard(client: &Client) {
+    client.put(Put::new("default", "key", "1").ttl(Duration::from_secs(60))).await.unwrap();
+    sleep(Duration::from_millis(5500)).await;
+    let value = client.get(Get::new("default", "key")).await.unwrap().value.unwrap();
+    assert_eq!(value.expires.unwrap().remaining.as_secs(), 54);
+    let row = client.scan(Scan::new("default")).await.unwrap().next_row().await.unwrap().unwrap();
+    assert_eq!(row.ttl_ms.unwrap() / 1000, 54);
+}
+
+/// A machine without power refuses no connection. `--replace-after` counts its whole silence.
+async fn silent_node_is_replaced(run: &Run, client: &Client) {
+    let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 1 };
+    client.latest().rebalance(request).await.unwrap();
+    operator::await_healthy(run).await;
+    let shard = client.latest().list_shards().await.unwrap().shards.swap_remove(1);
+    let silent = shard.replicas.iter().find(|it| !it.is_leader).unwrap().node;
+    run.hosts.kill(silent.try_into().unwrap(), Some(faults::draw_loss()));
+    log::Tail::new().next(&["a replica has moved here shard=1"]).await;
 }

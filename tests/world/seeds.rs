@@ -28,14 +28,42 @@ pub(crate) fn chosen(count: u64) -> Range<u64> {
     first..first + number("PRKDB_SEEDS", count)
 }
 
+/// A defect of `bug.rs`, and the kinds of clients that run with it in a `wide` seed.
+#[derive(Clone, Copy)]
+pub(crate) struct Planted<'a> {
+    pub(crate) bug: &'a str,
+    pub(crate) clients: &'a str,
+}
+
+/// How many seeds run on each core.
+static LOADS: Mutex<BTreeMap<u64, u32>> = Mutex::new(BTreeMap::new());
+
+/// Calls a function with the number of the core that has the fewest seeds. A seed keeps to its core.
+fn on_free_core<T>(run: impl FnOnce(u64) -> T) -> T {
+    let mut loads = LOADS.lock().unwrap();
+    let core = (0..cores()).min_by_key(|core| loads.get(core).copied().unwrap_or(0)).unwrap();
+    *loads.entry(core).or_default() += 1;
+    drop(loads);
+    let result = run(core);
+    *LOADS.lock().unwrap().entry(core).or_default() -= 1;
+    result
+}
+
 /// Runs a seed, perhaps with a planted defect; returns its summary, or what went wrong.
-pub(crate) fn simulate(kind: &str, seed: u64, bug: Option<&str>) -> Result<String, String> {
+pub(crate) fn simulate(
+    kind: &str,
+    seed: u64,
+    planted: Option<Planted<'_>>,
+) -> Result<String, String> {
     let seed = format!("{kind}{seed}");
     let output = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", "one_seed", "--ignored", "--nocapture"]).env("PRKDB_SIM_SEED", &seed);
-    command.envs(bug.map(|name| ("PRKDB_PLANTED_BUG", name)));
-    let status = command.stdout(output.reopen().unwrap()).status().unwrap();
+    command.envs(planted.map(|it| ("PRKDB_PLANTED_BUG", it.bug)));
+    command.envs(planted.map(|it| ("PRKDB_SIM_CLIENTS", it.clients)));
+    command.stdout(output.reopen().unwrap());
+    let status =
+        on_free_core(|core| command.env("PRKDB_SIM_CORE", core.to_string()).status().unwrap());
     let printed = fs::read_to_string(output.path()).unwrap();
     let result =
         printed.rsplit_once(MARK).map_or(status.to_string(), |(_, it)| it.trim().to_owned());

@@ -2,7 +2,10 @@
 
 use std::{cell::Cell, time::Duration};
 
-use futures_util::{FutureExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{LocalBoxFuture, join_all},
+};
 use prkdb_client::{Client, latest::wire};
 use tokio::time::{sleep, timeout};
 
@@ -23,16 +26,18 @@ use crate::{
     transfers::{self, Transfers},
 };
 
-/// The counts that must rise during an outage that leaves every shard its majority.
-const PROGRESS: &[&str] = &[
-    "calls",
-    "records",
-    "commits",
-    "transfers",
-    "kafka_commits",
-    "kafka_transactions",
-    "scans",
-    "watched",
+/// The kinds of clients, each with the counts that must rise during an outage that leaves every shard its majority.
+const CLIENTS: [(&str, &[&str]); 10] = [
+    ("keys", &["calls"]),
+    ("streams", &["records", "commits"]),
+    ("transfers", &["transfers"]),
+    ("kafka_groups", &["kafka_commits"]),
+    ("kafka_transactions", &["kafka_transactions"]),
+    ("table", &["scans", "watched"]),
+    ("expiry", &[]),
+    ("names", &[]),
+    ("backups", &[]),
+    ("moves", &[]),
 ];
 /// The collections whose partitions move, besides those that the operator knows.
 const MOVED: &[&str] = &[
@@ -76,6 +81,21 @@ pub(crate) async fn live(run: &Run) {
         () = limit => panic!("waited in vain until {}", wide.awaited.get()),
     }
     wide.await_that("the backups are restored", wide.backups.check(run)).await;
+}
+
+/// Returns whether a kind of client runs. `PRKDB_SIM_CLIENTS` lists some, which makes a seed quicker; the default is all.
+fn is_chosen(kind: &str) -> bool {
+    let Ok(list) = std::env::var("PRKDB_SIM_CLIENTS") else { return true };
+    let is_known = |name| CLIENTS.iter().any(|(kind, _)| *kind == name);
+    assert!(
+        list.split_terminator(',').all(is_known),
+        "PRKDB_SIM_CLIENTS={list}: choose from {CLIENTS:?}"
+    );
+    list.split(',').any(|name| name == kind)
+}
+
+async fn join_chosen<'a>(clients: impl IntoIterator<Item = (&'a str, LocalBoxFuture<'a, ()>)>) {
+    join_all(clients.into_iter().filter(|(kind, _)| is_chosen(kind)).map(|(_, work)| work)).await;
 }
 
 /// Moves partitions between shards, until the run ends.
@@ -146,8 +166,10 @@ impl Wide {
         network::set_lag_odds(odds);
         faults::cause_some(run, 2 + chance::below(3)).await;
         network::set_lag_odds(None);
-        let returned = outage::happen(run, &self.operator, PROGRESS).await;
-        if let Some(host) = returned {
+        let chosen = CLIENTS.iter().filter(|(kind, _)| is_chosen(kind));
+        let progress: Vec<&str> = chosen.flat_map(|(_, counts)| counts.iter().copied()).collect();
+        let returned = outage::happen(run, &self.operator, &progress).await;
+        if let Some(host) = returned.filter(|_| is_chosen("backups")) {
             self.backups.take_stale(run, host).await;
         }
         faults::cause_some(run, chance::below(2)).await;
@@ -166,33 +188,30 @@ impl Wide {
             transactions: &self.kafka_transactions,
             table: &self.table,
         };
-        join_all([
-            self.operator.work(run).boxed_local(),
-            move_partitions(run).boxed_local(),
-            self.keys.work(run).boxed_local(),
-            self.streams.produce(run).boxed_local(),
-            self.transfers.order(run).boxed_local(),
-            self.kafka_groups.work(run).boxed_local(),
-            self.kafka_transactions.work(run).boxed_local(),
-            self.table.work(run).boxed_local(),
-            expiry::work(run).boxed_local(),
-            names::work(run).boxed_local(),
-            self.backups.work(run, sources).boxed_local(),
-        ])
-        .await;
+        let clients = join_chosen([
+            ("moves", move_partitions(run).boxed_local()),
+            ("keys", self.keys.work(run).boxed_local()),
+            ("streams", self.streams.produce(run).boxed_local()),
+            ("transfers", self.transfers.order(run).boxed_local()),
+            ("kafka_groups", self.kafka_groups.work(run).boxed_local()),
+            ("kafka_transactions", self.kafka_transactions.work(run).boxed_local()),
+            ("table", self.table.work(run).boxed_local()),
+            ("expiry", expiry::work(run).boxed_local()),
+            ("names", names::work(run).boxed_local()),
+            ("backups", self.backups.work(run, sources).boxed_local()),
+        ]);
+        tokio::join!(self.operator.work(run), clients);
     }
 
     /// Runs the clients that go on until they have read everything. Never returns.
     async fn follow(&self, run: &Run) {
-        join_all([
-            self.operator.supervise(run).boxed_local(),
-            disks::watch_deletions(run).boxed_local(),
-            self.streams.follow(run).boxed_local(),
-            self.groups.follow(run).boxed_local(),
-            Transfers::follow(run).boxed_local(),
-            self.table.follow(run).boxed_local(),
-        ])
-        .await;
+        let clients = join_chosen([
+            ("streams", self.streams.follow(run).boxed_local()),
+            ("streams", self.groups.follow(run).boxed_local()),
+            ("transfers", Transfers::follow(run).boxed_local()),
+            ("table", self.table.follow(run).boxed_local()),
+        ]);
+        tokio::join!(self.operator.supervise(run), disks::watch_deletions(run), clients);
     }
 
     async fn check(&self, run: &Run) {

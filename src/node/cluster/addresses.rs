@@ -111,7 +111,10 @@ async fn search_for(
         }
         Err(Unanswered::Silent) => {
             let since = silent_since.unwrap_or_else(Instant::now);
-            node.peers().set_down(member.node_id, since.elapsed() >= PAUSE);
+            // Only an answer ends the state "down". The silence is counted anew after each search.
+            if since.elapsed() >= PAUSE {
+                node.peers().set_down(member.node_id, true);
+            }
             if since.elapsed() < SILENCE_TIME_MAX {
                 return Some(since);
             }

@@ -51,7 +51,7 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
 
 /// Appends the tombstones of the keys that expired first. Returns whether there may be more.
 async fn sweep(node: &Node, handle: &ShardHandle) -> bool {
-    let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
+    let now_ms = handle.now_ms();
     if handle.shard.next_expiry_ms().is_none_or(|next_ms| next_ms > now_ms) {
         return false;
     }

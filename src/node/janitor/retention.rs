@@ -35,7 +35,7 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
             leads = next_check(&mut leading, CHECK_INTERVAL) => if !leads { return },
         }
         // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
-        let now_ms = handle.log_time.now().ms.max(handle.shard.log_time_ms());
+        let now_ms = handle.now_ms();
         let mut due = handle.shard.past_retention(now_ms);
         let together = handle.shard.trim_together(&mut due, node.clock().wall_ms());
         let trims = async {

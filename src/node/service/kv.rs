@@ -170,8 +170,7 @@ pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::Ge
     if route.collection.can_reshape() {
         context.node.check_served(route, handle.number, route.of(key).into_iter())?;
     }
-    let log_time_ms = handle.shard.log_time_ms();
-    let found = found.map(|found| convert::value(found, route, log_time_ms));
+    let found = found.map(|found| convert::value(found, route, || handle.now_ms()));
     Ok(v1::GetReply { found, revision })
 }
 

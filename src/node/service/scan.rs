@@ -40,7 +40,7 @@ pub(super) const PAGE_ROWS: usize = 1000;
 struct Part {
     values: ValueReader,
     rest: KeyRange,
-    log_time_ms: i64,
+    now_ms: i64,
     next: Option<(Vec<u8>, Leaf)>,
 }
 
@@ -137,9 +137,8 @@ pub(super) async fn serve_here(
         revisions
             .push(v1::scan_reply::ShardRevision { shard: number, revision: snapshot.revision });
         let rest = snapshot.range(as_slice(&from), as_slice(&to));
-        let log_time_ms = snapshot.log_time_ms;
         let values = snapshot.values();
-        parts.push(Part { values, rest, log_time_ms, next: None });
+        parts.push(Part { values, rest, now_ms: handle.now_ms(), next: None });
     }
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     if request.count_only {
@@ -212,7 +211,7 @@ impl Scan {
             let Some((key, leaf)) = part.next.take() else { break };
             part.advance(self.order);
             let mut row = row(&self.route, &mut part.values, key, leaf, self.keys_only)?;
-            (row.expires_at_ms, row.ttl_ms) = expiry(leaf.expires_ms, part.log_time_ms);
+            (row.expires_at_ms, row.ttl_ms) = expiry(leaf.expires_ms, || part.now_ms);
             bytes += row.key.len() + row.value.len() + ROW_OVERHEAD_BYTES;
             rows.push_back(row);
             self.left -= 1;

@@ -143,7 +143,7 @@ impl TxnService {
                 return Err(Failure::new(ErrorCode::MessageTooLarge, message));
             }
             let found =
-                found.map(|found| convert::value(found, &route, kept.snapshot.log_time_ms()));
+                found.map(|found| convert::value(found, &route, || kept.snapshot.log_time_ms()));
             items.push(v1::read_txn_reply::Item { found });
         }
         Ok(v1::ReadTxnReply { items })

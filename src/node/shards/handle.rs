@@ -186,6 +186,11 @@ impl ShardHandle {
         }
     }
 
+    /// Returns the shard's time now. That of its last entry stands still while nothing is written.
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.log_time.now().ms.max(self.shard.log_time_ms())
+    }
+
     /// Returns whether consensus has this replica as the leader; it may not take writes yet.
     pub(crate) fn leads_group(&self) -> bool {
         matches!(self.group.leadership(), Leadership::Leading(_))

@@ -105,8 +105,7 @@ pub(super) async fn confirm(node: &Node, term: u64) -> Result<(), Failure> {
 
 /// Returns the time of the metadata shard's log, by which transactions time out.
 pub(super) fn now_ms(node: &Node) -> Result<i64, Failure> {
-    let handle = node.shard(0)?;
-    Ok(handle.log_time.now().ms.max(handle.shard.log_time_ms()))
+    Ok(node.shard(0)?.now_ms())
 }
 
 pub(super) fn cluster(node: &Node) -> u32 {
