@@ -12,11 +12,10 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from lib.nodes import TIME_LIMIT_SECONDS, Cluster, Node, free_addresses
+from lib.nodes import Cluster, Node, free_addresses, wait_until
 
 BINARY = str(Path(sys.argv[1]).resolve())
 FLIGHTS = Path(__file__).resolve().parents[2] / "examples/data/flights.csv.zst"
@@ -26,15 +25,6 @@ SMALL = ("--segment-bytes", "16MiB")
 def attempt(cluster: Cluster, line: str) -> subprocess.CompletedProcess[str]:
     """Runs a command that may fail."""
     return subprocess.run([BINARY, *shlex.split(line)], cwd=cluster.home, env=cluster.env, capture_output=True, text=True)
-
-
-def wait_until(what: str, holds: Callable[[], bool]) -> None:
-    """Waits for a condition, and fails after the time limit."""
-    deadline = time.monotonic() + TIME_LIMIT_SECONDS
-    while not holds():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"FAILED: waited in vain until {what}")
-        time.sleep(0.2)
 
 
 def reasons(cluster: Cluster) -> set[str]:
