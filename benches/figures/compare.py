@@ -2,7 +2,7 @@
 """Measures PrkDB beside Apache Kafka, Valkey, etcd and the bare disk, on loopback.
 
 It fetches and builds what it needs. A run of all comparisons writes the tables and the chart of the README and of
-docs/benchmarks; any other run only prints. It needs a quiet machine, 8 GB of disk, a C compiler, Go, a JDK with
+docs/benchmarks; any other run only prints. It needs a quiet machine, 40 GB of disk, a C compiler, Go, a JDK with
 Maven, and micromamba.
 
 Exit codes: 0 if all went well, 1 if something failed, 2 for wrong options, 130 if interrupted.
@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from comparison import pages, programs, rounds
+from comparison import goals, pages, programs, rounds
 from comparison.catalogue import COMPARISONS
 from comparison.loads import Setup
 from comparison.programs import PROJECT, Failure, say
@@ -30,13 +30,14 @@ SCALE_MIN, SCALE_MAX = 0.01, 1
 def arguments() -> argparse.Namespace:
     """Reads and checks the command line."""
     listed = "".join(f"\n  {name:15}{each.about}: {', '.join(each.sides)}" for name, each in COMPARISONS.items())
-    parser = argparse.ArgumentParser(
-        description=__doc__, epilog=f"comparisons, and their sides:{listed}", formatter_class=argparse.RawTextHelpFormatter
-    )
+    aims = "".join(f"\n  {name:15}{goal.ratios[0].label}" for name, goal in goals.GOALS.items())
+    epilog = f"comparisons, and their sides:{listed}\n\ngoals:{aims}"
+    parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
     add("names", nargs="*", metavar="COMPARISON", help="comparisons to run [default: all]")
+    add("--goals", nargs="*", metavar="GOAL", help="measure only these goals of speed, and print their table [default: all]")
     add("--binary", type=Path, metavar="FILE", help="build of PrkDB [default: build the profile dist]")
-    add("--other", type=Path, metavar="FILE", help="second build, never published; in a run of all, only for the main streams")
+    add("--other", type=Path, metavar="FILE", help="second build, measured in the same rounds and never published")
     add("--rounds", type=int, default=3, metavar="N", help="number of rounds; delay and start have one [default: 3]")
     add("--sides", type=lambda text: text.split(","), default=[], metavar="A,B", help="sides to run [default: all]")
     add("--scale", type=float, default=1, metavar="X", help=f"factor for all times and sizes, from {SCALE_MIN} [default: 1]")
@@ -50,6 +51,12 @@ def arguments() -> argparse.Namespace:
         help="write the docs from saved results; a later file's comparisons win",
     )
     args = parser.parse_args()
+    if args.goals is not None:
+        if args.names or args.sides or args.publish:
+            parser.error("--goals chooses its own comparisons and sides, and publishes nothing")
+        if unknown := [name for name in args.goals if name not in goals.GOALS]:
+            parser.error(f"there is no goal {unknown[0]}: choose from {', '.join(goals.GOALS)}")
+        args.goals = args.goals or list(goals.GOALS)
     if unknown := [name for name in args.names if name not in COMPARISONS]:
         parser.error(f"there is no comparison {unknown[0]}: choose from {', '.join(COMPARISONS)}")
     sides = dict.fromkeys(side for name in args.names or COMPARISONS for side in COMPARISONS[name].sides)
@@ -77,10 +84,13 @@ def publish(files: list[Path]) -> None:
 
 def measure(args: argparse.Namespace) -> None:
     """Runs comparisons, and publishes a run of all."""
-    programs.prepare()
     setup = Setup((args.binary or programs.build_prkdb()).resolve(), args.scale)
     file = args.results or args.dir / f"{datetime.datetime.now():%Y-%m-%d-%H%M%S}.json"
-    plan = rounds.Plan(args.names, args.sides, args.rounds, setup, args.other and args.other.resolve(), file)
+    needed = goals.needed_sides(args.goals or [])
+    plan = rounds.Plan(
+        args.names or list(needed), args.sides, args.rounds, setup, args.other and args.other.resolve(), file, needed
+    )
+    programs.prepare(plan.needs("etcd"))
     args.dir.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=args.dir.resolve()) as folder:
         # All servers keep their data there.
@@ -89,10 +99,14 @@ def measure(args: argparse.Namespace) -> None:
         say(f"the raw results go to {file}")
         failed = rounds.measure(plan, results)
     say(f"== all: {time.monotonic() - began:.0f} s")
-    if args.names or args.sides or args.scale != 1 or failed:
+    if args.goals:
+        print(goals.table(results, args.goals))
+    elif args.names or args.sides or args.scale != 1 or failed:
         print(pages.report(results))
     else:
         publish([file])
+    if failed and args.goals:
+        raise Failure(f"{' '.join(failed)} failed, see above")
     if failed:
         raise Failure(f"{' '.join(failed)} failed, see above. Run them again; `--publish {file} NEW-FILE` joins both runs")
 

@@ -10,7 +10,7 @@ from unittest import mock
 from xml.etree import ElementTree
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from comparison import chart, layout, pages, rounds, servers, tables
+from comparison import chart, goals, layout, pages, rounds, servers, tables
 from comparison.catalogue import COMPARISONS, Comparison
 from comparison.loads import Load, Setup
 from comparison.programs import PROJECT, Failure
@@ -41,9 +41,10 @@ class Cells(unittest.TestCase):
     def test_every_cell_names_sides_that_run(self) -> None:
         """A misspelt name would be published as not measured."""
         cells = [cell for table in layout.TABLES.values() for row in table.rows for cell in row[1:] if cell]
-        for cell in cells + [bar.cell for panel in layout.CHART for bar in panel.bars]:
-            comparison, sides, _ = cell.split()
-            self.assertLessEqual(set(sides.split("/")), set(COMPARISONS[comparison].sides), cell)
+        cells += [bar.cell for panel in layout.CHART for bar in panel.bars]
+        for cell in cells + [ratio.cell for goal in goals.GOALS.values() for ratio in goal.ratios]:
+            for comparison, side, _ in tables.terms(cell):
+                self.assertIn(side, COMPARISONS[comparison].sides, cell)
         for name, table in layout.TABLES.items():
             self.assertEqual({len(row) for row in table.rows}, {len(table.header)}, name)
 
@@ -54,6 +55,45 @@ class Cells(unittest.TestCase):
         widths = [int(bar.attrib["width"]) for bar in picture.findall(".//{*}rect")]
         self.assertEqual(widths, [chart.BAR_WIDTH // 2, chart.BAR_WIDTH, 0])
         self.assertIn("a < b", picture.itertext())
+
+
+class Goals(unittest.TestCase):
+    """The table of the goals, and the loads that they choose."""
+
+    def verdict(self, goal: str, sides: dict[str, Figures]) -> str:
+        """Returns the verdict on one round of the comparison with the goal's name."""
+        results = dataclasses.replace(results_of({}), comparisons={goal: {side: [each] for side, each in sides.items()}})
+        return goals.verdict(goals.GOALS[goal], results)
+
+    def test_both_builds_share_a_peer(self) -> None:
+        """The verdict is on the first build's median."""
+        results = results_of({"prkdb": [80, 95, 200], "prkdb" + OTHER: [40, 50, 60], "valkey": [100, 100, 100]})
+        cells = goals.table(results).splitlines()[-1].split(" | ")[2:]
+        self.assertEqual(cells, ["95.0 / 100", "0.95 (0.80-2.00)", "50.0 / 100", "0.50 (0.40-0.60)", "at least 0.9", "met |"])
+
+    def test_each_build_has_its_own_base(self) -> None:
+        """The second build's leaders are not divided by the first build's single leader."""
+        rates = {"leaders": 10, "three": 20, "leaders" + OTHER: 30, "three" + OTHER: 40}
+        results = dataclasses.replace(results_of({}), comparisons={"put-64": {side: [{"rate": rates[side]}] for side in rates}})
+        self.assertIn("| 10.0 / 20.0 | 0.50 | 30.0 / 40.0 | 0.75 | at least 0.8 | **missed** |", goals.table(results))
+
+    def test_a_goal_with_two_ratios(self) -> None:
+        """Sustained puts need both, and a late consumer needs one. A failed load meets no goal."""
+        early = {"early": {"rate": 100.0, "p99_ms": 1.0}}
+        self.assertEqual(self.verdict("sustained", early | {"late": {"rate": 80, "p99_ms": 2}}), "met")
+        self.assertEqual(self.verdict("sustained", early | {"late": {"rate": 80, "p99_ms": 3}}), "**missed**")
+        self.assertEqual(self.verdict("sustained", early | {"late": {}}), "not measured")
+        both = {"cold": {"read_mb_s": 50.0, "read_disk_mb_s": 55.0}, "cached": {"read_mb_s": 100.0}}
+        self.assertEqual(self.verdict("backlog", both | {"loop": {"read_disk_mb_s": 60}}), "met")
+        self.assertEqual(self.verdict("backlog", both | {"loop": {"read_disk_mb_s": 100}}), "**missed**")
+        self.assertEqual(self.verdict("backlog", both | {"loop": {}}), "not measured")
+
+    def test_only_the_sides_of_the_goals_run(self) -> None:
+        """Two goals of one comparison share its run."""
+        needed = goals.needed_sides(["put-64", "leaders", "get"])
+        plan = rounds.Plan(list(needed), [], 1, Setup(Path(), 1), None, Path(), needed)
+        self.assertEqual(plan.comparisons(), {"get": ["valkey", "prkdb"], "put-64": ["valkey", "prkdb", "three", "leaders"]})
+        self.assertFalse(plan.needs("etcd") or plan.needs("kafka"))
 
 
 class DirectWrites(unittest.TestCase):
@@ -109,6 +149,20 @@ class Pages(unittest.TestCase):
         self.assertNotRegex("".join(after.values()), "7,650,000|7654321")
         pages.publish(Results.read(self.project / pages.RESULTS_FILE), self.project)
         self.assertEqual(self.files(), after)
+
+    def test_the_pages_are_those_of_the_saved_results(self) -> None:
+        """Nobody has edited a generated table, and no new comparison changes one."""
+        pages.publish(Results.read(PROJECT / pages.RESULTS_FILE), self.project)
+        for page in [*pages.PAGES, pages.CHART_FILE]:
+            self.assertEqual((self.project / page).read_text(), (PROJECT / page).read_text(), page)
+
+    def test_the_readme_gets_the_pairs_once_they_are_measured(self) -> None:
+        """It then sets no stream beside 64 connections."""
+        rates = {"prkdb": 111, "connections": 222, "valkey": 333, "pipeline": 444}
+        results = dataclasses.replace(results_of({}), comparisons={"put-64": {side: [{"rate": rates[side]}] for side in rates}})
+        pages.publish(results, self.project)
+        self.assertRegex((self.project / "README.md").read_text(), r"\| 222 \| \| \| 333 \| \|\n.*\| 111 \| \| \| 444 \|")
+        self.assertNotIn(">111<", (self.project / pages.CHART_FILE).read_text())
 
     def test_a_refusal_changes_nothing(self) -> None:
         """Shortened loads are refused, and so is a table whose end marker is lost."""

@@ -5,15 +5,19 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from . import disk, loads
-from .loads import Load, Setup
+from . import backlog, disk, loads
+from .loads import HEADLINE_SECONDS, Load, Setup
 from .results import Figures
 
 STREAM_BYTES = 2 << 30
-# Each of three nodes stores them.
-CLUSTER_BYTES = 512 << 20
+NEIGHBOUR_BYTES = 10 * 10**9
+# The loop with O_DIRECT is so fast that a longer one would fill the disk.
+DIRECT_LOOP_SECONDS = 5
+PARTITIONS_SECONDS = 60
+# Longest warm-up of Kafka before a comparison.
+WARMUP_SECONDS_MAX = 5
 # Sides that are PrkDB with its defaults. `--other` repeats only these, since an older build may lack an option.
-OWN_SIDES = ["prkdb", "calls", "three", "leaders"]
+OWN_SIDES = ["prkdb", "calls", "connections", "three", "leaders", "cached", "cold", "early", "late"]
 
 
 @dataclass(frozen=True)
@@ -26,8 +30,8 @@ class Comparison:
     brokers: int = 0
     # It takes too long for several rounds.
     has_one_round: bool = False
-    # Even in a run of all comparisons, `--other` repeats the side `prkdb`.
-    always_has_other: bool = False
+    # The warm-up of the brokers, in place of the side `kafka`.
+    warm_up: Load | None = None
 
 
 def direct_writes(load: Load) -> Load:
@@ -56,6 +60,8 @@ def keys(about: str, operation: str, clients: int) -> Comparison:
     }
     if clients > 1:
         sides |= {
+            "connections": partial(loads.prkdb_connections, operation, clients),
+            "pipeline": partial(loads.valkey_keys, operation, 1, pipeline=clients),
             "three": partial(own, nodes=3),
             "leaders": partial(own, nodes=3, shards=3),
             "etcd-three": partial(etcd, members=3),
@@ -71,7 +77,8 @@ def beside_kafka(load: Callable[[str, Setup], Figures], *systems: str) -> dict[s
 def franz_go(about: str, partitions: int, seconds: float, options: str, nodes: int = 1) -> Comparison:
     """Compares a load through Kafka's protocol."""
     sides = beside_kafka(partial(loads.franz_go, partitions, seconds, options, nodes), "kafka-cache")
-    return Comparison(about, sides, brokers=nodes, always_has_other=partitions > 1)
+    warm_up = partial(loads.franz_go, partitions, min(seconds, WARMUP_SECONDS_MAX), options, nodes, "kafka")
+    return Comparison(about, sides, brokers=nodes, warm_up=warm_up)
 
 
 def commits(about: str, clients: int) -> Comparison:
@@ -80,9 +87,21 @@ def commits(about: str, clients: int) -> Comparison:
     return Comparison(about, sides, brokers=1)
 
 
-def fast_loop(flags: int, setup: Setup) -> Figures:
-    """Writes as many bytes as `produce` does."""
-    return disk.fast_loop(int(STREAM_BYTES * setup.scale), flags)
+def sustained(about: str, cleanup: str) -> Comparison:
+    """Compares the first ten seconds of random puts with their fifth minute."""
+    return Comparison(
+        about, {"early": partial(loads.sustained, cleanup, 0, 10), "late": partial(loads.sustained, cleanup, 240, 60)}
+    )
+
+
+def fast_loop(seconds: float, flags: int, setup: Setup) -> Figures:
+    """Writes as fast as the disk syncs."""
+    return disk.fast_loop(seconds * setup.scale, flags)
+
+
+def read_loop(setup: Setup) -> Figures:
+    """Reads as many bytes as the consumer of `backlog` does."""
+    return disk.read_loop(int(STREAM_BYTES * setup.scale))
 
 
 def paced_loop(setup: Setup) -> Figures:
@@ -92,6 +111,8 @@ def paced_loop(setup: Setup) -> Figures:
 
 
 WAITING = "-producers 64 -one-by-one -linger 0s"
+PACED = "-size 1024 -producers 16 -rate 10000 -linger 1ms"
+LARGE = "-size 1024 -producers 4"
 JVM_WARMUP_SECONDS = 10
 
 
@@ -103,14 +124,25 @@ def warm_up_jvm(brokers: int, setup: Setup) -> Figures:
 PRODUCE = Comparison(
     "PrkDB's own producer, on one node and on three",
     {
-        "loop": partial(fast_loop, 0),
-        "direct": partial(fast_loop, os.O_DIRECT),
-        "prkdb": partial(loads.produce, STREAM_BYTES),
-        "three": partial(loads.produce, CLUSTER_BYTES, nodes=3),
+        "loop": partial(fast_loop, HEADLINE_SECONDS, 0),
+        "direct": partial(fast_loop, DIRECT_LOOP_SECONDS, os.O_DIRECT),
+        "prkdb": loads.produce,
+        "three": partial(loads.produce, nodes=3),
     },
-    always_has_other=True,
 )
-CONSUME = Comparison("PrkDB's own consumer", {"prkdb": partial(loads.consume, STREAM_BYTES)}, always_has_other=True)
+CONSUME = Comparison("PrkDB's own consumer", {"prkdb": partial(loads.consume, STREAM_BYTES)})
+BACKLOG = Comparison(
+    "a consumer that reads from memory, and from the disk",
+    {
+        "cached": partial(backlog.consume, STREAM_BYTES, False),
+        "cold": partial(backlog.consume, STREAM_BYTES, True),
+        "loop": read_loop,
+    },
+)
+NEIGHBOUR = Comparison(
+    "a producer beside a consumer that reads 10 GB from the disk",
+    {"prkdb": partial(backlog.produce_beside_consumer, NEIGHBOUR_BYTES)},
+)
 
 # Neighbours with the same number of brokers share them.
 COMPARISONS = {
@@ -118,14 +150,18 @@ COMPARISONS = {
     "get": keys("gets of one client", "get", 1),
     "put-64": keys("puts of 64 clients, on one node and on three", "put", 64),
     "get-64": keys("gets of 64 clients, on one node and on three", "get", 64),
+    "sustained": sustained("five minutes of puts on five million keys", "keep"),
+    "compacted": sustained("the same in a compacted collection", "compact"),
     "produce": also_direct(PRODUCE, "prkdb", "three"),
     "consume": also_direct(CONSUME, "prkdb"),
+    "backlog": BACKLOG,
+    "neighbour": NEIGHBOUR,
     "delay": Comparison("from due to consumed at 125 MB/s", {"prkdb": loads.delay, "loop": paced_loop}, has_one_round=True),
     "start": Comparison("time to start, and idle memory", beside_kafka(loads.start), has_one_round=True),
-    "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, 2, WAITING),
+    "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, HEADLINE_SECONDS, WAITING),
     "waiting": franz_go("one Kafka producer that waits for each answer", 1, 1.5, "-one-by-one -linger 0s"),
-    "partitions": franz_go("10 MB/s into 100 partitions", 100, 2, "-size 1024 -producers 16 -rate 10000 -linger 1ms"),
-    "batches": also_direct(franz_go("four Kafka producers with large batches", 16, 2.5, "-size 1024 -producers 4"), "prkdb"),
+    "partitions": franz_go("10 MB/s into 100 partitions", 100, PARTITIONS_SECONDS, PACED),
+    "batches": also_direct(franz_go("four Kafka producers with large batches", 16, HEADLINE_SECONDS, LARGE), "prkdb"),
     "librdkafka": Comparison("small records through librdkafka", beside_kafka(loads.librdkafka), brokers=1),
     "commit-8": commits("transactions of 8 clients", 8),
     "commit": commits("transactions of one client", 1),

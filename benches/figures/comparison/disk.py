@@ -1,4 +1,4 @@
-"""Loops of writes and syncs without a database: the limits of the disk."""
+"""Loops of writes, syncs and reads without a database: the limits of the disk."""
 
 import contextlib
 import mmap
@@ -23,17 +23,45 @@ def write_synced(descriptor: int, data: bytes | mmap.mmap) -> None:
     os.fdatasync(descriptor)
 
 
-def fast_loop(size: int, flags: int) -> Figures:
-    """Writes a new file as fast as the disk syncs it."""
-    writes = max(1, size // WRITE_BYTES)
+def evict(path: Path) -> None:
+    """Removes a file from the page cache, except for the pages that a process has mapped."""
+    with path.open("rb") as file:
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def read(path: Path, flags: int = 0) -> None:
+    """Reads a whole file: into the page cache, unless the flags have O_DIRECT."""
+    with mmap.mmap(-1, WRITE_BYTES) as buffer, open(os.open(path, os.O_RDONLY | flags), "rb", buffering=0) as file:
+        while file.readinto(buffer):
+            pass
+
+
+def read_loop(size: int) -> Figures:
+    """Reads a file from the disk into one buffer, past the page cache."""
+    writes, data = max(1, size // WRITE_BYTES), os.urandom(WRITE_BYTES)
+    with tempfile.TemporaryDirectory() as home:
+        path = Path(home, "file")
+        with path.open("wb") as file:
+            file.writelines(data for _ in range(writes))
+        evict(path)
+        began = time.monotonic()
+        read(path, os.O_DIRECT)
+        return {"read_disk_mb_s": writes * WRITE_BYTES / 1e6 / (time.monotonic() - began)}
+
+
+def fast_loop(seconds: float, flags: int) -> Figures:
+    """Writes a new file for this time, as fast as the disk syncs it."""
+    writes = 0
     # O_DIRECT needs aligned memory.
     with tempfile.TemporaryDirectory() as home, mmap.mmap(-1, WRITE_BYTES) as data:
         data.write(os.urandom(WRITE_BYTES))
         descriptor = os.open(Path(home, "file"), os.O_WRONLY | os.O_CREAT | flags)
         try:
             began, used = time.monotonic(), time.process_time()
-            for _ in range(writes):
+            while not writes or time.monotonic() - began < seconds:
                 write_synced(descriptor, data)
+                writes += 1
             seconds, used = time.monotonic() - began, time.process_time() - used
         finally:
             os.close(descriptor)

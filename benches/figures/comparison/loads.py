@@ -8,6 +8,8 @@ import contextlib
 import csv
 import json
 import os
+import statistics
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -23,11 +25,18 @@ from .results import Figures
 from .servers import Servers
 
 KEYS, VALUE_BYTES = 10_000, 100
-KEYS_SECONDS, WARMUP_SECONDS, COMMIT_SECONDS = 1.5, 0.3, 1.5
+# A load of the README lasts long enough to include new segments and checkpoints.
+HEADLINE_SECONDS = 20
+WARMUP_SECONDS, COMMIT_SECONDS = 0.3, 1.5
+SUSTAINED_KEYS, SUSTAINED_CLIENTS = 5_000_000, 64
+# Time in which a collection of `prkdb bench` gets other settings.
+ALTER_SECONDS = 0.5
 DELAY_SECONDS, DELAY_BATCHES_PER_SECOND, DELAY_KEPT_BYTES = 60, 125, 2 << 30
 BATCH_RECORDS = 10_000
 # A batch of such records in the log.
 BATCH_BYTES = BATCH_RECORDS * (VALUE_BYTES + 10)
+# Bytes in the log for each byte of such values, with the headers of records, batches and entries.
+FRAMING = 1.102
 LIBRDKAFKA_RECORDS = 2_000_000
 SAMPLE_SECONDS = 0.1
 
@@ -72,45 +81,99 @@ def bench(cluster: Cluster, line: str) -> Figures:
     return rate | {f"{name}_ms": figure["latency_us"][name] / 1e3 for name in ("p50", "p99", "max") if figure["latency_us"]}
 
 
+def bench_altered(cluster: Cluster, line: str, settings: str) -> Figures:
+    """Runs `prkdb bench`, whose collection gets other settings during the warm-up."""
+    has_ended = threading.Event()
+
+    def alter() -> None:
+        while not has_ended.is_set():
+            collections = json.loads(cluster.run("collection list --internal -o json"))["items"]
+            if names := [each["name"] for each in collections if each["name"].startswith("__bench_")]:
+                cluster.run(f"collection alter {names[0]} {settings} --yes")
+                return
+        raise Failure(f"prkdb bench {line}: it ended before its collection got {settings}")
+
+    # The bench runs in this thread, so that a signal ends it.
+    with ThreadPoolExecutor(1) as pool:
+        altered = pool.submit(alter)
+        try:
+            figures = bench(cluster, line)
+        finally:
+            has_ended.set()
+        altered.result()
+    return figures
+
+
 def prkdb_keys(operation: str, clients: int, setup: Setup, nodes: int = 1, shards: int = 1, options: str = "") -> Figures:
     """Puts or gets single keys."""
-    times = f"--duration {setup.duration(KEYS_SECONDS)} --warmup {setup.duration(WARMUP_SECONDS)}"
+    times = f"--duration {setup.duration(HEADLINE_SECONDS)} --warmup {setup.duration(WARMUP_SECONDS)}"
     with setup.prkdb(nodes, shards) as (cluster, _):
         return bench(cluster, f"{operation} --clients {clients} --keyspace {KEYS} --value-size {VALUE_BYTES} {times} {options}")
 
 
-def valkey_keys(operation: str, clients: int, setup: Setup) -> Figures:
+def prkdb_connections(operation: str, clients: int, setup: Setup) -> Figures:
+    """Puts or gets single keys over a connection for each client."""
+    times = ["-duration", setup.duration(HEADLINE_SECONDS), "-warmup", setup.duration(WARMUP_SECONDS)]
+    with setup.prkdb() as (cluster, _):
+        cluster.run("collection create keys")
+        sizes = ["-clients", clients, "-keyspace", KEYS, "-valsize", VALUE_BYTES]
+        return client("connections", operation, "-server", cluster.addresses[0], "-collection", "keys", *sizes, *times)
+
+
+def sustained(cleanup: str, after_seconds: float, seconds: float, setup: Setup) -> Figures:
+    """Puts random keys into a new node, and measures a part of the time. `cleaned_mb` is of the whole time."""
+    warmup = round(max(ALTER_SECONDS, after_seconds * setup.scale) * 1000)
+    sizes = f"--clients {SUSTAINED_CLIENTS} --keyspace {int(SUSTAINED_KEYS * setup.scale)} --value-size {VALUE_BYTES}"
+    line = f"put {sizes} --warmup {warmup}ms --duration {setup.duration(seconds)}"
+    with setup.prkdb() as (cluster, _):
+        figures = bench(cluster, line) if cleanup == "keep" else bench_altered(cluster, line, f"--cleanup {cleanup}")
+        return figures | {"cleaned_mb": cluster.nodes[0].metric("prkdb_cleaned_bytes_total") / 1e6}
+
+
+def valkey_keys(operation: str, clients: int, setup: Setup, pipeline: int = 1) -> Figures:
     """Sets or gets single keys with Valkey's own benchmark, after it has set every key."""
     with servers.valkey() as valkey:
         host, port = valkey.addresses[0].split(":")
         benchmark = [CONDA / "bin/valkey-benchmark", "-h", host, "-p", port, "-d", VALUE_BYTES, "-r", KEYS, "--csv"]
         run(*benchmark, "-t", "set", "-c", 64, "-n", KEYS, "--sequential")
         # It takes whole seconds only.
-        test, seconds = "set" if operation == "put" else "get", max(1, round(KEYS_SECONDS * setup.scale))
-        row = next(csv.DictReader(run(*benchmark, "-t", test, "-c", clients, "--duration", seconds).splitlines()))
+        test, seconds = "set" if operation == "put" else "get", max(1, round(HEADLINE_SECONDS * setup.scale))
+        printed = run(*benchmark, "-t", test, "-c", clients, "-P", pipeline, "--duration", seconds)
+    row = next(csv.DictReader(printed.splitlines()))
     return {"rate": float(row["rps"]), "p50_ms": float(row["p50_latency_ms"]), "p99_ms": float(row["p99_latency_ms"])}
 
 
 def etcd_keys(operation: str, clients: int, setup: Setup, members: int = 1) -> Figures:
     """Puts or gets single keys with etcd's Go client."""
-    times = ["-duration", setup.duration(KEYS_SECONDS), "-warmup", setup.duration(WARMUP_SECONDS)]
+    times = ["-duration", setup.duration(HEADLINE_SECONDS), "-warmup", setup.duration(WARMUP_SECONDS)]
     with servers.etcd(members) as etcd:
         sizes = ["-clients", clients, "-keyspace", KEYS, "-valsize", VALUE_BYTES]
         return client("etcd", operation, "-endpoints", ",".join(etcd.addresses), *sizes, *times)
 
 
-def produce(size: int, setup: Setup, nodes: int = 1) -> Figures:
+def produce(setup: Setup, nodes: int = 1) -> Figures:
     """Produces with PrkDB's own client. `disk_mb_s` counts the records' framing too."""
-    size = int(size * setup.scale)
     with setup.prkdb(nodes) as (cluster, running):
         used = running.cpu_seconds()
-        rate = bench(cluster, f"produce --bytes {size}")["mb_s"]
+        rate = bench(cluster, f"produce --warmup 0s --duration {setup.duration(HEADLINE_SECONDS)}")["mb_s"]
         used = running.cpu_seconds() - used
         appended = max(node.metric("prkdb_append_bytes_total") for node in cluster.nodes)
-    return {"mb_s": rate, "disk_mb_s": rate * appended / size, "cpu_s_gb": used / size * 1e9}
+    # The report of `bench` has no total, so the bytes of the values follow from those of the log.
+    return {"mb_s": rate, "disk_mb_s": rate * FRAMING, "cpu_s_gb": used / (appended / FRAMING) * 1e9}
 
 
 def consume(size: int, setup: Setup) -> Figures:
+    """Consumes from one new node after the other, until the reading has lasted long enough. More bytes would leave memory."""
+    passes: list[Figures] = []
+    while sum(size * setup.scale / 1e6 / each["read_mb_s"] for each in passes) < HEADLINE_SECONDS * setup.scale:
+        passes.append(consume_once(size, setup))
+    figures = {"read_mb_s": statistics.harmonic_mean([each["read_mb_s"] for each in passes])}
+    if used := [each["read_cpu_s_gb"] for each in passes if "read_cpu_s_gb" in each]:
+        figures["read_cpu_s_gb"] = statistics.mean(used)
+    return figures
+
+
+def consume_once(size: int, setup: Setup) -> Figures:
     """Consumes with PrkDB's own client.
 
     `bench consume` produces first, so the processor time is that between two samples that were taken while it read.
@@ -132,15 +195,8 @@ def consume(size: int, setup: Setup) -> Figures:
 def delay(setup: Setup) -> Figures:
     """Measures from when a batch is due until a consumer has it, while the node removes old segments."""
     line = f"consume --rate {DELAY_BATCHES_PER_SECOND * BATCH_RECORDS} --duration {setup.duration(DELAY_SECONDS)}"
-    with ThreadPoolExecutor(1) as pool, setup.prkdb() as (cluster, _):
-        measured = pool.submit(bench, cluster, line)
-        # The collection gets its retention during the warm-up.
-        while not measured.done():
-            collections = json.loads(cluster.run("collection list --internal -o json"))["items"]
-            if names := [each["name"] for each in collections if each["name"].startswith("__bench_")]:
-                cluster.run(f"collection alter {names[0]} --retention {int(DELAY_KEPT_BYTES * setup.scale)}B --yes")
-                break
-        return measured.result()
+    with setup.prkdb() as (cluster, _):
+        return bench_altered(cluster, line, f"--retention {int(DELAY_KEPT_BYTES * setup.scale)}B")
 
 
 @dataclass(frozen=True)

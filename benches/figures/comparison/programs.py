@@ -16,7 +16,7 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "prkd
 BIN, JARS, CONDA = CACHE / "bin", CACHE / "jars", CACHE / "conda"
 CONDA_PACKAGES = ["valkey-server=9.1", "librdkafka=2.14"]
 NEEDED = ["cc", "go", "java", "micromamba", "mvn"]
-LOAD_SECONDS_MAX = 120
+LOAD_SECONDS_MAX = 600
 BUILD_SECONDS_MAX = 3600
 
 
@@ -57,7 +57,7 @@ def fetch_conda() -> None:
     fetch_once(CONDA, " ".join(CONDA_PACKAGES), *create, *CONDA_PACKAGES)
 
 
-def prepare() -> None:
+def prepare(needs_etcd: bool) -> None:
     """Puts the peers and the clients into the cache. Go compiles only what has changed."""
     if missing := [name for name in NEEDED if not shutil.which(name)]:
         raise Failure(f"cannot fetch and build the peers: install {', '.join(missing)}")
@@ -66,10 +66,11 @@ def prepare() -> None:
     pom = CLIENTS / "pom.xml"
     copy = ["mvn", "-q", "-B", "-f", pom, "dependency:copy-dependencies", "-DincludeScope=runtime"]
     fetch_once(JARS, pom.read_text(), *copy, f"-DoutputDirectory={JARS}")
-    say("building etcd and the load clients")
+    say(f"building the load clients{' and etcd' * needs_etcd}")
     go = ["go", "build", "-C", CLIENTS, "-buildvcs=false", "-o"]
-    run(*go, BIN, "./commit", "./etcd", "./kafka", seconds=BUILD_SECONDS_MAX)
-    run(*go, BIN / "etcd-server", "go.etcd.io/etcd/server/v3", seconds=BUILD_SECONDS_MAX)
+    run(*go, BIN, "./commit", "./connections", "./kafka", *["./etcd"] * needs_etcd, seconds=BUILD_SECONDS_MAX)
+    if needs_etcd:
+        run(*go, BIN / "etcd-server", "go.etcd.io/etcd/server/v3", seconds=BUILD_SECONDS_MAX)
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         # A rename replaces the program even while another run uses it.
         built, library = Path(folder, "rk"), [f"-I{CONDA}/include", f"-L{CONDA}/lib", f"-Wl,-rpath,{CONDA}/lib", "-lrdkafka"]
@@ -92,7 +93,7 @@ def versions() -> dict[str, str]:
         "Apache Kafka": next(JARS.glob("kafka-clients-*.jar")).name,
         "Java": run("java", "--version"),
         "Valkey": run(CONDA / "bin/valkey-server", "--version"),
-        "etcd": run(BIN / "etcd-server", "--version"),
+        "etcd": run("go", "list", "-C", CLIENTS, "-m", "-f", "{{.Version}}", "go.etcd.io/etcd/server/v3"),
         "franz-go": run("go", "list", "-C", CLIENTS, "-m", "github.com/twmb/franz-go"),
         "librdkafka": run(BIN / "rk", "version"),
     }

@@ -35,6 +35,17 @@ class Plan:
     setup: Setup
     other: Path | None
     file: Path
+    # Sides of single comparisons, in place of `sides`.
+    sides_of: dict[str, set[str]] = dataclasses.field(default_factory=dict)
+
+    def comparisons(self) -> dict[str, list[str]]:
+        """Returns the comparisons to run, with their sides."""
+        wanted = {name: self.sides_of.get(name, self.sides) for name in COMPARISONS if name in self.names or not self.names}
+        return {name: [side for side in COMPARISONS[name].sides if side in sides or not sides] for name, sides in wanted.items()}
+
+    def needs(self, system: str) -> bool:
+        """Returns whether any side runs this peer."""
+        return any(side.startswith(system) for sides in self.comparisons().values() for side in sides)
 
 
 def new_results(setup: Setup, is_built: bool) -> Results:
@@ -95,14 +106,13 @@ def compare(name: str, plan: Plan, setup: Setup, results: Results) -> None:
     """Runs all rounds of one comparison, every second one in reverse order, and saves the results after each load."""
     comparison, began = COMPARISONS[name], time.monotonic()
     turns = []
-    for side, load in comparison.sides.items():
-        if side in plan.sides or not plan.sides:
-            turns.append((side, load, setup))
-            if plan.other and side in OWN_SIDES and (plan.names or (comparison.always_has_other and side == "prkdb")):
-                turns.append((side + OTHER, load, dataclasses.replace(setup, binary=plan.other)))
+    for side in plan.comparisons()[name]:
+        turns.append((side, comparison.sides[side], setup))
+        if plan.other and side in OWN_SIDES:
+            turns.append((side + OTHER, comparison.sides[side], dataclasses.replace(setup, binary=plan.other)))
     if setup.brokers:
         # The side without syncs runs no other code of the broker.
-        attempt(f"{name}, warm-up, kafka", comparison.sides["kafka"], setup)
+        attempt(f"{name}, warm-up, kafka", comparison.warm_up or comparison.sides["kafka"], setup)
     sides = results.comparisons[name] = {side: [] for side, _, _ in turns}
     for number in range(1 if comparison.has_one_round else plan.rounds):
         for side, load, own_setup in turns[:: (-1) ** number]:
@@ -113,12 +123,10 @@ def compare(name: str, plan: Plan, setup: Setup, results: Results) -> None:
 
 def measure(plan: Plan, results: Results) -> list[str]:
     """Runs the plan, and returns the comparisons in which a load failed."""
-    names = [name for name in COMPARISONS if name in plan.names or not plan.names]
-    needs_kafka = not plan.sides or any(side.startswith("kafka") for side in plan.sides)
-    for count, neighbours in itertools.groupby(names, lambda name: COMPARISONS[name].brokers):
+    for count, neighbours in itertools.groupby(plan.comparisons(), lambda name: COMPARISONS[name].brokers):
         with contextlib.ExitStack() as stack:
             setup = plan.setup
-            if count and needs_kafka:
+            if count and plan.needs("kafka"):
                 try:
                     setup = dataclasses.replace(setup, brokers=stack.enter_context(servers.kafka(count)))
                     attempt("Kafka, warm-up", functools.partial(warm_up_jvm, count), setup)

@@ -1,6 +1,7 @@
 """Turns results into Markdown tables.
 
-A cell is written as `COMPARISON SIDE FIGURE`. `COMPARISON SIDE/SIDE FIGURE` is the ratio of two sides, taken round by round.
+A cell is written as `COMPARISON SIDE FIGURE`. `COMPARISON SIDE/SIDE FIGURE` is the ratio of two sides, taken round by round,
+and `COMPARISON SIDE FIGURE/FIGURE` that of two figures of one side.
 """
 
 import statistics
@@ -9,6 +10,7 @@ from dataclasses import dataclass
 from .results import OTHER, Results
 
 NOT_MEASURED = "not measured"
+NOT_IN_RUN = "The published run has no figures of this load.\n"
 
 
 @dataclass(frozen=True)
@@ -18,14 +20,20 @@ class Table:
     header: list[str]
     rows: list[list[str]]
     has_ranges: bool = True
+    # Saved results may be older than one of its sides. A sentence then replaces the table.
+    is_optional: bool = False
+
+
+def terms(cell: str) -> list[tuple[str, str, str]]:
+    """Returns the comparison, the side and the figure of a cell; of a ratio, those of its dividend and its divisor."""
+    comparison, sides, figures = cell.split()
+    return [(comparison, side, figure) for side in sides.split("/") for figure in figures.split("/")]
 
 
 def values(results: Results, cell: str) -> list[float]:
     """Returns a cell's value in each round that has one."""
-    comparison, sides, figure = cell.split()
-    side, _, base = sides.partition("/")
-    own = results.rounds(comparison, side, figure)
-    return ratios(own, results.rounds(comparison, base, figure)) if base else [value for value in own if value is not None]
+    own, *base = (results.rounds(*term) for term in terms(cell))
+    return ratios(own, *base) if base else [value for value in own if value is not None]
 
 
 def ratios(own: list[float | None], base: list[float | None]) -> list[float]:
@@ -55,11 +63,19 @@ def markdown(header: list[str], rows: list[list[str]]) -> str:
     return "\n".join([lines[0], "|---" * len(header) + "|", *lines[1:]]) + "\n"
 
 
+def has_run(table: Table, results: Results) -> bool:
+    """Returns whether the run included every side of a table."""
+    cells = [cell for _, *cells in table.rows for cell in cells if cell]
+    return all(side in results.comparisons.get(name, {}) for cell in cells for name, side, _ in terms(cell))
+
+
 def render(table: Table, results: Results, only_measured: bool = False) -> str:
     """Fills in a table. With `only_measured`, it leaves out the rows without any figure, and a table without rows."""
     rows = [
         [label, *(cell and spread(values(results, cell), table.has_ranges) for cell in cells)] for label, *cells in table.rows
     ]
+    if table.is_optional and not only_measured and not has_run(table, results):
+        return NOT_IN_RUN
     if only_measured:
         rows = [row for row in rows if set(row[1:]) - {"", NOT_MEASURED}]
     return markdown(table.header, rows) if rows else ""
