@@ -1,27 +1,35 @@
 #!/usr/bin/env python3
 """Upgrades a cluster node by node while clients write, and says whether anything was lost.
 
-usage: upgrade_check.py OLD-BINARY NEW-BINARY [--writers 4]
+Nodes of the old binary start on this machine. As docs/guide/service.md says, the check creates a backup, and then restarts one
+node after the other with the new binary, each as soon as `prkdb status` ends with 0. Meanwhile clients of both binaries put,
+delete and read keys of their own, and produce events.
 
-Three nodes of the old binary start on this machine. One after the other is stopped and started again with the new one, while
-clients of both binaries put, delete and read keys of their own and produce events. It fails where a read differs from what
-was acknowledged, an event is missing or doubled, or a node ends by itself.
+It fails if a read differs from what was acknowledged, an event is missing or doubled, a node ends by itself, a shard has
+other replicas than were asked for, or the cluster does not end healthy at the level of the new binary.
 """
 
 import argparse
+import json
 import os
 import random
+import re
 import subprocess
 import sys
 import threading
 import time
 from collections import Counter
 from pathlib import Path
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
-from lib.nodes import Cluster
+from lib.nodes import Cluster, Node, expect, wait_until
 
 KEYS_OF_WRITER = 20
+EVENTS_OF_CALL = 50
+# Written once, by the old binary, before the shards are spread.
+RESTING = {f"resting-{number}": f"value-{number}" for number in range(10_000)}
+PARTITIONS = 8
 BETWEEN_SECONDS = 5
 NOT_FOUND = 3
 
@@ -33,8 +41,9 @@ class Writer(threading.Thread):
         super().__init__()
         self.name, self.binary, self.servers = name, binary, servers
         self.is_over = False
-        self.calls = 0
-        self.unknown = 0
+        self.counts: Counter[str] = Counter()
+        self.longest_seconds = 0.0
+        self.failed: list[str] = []
         self.wrong: list[str] = []
         # What a key may have: more than one value after a write whose outcome is unknown.
         self.may_have: dict[str, set[str | None]] = {}
@@ -43,40 +52,50 @@ class Writer(threading.Thread):
 
     def call(self, *words: str, stdin: str = "") -> tuple[int, str]:
         """Runs a command; returns its exit code and what it printed."""
-        self.calls += 1
-        command = [self.binary, "--server", self.servers, "--timeout", "10s", *words]
+        command, began = [self.binary, "--server", self.servers, "--timeout", "10s", *words], time.monotonic()
         done = subprocess.run(command, input=stdin, text=True, capture_output=True)
+        self.counts["calls"] += 1
+        self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+        if done.returncode not in (0, NOT_FOUND):
+            self.failed.append(f"{self.name}: {' '.join(words)}: exit code {done.returncode}: {done.stderr.strip()}")
         return done.returncode, done.stdout.removesuffix("\n")
 
     def write(self, key: str, value: str | None) -> None:
         """Puts or deletes a key."""
         words = ["delete", key] if value is None else ["put", key, value]
-        code, _ = self.call(*words)
+        code, _ = self.call(*words, "-c", "keys")
         if code == 0 or (value is None and code == NOT_FOUND):
             if code == NOT_FOUND and None not in self.may_have.get(key, {None}):
                 self.wrong.append(f"delete {key}: not found, but it had {self.may_have[key]}")
             self.may_have[key] = {value}
+            self.counts["writes"] += 1
         else:
-            self.unknown += 1
+            if code == NOT_FOUND:
+                self.wrong.append(f"put {key}: the collection is not found")
             self.may_have[key] = self.may_have.get(key, {None}) | {value}
 
-    def read(self, key: str) -> None:
-        """Compares a key with what it may have."""
-        code, found = self.call("get", key)
-        if code not in (0, NOT_FOUND):
-            self.unknown += 1
-            return
-        value = found if code == 0 else None
+    def compare(self, key: str, value: str | None) -> None:
+        """Compares the value of a key with those that it may have."""
         known = self.may_have.get(key, {None})
         if value not in known:
-            self.wrong.append(f"get {key}: {value}, but it may have {known}")
+            self.wrong.append(f"key {key}: {value}, but it may have {known}")
         self.may_have[key] = {value}
 
-    def produce(self, event: str) -> None:
-        """Produces one event."""
-        code, _ = self.call("produce", "events", "-", "--format", "lines", stdin=f"{event}\n")
-        (self.maybe_produced if code else self.produced).append(event)
-        self.unknown += code != 0
+    def read(self, key: str) -> None:
+        """Gets a key, and compares it."""
+        code, found = self.call("get", key, "-c", "keys")
+        if code in (0, NOT_FOUND):
+            self.compare(key, found if code == 0 else None)
+            self.counts["reads"] += 1
+
+    def produce(self, number: int) -> None:
+        """Produces events. Their keys spread them over the partitions."""
+        events = [f"{self.name}-{number}-{index}" for index in range(EVENTS_OF_CALL)]
+        lines = "".join(f"{event},{event}\n" for event in events)
+        code, _ = self.call("produce", "events", "-", "--format", "delimited", stdin=lines)
+        if code == NOT_FOUND:
+            self.wrong.append("produce: the collection is not found")
+        (self.maybe_produced if code else self.produced).extend(events)
 
     def run(self) -> None:
         """Writes and reads until told to end."""
@@ -87,57 +106,160 @@ class Writer(threading.Thread):
             key = f"{self.name}-{chance.randrange(KEYS_OF_WRITER)}"
             self.write(key, None if chance.random() < 0.3 else f"v{number}")
             self.read(f"{self.name}-{chance.randrange(KEYS_OF_WRITER)}")
-            self.produce(f"{self.name}-{number}")
+            self.produce(number)
 
 
-def judge(writers: list[Writer], binary: str, servers: str) -> list[str]:
+def rows(cluster: Cluster, line: str) -> list[dict[str, Any]]:
+    """Returns the rows that a command lists."""
+    return [json.loads(row) for row in cluster.run(f"{line} -o ndjson").splitlines()]
+
+
+def level(cluster: Cluster) -> int:
+    """Returns the highest level that a leader has logged: no command shows it."""
+    lines = [line for node in cluster.nodes for line in node.log.read_text().splitlines()]
+    raised = [line for line in lines if "the level of the cluster is raised" in line]
+    return max((int(re.findall(r'"level":(\d+)', line)[0]) for line in raised), default=0)
+
+
+def level_of_release(binary: str) -> int:
+    """Returns the level that a new cluster of this binary gets."""
+    with Cluster(binary, 2) as cluster:
+        wait_until("a new cluster has raised its level", lambda: level(cluster))
+        return level(cluster)
+
+
+def wait_until_healthy(cluster: Cluster) -> None:
+    """Waits until `prkdb status` ends with 0."""
+    try:
+        wait_until("prkdb status ends with 0", lambda: cluster.attempt("status").returncode == 0)
+    except SystemExit as error:
+        raise SystemExit(f"{error}\n{cluster.attempt('status -o json').stdout}") from None
+
+
+def prepare(cluster: Cluster, replicas: int | None, shards: int) -> None:
+    """Creates the collections and the resting keys, and spreads them over the shards."""
+    cluster.run(f"collection create keys --partitions {PARTITIONS} {'--movable' if replicas else ''}")
+    cluster.run(f"collection create events --partitions {PARTITIONS} --no-index")
+    cluster.run("batch-put - -c keys --format delimited", "".join(f"{key},{value}\n" for key, value in RESTING.items()))
+    if replicas:
+        cluster.run(f"rebalance --replicas {replicas} --shards {shards} --wait 2m")
+    wait_until_healthy(cluster)
+
+
+def check_placement(cluster: Cluster, replicas: int, shards: int) -> dict[int, list[int]]:
+    """Checks the replicas of each data shard, and that both collections are spread. Returns the nodes of each data shard."""
+    listed = [row for row in rows(cluster, "shard list") if row["shard"]]
+    placement = {row["shard"]: sorted(row["nodes"]) for row in listed}
+    expect(len(placement) == shards, f"there are not {shards} data shards: {placement}")
+    for row in listed:
+        expect(row["replicas"] == len(set(row["nodes"])) == replicas, f"a shard has not {replicas} replicas: {row}")
+    used = {node for nodes in placement.values() for node in nodes}
+    expect(len(used) == min(len(cluster.nodes), replicas * shards), f"a node has no data shard: {placement}")
+    for name in "keys", "events":
+        spread = {row["shard"] for row in rows(cluster, f"collection describe {name}")}
+        expect(len(spread) == min(shards, PARTITIONS), f"the collection {name} is only in the shards {spread}")
+    return placement
+
+
+def upgrade(cluster: Cluster, node: Node, binary: str) -> None:
+    """Restarts a node with another binary, and waits as the guide says."""
+    node.stop()
+    cluster.binary = node.binary = binary
+    node.start().ready()
+    cluster.run(f"health --node {node.server} --wait 2m")
+    wait_until_healthy(cluster)
+
+
+def judge(cluster: Cluster, writers: list[Writer]) -> list[str]:
     """Compares everything that is stored with what was acknowledged."""
-    wrong = [line for writer in writers for line in writer.wrong]
+    scan = "scan -c keys -o csv --no-headers --columns key,value"
+    listed = cluster.run(scan)
+    keys = dict(line.split(",") for line in listed.splitlines())
     for writer in writers:
-        writer.wrong = []
         for key in list(writer.may_have):
-            writer.read(key)
-        wrong += writer.wrong
-    consume = [binary, "--server", servers, "consume", "events", "--exit-at-end", "--no-headers", "--columns", "value"]
-    stored = Counter(subprocess.run(consume, check=True, text=True, capture_output=True).stdout.split())
-    for writer in writers:
-        wrong += [f"event {event} is lost" for event in writer.produced if event not in stored]
+            writer.compare(key, keys.pop(key, None))
+    wrong = [line for writer in writers for line in writer.wrong]
+    wrong += [
+        f"key {key}: {keys.get(key)}, not {RESTING.get(key)}" for key in keys | RESTING if keys.get(key) != RESTING.get(key)
+    ]
+    for node in cluster.nodes:
+        # A node answers from its own replicas, so this compares the followers too.
+        if cluster.run(f"-s {node.server} {scan} --consistency follower") != listed:
+            wrong.append(f"the node at {node.server} has other keys than the leaders")
+    stored = Counter(cluster.run("consume events --exit-at-end --no-headers --columns value").split())
+    sent = {event for writer in writers for event in writer.produced + writer.maybe_produced}
+    wrong += [f"event {event} is lost" for writer in writers for event in writer.produced if event not in stored]
+    wrong += [f"event {event} was never produced" for event in stored if event not in sent]
     return wrong + [f"event {event} is stored {times} times" for event, times in stored.items() if times > 1]
+
+
+def report(writers: list[Writer], wrong: list[str]) -> None:
+    """Prints the figures of all clients, and fails if anything is wrong."""
+    counts = sum((writer.counts for writer in writers), Counter[str]())
+    events, failed = sum(len(writer.produced) for writer in writers), [line for writer in writers for line in writer.failed]
+    longest = max(writer.longest_seconds for writer in writers)
+    print(f"acknowledged: {counts['writes']} puts and deletes, {events} events, and {len(RESTING)} keys before the upgrade")
+    print(f"compared: {counts['reads']} reads during the upgrade, and every key and event after it")
+    print(f"calls: {counts['calls']}, of which {len(failed)} failed; the longest took {longest:.1f} s", *failed[:10], sep="\n")
+    print(f"wrong: {len(wrong)}")
+    expect(not wrong, "\n".join(["the data differ from the acknowledgements", *wrong[:20]]))
+    for writer in writers:
+        expect(writer.counts["writes"] and writer.counts["reads"] and writer.produced, f"{writer.name} got no answers")
+
+
+def arguments() -> argparse.Namespace:
+    """Reads and checks the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("old", type=os.path.realpath, help="binary of the earlier release")
+    add("new", type=os.path.realpath, help="binary to upgrade to")
+    add("--nodes", type=int, default=3, help="number of nodes [default: 3]")
+    add("--replicas", type=int, help="replicas of each data shard [default: one data shard, on every node]")
+    add("--shards", type=int, help="number of data shards, with --replicas [default: one for each node]")
+    add("--writers", type=int, default=4, help="number of clients; every second one has the new binary [default: 4]")
+    args = parser.parse_args()
+    if args.nodes < 3 or args.writers < 1:
+        parser.error("--nodes must be at least 3, and --writers at least 1")
+    if args.replicas is not None and not 3 <= args.replicas <= args.nodes:
+        parser.error("--replicas must be from 3 to the number of nodes: with fewer, a restart stops a shard")
+    if args.shards is not None and (args.shards < 1 or not args.replicas):
+        parser.error("--shards must be at least 1, and needs --replicas")
+    args.shards = args.shards or args.nodes
+    return args
 
 
 def main() -> None:
     """Runs the upgrade."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("old")
-    parser.add_argument("new")
-    parser.add_argument("--writers", type=int, default=4)
-    args = parser.parse_args()
-    old, new = os.path.realpath(args.old), os.path.realpath(args.new)
-    with Cluster(old, 3) as cluster:
-        servers = ",".join(cluster.addresses)
-        writers = [Writer(f"w{number}", (old, new)[number % 2], servers) for number in range(args.writers)]
-        cluster.run("collection create events")
+    args = arguments()
+    new_level = level_of_release(args.new)
+    with Cluster(args.old, args.nodes) as cluster:
+        prepare(cluster, args.replicas, args.shards)
+        placement = args.replicas and check_placement(cluster, args.replicas, args.shards)
+        old_level, servers = level(cluster), ",".join(cluster.addresses)
+        writers = [Writer(f"w{number}", (args.old, args.new)[number % 2], servers) for number in range(args.writers)]
+        for writer in writers:
+            writer.start()
         try:
-            for writer in writers:
-                writer.start()
+            cluster.run("backup create before-upgrade.backup")
             for node in cluster.nodes:
                 time.sleep(BETWEEN_SECONDS)
-                node.stop()
-                node.binary = new
-                node.start().ready()
+                expect(level(cluster) == old_level, "the level rose while a node had the old binary")
+                upgrade(cluster, node, args.new)
+            wait_until(f"the cluster has level {new_level}", lambda: level(cluster) == new_level)
             time.sleep(BETWEEN_SECONDS)
         finally:
             for writer in writers:
                 writer.is_over = True
-        for writer in writers:
-            writer.join()
-        wrong = judge(writers, new, servers)
+            for writer in writers:
+                writer.join()
+        report(writers, judge(cluster, writers))
+        wait_until_healthy(cluster)
+        if placement:
+            expect(check_placement(cluster, args.replicas, args.shards) == placement, "the upgrade has moved replicas")
+            print(f"nodes of each data shard, before and after: {placement}")
         for node in cluster.nodes:
             node.stop()
-    calls, unknown = sum(writer.calls for writer in writers), sum(writer.unknown for writer in writers)
-    print(f"{calls} calls, {unknown} without an answer, {len(wrong)} wrong")
-    if wrong:
-        sys.exit("\n".join(["FAILED", *wrong[:20]]))
+    print(f"{args.nodes} nodes are healthy; the level was {old_level}, and is {new_level}")
 
 
 if __name__ == "__main__":
