@@ -89,6 +89,15 @@ impl Route {
         (version > self.collection.version && !bug!(StaleCatalog)).then_some(version)
     }
 
+    /// Returns whether a replica may still show keys that this route has in another shard: it lacks a change of the row.
+    pub(crate) fn is_ahead_of(&self, number: u32, shard: &Shard) -> bool {
+        let is_behind =
+            |first: &u32| shard.catalog().partition_version(*first) < self.collection.version;
+        self.collection.can_reshape()
+            && !self.has_client_partitioner()
+            && self.first_partitions.get(&number).is_some_and(is_behind)
+    }
+
     /// Refuses this route if a shard has applied a change of its name, or of where its keys belong. Clients repeat the
     /// request, which then finds the new route.
     ///

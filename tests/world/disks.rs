@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{chance, hosts, log, run::Run};
 
-/// Checks that no replica on the disk of a stopped node could vote a second time in a term of which it has entries.
+/// Checks that no replica on a disk could vote a second time in a term of which it has entries.
 pub(crate) fn check_votes(host: u8, disk: &SimDisk) {
     let disk = Arc::new(disk.clone_image());
     let Ok(dir) = OfflineDir::open(disk.as_ref(), &hosts::data_dir(), Use::Read) else { return };
@@ -65,8 +65,22 @@ pub(crate) fn damage(disk: &SimDisk, mark: &str) -> usize {
     places.len()
 }
 
-/// Checks that no node deletes a replica that still votes. Never returns.
-pub(crate) async fn watch_deletions(run: &Run) {
+/// Checks a disk whenever its node has deleted a replica or installed a snapshot. Never returns.
+pub(crate) async fn watch(run: &Run) {
+    let installations = async {
+        let mut tail = log::Tail::new();
+        loop {
+            let (host, _) = tail.next(&["a snapshot of the leader is installed"]).await;
+            // The entries after the snapshot arrive meanwhile.
+            sleep(Duration::from_millis(100)).await;
+            check_votes(host, &run.hosts.disk(host));
+        }
+    };
+    tokio::join!(installations, watch_deletions(run));
+}
+
+/// Checks that no node deletes a replica that still votes.
+async fn watch_deletions(run: &Run) {
     let (client, mut tail) =
         (run.hosts.client(Some(Duration::from_secs(1))).await, log::Tail::new());
     loop {

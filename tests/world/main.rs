@@ -136,6 +136,16 @@ fn a_node_without_power_is_replaced() {
 }
 
 #[test]
+fn a_node_without_its_data_is_not_ready_while_the_shard_has_no_leader() {
+    simulate(SCRIPT, 5, None).unwrap();
+}
+
+#[test]
+fn a_stale_scan_behind_a_move_has_each_key_once() {
+    simulate(SCRIPT, 6, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

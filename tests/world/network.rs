@@ -27,6 +27,13 @@ use crate::{
     scheduler::{self, Process},
 };
 
+/// One in so many pieces of bytes makes its connection lag.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LagOdds {
+    pub(crate) of_clients: u64,
+    pub(crate) of_nodes: u64,
+}
+
 /// What is wrong with the network.
 #[derive(Default)]
 struct Faults {
@@ -34,8 +41,7 @@ struct Faults {
     cut: BTreeSet<(u8, u8)>,
     /// What the first host of a pair sends to the second takes this much longer.
     slow: BTreeMap<(u8, u8), Duration>,
-    /// One in so many pieces of a client's bytes makes its connection lag; see [`draw_lag`].
-    lag_odds: Option<u64>,
+    lag_odds: Option<LagOdds>,
     /// Hosts without power.
     off: BTreeSet<u8>,
     dead: BTreeSet<Process>,
@@ -105,7 +111,7 @@ pub(crate) fn slow_down(links: impl IntoIterator<Item = ((u8, u8), Duration)>) {
 }
 
 /// Lets single connections lag, by chance. `None` ends that.
-pub(crate) fn set_lag_odds(odds: Option<u64>) {
+pub(crate) fn set_lag_odds(odds: Option<LagOdds>) {
     FAULTS.send_modify(|faults| faults.lag_odds = odds);
 }
 
@@ -222,11 +228,11 @@ async fn join(ends: [(UnixStream, Process); 2]) {
 ///
 /// A client's lags for so long that the client repeats its request on another one. A node's mostly lags a little, so
 /// that the node learns some changes later than others.
-fn draw_lag(odds: u64, (from, to): (u8, u8)) -> Option<Duration> {
+fn draw_lag(odds: LagOdds, (from, to): (u8, u8)) -> Option<Duration> {
     let millis = match (from, to) {
-        (0, _) if chance::one_in(odds) => 6000..9000,
-        (1.., 1..) if chance::one_in(odds * 20) => 400..3000,
-        (1.., 1..) if chance::one_in(odds * 2) => 20..400,
+        (0, _) if chance::one_in(odds.of_clients) => 6000..9000,
+        (1.., 1..) if chance::one_in(odds.of_nodes * 10) => 400..3000,
+        (1.., 1..) if chance::one_in(odds.of_nodes) => 20..400,
         _ => return None,
     };
     Some(chance::millis(millis))

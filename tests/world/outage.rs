@@ -47,6 +47,8 @@ pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) ->
     if is_whole {
         outage.check_clients(progress).await;
     }
+    // The struck nodes miss some changes.
+    sleep(chance::millis(0..3000)).await;
     match spare {
         // Clients go on reading at the node, while it learns that it is alone.
         Some(_) if damaged.is_some() => sleep(SCRUB_EVERY).await,

@@ -14,7 +14,9 @@ fn assert_caught(kind: &str, bug: &str, clients: &str, words: &[&str]) {
     let is_caught = AtomicBool::new(false);
     for_seeds(&(1..SEEDS_MAX + 1), |seed| {
         if let Err(wrong) = simulate(kind, seed, Some(Planted { bug, clients })) {
-            let is_expected = words.iter().any(|words| wrong.contains(words));
+            // The seed must pass without the defect.
+            let is_expected = words.iter().any(|words| wrong.contains(words))
+                && simulate(kind, seed, Some(Planted { bug: "", clients })).is_ok();
             let (verdict, lines) =
                 (if is_expected { "is caught" } else { "fails otherwise" }, wrong.lines().take(2));
             print(&format!("{bug} {verdict}: {}", lines.collect::<Vec<_>>().join(" ")));

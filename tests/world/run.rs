@@ -186,7 +186,7 @@ async fn live(run: &Run) {
         () = checks => {}
         () = following => {}
         () = operator.supervise(run) => {}
-        () = disks::watch_deletions(run) => {}
+        () = disks::watch(run) => {}
         () = limit => panic!("waited in vain until {}", awaited.get()),
     }
 }

@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Get, Isolation, Put, Scan, latest::wire};
+use prkdb_client::{Client, Consistency, Get, Isolation, Put, Scan, latest::wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    backups::Backups, faults, hosts, log, network, operator, run::Run, table::Table,
+    backups::Backups,
+    faults,
+    hosts::{self, Hosts},
+    log, network, operator,
+    run::Run,
+    table::{self, Table},
     transfers::Transfers,
 };
 
@@ -18,16 +23,19 @@ const REPLACE_AFTER: Duration = Duration::from_secs(36);
 pub(crate) fn nodes(number: u64) -> u8 {
     match number {
         3 => 1,
-        4 => 4,
+        4 | 6 => 4,
+        5 => 5,
         _ => 3,
     }
 }
 
 pub(crate) async fn live(run: &Run, number: u64) {
     let story = async {
-        if number == 4 {
-            run.hosts
-                .configure(|_, config| (config.replace_after, config.shards) = (REPLACE_AFTER, 1));
+        if number >= 4 {
+            let shards = if number == 6 { 2 } else { 1 };
+            run.hosts.configure(|_, config| {
+                (config.replace_after, config.shards) = (REPLACE_AFTER, shards)
+            });
         }
         run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
         operator::await_healthy(run).await;
@@ -38,6 +46,8 @@ pub(crate) async fn live(run: &Run, number: u64) {
             2 => stale_backup_in_a_change_of_members(run, &client).await,
             3 => time_to_live_in_an_idle_shard(&client).await,
             4 => silent_node_is_replaced(run, &client).await,
+            5 => empty_replica_without_a_leader(run, &client).await,
+            6 => stale_scan_behind_a_move(run, &client).await,
             _ => panic!("there is no script {number}"),
         }
     };
@@ -107,13 +117,59 @@ async fn time_to_live_in_an_idle_shard(client: &Client) {
     assert_eq!(row.ttl_ms.unwrap() / 1000, 54);
 }
 
-/// A machine without power refuses no connection. `--replace-after` counts its whole silence.
-async fn silent_node_is_replaced(run: &Run, client: &Client) {
-    let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 1 };
+/// Rebalances the cluster, and returns its shards afterwards. With 0 replicas, every node keeps every shard.
+async fn rebalance(run: &Run, client: &Client, replicas: u32) -> Vec<wire::ClusterShard> {
+    let request = wire::RebalanceRequest { dry_run: false, replicas, shards: replicas.min(1) };
     client.latest().rebalance(request).await.unwrap();
     operator::await_healthy(run).await;
-    let shard = client.latest().list_shards().await.unwrap().shards.swap_remove(1);
+    client.latest().list_shards().await.unwrap().shards
+}
+
+/// A machine without power refuses no connection. `--replace-after` counts its whole silence.
+async fn silent_node_is_replaced(run: &Run, client: &Client) {
+    let shard = rebalance(run, client, 3).await.swap_remove(1);
     let silent = shard.replicas.iter().find(|it| !it.is_leader).unwrap().node;
     run.hosts.kill(silent.try_into().unwrap(), Some(faults::draw_loss()));
     log::Tail::new().next(&["a replica has moved here shard=1"]).await;
+}
+
+/// A node gets a new disk while another voter is down. It is not ready before it has the shard: the next new disk would
+/// leave the data on one node.
+async fn empty_replica_without_a_leader(run: &Run, client: &Client) {
+    let shard = rebalance(run, client, 3).await.swap_remove(1);
+    let [empty, down] = [0, 1].map(|at| u8::try_from(shard.replicas[at].node).unwrap());
+    run.hosts.kill(down, None);
+    let mut tail = log::Tail::new();
+    run.hosts.renew_beside(empty, shard.replicas[2].node.try_into().unwrap());
+    tail.next(&[&format!("ready node={empty}")]).await;
+    sleep(Duration::from_secs(3)).await;
+    let asked = Hosts::try_client_of(empty).await.unwrap();
+    assert!(asked.latest().is_catching_up().await.unwrap(), "a node without its data is ready");
+    run.hosts.start(down, false);
+    operator::await_healthy(run).await;
+}
+
+/// A node knows of a move, but its replica of the old shard does not. A stale scan there has each key once.
+async fn stale_scan_behind_a_move(run: &Run, client: &Client) {
+    let leaders: Vec<u8> =
+        rebalance(run, client, 0).await.iter().map(|it| it.leader.try_into().unwrap()).collect();
+    let late = run.hosts.all().into_iter().find(|host| !leaders.contains(host)).unwrap();
+    // The late node hears the leaders of the catalogue and of the new shard.
+    let (old, new) = if leaders[1] == leaders[0] { (2, 1) } else { (1, 2) };
+    assert_ne!(leaders[1], leaders[2], "the leaders are spread");
+    Table::create(client).await;
+    let move_to = async |partition: u32, shard: u32| loop {
+        let described = client.latest().describe_collection(table::COLLECTION).await.unwrap();
+        if described.partitions[partition as usize].place.as_ref().unwrap().shard == shard {
+            return sleep(Duration::from_millis(300)).await;
+        }
+        let _under_way = client.move_partition(table::COLLECTION, partition, shard).await;
+        sleep(Duration::from_millis(50)).await;
+    };
+    move_to(0, old).await;
+    move_to(1, old).await;
+    network::cut([(leaders[old as usize], late)]);
+    move_to(1, new).await;
+    let asked = Hosts::try_client_of(late).await.unwrap();
+    table::scan(&asked, Consistency::Stale, &table::Counters::new()).await.unwrap();
 }

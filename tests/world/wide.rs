@@ -161,7 +161,8 @@ impl Wide {
     }
 
     async fn cause_faults(&self, run: &Run) {
-        let odds = chance::one_of(&[None, Some(100), Some(400)]);
+        let (of_clients, of_nodes) = (chance::one_of(&[15, 100, 400]), chance::one_of(&[150, 800]));
+        let odds = (!chance::one_in(4)).then_some(network::LagOdds { of_clients, of_nodes });
         log::note(&format!("the odds that a connection lags: {odds:?}"));
         network::set_lag_odds(odds);
         faults::cause_some(run, 2 + chance::below(3)).await;
@@ -211,7 +212,7 @@ impl Wide {
             ("transfers", Transfers::follow(run).boxed_local()),
             ("table", self.table.follow(run).boxed_local()),
         ]);
-        tokio::join!(self.operator.supervise(run), disks::watch_deletions(run), clients);
+        tokio::join!(self.operator.supervise(run), disks::watch(run), clients);
     }
 
     async fn check(&self, run: &Run) {

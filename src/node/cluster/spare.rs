@@ -81,6 +81,12 @@ impl Votes {
         })
     }
 
+    /// Returns whether too few voters have their replica to ever elect a leader.
+    fn is_lost(&self) -> bool {
+        let kept = self.voters.values().filter(|fault| **fault != Some(Fault::Empty));
+        kept.count() <= self.voters.len() / 2
+    }
+
     fn has(&self, node: u64, fault: Fault) -> bool {
         self.voters.get(&node) == Some(&Some(fault))
     }
@@ -156,10 +162,8 @@ impl Cluster<'_> {
                 Some(votes) if survey.led(shard).is_some() => {
                     votes.has(own, Fault::Empty) || !self.has_applied_all(shard).await
                 }
-                // The others will elect a leader. If they cannot, waiting only takes one more node out of service.
-                Some(votes) => {
-                    votes.has(own, Fault::Empty) && votes.objection(own, Absence::Loss).is_none()
-                }
+                // Voters that are silent may return. If the shard is lost, waiting only takes one more node out of service.
+                Some(votes) => votes.has(own, Fault::Empty) && !votes.is_lost(),
                 None => false,
             };
             if !lacks {

@@ -50,7 +50,7 @@ impl Node {
     /// Hands a write to a shard. Never blocks; the reply is called once, or dropped if the outcome is unknown.
     pub fn submit(&self, shard: u32, mut write: Submission) {
         if self.quotas().has_full_space() {
-            write = crate::quotas::refuse_if_full(self, write);
+            crate::quotas::refuse_if_full(self, &mut write);
         }
         let refuse = match (self.phase(), self.shard(shard)) {
             (Phase::Stopping, _) => Failure::new(ErrorCode::Stopping, "the node is stopping"),

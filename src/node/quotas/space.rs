@@ -83,7 +83,7 @@ pub(super) async fn mark(node: &Node) {
 
 /// Makes the sequencer refuse a write that adds records to a space that is used up. Only the sequencer can tell
 /// whether the write is a repeat.
-pub(crate) fn refuse_if_full(node: &Node, mut write: Submission) -> Submission {
+pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
     let users = node.security().users();
     let full = write.routes.iter().find_map(|route| {
         let mut spaces = users.quotas.spaces.entries();
@@ -92,13 +92,13 @@ pub(crate) fn refuse_if_full(node: &Node, mut write: Submission) -> Submission {
         })?;
         adds_records(node, &write.request, route).then_some((route, pattern, space.row.bytes))
     });
-    let Some((route, pattern, bytes)) = full else { return write };
+    let Some((route, pattern, bytes)) = full else { return };
     let message = format!(
         "collection '{}' takes no more records: the space quota '{pattern}' of {bytes} bytes is used up",
         route.collection.name
     );
     write.refusal = Some(Box::new(Refusal::new(ErrorCode::QuotaExceeded, message)));
-    let reply = write.reply;
+    let reply = std::mem::replace(&mut write.reply, Box::new(|_| {}));
     write.reply = Box::new(move |written| {
         reply(written.map_err(|failure| match failure.code {
             ErrorCode::QuotaExceeded => failure.with_hint(
@@ -107,7 +107,6 @@ pub(crate) fn refuse_if_full(node: &Node, mut write: Submission) -> Submission {
             _ => failure,
         }));
     });
-    write
 }
 
 /// Returns whether a write adds anything but tombstones to a collection.

@@ -40,6 +40,8 @@ pub(super) const PAGE_ROWS: usize = 1000;
 struct Part {
     values: ValueReader,
     rest: KeyRange,
+    /// The route and the shard, if the replica is behind a move. The part then has only the keys that belong there.
+    behind: Option<(Arc<Route>, u32)>,
     now_ms: i64,
     next: Option<(Vec<u8>, Leaf)>,
 }
@@ -129,6 +131,7 @@ pub(super) async fn serve_here(
             handle.read_barrier().await?;
         }
         context.node.check_served(&route, number, places.iter().copied())?;
+        let behind = route.is_ahead_of(number, &handle.shard).then(|| (Arc::clone(&route), number));
         let snapshot = handle.shard.scan(route.collection.id).ok_or_else(|| {
             let message = format!("collection '{}' is being created", request.collection);
             Failure::new(ErrorCode::NoLeader, message)
@@ -138,12 +141,11 @@ pub(super) async fn serve_here(
             .push(v1::scan_reply::ShardRevision { shard: number, revision: snapshot.revision });
         let rest = snapshot.range(as_slice(&from), as_slice(&to));
         let values = snapshot.values();
-        parts.push(Part { values, rest, now_ms: handle.now_ms(), next: None });
+        parts.push(Part { values, rest, behind, now_ms: handle.now_ms(), next: None });
     }
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     if request.count_only {
-        // A range knows its length: no key is read, unless some are expired.
-        let count: u64 = parts.into_iter().map(|part| part.rest.count() as u64).sum();
+        let count: u64 = parts.into_iter().map(|part| part.count() as u64).sum();
         let reply = v1::ScanReply { rows: Vec::new(), count: Some(count.min(limit)), revisions };
         return Ok(Box::pin(stream::iter([Ok(reply)])));
     }
@@ -178,12 +180,25 @@ pub(super) async fn serve_here(
     Ok(context.while_readable(replies, route))
 }
 
+fn belongs(key: &[u8], behind: Option<&(Arc<Route>, u32)>) -> bool {
+    behind.is_none_or(|(route, shard)| route.shard_of(key).is_ok_and(|own| own == *shard))
+}
+
 impl Part {
     fn advance(&mut self, order: Order) {
+        let is_own = |(key, _): &(Vec<u8>, Leaf)| belongs(key, self.behind.as_ref());
         self.next = match order {
-            Order::Forward => self.rest.next(),
-            Order::Reverse => self.rest.next_back(),
+            Order::Forward => self.rest.find(is_own),
+            Order::Reverse => self.rest.rfind(is_own),
         };
+    }
+
+    fn count(self) -> usize {
+        match &self.behind {
+            // A range knows its length: no key is read, unless some are expired.
+            None => self.rest.count(),
+            behind => self.rest.filter(|(key, _)| belongs(key, behind.as_ref())).count(),
+        }
     }
 }
 
