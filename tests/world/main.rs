@@ -146,6 +146,11 @@ fn a_stale_scan_behind_a_move_has_each_key_once() {
 }
 
 #[test]
+fn a_dead_node_is_removed_although_a_new_shard_waits_for_it() {
+    simulate(SCRIPT, 7, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

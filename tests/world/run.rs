@@ -111,7 +111,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let story = match story {
             Story::Faults => live(&run).boxed_local(),
             Story::Disaster => disaster::live(&run).boxed_local(),
-            Story::Wide => wide::live(&run).boxed_local(),
+            Story::Wide => wide::live(&run, seed).boxed_local(),
             Story::Script => scripts::live(&run, seed).boxed_local(),
         };
         runtime.block_on(async {

@@ -24,7 +24,7 @@ pub(crate) fn nodes(number: u64) -> u8 {
     match number {
         3 => 1,
         4 | 6 => 4,
-        5 => 5,
+        5 | 7 => 5,
         _ => 3,
     }
 }
@@ -48,6 +48,7 @@ pub(crate) async fn live(run: &Run, number: u64) {
             4 => silent_node_is_replaced(run, &client).await,
             5 => empty_replica_without_a_leader(run, &client).await,
             6 => stale_scan_behind_a_move(run, &client).await,
+            7 => removal_beside_a_stuck_shard(run, &client).await,
             _ => panic!("there is no script {number}"),
         }
     };
@@ -172,4 +173,26 @@ async fn stale_scan_behind_a_move(run: &Run, client: &Client) {
     move_to(1, new).await;
     let asked = Hosts::try_client_of(late).await.unwrap();
     table::scan(&asked, Consistency::Stale, &table::Counters::new()).await.unwrap();
+}
+
+/// A new shard has lost its first voter, and waits for all members. One of them is down, and its removal must end.
+async fn removal_beside_a_stuck_shard(run: &Run, client: &Client) {
+    rebalance(run, client, 3).await;
+    let (mut tail, request) =
+        (log::Tail::new(), wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 });
+    let lose_founder = async {
+        let (founder, _) = tail.next(&["a new replica is filled shard=2"]).await;
+        // Another node gets the first entries, but no vote.
+        sleep(Duration::from_millis(60)).await;
+        run.hosts.renew(founder);
+        tail.next(&[&format!("ready node={founder}")]).await;
+        founder
+    };
+    let (founder, _unanswered) = tokio::join!(lose_founder, client.latest().rebalance(request));
+    let gone = run.hosts.all().into_iter().rfind(|host| *host != founder).unwrap();
+    run.hosts.kill(gone, None);
+    run.hosts.set_apart(&[gone]);
+    client.remove_member(gone.into(), false).await.unwrap();
+    tail.next(&["a new shard begins again"]).await;
+    operator::await_healthy(run).await;
 }

@@ -1,6 +1,6 @@
 //! Another kind of run: many kinds of clients work through short faults and one long outage.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, sync::OnceLock, time::Duration};
 
 use futures_util::{
     FutureExt as _,
@@ -62,7 +62,8 @@ struct Wide {
     awaited: Cell<&'static str>,
 }
 
-pub(crate) async fn live(run: &Run) {
+pub(crate) async fn live(run: &Run, seed: u64) {
+    choose_clients(seed);
     let wide = Wide::default();
     wide.await_that("the cluster is set up", wide.set_up(run)).await;
     let story = async {
@@ -83,15 +84,24 @@ pub(crate) async fn live(run: &Run) {
     wide.await_that("the backups are restored", wide.backups.check(run)).await;
 }
 
-/// Returns whether a kind of client runs. `PRKDB_SIM_CLIENTS` lists some, which makes a seed quicker; the default is all.
+/// The kinds of clients that run: all, or about half of them, which is quicker. `PRKDB_SIM_CLIENTS` lists others.
+static CHOSEN: OnceLock<Vec<&str>> = OnceLock::new();
+
+fn choose_clients(seed: u64) {
+    let mut kinds = CLIENTS.map(|(kind, _)| kind).to_vec();
+    if let Ok(list) = std::env::var("PRKDB_SIM_CLIENTS") {
+        let is_known = list.split_terminator(',').all(|name| kinds.contains(&name));
+        assert!(is_known, "PRKDB_SIM_CLIENTS={list}: choose from {kinds:?}");
+        kinds.retain(|kind| list.split(',').any(|name| name == *kind));
+    } else if seed % 3 != 1 {
+        kinds.retain(|_| chance::one_in(2));
+    }
+    log::note(&format!("the clients: {kinds:?}"));
+    CHOSEN.set(kinds).unwrap();
+}
+
 fn is_chosen(kind: &str) -> bool {
-    let Ok(list) = std::env::var("PRKDB_SIM_CLIENTS") else { return true };
-    let is_known = |name| CLIENTS.iter().any(|(kind, _)| *kind == name);
-    assert!(
-        list.split_terminator(',').all(is_known),
-        "PRKDB_SIM_CLIENTS={list}: choose from {CLIENTS:?}"
-    );
-    list.split(',').any(|name| name == kind)
+    CHOSEN.get().unwrap().contains(&kind)
 }
 
 async fn join_chosen<'a>(clients: impl IntoIterator<Item = (&'a str, LocalBoxFuture<'a, ()>)>) {

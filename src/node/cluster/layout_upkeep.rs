@@ -72,21 +72,27 @@ async fn keep(node: &Arc<Node>, layout: &Layout, dead: &BTreeSet<u64>) -> Result
         }
         return cluster.store_layout(&turn, next, &picture).await;
     }
-    let is_in_place = || {
-        layout.rows.iter().all(|(shard, row)| {
-            row.founder.is_none() && Cluster::is_in_place(&cluster.shard_view(*shard), row)
-        })
-    };
-    if (layout.leaving.is_empty() && !layout.spreads) || !is_in_place() {
+    if layout.leaving.is_empty() && !layout.spreads {
         return Ok(());
     }
+    let mut has_stuck_shard = false;
+    for (shard, row) in &layout.rows {
+        let view = cluster.shard_view(*shard);
+        if row.founder.is_some() && view.leader == 0 {
+            has_stuck_shard = true;
+        } else if row.founder.is_some() || !Cluster::is_in_place(&view, row) {
+            return Ok(());
+        }
+    }
     for leaving in &layout.leaving {
-        if layout.rows.values().all(|row| !row.nodes.contains(leaving)) {
+        // A new shard without a leader begins again only when no member is down, so such a member must not wait for it.
+        let waits = has_stuck_shard && cluster.is_up(*leaving);
+        if !waits && layout.rows.values().all(|row| !row.nodes.contains(leaving)) {
             cluster.remove_member(*leaving, Removal::AfterMoves, false).await?;
             info!(node = leaving, "a node is removed: its replicas have moved");
         }
     }
-    if layout.spreads { spread(node, layout).await } else { Ok(()) }
+    if layout.spreads && !has_stuck_shard { spread(node, layout).await } else { Ok(()) }
 }
 
 /// Begins the partition moves of a rebalance.
