@@ -155,11 +155,11 @@ fn flows_of_which_nothing_waits_are_forgotten() {
     for number in 0..10_000 {
         sender.push(write(Flow::new(), 100, number)).unwrap();
         sender.push(write(Flow::new(), MIB, number)).unwrap();
-        assert_eq!(queue.0.state().flows.len(), 2);
+        assert_eq!(lock(&queue.0.state).flows.len(), 2);
         queue.try_recv().unwrap();
         queue.try_recv().unwrap();
     }
-    assert!(queue.0.state().flows.is_empty());
+    assert!(lock(&queue.0.state).flows.is_empty());
 }
 
 #[test]
