@@ -9,7 +9,7 @@ use crate::rig::{Rig, delete, get, put, refused};
 const MISMATCH: &str = "version_mismatch";
 
 fn stamped(sequence: u32, key: &str, value: &str) -> PutRequest {
-    let producer = Some(Producer { id: 77, epoch: 0, sequence, is_first_attempt: false });
+    let producer = Some(Producer { id: 77, epoch: 0, sequence, ..Default::default() });
     PutRequest { producer, timestamp_ms: 5, ..put(key, value) }
 }
 
@@ -71,7 +71,7 @@ async fn a_delete_that_is_sent_again_is_applied_once() {
     let mut kv = rig.kv();
     kv.put(stamped(0, "k", "v")).await.unwrap();
     let request = DeleteRequest {
-        producer: Some(Producer { id: 77, epoch: 0, sequence: 1, is_first_attempt: false }),
+        producer: Some(Producer { id: 77, epoch: 0, sequence: 1, ..Default::default() }),
         timestamp_ms: 6,
         ..delete("k")
     };
@@ -84,7 +84,7 @@ async fn a_delete_that_is_sent_again_is_applied_once() {
 
 /// A write with the sequence 0 of another producer.
 fn attempt(producer: u64) -> Producer {
-    Producer { id: producer, epoch: 0, sequence: 0, is_first_attempt: false }
+    Producer { id: producer, epoch: 0, sequence: 0, ..Default::default() }
 }
 
 #[tokio::test]
@@ -141,9 +141,9 @@ async fn numbers_that_no_producer_has_are_refused() {
     let rig = Rig::start().await;
     let mut kv = rig.kv();
     for producer in [
-        Producer { id: 1 << 63, epoch: 0, sequence: 0, is_first_attempt: false },
-        Producer { id: 1, epoch: 32_768, sequence: 0, is_first_attempt: false },
-        Producer { id: 1, epoch: 0, sequence: 1 << 31, is_first_attempt: false },
+        Producer { id: 1 << 63, epoch: 0, sequence: 0, ..Default::default() },
+        Producer { id: 1, epoch: 32_768, sequence: 0, ..Default::default() },
+        Producer { id: 1, epoch: 0, sequence: 1 << 31, ..Default::default() },
     ] {
         let request = PutRequest { producer: Some(producer), ..put("k", "v") };
         let error = kv.put(request).await.unwrap_err();

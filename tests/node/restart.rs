@@ -65,7 +65,7 @@ async fn the_number_of_shards_is_that_of_the_first_start() {
 async fn a_repeat_is_known_after_a_kill() {
     let rig = Rig::start().await;
     let request = PutRequest {
-        producer: Some(Producer { id: 3, epoch: 0, sequence: 0, is_first_attempt: false }),
+        producer: Some(Producer { id: 3, epoch: 0, sequence: 0, ..Default::default() }),
         timestamp_ms: 9,
         ..put("k", "v")
     };

@@ -37,7 +37,10 @@ pub(crate) fn note(text: &str) {
         host => format!("node {host}"),
     };
     LINES.lock().unwrap().push(format!("{:8.3} {who} {text}", scheduler::now().as_secs_f64()));
-    ADDED.notify_waiters();
+    // A wake-up changes the run, and more logging must not.
+    if !text.starts_with("DEBUG") && !text.starts_with("TRACE") {
+        ADDED.notify_waiters();
+    }
 }
 
 pub(crate) fn len() -> usize {

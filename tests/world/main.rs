@@ -151,6 +151,16 @@ fn a_dead_node_is_removed_although_a_new_shard_waits_for_it() {
 }
 
 #[test]
+fn a_client_leaves_two_nodes_that_are_cut_off() {
+    simulate(SCRIPT, 8, None).unwrap();
+}
+
+#[test]
+fn a_late_put_does_not_reach_the_next_collection_of_its_name() {
+    simulate(SCRIPT, 9, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }
@@ -176,6 +186,7 @@ fn assert_seeds_pass(kind: &str, count: u64) {
 
 #[test]
 #[ignore = "it takes PRKDB_SECONDS; tests/long.sh world runs it"]
+#[expect(clippy::disallowed_methods, reason = "the budget is real time")]
 fn new_seeds_of_all_kinds_pass() {
     let end = Instant::now() + Duration::from_secs(number("PRKDB_SECONDS", 600));
     let totals = Totals::default();

@@ -66,7 +66,7 @@ async fn live(
         name = other;
         expect(reader, &name, Found::Round(round)).await;
     }
-    if chance::one_in(2) {
+    for _ in 0..chance::one_of(&[0, 1, 20]) {
         let before = Some(wire::truncate_collection_request::Before::Offset(u64::MAX));
         let request =
             wire::TruncateCollectionRequest { name: name.clone(), before, ..Default::default() };

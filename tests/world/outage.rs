@@ -52,7 +52,7 @@ pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) ->
     match spare {
         // Clients go on reading at the node, while it learns that it is alone.
         Some(_) if damaged.is_some() => sleep(SCRUB_EVERY).await,
-        Some(host) if outage.can_remove(host) && chance::one_in(3) => {
+        Some(host) if outage.can_remove(host) && chance::one_in(4) => {
             let removed = timeout(HEALING_TIME_MAX, Box::pin(outage.remove(host))).await;
             assert!(removed.is_ok(), "waited in vain until node {host} is removed");
             network::cut([]);
@@ -120,7 +120,7 @@ async fn prepare(run: &Run) -> (Outage<'_>, BTreeMap<u32, String>) {
     let racks = [host, run.hosts.any()]
         .map(|host| all.iter().copied().filter(|it| rack(*it) == rack(host)).collect::<Vec<u8>>());
     let of_rack = racks.into_iter().max_by_key(Vec::len).unwrap();
-    let (mut struck, is_rack) = match chance::below(5) {
+    let (mut struck, is_rack) = match chance::below(6) {
         0 | 1 if of_rack.len() < all.len() => (of_rack, true),
         2 => (vec![host, run.hosts.any()], false),
         _ => (vec![host], false),

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Consistency, Get, Isolation, Put, Scan, latest::wire};
+use prkdb_client::{
+    Client, ClientOptions, Consistency, Get, Isolation, Put, Scan, Watch, latest::wire,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -22,9 +24,9 @@ const REPLACE_AFTER: Duration = Duration::from_secs(36);
 /// Returns how many nodes a script has.
 pub(crate) fn nodes(number: u64) -> u8 {
     match number {
-        3 => 1,
+        3 | 9 => 1,
         4 | 6 => 4,
-        5 | 7 => 5,
+        5 | 7 | 8 => 5,
         _ => 3,
     }
 }
@@ -34,7 +36,7 @@ pub(crate) async fn live(run: &Run, number: u64) {
         if number >= 4 {
             let shards = if number == 6 { 2 } else { 1 };
             run.hosts.configure(|_, config| {
-                (config.replace_after, config.shards) = (REPLACE_AFTER, shards)
+                (config.replace_after, config.shards) = (REPLACE_AFTER, shards);
             });
         }
         run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
@@ -49,6 +51,8 @@ pub(crate) async fn live(run: &Run, number: u64) {
             5 => empty_replica_without_a_leader(run, &client).await,
             6 => stale_scan_behind_a_move(run, &client).await,
             7 => removal_beside_a_stuck_shard(run, &client).await,
+            8 => client_leaves_a_minority(run, &client).await,
+            9 => late_put_after_a_drop(&client).await,
             _ => panic!("there is no script {number}"),
         }
     };
@@ -195,4 +199,37 @@ async fn removal_beside_a_stuck_shard(run: &Run, client: &Client) {
     client.remove_member(gone.into(), false).await.unwrap();
     tail.next(&["a new shard begins again"]).await;
     operator::await_healthy(run).await;
+}
+
+/// The first two servers of a client are cut off from the others, and each refuses slowly. The client goes on to the third.
+async fn client_leaves_a_minority(run: &Run, client: &Client) {
+    client.transfer_leader(Some(3)).await.unwrap();
+    network::cut(
+        [1, 2].into_iter().flat_map(|one| (3..=5).flat_map(move |it| [(one, it), (it, one)])),
+    );
+    sleep(Duration::from_secs(4)).await;
+    let servers: Vec<String> = run.hosts.all().into_iter().map(hosts::address).collect();
+    let options = ClientOptions::at(&servers.join(",")).unwrap();
+    let client = Client::connect(ClientOptions { timeout: None, retries: u32::MAX, ..options })
+        .await
+        .unwrap();
+    let opened = timeout(Duration::from_secs(15), client.watch(Watch::new("default", ""))).await;
+    opened.expect("the client stays with the minority").unwrap();
+}
+
+/// The first attempt of a put arrives when its repeat is answered, and another collection has the name.
+async fn late_put_after_a_drop(client: &Client) {
+    client.ensure_collection("name", 1).await.unwrap();
+    client.put(Put::new("default", "key", "1")).await.unwrap();
+    client.partitions("name").await.unwrap();
+    network::slow_down([((0, 1), Duration::from_secs(9))]);
+    let only_the_first = async {
+        sleep(Duration::from_millis(10)).await;
+        network::slow_down([]);
+    };
+    tokio::join!(client.put(Put::new("name", "key", "1")), only_the_first).0.unwrap();
+    client.drop_collection("name").await.unwrap();
+    client.ensure_collection("name", 1).await.unwrap();
+    sleep(Duration::from_secs(9)).await;
+    assert_eq!(client.get(Get::new("name", "key")).await.unwrap().value, None);
 }

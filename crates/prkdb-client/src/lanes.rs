@@ -104,6 +104,7 @@ impl LaneGuard {
             epoch: 0,
             sequence: lane.and_then(|lane| lane.sequences.get(&key)).copied().unwrap_or(0),
             is_first_attempt: false,
+            collection_id: key.collection,
         }
     }
 
