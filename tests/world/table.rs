@@ -60,6 +60,18 @@ pub(crate) async fn scan(
     Ok(())
 }
 
+async fn scan_stale_at(host: u8) -> Option<()> {
+    let client = Hosts::hasty_client_of(host, Duration::from_millis(300)).await?;
+    for _ in 0..3 {
+        scan(&client, Consistency::Stale, &Counters::new())
+            .await
+            .inspect_err(refuse_internal)
+            .ok()?;
+        sleep(chance::millis(0..80)).await;
+    }
+    Some(())
+}
+
 /// Scans at every node right after one has logged a step that changes where the keys are.
 async fn read_during_changes(run: &Run) {
     let steps = ["collection=table", "a new replica is filled", "a replica needs a repair"];
@@ -67,18 +79,7 @@ async fn read_during_changes(run: &Run) {
         if timeout(Duration::from_secs(1), log::Tail::new().next(&steps)).await.is_err() {
             continue;
         }
-        let scans = async |host| {
-            let client = Hosts::hasty_client_of(host, Duration::from_millis(300)).await?;
-            for _ in 0..3 {
-                scan(&client, Consistency::Stale, &Counters::new())
-                    .await
-                    .inspect_err(refuse_internal)
-                    .ok()?;
-                sleep(chance::millis(0..80)).await;
-            }
-            Some(())
-        };
-        join_all(run.hosts.all().into_iter().map(scans)).await;
+        join_all(run.hosts.all().into_iter().map(scan_stale_at)).await;
     }
 }
 
