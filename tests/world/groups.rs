@@ -30,8 +30,8 @@ pub(crate) struct Groups {
     committed: RefCell<Offsets>,
     /// The ends of what members have got.
     delivered: RefCell<Offsets>,
-    /// By partition, how many batches members have got.
-    batches: RefCell<BTreeMap<u32, u64>>,
+    /// By partition, the member that got the last batch, as `Debug` shows it: nothing else has its id.
+    readers: RefCell<BTreeMap<u32, String>>,
 }
 
 pub(crate) fn raise(offsets: &RefCell<Offsets>, partition: u32, offset: u64) {
@@ -112,12 +112,12 @@ impl Groups {
             let end = self.delivered.borrow().get(&partition).copied().unwrap_or_default();
             assert!(batch.base_offset() <= end, "the group skips records of partition {partition}");
             raise(&self.delivered, partition, next);
-            *self.batches.borrow_mut().entry(partition).or_default() += 1;
+            self.readers.borrow_mut().insert(partition, format!("{member:?}"));
             if chance::one_in(150) && !run.is_ending() {
                 // Another member gets the partition, and commits later offsets.
                 sleep(MEMBER_TIMEOUT * 2).await;
             } else if chance::one_in(10) && !run.is_ending() {
-                self.process(client, member, partition).await;
+                self.process(client, partition).await;
             }
             if member.commit().await.inspect_err(refuse_internal).is_ok() {
                 raise(&self.committed, partition, next);
@@ -126,16 +126,19 @@ impl Groups {
         }
     }
 
-    /// Takes some time over a batch. No other member may get its partition meanwhile, unless this one is removed.
-    async fn process(&self, client: &Client, member: &GroupConsumer, partition: u32) {
-        // Only this shows the member's id.
-        let (shown, before) = (format!("{member:?}"), self.batches.borrow()[&partition]);
+    /// Takes some time over a batch. Another member may get its partition meanwhile only if one of the two is removed.
+    async fn process(&self, client: &Client, partition: u32) {
+        let own = self.readers.borrow()[&partition].clone();
         sleep(chance::millis(0..600)).await;
-        let is_shared = self.batches.borrow()[&partition] != before;
-        if is_shared && let Ok(described) = client.describe_groups(vec![GROUP.to_owned()]).await {
-            let is_member =
-                described[0].members.iter().any(|it| shown.contains(&format!("{:?}", it.id)));
-            assert!(!is_member, "two members have partition {partition} at once: {described:?}");
+        let last = self.readers.borrow()[&partition].clone();
+        if last != own
+            && let Ok(described) = client.describe_groups(vec![GROUP.to_owned()]).await
+        {
+            let is_member = |shown: &str| {
+                described[0].members.iter().any(|it| shown.contains(&format!("{:?}", it.id)))
+            };
+            let are_members = is_member(&own) && is_member(&last);
+            assert!(!are_members, "two members have partition {partition} at once: {described:?}");
         }
     }
 

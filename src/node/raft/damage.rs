@@ -23,6 +23,8 @@ pub(super) struct Damage {
     pub(super) unreadable_to: watch::Sender<Option<u64>>,
     /// The entry to which the purge mark is moved, so that no damaged one is read again; 0 = none.
     pub(super) purged_to: AtomicU64,
+    /// The purge mark, as of the last time that it had passed the position of a stream; 0 = never.
+    pub(super) passed_to: AtomicU64,
     reason: ArcSwapOption<String>,
 }
 
@@ -43,12 +45,17 @@ impl Damage {
     }
 
     /// Fails a stream that waits before a damaged entry: as long as it is open, consensus does not purge that entry.
+    /// Also fails one that waits before a purged entry: as long as it is open, consensus starts no other for its replica.
     pub(super) fn check_stream(
         &self,
         matched: Option<&LogIdOf<TypeConfig>>,
     ) -> Result<(), Unreachable<TypeConfig>> {
-        if matched.map_or(0, |id| id.index) < self.purged_to.load(Ordering::Relaxed) {
+        let matched = matched.map_or(0, |id| id.index);
+        if matched < self.purged_to.load(Ordering::Relaxed) {
             return Err(unreachable("the next entry is damaged"));
+        }
+        if matched < self.passed_to.load(Ordering::Relaxed) {
+            return Err(unreachable("the next entry is purged"));
         }
         Ok(())
     }

@@ -204,7 +204,11 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
         match self.shard.read(start..end, READ_BYTES_MAX) {
             // The log may have been purged since the stream asked for `start`. Later entries would leave a gap.
-            Ok(read) if read.first().is_some_and(|first| first.id.index != start) => Ok(Vec::new()),
+            Ok(read) if read.first().is_none_or(|first| first.id.index != start) => {
+                let mark = self.shard.log_state().purged.map_or(0, |mark| mark.index);
+                self.damage.passed_to.fetch_max(mark, Ordering::Relaxed);
+                Ok(Vec::new())
+            }
             Ok(read) => read.iter().map(to_entry).collect(),
             Err(error) if error.damaged_file().is_some() => {
                 // An error would end this node, which has all that is needed to lead. Without entries the other replica gets
