@@ -11,6 +11,7 @@ use crate::{
     hosts::Hosts,
     log,
     run::{Run, refuse_internal},
+    scheduler,
 };
 
 const KEY: &str = "round";
@@ -70,9 +71,13 @@ async fn live(
         let before = Some(wire::truncate_collection_request::Before::Offset(u64::MAX));
         let request =
             wire::TruncateCollectionRequest { name: name.clone(), before, ..Default::default() };
+        let begun = scheduler::now();
         writer.truncate_collection(request).await?;
+        let took = scheduler::now().saturating_sub(begun);
         expect(reader, &name, Found::NoKey).await;
         put(writer, &name, round).await?;
+        // If the change was repeated, its first attempt may still arrive.
+        sleep(took).await;
         expect(reader, &name, Found::Round(round)).await;
     }
     writer.drop_collection(&name).await?;

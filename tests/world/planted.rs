@@ -64,7 +64,7 @@ planted! {
     planted_read_from_the_old_shard_is_caught: WIDE, "OldShardServes", "keys,table,moves", ["world/keys.rs", "a scan"];
     planted_part_of_another_route_is_caught: WIDE, "PartOfAnyRoute", "table,moves", ["a scan", "world/streams.rs"];
     planted_deletion_without_the_leader_is_caught: WIDE, "DeletedUnasked", "", ["has deleted a replica that votes"];
-    planted_replica_that_serves_early_is_caught: WIDE, "NewReplicaServesEarly", "table", ["a scan", "world/keys.rs"];
+    planted_replica_that_serves_early_is_caught: WIDE, "NewReplicaServesEarly", "table", ["a scan", "has gone back"];
     planted_decision_that_is_not_sent_is_caught: WIDE, "DecidedTakenForComplete", "kafka_transactions", ["once and whole", "transaction is lost", "no Kafka transaction is open"];
     planted_late_attempt_is_caught: WIDE, "LateAttemptApplied", "names", ["world/names.rs"];
     planted_new_shard_that_never_begins_again_is_caught: WIDE, "NoNewBeginning", "", ["until the cluster is set up"];

@@ -3,7 +3,9 @@
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use prkdb_client::{Client, ClientError, Consistency, EventType, Outcome, Put, Scan, Watch, wire};
+use prkdb_client::{
+    Client, ClientError, Consistency, EventType, Get, Outcome, Put, Scan, Watch, wire,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -17,6 +19,9 @@ use crate::{
 pub(crate) const COLLECTION: &str = "table";
 /// Each value begins with this, so that it can be found on a disk.
 pub(crate) const MARK: &str = "counter#";
+
+/// A key of the collection `default`, which is written before the faults. Every replica that serves has it.
+const OLD_KEY: &str = "old";
 
 /// Values by key. Each write adds 1, and a key without an entry has 0.
 pub(crate) type Counters = BTreeMap<String, u64>;
@@ -60,9 +65,14 @@ pub(crate) async fn scan(
     Ok(())
 }
 
-async fn scan_stale_at(host: u8) -> Option<()> {
+async fn read_stale_at(host: u8) -> Option<()> {
     let client = Hosts::hasty_client_of(host, Duration::from_millis(300)).await?;
     for _ in 0..3 {
+        let old = client.get(Get::new("default", OLD_KEY).consistency(Consistency::Stale)).await;
+        assert!(
+            old.inspect_err(refuse_internal).ok()?.value.is_some(),
+            "node {host} has gone back before its data"
+        );
         scan(&client, Consistency::Stale, &Counters::new())
             .await
             .inspect_err(refuse_internal)
@@ -72,19 +82,20 @@ async fn scan_stale_at(host: u8) -> Option<()> {
     Some(())
 }
 
-/// Scans at every node right after one has logged a step that changes where the keys are.
+/// Reads at every node right after one has logged a step that changes where the keys are.
 async fn read_during_changes(run: &Run) {
     let steps = ["collection=table", "a new replica is filled", "a replica needs a repair"];
     while !run.is_ending() {
         if timeout(Duration::from_secs(1), log::Tail::new().next(&steps)).await.is_err() {
             continue;
         }
-        join_all(run.hosts.all().into_iter().map(scan_stale_at)).await;
+        join_all(run.hosts.all().into_iter().map(read_stale_at)).await;
     }
 }
 
 impl Table {
     pub(crate) async fn create(client: &Client) {
+        client.put(Put::new("default", OLD_KEY, "1")).await.unwrap();
         let settings = wire::CollectionSettings::default();
         client.create_range_collection(COLLECTION, settings, ["c"]).await.unwrap();
         for key in keys() {
