@@ -197,7 +197,7 @@ def check(node, known, writers, events, acked_events):
     if [number for number in numbers if number >= start] != list(range(start, end)):
         fail(f"events between {start} and {end} are missing, and the retention has not removed them")
     if end < acked_events:
-        fail(f"{acked_events} events were acknowledged, {end} are there")
+        fail(f"{acked_events} events were acknowledged, {end} were read, and the partition is {partition}")
     return found, end
 
 

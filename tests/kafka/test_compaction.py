@@ -27,7 +27,8 @@ def write(node, *records, topic="t"):
 
 
 def stored(node, partition=0, topic="t"):
-    rows = node.rows(f"consume {topic} --partition {partition} --exit-at-end")
+    # A retention may remove records that the reader has not reached yet.
+    rows = node.rows(f"consume {topic} --partition {partition} --exit-at-end --skip-trimmed")
     return [(row["key"], row["value"]) for row in rows if row["key"] != "filler"]
 
 
