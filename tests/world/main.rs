@@ -161,6 +161,11 @@ fn a_late_put_does_not_reach_the_next_collection_of_its_name() {
 }
 
 #[test]
+fn a_member_that_is_killed_in_its_first_start_on_a_new_disk_gets_every_shard() {
+    simulate(SCRIPT, 10, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

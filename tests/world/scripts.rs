@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prkdb::storage::dir::ReplicaDir;
 use prkdb_client::{
     Client, ClientOptions, Consistency, Get, Isolation, Put, Scan, Watch, latest::wire,
 };
@@ -34,7 +35,7 @@ pub(crate) fn nodes(number: u64) -> u8 {
 pub(crate) async fn live(run: &Run, number: u64) {
     let story = async {
         if number >= 4 {
-            let shards = if number == 6 { 2 } else { 1 };
+            let shards = if matches!(number, 6 | 10) { 2 } else { 1 };
             run.hosts.configure(|_, config| {
                 (config.replace_after, config.shards) = (REPLACE_AFTER, shards);
             });
@@ -53,6 +54,7 @@ pub(crate) async fn live(run: &Run, number: u64) {
             7 => removal_beside_a_stuck_shard(run, &client).await,
             8 => client_leaves_a_minority(run, &client).await,
             9 => late_put_after_a_drop(&client).await,
+            10 => kills_in_the_first_start_on_a_new_disk(run).await,
             _ => panic!("there is no script {number}"),
         }
     };
@@ -232,4 +234,20 @@ async fn late_put_after_a_drop(client: &Client) {
     client.ensure_collection("name", 1).await.unwrap();
     sleep(Duration::from_secs(9)).await;
     assert_eq!(client.get(Get::new("name", "key")).await.unwrap().value, None);
+}
+
+/// A member gets a new disk, and is killed when it has made the directories of only some shards. It gets all of them.
+async fn kills_in_the_first_start_on_a_new_disk(run: &Run) {
+    let made = || ReplicaDir::list(&run.hosts.disk(3), &hosts::data_dir()).map_or(0, |it| it.len());
+    for (count, later) in (1..=3).flat_map(|count| [(count, 0), (count, 8)]) {
+        run.hosts.renew(3);
+        while made() < count {
+            sleep(Duration::from_millis(1)).await;
+        }
+        sleep(Duration::from_millis(later)).await;
+        log::note(&format!("node 3 is killed with {} directories", made()));
+        run.hosts.kill(3, None);
+        run.hosts.start(3, false);
+        operator::await_healthy(run).await;
+    }
 }

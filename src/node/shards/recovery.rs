@@ -335,7 +335,8 @@ impl Replicas<Open> {
         for (dir, finding) in to_retire {
             dir.write(site.disk.as_ref(), Note::Retired, &finding.to_note())?;
         }
-        for (shard, loss) in losses {
+        // The last shard first: after a crash here, its directory tells the next start how many shards there are.
+        for (shard, loss) in losses.into_iter().rev() {
             if sound.iter().all(|found| found.dir.shard() != shard) {
                 sound.push(site.begin_successor(shard, loss.finding)?);
             }
