@@ -98,7 +98,9 @@ impl Hosts {
             // A point is wrong only if its shards do not fit together.
             (config.shards, config.archive) = (config.shards + 1, archive);
         }
-        let (has_peers, racks) = (chance::one_in(2), chance::one_of(&["", "abcabca", "aaabbcc"]));
+        // With more than five nodes, it matters which of them vote in shard 0.
+        let layouts = [if count > 5 { "aaabbcc" } else { "" }, "abcabca", "aaabbcc"];
+        let (has_peers, racks) = (chance::one_in(2), chance::one_of(&layouts));
         let peers: Vec<_> = (1..=count).map(|host| (host.into(), address(host))).collect();
         let host = |number: u8| Host {
             config: Config {

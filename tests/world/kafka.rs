@@ -69,6 +69,11 @@ impl<'a> Kafka<'a> {
         }
     }
 
+    /// Returns the host that was the coordinator at the last answer.
+    pub(crate) fn coordinator(&self) -> Option<u8> {
+        self.leaders.get(&None).copied()
+    }
+
     async fn ask_host<R: Request>(
         &mut self,
         host: u8,

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use crate::{
     chance,
     kafka::{Kafka, text},
-    log,
+    log, network,
     run::Run,
 };
 
@@ -108,6 +108,7 @@ impl Producer<'_> {
             .with_producer_id(self.stamp.id.into())
             .with_producer_epoch(self.stamp.epoch)
             .with_committed(is_commit);
+        self.kafka.coordinator().into_iter().for_each(network::aim_at_commit);
         self.kafka.ask((None, 3), &request, |it| it.error_code).await.map(drop)
     }
 }

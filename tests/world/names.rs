@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::{
     chance,
     hosts::Hosts,
-    log,
+    log, network,
     run::{Run, refuse_internal},
     scheduler,
 };
@@ -57,11 +57,13 @@ async fn live(
 ) -> Result<(), ClientError> {
     let (mut name, other) = (format!("named-{era}"), format!("renamed-{era}"));
     let settings = wire::CollectionSettings { partitions: 1, ..Default::default() };
+    network::aim_at_request();
     writer.create_collection(&name, settings).await?;
     expect(reader, &name, Found::NoKey).await;
     put(writer, &name, round).await?;
     expect(reader, &name, Found::Round(round)).await;
     if chance::one_in(2) {
+        network::aim_at_request();
         writer.rename_collection(&name, &other).await?;
         expect(reader, &name, Found::NoCollection).await;
         name = other;
@@ -72,6 +74,7 @@ async fn live(
         let request =
             wire::TruncateCollectionRequest { name: name.clone(), before, ..Default::default() };
         let begun = scheduler::now();
+        network::aim_at_request();
         writer.truncate_collection(request).await?;
         let took = scheduler::now().saturating_sub(begun);
         expect(reader, &name, Found::NoKey).await;
@@ -80,6 +83,7 @@ async fn live(
         sleep(took).await;
         expect(reader, &name, Found::Round(round)).await;
     }
+    network::aim_at_request();
     writer.drop_collection(&name).await?;
     expect(reader, &name, Found::NoCollection).await;
     Ok(())

@@ -6,6 +6,7 @@ use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{self, Read as _, Write as _},
     net::{Ipv4Addr, SocketAddrV4},
+    ops::Range,
     os::{
         fd::{IntoRawFd as _, RawFd},
         unix::net::UnixStream,
@@ -23,7 +24,7 @@ use tokio::{
 };
 
 use crate::{
-    chance,
+    chance, log,
     scheduler::{self, Process},
 };
 
@@ -42,6 +43,10 @@ struct Faults {
     /// What the first host of a pair sends to the second takes this much longer.
     slow: BTreeMap<(u8, u8), Duration>,
     lag_odds: Option<LagOdds>,
+    /// The connections of a host to nodes lag by so much, if it sends on them during this time.
+    aimed: BTreeMap<u8, (Range<Instant>, Duration)>,
+    /// No node can connect to this host, as if its name still had an old address.
+    hidden: Option<u8>,
     /// Hosts without power.
     off: BTreeSet<u8>,
     dead: BTreeSet<Process>,
@@ -115,6 +120,38 @@ pub(crate) fn set_lag_odds(odds: Option<LagOdds>) {
     FAULTS.send_modify(|faults| faults.lag_odds = odds);
 }
 
+/// While connections may lag, at times lets a client's next request arrive after its repeat.
+pub(crate) fn aim_at_request() {
+    if chance::one_in(4) {
+        aim(0, Duration::ZERO..Duration::from_millis(1), chance::millis(6000..9000));
+    }
+}
+
+/// While connections may lag, at times lets a node begin its next commit, and holds back what it sends after that. The
+/// other nodes elect a new leader before it arrives.
+pub(crate) fn aim_at_commit(host: u8) {
+    if chance::one_in(6) {
+        let lag = chance::millis(3500..6000);
+        aim(host, chance::millis(2..4)..lag, lag);
+    }
+}
+
+fn aim(host: u8, from_now: Range<Duration>, lag: Duration) {
+    let now = Instant::now();
+    FAULTS.send_modify(|faults| {
+        if faults.lag_odds.is_some() && faults.aimed.values().all(|(during, _)| during.end <= now) {
+            log::note(&format!("what host {host} sends in {from_now:?} lags by {lag:?}"));
+            faults.aimed.insert(host, (now + from_now.start..now + from_now.end, lag));
+        }
+    });
+}
+
+/// Lets no node connect to a host, which can still connect to them. `None` ends that.
+pub(crate) fn hide(host: Option<u8>) {
+    FAULTS.send_modify(|faults| faults.hidden = host);
+    host.into_iter().for_each(reset);
+}
+
 /// Breaks the connections that a host has now.
 pub(crate) fn reset(host: u8) {
     FAULTS.send_modify(|faults| *faults.resets.entry(host).or_default() += 1);
@@ -176,8 +213,10 @@ pub(crate) fn connect(fd: RawFd, to: SocketAddrV4) -> bool {
     sockets.last_port = sockets.last_port.wrapping_add(1);
     let from = address(caller.host, sockets.last_port);
     sockets.ends.insert(fd, (from, to));
-    let passes =
-        move |faults: &Faults| faults.passes(caller.host, host) && faults.passes(host, caller.host);
+    let passes = move |faults: &Faults| {
+        let is_found = caller.host == 0 || faults.hidden != Some(host);
+        is_found && faults.passes(caller.host, host) && faults.passes(host, caller.host)
+    };
     let is_whole = passes(&FAULTS.borrow());
     if is_whole && !sockets.listeners.contains_key(&to) {
         return false;
@@ -228,7 +267,12 @@ async fn join(ends: [(UnixStream, Process); 2]) {
 ///
 /// A client's lags for so long that the client repeats its request on another one. A node's mostly lags a little, so
 /// that the node learns some changes later than others.
-fn draw_lag(odds: LagOdds, (from, to): (u8, u8)) -> Option<Duration> {
+fn draw_lag(faults: &Faults, (from, to): (u8, u8)) -> Option<Duration> {
+    let aimed = faults.aimed.get(&from).filter(|(during, _)| during.contains(&Instant::now()));
+    if let Some((_, lag)) = aimed.filter(|_| to != 0) {
+        return Some(*lag);
+    }
+    let odds = faults.lag_odds?;
     let millis = match (from, to) {
         (0, _) if chance::one_in(odds.of_clients) => 6000..9000,
         (1.., 1..) if chance::one_in(odds.of_nodes * 10) => 400..3000,
@@ -264,7 +308,7 @@ async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) ->
                 (scheduler::now(), link, &piece).hash(&mut sockets().trace);
                 let faults = faults.borrow();
                 if now >= lags_until {
-                    lag = faults.lag_odds.and_then(|odds| draw_lag(odds, link)).unwrap_or_default();
+                    lag = draw_lag(&faults, link).unwrap_or_default();
                     lags_until = now + lag * 2;
                 }
                 let slow = faults.slow.get(&link).copied().unwrap_or_default();

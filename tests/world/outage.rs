@@ -34,7 +34,8 @@ struct Outage<'a> {
     is_rack_spare: bool,
 }
 
-/// Causes an outage, checks it, and ends it. `progress` names the counts of the run's clients. Returns a host that is back.
+/// Causes an outage, checks it, and ends it. `progress` names the counts of the run's clients. Returns a host that is back,
+/// and may still be hidden from the other nodes.
 pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) -> Option<u8> {
     let _turn = operator.turn.lock().await;
     let prepared = timeout(HEALING_TIME_MAX, Box::pin(prepare(run))).await;
@@ -61,14 +62,20 @@ pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) ->
         Some(host) => outage.replace_another(operator, host).await,
         None => {}
     }
-    log::note("the outage ends");
+    if is_whole && chance::one_in(2) {
+        outage.change_leader().await;
+    }
+    let first = outage.struck.first().copied();
+    let hidden = first.filter(|_| damaged.is_none() && chance::one_in(2));
+    log::note(&format!("the outage ends; no node can connect to {hidden:?} yet"));
+    network::hide(hidden);
     network::cut([]);
     outage.struck.iter().for_each(|host| run.hosts.start(*host, false));
     if damaged.is_some() {
         let repaired = timeout(HEALING_TIME_MAX, Box::pin(await_repair(run))).await;
         assert!(repaired.is_ok(), "waited in vain until the damage is repaired");
     }
-    outage.struck.first().copied()
+    first
 }
 
 /// Causes a fault during a repair, and waits for its end. Until then, no other disk may be lost.
@@ -122,6 +129,7 @@ async fn prepare(run: &Run) -> (Outage<'_>, BTreeMap<u32, String>) {
     let of_rack = racks.into_iter().max_by_key(Vec::len).unwrap();
     let (mut struck, is_rack) = match chance::below(6) {
         0 | 1 if of_rack.len() < all.len() => (of_rack, true),
+        3 | 4 if of_rack.len() < all.len() && all.len() > 5 => (of_rack, true),
         2 => (vec![host, run.hosts.any()], false),
         _ => (vec![host], false),
     };
@@ -251,6 +259,14 @@ impl Outage<'_> {
             stalled()
         );
         self.run.count("outages_with_progress");
+    }
+
+    /// Lets the struck nodes return to another leader than the one that has worked without them.
+    async fn change_leader(&self) {
+        let to = chance::one_of(&self.others());
+        log::note(&format!("the operator runs: leader transfer --to {to}"));
+        let client = self.run.hosts.client(Some(Duration::from_secs(2))).await;
+        let _refused = client.transfer_leader(Some(to.into())).await.inspect_err(refuse_internal);
     }
 
     /// Returns whether three nodes that can vote are left without a host.

@@ -102,7 +102,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
         let counts: &[u8] = match story {
             Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
             Story::Disaster => &[3, 3, 3, 4, 5],
-            Story::Wide => &[3, 3, 4, 4, 5, 5, 7],
+            Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
             Story::Script => &[scripts::nodes(seed)],
         };
         let hosts = Hosts::draw(counts, archive);

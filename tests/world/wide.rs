@@ -180,9 +180,11 @@ impl Wide {
         let chosen = CLIENTS.iter().filter(|(kind, _)| is_chosen(kind));
         let progress: Vec<&str> = chosen.flat_map(|(_, counts)| counts.iter().copied()).collect();
         let returned = outage::happen(run, &self.operator, &progress).await;
-        if let Some(host) = returned.filter(|_| is_chosen("backups")) {
-            self.backups.take_stale(run, host).await;
+        match returned.filter(|_| is_chosen("backups")) {
+            Some(host) => self.backups.take_stale(run, host).await,
+            None => sleep(chance::millis(0..500)).await,
         }
+        network::hide(None);
         faults::cause_some(run, chance::below(2)).await;
         run.end();
         log::note("no further fault begins");
