@@ -79,7 +79,7 @@ fn draw_config() -> Config {
         shards: chance::one_of(&[1, 1, 2]),
         segment_bytes: chance::one_of(&[64 << 10, 256 << 10]),
         checkpoint_bytes: 64 << 10,
-        catch_up_bytes: chance::one_of(&[Some(64 << 10), None]),
+        catch_up_bytes: chance::one_of(&[Some(4 << 10), Some(64 << 10), None]),
         replace_after: Duration::from_secs(chance::one_of(&[0, 6, 900])),
         repairs_per_day: 100,
         ..Config::new(data_dir(), 1 << 30)

@@ -57,13 +57,11 @@ async fn live(
 ) -> Result<(), ClientError> {
     let (mut name, other) = (format!("named-{era}"), format!("renamed-{era}"));
     let settings = wire::CollectionSettings { partitions: 1, ..Default::default() };
-    network::aim_at_request();
     writer.create_collection(&name, settings).await?;
     expect(reader, &name, Found::NoKey).await;
     put(writer, &name, round).await?;
     expect(reader, &name, Found::Round(round)).await;
     if chance::one_in(2) {
-        network::aim_at_request();
         writer.rename_collection(&name, &other).await?;
         expect(reader, &name, Found::NoCollection).await;
         name = other;
@@ -83,7 +81,6 @@ async fn live(
         sleep(took).await;
         expect(reader, &name, Found::Round(round)).await;
     }
-    network::aim_at_request();
     writer.drop_collection(&name).await?;
     expect(reader, &name, Found::NoCollection).await;
     Ok(())

@@ -122,24 +122,24 @@ pub(crate) fn set_lag_odds(odds: Option<LagOdds>) {
 
 /// While connections may lag, at times lets a client's next request arrive after its repeat.
 pub(crate) fn aim_at_request() {
-    if chance::one_in(4) {
+    if chance::one_in(2) {
         aim(0, Duration::ZERO..Duration::from_millis(1), chance::millis(6000..9000));
     }
 }
 
-/// While connections may lag, at times lets a node begin its next commit, and holds back what it sends after that. The
-/// other nodes elect a new leader before it arrives.
+/// While connections may lag, at times lets a node store its next decision, and delays what it sends then. That arrives
+/// when the decision has been carried out in another way.
 pub(crate) fn aim_at_commit(host: u8) {
     if chance::one_in(6) {
-        let lag = chance::millis(3500..6000);
-        aim(host, chance::millis(2..4)..lag, lag);
+        aim(host, chance::millis(3..6)..Duration::from_millis(30), chance::millis(7000..11_000));
     }
 }
 
 fn aim(host: u8, from_now: Range<Duration>, lag: Duration) {
     let now = Instant::now();
     FAULTS.send_modify(|faults| {
-        if faults.lag_odds.is_some() && faults.aimed.values().all(|(during, _)| during.end <= now) {
+        let is_over = |(during, lag): &(Range<Instant>, Duration)| during.end + *lag <= now;
+        if faults.lag_odds.is_some() && faults.aimed.values().all(is_over) {
             log::note(&format!("what host {host} sends in {from_now:?} lags by {lag:?}"));
             faults.aimed.insert(host, (now + from_now.start..now + from_now.end, lag));
         }

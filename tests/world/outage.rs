@@ -48,8 +48,9 @@ pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) ->
     if is_whole {
         outage.check_clients(progress).await;
     }
-    // The struck nodes miss some changes.
-    sleep(chance::millis(0..3000)).await;
+    // The struck nodes miss some changes, or so many that they need a snapshot.
+    let is_long = is_whole && chance::one_in(3);
+    sleep(chance::millis(if is_long { 5000..10_000 } else { 0..3000 })).await;
     match spare {
         // Clients go on reading at the node, while it learns that it is alone.
         Some(_) if damaged.is_some() => sleep(SCRUB_EVERY).await,
@@ -62,7 +63,7 @@ pub(crate) async fn happen(run: &Run, operator: &Operator, progress: &[&str]) ->
         Some(host) => outage.replace_another(operator, host).await,
         None => {}
     }
-    if is_whole && chance::one_in(2) {
+    if is_long || (is_whole && chance::one_in(3)) {
         outage.change_leader().await;
     }
     let first = outage.struck.first().copied();
