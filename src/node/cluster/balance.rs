@@ -21,7 +21,7 @@ use crate::{
     core::Phase,
     forward::replica_address,
     outcome::Failure,
-    raft::{Purpose, Replica},
+    raft::Replica,
     shards::ShardHandle,
 };
 
@@ -224,9 +224,9 @@ impl Cluster<'_> {
         let Some(leader) = self.node.leader_elsewhere(shard) else { return };
         let asks =
             v1::HandOverRequest { to: Some(replica_address(self.node, shard, &leader)), node: to };
-        if let Ok(mut client) = self.node.connections().at(&leader.address, Purpose::Control) {
-            let _asked = tokio::time::timeout(GATHER_TIME_MAX, client.hand_over(asks)).await;
-        }
+        let _asked = self
+            .call(&leader.address, GATHER_TIME_MAX, async |mut peer| peer.hand_over(asks).await)
+            .await;
     }
 }
 

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     outcome::Failure,
-    raft::{CHANGE_TIME_MAX, Change, ChangeError, Purpose, Replica},
+    raft::{CHANGE_TIME_MAX, Change, ChangeError, Replica},
     shards::ShardHandle,
 };
 
@@ -300,13 +300,8 @@ impl<'a> Cluster<'a> {
     async fn call_in(self, address: &str, node_id: u64, is_standby: bool) -> Result<(), Failure> {
         let asks =
             v1::AdoptRequest { address: self.node.advertised().to_owned(), node_id, is_standby };
-        let client = self.node.connections().at(address, Purpose::Control);
-        let mut client = client.map_err(|error| refused(error.to_string()))?;
-        let replied = timeout(ADOPTION_TIME_MAX, client.adopt(asks)).await;
-        let replied = replied.map_err(|_| refused(format!("{address}: no answer")))?;
-        let reply =
-            replied.map_err(|status| refused(format!("{address}: {}", status.message())))?;
-        let why = reply.into_inner().refused;
+        let asked = self.call(address, ADOPTION_TIME_MAX, async |mut peer| peer.adopt(asks).await);
+        let why = asked.await.map_err(|reason| refused(format!("{address}: {reason}")))?.refused;
         if why.is_empty() { Ok(()) } else { Err(refused(format!("{address}: {why}"))) }
     }
 

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prkdb_proto::v1;
+use prkdb_proto::v1::{self, peer_client::PeerClient};
 use prkdb_storage::dir::Identity;
+use tonic::{Response, Status};
 
 use super::Cluster;
 use crate::{
     catalog::levels::LEVEL,
+    fence::Channel,
     raft::{Member, Purpose},
 };
 
@@ -17,7 +19,7 @@ pub(super) const PROTOCOL: u32 = 1;
 /// Time limit of a peer's introduction.
 const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Why a peer has not introduced itself.
+/// Why a peer has not answered a call.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unanswered {
     #[error("no answer")]
@@ -111,18 +113,28 @@ impl Cluster<'_> {
         self.node_at(&self.node.connections().address(member)).await
     }
 
+    /// Calls the node at an address, and waits at most `time_max` for its reply.
+    pub(super) async fn call<T>(
+        self,
+        address: &str,
+        time_max: Duration,
+        call: impl AsyncFnOnce(PeerClient<Channel>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Unanswered> {
+        let peer = self.node.connections().at(address, Purpose::Control);
+        let peer = peer.map_err(|error| Unanswered::Failed(error.to_string()))?;
+        match tokio::time::timeout(time_max, call(peer)).await {
+            Ok(Ok(reply)) => Ok(reply.into_inner()),
+            Ok(Err(status)) => Err(Unanswered::Failed(status.message().to_owned())),
+            Err(_) => Err(Unanswered::Silent),
+        }
+    }
+
     /// Exchanges introductions with the node at an address.
     pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, Unanswered> {
-        let mut client = self
-            .node
-            .connections()
-            .at(address, Purpose::Control)
-            .map_err(|error| Unanswered::Failed(error.to_string()))?;
         let request = v1::IntroduceRequest { from: Some(self.introduction()) };
-        let asked = tokio::time::timeout(INTRODUCTION_TIME_MAX, client.introduce(request)).await;
-        let replied = asked.map_err(|_| Unanswered::Silent)?;
-        let reply =
-            replied.map_err(|status| Unanswered::Failed(status.message().to_owned()))?.into_inner();
+        let reply = self
+            .call(address, INTRODUCTION_TIME_MAX, async |mut peer| peer.introduce(request).await)
+            .await?;
         if let Some((peer, fence)) = reply.from.as_ref().zip(reply.fence.as_ref()) {
             self.node.fencing().offer(peer.cluster_id.clone(), fence.clone());
         }

@@ -22,7 +22,6 @@ use crate::{
     Node, NodeError,
     fatal::Fatal,
     outcome::Failure,
-    raft::Purpose,
     tasks::{Next, Step, Task, Tasks},
 };
 
@@ -203,14 +202,10 @@ impl Cluster<'_> {
     async fn ask_one(
         self,
         address: &str,
-        request: v1::AdmitRequest,
+        asks: v1::AdmitRequest,
     ) -> Result<v1::AdmitReply, String> {
-        let failed = |reason: &str| format!("{address}: {reason}");
-        let client = self.node.connections().at(address, Purpose::Control);
-        let mut client = client.map_err(|error| failed(&error.to_string()))?;
-        let asked = tokio::time::timeout(ANSWER_TIME_MAX, client.admit(request)).await;
-        let replied = asked.map_err(|_| failed("no answer"))?;
-        replied.map(tonic::Response::into_inner).map_err(|status| failed(status.message()))
+        let asked = self.call(address, ANSWER_TIME_MAX, async |mut peer| peer.admit(asks).await);
+        asked.await.map_err(|reason| format!("{address}: {reason}"))
     }
 
     pub(super) fn asks(self) -> v1::AdmitRequest {

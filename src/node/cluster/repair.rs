@@ -12,7 +12,7 @@ mod state;
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use prkdb_proto::v1::{self, replace_reply::State};
+use prkdb_proto::v1::{self, peer_client::PeerClient, replace_reply::State};
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +27,6 @@ use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
     fatal::Fatal,
     outcome::Failure,
-    raft::Purpose,
     shards::{Cause, Finding, ShardHandle, files},
     tasks::{Next, Task, Tasks},
     threads::off_runtime,
@@ -403,9 +402,8 @@ impl Cluster<'_> {
         }
         let request = &request;
         let ask = |address: String| async move {
-            let mut client = self.node.connections().at(&address, Purpose::Control).ok()?;
-            let reply = timeout(STEP_TIME_MAX * 2, client.replace(request.clone())).await;
-            Some(reply.ok()?.ok()?.into_inner())
+            let call = async |mut peer: PeerClient<_>| peer.replace(request.clone()).await;
+            self.call(&address, STEP_TIME_MAX * 2, call).await.ok()
         };
         // A leader that has reported is the only one to ask.
         let reported = self.reported_leader(shard).map(|leader| vec![leader.address]);
