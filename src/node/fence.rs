@@ -21,15 +21,15 @@ use bytes::Bytes;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1::Fence;
 use prkdb_storage::{bug::bug, kv::catalog::Catalog, sequencer::WriteRequest};
-use prkdb_types::{ErrorCode, command::CollectionProperties, crc::crc32c};
+use prkdb_types::{ErrorCode, crc::crc32c};
 use prost::Message as _;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::wire::{Channel, Visit, refusal};
-use crate::{Node, NodeError, outcome::Failure, threads::off_runtime};
+use crate::{Node, NodeError, outcome::Failure, rows::cluster_property, threads::off_runtime};
 
-/// The property with the number of the last fence whose recovery has ended. Its collection id is never assigned.
-const SETTLED: (u32, &str) = (0, "recovery");
+/// The property of the cluster with the number of the last fence whose recovery has ended.
+pub(crate) const SETTLED: &str = "recovery";
 
 /// Who sends a call or an answer. All zeros for a node without data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -120,15 +120,7 @@ impl Fencing {
 
 /// Returns the number of the last fence whose recovery has ended.
 pub(crate) fn settled_in(catalog: &Catalog) -> u64 {
-    let text = catalog.properties.get(&SETTLED.0).and_then(|row| row.get(SETTLED.1));
-    text.and_then(|text| text.parse().ok()).unwrap_or(0)
-}
-
-/// Returns the record of shard 0 that ends the recovery under a fence.
-pub(crate) fn settled_record(catalog: &Catalog, number: u64) -> Bytes {
-    let mut properties = catalog.properties.get(&SETTLED.0).cloned().unwrap_or_default();
-    properties.insert(SETTLED.1.to_owned(), number.to_string());
-    CollectionProperties { collection: SETTLED.0, properties }.into_record()
+    cluster_property(catalog, SETTLED).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 impl Node {

@@ -1,7 +1,7 @@
-//! Rows of internal collections, such as groups and users.
+//! Rows of internal collections, such as groups and users, and the catalogue's row of the cluster itself.
 //!
-//! Each write is conditional on the versions of the rows that it was decided on. The sequencer compares them, so no
-//! concurrent change is overwritten.
+//! Each write to an internal collection is conditional on the versions of the rows that it was decided on. The sequencer
+//! compares them, so no concurrent change is overwritten.
 //!
 //! A full disk takes these writes while it has room to spare: groups must read on, and operators must sign in and set quotas.
 
@@ -10,9 +10,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prkdb_storage::{
     ShardSnapshot,
+    kv::catalog::Catalog,
     sequencer::{Attached, Basis, KeyChange, KeyVersion, OnFullDisk, Transaction, WriteRequest},
 };
-use prkdb_types::{ErrorCode, Isolation};
+use prkdb_types::{ErrorCode, Isolation, command::CollectionProperties};
 use tokio::time::Instant;
 
 use crate::{Node, outcome::Failure, router::Route};
@@ -24,8 +25,23 @@ pub(crate) const REPEATS: &str = "__prkdb_repeats";
 /// The internal collection of users, tokens and quotas.
 pub(crate) const ACCESS: &str = "__access";
 
+/// The properties of this collection id, which is never assigned, belong to the cluster. Every node of level 1 keeps them.
+pub(crate) const CLUSTER_ROW: u32 = 0;
+
 /// How often a change is decided before a conflict is reported.
 const ATTEMPTS_MAX: u32 = 16;
+
+/// Returns a property of the cluster.
+pub(crate) fn cluster_property<'a>(catalog: &'a Catalog, name: &str) -> Option<&'a String> {
+    catalog.properties.get(&CLUSTER_ROW)?.get(name)
+}
+
+/// Returns the record of shard 0 that sets a property of the cluster, and keeps the others.
+pub(crate) fn cluster_record(catalog: &Catalog, name: &str, value: String) -> Bytes {
+    let mut properties = catalog.properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();
+    properties.insert(name.to_owned(), value);
+    CollectionProperties { collection: CLUSTER_ROW, properties }.into_record()
+}
 
 /// Returns the route of an internal collection; `None` if it does not exist yet.
 pub(crate) fn route(node: &Node, collection: &str) -> Result<Option<Arc<Route>>, Failure> {
@@ -95,20 +111,28 @@ impl RowChanges {
         let on_full_disk =
             if self.is_revocation { OnFullDisk::Taken } else { OnFullDisk::TakenIfSpare };
         let (shard, versions, changes) = self.place(node, collection, owner)?;
-        let transaction = Transaction {
-            attached: (!changes.is_empty())
-                .then(|| Attached { on_full_disk, ..Attached::default() }),
-            basis: Basis::Versions(versions),
-            isolation: Isolation::Snapshot,
-            changes,
-            reads: Vec::new(),
-            ranges: Vec::new(),
-            timestamp_ms: node.clock().wall_ms(),
-            producers: BTreeMap::new(),
-        };
-        let request = WriteRequest::Transaction(Arc::new(transaction));
+        let request = conditional_write(node, versions, changes, on_full_disk);
         node.write(shard, request, Some(deadline)).await.map(|written| written.base_offset)
     }
+}
+
+/// Returns the write that makes some changes, if some keys still have their versions.
+pub(crate) fn conditional_write(
+    node: &Node,
+    versions: Vec<KeyVersion>,
+    changes: Vec<KeyChange>,
+    on_full_disk: OnFullDisk,
+) -> WriteRequest {
+    WriteRequest::Transaction(Arc::new(Transaction {
+        attached: (!changes.is_empty()).then(|| Attached { on_full_disk, ..Attached::default() }),
+        basis: Basis::Versions(versions),
+        isolation: Isolation::Snapshot,
+        changes,
+        reads: Vec::new(),
+        ranges: Vec::new(),
+        timestamp_ms: node.clock().wall_ms(),
+        producers: BTreeMap::new(),
+    }))
 }
 
 /// Counts the attempts of a loop that reads rows, decides and writes.

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use prkdb_types::command::CollectionProperties;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
@@ -18,10 +17,9 @@ use crate::{
     catalog::{Turn, levels::LEVEL_OF_ARCHIVES},
     config::Destination,
     outcome::Failure,
+    rows::{cluster_property, cluster_record},
 };
 
-/// The properties of the collection id that is never assigned belong to the cluster.
-const CLUSTER_ROW: u32 = 0;
 const PROPERTY: &str = "archive";
 
 pub(super) const AGREE_HINT: &str = "start every node with the same --archive and --archive-window; --archive none ends the archive";
@@ -47,7 +45,7 @@ impl Settings {
     /// Returns those of the cluster, as this node knows them.
     pub(super) fn stored(node: &Node) -> Self {
         let catalog = node.catalog();
-        let text = catalog.properties.get(&CLUSTER_ROW).and_then(|row| row.get(PROPERTY));
+        let text = cluster_property(&catalog, PROPERTY);
         // A release that stores another form raises the level, and this one then refuses to start.
         match text.and_then(|text| serde_json::from_str::<([u8; 16], Self)>(text).ok()) {
             Some((cluster, settings)) if cluster == node.cluster_id() => settings,
@@ -111,12 +109,9 @@ pub(super) async fn agree(node: &std::sync::Arc<Node>) -> Result<(), Failure> {
     }
     let turn = Turn::take(node).await?;
     Box::pin(node.cluster().require_level(&turn, LEVEL_OF_ARCHIVES, "an archive")).await?;
-    let mut properties = node.catalog().properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();
     let text = serde_json::to_string(&(node.cluster_id(), &own))
         .expect("texts and numbers can be written");
-    properties.insert(PROPERTY.to_owned(), text);
-    turn.write(vec![CollectionProperties { collection: CLUSTER_ROW, properties }.into_record()])
-        .await?;
+    turn.write(vec![cluster_record(&node.catalog(), PROPERTY, text)]).await?;
     info!(settings = %own, "the settings of the archive are stored");
     Ok(())
 }

@@ -33,13 +33,12 @@ pub(crate) const LEVEL_OF_FORGETTING: u32 = 6;
 /// The level whose nodes write an archive, and keep the log for it.
 pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
 
-/// The level is a property of the collection id that is never assigned. Every node of level 1 keeps such a record.
-pub(crate) const CLUSTER_ROW: u32 = 0;
+/// The property of the cluster that has the level.
 pub(crate) const PROPERTY: &str = "level";
 
 /// Returns the level of a cluster. One that has stored none has the level of the records that it uses.
 pub(crate) fn level_of(catalog: &Catalog) -> u32 {
-    let stored = catalog.properties.get(&CLUSTER_ROW).and_then(|row| row.get(PROPERTY));
+    let stored = crate::rows::cluster_property(catalog, PROPERTY);
     let used = u32::from(!catalog.properties.is_empty() || !catalog.leaders.is_empty());
     stored.map_or(used, |text| text.parse().unwrap_or(u32::MAX))
 }

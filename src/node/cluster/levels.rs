@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
-use prkdb_types::{ErrorCode, command::CollectionProperties};
+use prkdb_types::ErrorCode;
 use tracing::info;
 
 use super::{
@@ -17,11 +17,12 @@ use crate::{
     NodeError, VERSION,
     catalog::{
         Turn,
-        levels::{CLUSTER_ROW, LEVEL, PROPERTY, level_of},
+        levels::{LEVEL, PROPERTY, level_of},
     },
     core::Phase,
     outcome::Failure,
     raft::Replica,
+    rows::cluster_record,
     tasks::{Next, Task, Tasks},
 };
 
@@ -99,12 +100,7 @@ impl Cluster<'_> {
             let hint = format!("start it with version {VERSION}, or: prkdb member remove {node}");
             return Err(refused(message).with_hint(hint));
         }
-        let mut properties = catalog.properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();
-        properties.insert(PROPERTY.to_owned(), needed.to_string());
-        turn.write(vec![
-            CollectionProperties { collection: CLUSTER_ROW, properties }.into_record(),
-        ])
-        .await?;
+        turn.write(vec![cluster_record(&catalog, PROPERTY, needed.to_string())]).await?;
         info!(level = needed, "the level of the cluster is raised: older releases cannot join");
         Ok(())
     }
@@ -132,6 +128,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::rows::CLUSTER_ROW;
 
     fn storing(level: u32) -> Catalog {
         let mut catalog = Catalog::default();

@@ -164,11 +164,7 @@ pub(super) async fn change(
                     return confirm(node, term).await.map_err(Refusal::from).and(unchanged);
                 }
             };
-            let written =
-                match store::write(node, (id, stored.as_ref()), &next, (term, deadline)).await {
-                    Err(Refusal::Failed(failure)) => Err(failure),
-                    written => Ok(written?),
-                };
+            let written = store::write(node, (id, stored.as_ref()), &next, (term, deadline)).await;
             if !attempts.is_applied(written)? || !is_own {
                 continue;
             }

@@ -3,17 +3,15 @@
 //! An id has the key `t` and its name. While its transaction is unfinished it also has the key `u` and its name, so
 //! that those are found without reading all rows.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use prkdb_storage::sequencer::{
-    Attached, Basis, KeyChange, KeyVersion, OnFullDisk, Transaction, WriteRequest,
-};
-use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, Isolation, headers::Ttl};
+use prkdb_storage::sequencer::{KeyChange, KeyVersion, OnFullDisk};
+use prkdb_types::{Cleanup, CollectionSettings, ErrorCode, headers::Ttl};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::{Phase, Refusal, Row};
+use super::{Phase, Row};
 use crate::{
     Node, catalog,
     outcome::Failure,
@@ -109,7 +107,7 @@ pub(super) async fn write(
     (id, before): (&str, Option<&(Row, u64)>),
     row: &Row,
     (term, deadline): (u64, Instant),
-) -> Result<(), Refusal> {
+) -> Result<(), Failure> {
     let route = node.route(COLLECTION)?;
     let (partition, collection) = (route.place(0)?.partition, route.collection.id);
     let change = |key, value, ttl| KeyChange { partition, collection, key, value, ttl };
@@ -125,17 +123,6 @@ pub(super) async fn write(
     let frees_space =
         before.is_some_and(|(row, _)| row.is_unfinished()) && row.phase() != Phase::Open;
     let on_full_disk = if frees_space { OnFullDisk::Taken } else { OnFullDisk::Refused };
-    let transaction = Transaction {
-        attached: Some(Attached { on_full_disk, ..Attached::default() }),
-        basis: Basis::Versions(versions),
-        isolation: Isolation::Snapshot,
-        changes,
-        reads: Vec::new(),
-        ranges: Vec::new(),
-        timestamp_ms: node.clock().wall_ms(),
-        producers: BTreeMap::new(),
-    };
-    node.write_in(0, Some(term), WriteRequest::Transaction(Arc::new(transaction)), Some(deadline))
-        .await?;
-    Ok(())
+    let request = rows::conditional_write(node, versions, changes, on_full_disk);
+    node.write_in(0, Some(term), request, Some(deadline)).await.map(drop)
 }

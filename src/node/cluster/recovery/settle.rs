@@ -25,6 +25,7 @@ use crate::{
     layout::{Layout, Row},
     outcome::Failure,
     raft::Member,
+    rows::cluster_record,
 };
 
 /// Returns what was changed, for the operator.
@@ -79,7 +80,7 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     for shard in node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default() {
         changes.extend(at_leader(node, shard, Step::LowerOffsets(Plain {})).await?.changes);
     }
-    turn.write(vec![fence::settled_record(&node.catalog(), number)]).await?;
+    turn.write(vec![cluster_record(&node.catalog(), fence::SETTLED, number.to_string())]).await?;
     warn!(number, "recovery: it has ended");
     Ok(changes)
 }
