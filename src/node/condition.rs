@@ -1,9 +1,26 @@
 //! Reasons why a node does not serve, shared by `status`, `/readyz` and the log.
 
+use prkdb_proto::v1;
+
 use super::{
     core::{Node, Phase},
     shards::ShardHandle,
 };
+
+impl Node {
+    /// Returns a reason of this node for `status`.
+    pub(crate) fn reason(
+        &self,
+        severity: v1::Severity,
+        code: &str,
+        shard: Option<u32>,
+        message: String,
+        hint: &str,
+    ) -> v1::Reason {
+        let (code, node, hint) = (code.to_owned(), Some(self.node_id()), hint.to_owned());
+        v1::Reason { severity: severity.into(), code, node, shard, message, hint }
+    }
+}
 
 /// Returns why the node is not ready; `None` if it takes reads and writes.
 pub fn not_ready(node: &Node) -> Option<String> {

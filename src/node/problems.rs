@@ -5,7 +5,10 @@ mod space;
 
 use std::{cell::LazyCell, time::Duration};
 
-use prkdb_proto::v1;
+use prkdb_proto::v1::{
+    self,
+    Severity::{Critical, Degraded},
+};
 
 pub(crate) use self::outage::of_leaderless_start;
 pub use super::security::MaySee;
@@ -127,16 +130,6 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
 pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> Vec<v1::Reason> {
     let space_hint = LazyCell::new(|| space::hint(node, may_see));
     let mut reasons = Vec::new();
-    let mut report = |severity: v1::Severity, code: &str, shard, message: String, hint: &str| {
-        reasons.push(v1::Reason {
-            severity: severity.into(),
-            code: code.to_owned(),
-            node: Some(node.node_id()),
-            shard,
-            message,
-            hint: hint.to_owned(),
-        });
-    };
     for handle in node.shards().local() {
         let shard = Some(handle.number);
         let number = handle.number;
@@ -144,22 +137,22 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
         if node.leader_of_shard(number).is_none() && !node.cluster().repairs.is_filling(&handle) {
             let finding = format!("shard {number} has no leader");
             let (message, hint) = outage::describe(node, number, &finding, may_see);
-            report(v1::Severity::Critical, "leaderless_shard", shard, message, &hint);
+            reasons.push(node.reason(Critical, "leaderless_shard", shard, message, &hint));
         }
         if handle.lacks_quorum() {
             let finding = format!("shard {number}: no majority of its nodes answers");
             let (message, hint) = outage::describe(node, number, &finding, may_see);
-            report(v1::Severity::Critical, "no_quorum", shard, message, &hint);
+            reasons.push(node.reason(Critical, "no_quorum", shard, message, &hint));
         }
         if let Some(message) = lacks_room(&handle) {
             // The shard works without one follower: a majority still accepts writes.
             let voters = handle.replicas().iter().filter(|replica| replica.is_voter).count();
             let is_needed =
                 handle.is_leading() || node.leader_of_shard(number).is_none() || voters < 3;
-            let severity = if is_needed { v1::Severity::Critical } else { v1::Severity::Degraded };
+            let severity = if is_needed { Critical } else { Degraded };
             let hint =
                 if handle.shard.lacks_files() { crate::budget::FILES_HINT } else { &space_hint };
-            report(severity, "disk_full", shard, message, hint);
+            reasons.push(node.reason(severity, "disk_full", shard, message, hint));
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {
@@ -170,17 +163,17 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             );
             let hint = "check the machine's clock. To let the shard's time jump to it, which ends values by as much, \
                         stop the node, remove the file CLOCK in its data directory, and start it";
-            report(v1::Severity::Degraded, "clock_skew", shard, message, hint);
+            reasons.push(node.reason(Degraded, "clock_skew", shard, message, hint));
         }
     }
     for usage in crate::budget::usages(node) {
         if let Some((message, hint)) = usage.warning() {
-            report(v1::Severity::Degraded, usage.resource, None, message, hint);
+            reasons.push(node.reason(Degraded, usage.resource, None, message, hint));
         }
     }
-    report_node(node, space, &mut report);
-    report_tasks(node, may_see, &mut report);
-    report_layout(node, may_see, &mut report);
+    report_node(node, space, &mut reasons);
+    report_tasks(node, may_see, &mut reasons);
+    report_layout(node, may_see, &mut reasons);
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::archive::reasons(node));
@@ -212,7 +205,6 @@ pub fn of_lost_logs(node: &Node) -> Vec<v1::Reason> {
 
 /// Returns what is wrong with the log of a replica, and what is done about it.
 fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::Reason> {
-    use v1::Severity::{Critical, Degraded};
     let damage = handle.map(ShardHandle::damage).unwrap_or_default();
     let places =
         || format!("shard {number} is damaged at {} places: {}", damage.places, damage.first);
@@ -250,28 +242,21 @@ fn of_log(node: &Node, number: u32, handle: Option<&ShardHandle>) -> Option<v1::
         }
         None => return None,
     };
-    let (severity, code, node, shard) =
-        (severity.into(), code.to_owned(), Some(node.node_id()), Some(number));
-    Some(v1::Reason { severity, code, node, shard, message, hint })
+    Some(node.reason(severity, code, Some(number), message, &hint))
 }
 
 /// Reports the shards that are not where the layout wants them, and cannot get there at present.
-fn report_layout(
-    node: &Node,
-    may_see: MaySee<'_>,
-    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
-) {
-    use v1::Severity::{Critical, Degraded};
+fn report_layout(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>) {
     let (cluster, layout) = (node.cluster(), node.shards().layout().unwrap_or_default());
     if node.check_leads(0).is_ok() {
         for message in cluster.rack_risks() {
             let hint = "with nodes in three racks: prkdb rebalance --replicas 3";
-            report(Degraded, "rack_majority", None, message, hint);
+            reasons.push(node.reason(Degraded, "rack_majority", None, message, hint));
         }
     }
     for (shard, row) in &layout.rows {
         let mut report = |severity, code, message, hint: &str| {
-            report(severity, code, Some(*shard), message, hint);
+            reasons.push(node.reason(severity, code, Some(*shard), message, hint));
         };
         if let Some(obstacle) = cluster.repairs.obstacle_of_move(*shard) {
             let message =
@@ -306,12 +291,8 @@ fn report_layout(
                 Some(founder) if let Some(down) = cluster.awaited_by_new_shard(founder) => {
                     let message =
                         format!("the new shard {shard} waits for node {down}, which is down");
-                    report(
-                        Degraded,
-                        "move_stuck",
-                        message,
-                        "start it, or remove it: prkdb member replace",
-                    );
+                    let hint = "start it, or remove it: prkdb member replace";
+                    report(Degraded, "move_stuck", message, hint);
                 }
                 None if node.shards().get(*shard).is_none() => {
                     let finding = format!("shard {shard} has no leader");
@@ -325,31 +306,23 @@ fn report_layout(
 }
 
 /// Reports the background tasks that keep failing.
-fn report_tasks(
-    node: &Node,
-    may_see: MaySee<'_>,
-    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
-) {
+fn report_tasks(node: &Node, may_see: MaySee<'_>, reasons: &mut Vec<v1::Reason>) {
     for (task, shard, failure) in node.failing_tasks.lasting() {
         let place = shard.map(|shard| format!(" of shard {shard}")).unwrap_or_default();
         // The failure may name any collection.
         let cause = if may_see("*") { &failure } else { "the log of the node says why" };
         let message = format!("node {} cannot {task}{place}: {cause}", node.node_id());
         let hint = "the node keeps trying; mend the other reasons first";
-        report(v1::Severity::Degraded, "task_failing", shard, message, hint);
+        reasons.push(node.reason(Degraded, "task_failing", shard, message, hint));
     }
 }
 
 /// Reports the problems that belong to no single shard.
-fn report_node(
-    node: &Node,
-    space: Option<(u64, u64)>,
-    report: &mut impl FnMut(v1::Severity, &str, Option<u32>, String, &str),
-) {
+fn report_node(node: &Node, space: Option<(u64, u64)>, reasons: &mut Vec<v1::Reason>) {
     if node.shards().local().any(|handle| handle.is_drained()) {
         let message = format!("node {} is drained: it leads nothing", node.node_id());
         let hint = format!("prkdb drain {} --undo", node.node_id());
-        report(v1::Severity::Degraded, "drained", None, message, &hint);
+        reasons.push(node.reason(Degraded, "drained", None, message, &hint));
     }
     if let Some((better, missed)) = node.cluster().better_connected() {
         let missed = missed.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
@@ -357,21 +330,16 @@ fn report_node(
             "node {} does not reach node {missed}, which node {better} reaches",
             node.node_id()
         );
-        report(
-            v1::Severity::Degraded,
-            "link_down",
-            None,
-            message,
-            "check the network between the two",
-        );
+        let hint = "check the network between the two";
+        reasons.push(node.reason(Degraded, "link_down", None, message, hint));
     }
     if let Some((free, total)) = space.filter(is_low) {
         let message = format!("{free} of {total} bytes are free on the disk of the data directory");
         let hint = "free space on it: writes are refused once it is full";
-        report(v1::Severity::Degraded, "disk_low", None, message, hint);
+        reasons.push(node.reason(Degraded, "disk_low", None, message, hint));
     }
     for warning in node.security().warnings() {
-        report(v1::Severity::Degraded, warning.code, None, warning.message, warning.hint);
+        reasons.push(node.reason(Degraded, warning.code, None, warning.message, warning.hint));
     }
 }
 

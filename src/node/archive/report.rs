@@ -53,14 +53,7 @@ pub fn status(node: &Node) -> Option<v1::ArchiveStatus> {
 pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
     let mut reasons = Vec::new();
     let mut report = |code: &str, message: String, hint: &str| {
-        reasons.push(v1::Reason {
-            severity: v1::Severity::Degraded.into(),
-            code: code.to_owned(),
-            node: Some(node.node_id()),
-            shard: None,
-            message,
-            hint: hint.to_owned(),
-        });
+        reasons.push(node.reason(v1::Severity::Degraded, code, None, message, hint));
     };
     let (own, stored) = (Settings::own(node), Settings::stored(node));
     let view = node.archive.view.borrow().clone();

@@ -34,15 +34,11 @@ pub(crate) fn of_leaderless_start(node: &Node, shard: u32) -> String {
 
 /// Returns the reason of a recovery that has not ended.
 pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
-    (node.is_recovering() && node.check_leads(0).is_ok()).then(|| v1::Reason {
-        severity: v1::Severity::Critical.into(),
-        code: "recovering".to_owned(),
-        node: Some(node.node_id()),
-        shard: None,
-        message:
-            "a recovery has not ended: its shards take no records, and collections cannot change"
-                .to_owned(),
-        hint: format!("if it does not run any more, repeat it: {}", command(node, &[])),
+    (node.is_recovering() && node.check_leads(0).is_ok()).then(|| {
+        let message =
+            "a recovery has not ended: its shards take no records, and collections cannot change";
+        let hint = format!("if it does not run any more, repeat it: {}", command(node, &[]));
+        node.reason(v1::Severity::Critical, "recovering", None, message.to_owned(), &hint)
     })
 }
 

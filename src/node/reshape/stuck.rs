@@ -72,12 +72,5 @@ pub(crate) fn stuck(node: &Node, may_see: MaySee<'_>) -> Option<v1::Reason> {
         0 => String::new(),
         count => format!("; {count} more wait"),
     };
-    Some(v1::Reason {
-        severity: v1::Severity::Degraded.into(),
-        code: "partition_stuck".to_owned(),
-        node: Some(node.node_id()),
-        shard: None,
-        message: message + &others,
-        hint,
-    })
+    Some(node.reason(v1::Severity::Degraded, "partition_stuck", None, message + &others, &hint))
 }

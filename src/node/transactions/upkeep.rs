@@ -148,18 +148,12 @@ pub(crate) fn stuck(node: &Node) -> Option<v1::Reason> {
         count => format!("; {count} more are overdue"),
     };
     let (id, seconds) = (id.escape_debug(), row.overdue_ms(now_ms) / 1000);
-    Some(v1::Reason {
-        severity: v1::Severity::Degraded.into(),
-        code: "transaction_stuck".to_owned(),
-        node: Some(node.node_id()),
-        shard: Some(shard),
-        message: format!(
-            "transaction '{id}' has outlived its timeout by {seconds} s, and waits for shard {shard}{others}"
-        ),
-        hint: format!(
-            "it ends when shard {shard} takes writes again: prkdb shard describe {shard}"
-        ),
-    })
+    let message = format!(
+        "transaction '{id}' has outlived its timeout by {seconds} s, and waits for shard {shard}{others}"
+    );
+    let hint =
+        format!("it ends when shard {shard} takes writes again: prkdb shard describe {shard}");
+    Some(node.reason(v1::Severity::Degraded, "transaction_stuck", Some(shard), message, &hint))
 }
 
 #[cfg(test)]
