@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use openraft_rt::Instant as _;
+use openraft_rt::{Instant as _, WatchReceiver as _};
 
 use super::Group;
 use crate::raft::{
@@ -49,7 +49,7 @@ impl Replica {
 impl Group {
     /// Returns the replicas. A node has two while one is replaced.
     pub(crate) fn replicas(&self) -> Vec<Replica> {
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+        let metrics = self.metrics.borrow_watched();
         let set = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = set.voter_ids().collect();
         let next = set.get_joint_config().last();
@@ -99,7 +99,7 @@ impl Group {
     /// Returns whether the last change of the members is committed and applied.
     pub(crate) fn is_membership_applied(&self) -> bool {
         let applied = self.shard.applied().1.map(|(id, _)| id.index);
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+        let metrics = self.metrics.borrow_watched();
         applied == metrics.membership_config.log_id().map(|id| id.index)
     }
 
@@ -116,7 +116,7 @@ impl Group {
 
     /// Returns whether this replica is the only voter, and none is about to become one.
     pub(crate) fn is_alone(&self) -> bool {
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+        let metrics = self.metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
         let is_own =
             |voters: &BTreeSet<u64>| voters.len() == 1 && voters.contains(&self.options.own.id);
@@ -126,14 +126,12 @@ impl Group {
     /// Returns whether a change of the voters was begun and not finished: a majority of the old and one of the new ones
     /// are needed for as long.
     pub(crate) fn is_half_changed(&self) -> bool {
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
-        metrics.membership_config.membership().get_joint_config().len() > 1
+        self.metrics.borrow_watched().membership_config.membership().get_joint_config().len() > 1
     }
 
     /// Returns whether replicas have come or gone since the shard began.
     pub(crate) fn has_changed(&self) -> bool {
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
-        metrics.membership_config.log_id().is_some_and(|id| id.index > 0)
+        self.metrics.borrow_watched().membership_config.log_id().is_some_and(|id| id.index > 0)
     }
 
     /// Returns whether this replica was a member, according to the committed membership.
@@ -148,7 +146,7 @@ impl Group {
 
     /// Returns whether this replica votes, and did not just begin or cease to.
     pub(crate) fn has_vote(&self) -> bool {
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+        let metrics = self.metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
         !configs.is_empty() && configs.iter().all(|voters| voters.contains(&self.options.own.id))
     }
@@ -160,8 +158,7 @@ impl Group {
 
     /// Returns the term: each election raises it.
     pub(crate) fn term(&self) -> u64 {
-        let metrics = self.raft.metrics();
-        openraft_rt::WatchReceiver::borrow_watched(&metrics).current_term
+        self.metrics.borrow_watched().current_term
     }
 
     /// Asks another voter to lead; whether it does is seen by [`Group::leader`].

@@ -1,7 +1,5 @@
 //! Handles the requests of other replicas.
 
-use std::io;
-
 use futures_util::{
     Stream, StreamExt as _,
     stream::{self, BoxStream},
@@ -43,10 +41,7 @@ impl Group {
         });
         let requests = Box::pin(requests.take_until(stop.cancelled_owned()));
         let appended = self.raft.stream_append(requests);
-        appended.map(|result| match result {
-            Ok(result) => Ok(messages::from_appended(&result)),
-            Err(fatal) => Err(failed(fatal)),
-        })
+        appended.map(|result| Ok(messages::from_appended(&result.map_err(failed)?)))
     }
 
     /// Answers a candidate.
@@ -70,8 +65,7 @@ impl Group {
         if let Some(reason) = self.reluctance().filter(|_| request.next == self.replica()) {
             return Ok(Some(reason.to_owned()));
         }
-        let asked = messages::to_transfer(request);
-        let asked = asked.map_err(|error: io::Error| failed(error))?;
+        let asked = messages::to_transfer(request).map_err(failed)?;
         let answered = self.raft.handle_transfer_leader(asked).await.map_err(failed)?;
         Ok(answered.err().map(failed))
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::ServerState;
-use openraft_rt::Instant as _;
+use openraft_rt::{Instant as _, WatchReceiver as _};
 
 use super::Group;
 use crate::raft::connections::Purpose;
@@ -17,7 +17,7 @@ impl Group {
     /// Returns whether this replica leads, and a majority has not answered it so long that others
     /// may elect another leader.
     pub(crate) fn lacks_quorum(&self) -> bool {
-        let metrics = openraft_rt::WatchReceiver::borrow_watched(&self.metrics);
+        let metrics = self.metrics.borrow_watched();
         let acked = metrics.last_quorum_acked;
         let is_leader = metrics.state == ServerState::Leader;
         // Drop this guard before taking another: a writer waiting between the two would deadlock.
@@ -48,10 +48,7 @@ impl Group {
 
     /// Probes the other voters; returns as soon as a majority has answered, or all have failed.
     async fn is_majority_answering(&self) -> bool {
-        let membership = {
-            let metrics = self.raft.metrics();
-            openraft_rt::WatchReceiver::borrow_watched(&metrics).membership_config.clone()
-        };
+        let membership = self.metrics.borrow_watched().membership_config.clone();
         let membership = membership.membership();
         let own = self.options.own.id;
         let mut probes: FuturesUnordered<_> = (membership.voter_ids().filter(|id| *id != own))

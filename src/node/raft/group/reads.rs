@@ -26,14 +26,8 @@ const FIRST_SWEEP_TIME_MAX: Duration = Duration::from_millis(500);
 ///
 /// The log's time decides what has expired, and stops without a leader. The first sweep of a term
 /// carries it on, so reads wait for that.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FirstSweep(watch::Sender<Option<u64>>);
-
-impl Default for FirstSweep {
-    fn default() -> Self {
-        Self(watch::channel(None).0)
-    }
-}
 
 /// Batches requests for the read index: one round answers all callers that asked before it began.
 #[derive(Debug, Default)]

@@ -56,12 +56,8 @@ impl Group {
                     let _sent = replies.try_send(Ok(reply(working)));
                 }
             };
-            let taken = async {
-                let held = |held: Vec<u64>| say_held(&replies, held);
-                group.take(offer, requests, held).await
-            };
             let end = tokio::select! {
-                taken = taken => taken,
+                taken = group.take(offer, requests, &replies) => taken,
                 () = gone.closed() => return,
                 () = at_work => return,
             };
@@ -85,7 +81,7 @@ impl Group {
         &self,
         offer: snapshot_request::Offer,
         mut requests: BoxStream<'static, Result<v1::SnapshotRequest, Status>>,
-        say_held: impl AsyncFnOnce(Vec<u64>),
+        replies: &Replies,
     ) -> io::Result<v1::Ballot> {
         // Two leaders may offer a snapshot, the deposed one first.
         let _alone = self.receiving.lock().await;
@@ -98,7 +94,8 @@ impl Group {
         let (disk, dir) = (Arc::clone(&self.options.disk), self.options.incoming.clone());
         let mut inbox = off_runtime(move || Inbox::open(disk, dir, &offer.files)).await??;
         self.check_room(inbox.offered())?;
-        say_held(inbox.held()).await;
+        let held = snapshot_reply::Held { bytes: inbox.held() };
+        let _sent = replies.send(Ok(reply(snapshot_reply::Result::Held(held)))).await;
         while !inbox.is_whole() {
             let request = requests.next().await.transpose().map_err(io::Error::other)?;
             let Some(snapshot_request::Message::Piece(piece)) = request.and_then(|it| it.message)
@@ -175,11 +172,6 @@ impl Group {
         info!(shard, bytes, "a snapshot of the leader is installed");
         Ok(messages::from_ballot(&installed.vote))
     }
-}
-
-async fn say_held(replies: &Replies, bytes: Vec<u64>) {
-    let held = snapshot_reply::Result::Held(snapshot_reply::Held { bytes });
-    let _sent = replies.send(Ok(reply(held))).await;
 }
 
 fn damaged(error: StorageError) -> io::Error {

@@ -80,7 +80,7 @@ pub(in crate::raft) async fn send(
         let reply = next(&mut replies).await;
         if reply.is_err() && is_read.load(Ordering::Relaxed) {
             // The line has held, so this side could not read the files, or the other has not found them sound.
-            link.damage.is_suspected.store(true, Ordering::Relaxed);
+            link.shared.damage.is_suspected.store(true, Ordering::Relaxed);
         }
         match reply? {
             snapshot_reply::Result::Installed(ballot) => {
