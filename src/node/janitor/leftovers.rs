@@ -2,53 +2,35 @@
 //!
 //! The keys of such a partition share an index with those of other partitions. They leave it in small steps, so that no write waits long.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use prkdb_storage::kv::role::Phase;
-use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::next_check;
 use crate::{core::Node, outcome::Failure, reshape::lineage, shards::ShardHandle};
 
 /// Interval of checks for such partitions.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of keys that one step examines.
 const EXAMINED_AT_ONCE: usize = 8192;
 
-/// Removes the leftovers of a shard until `stop`.
-pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
-    let mut leading = handle.leading();
-    let removing = async {
-        while next_check(&mut leading, CHECK_INTERVAL).await {
-            let catalog = handle.shard.catalog();
-            let gone = catalog.reshaping().filter(|(_, phase)| *phase == Phase::Gone);
-            for place in gone.map(|(put, _)| (put.partition, put.collection)).collect::<Vec<_>>() {
-                if let Err(failure) = remove(&node, &handle, place).await {
-                    debug!(shard = handle.number, partition = place.0, %failure, "cannot remove a partition that has left; will retry");
-                }
-            }
+/// Removes the leftovers of a shard.
+pub(super) async fn remove_all(node: &Node, handle: &ShardHandle) {
+    let catalog = handle.shard.catalog();
+    let gone = catalog.reshaping().filter(|(_, phase)| *phase == Phase::Gone);
+    for place in gone.map(|(put, _)| (put.partition, put.collection)).collect::<Vec<_>>() {
+        if let Err(failure) = remove(node, handle, place).await {
+            debug!(shard = handle.number, partition = place.0, %failure, "cannot remove a partition that has left; will retry");
         }
-    };
-    stop.run_until_cancelled(removing).await;
+    }
 }
 
-/// Removes what the children of splits in a shard and their ancestors no longer need, until `stop`.
-pub(super) async fn tend_splits(
-    node: Arc<Node>,
-    handle: Arc<ShardHandle>,
-    stop: CancellationToken,
-) {
-    let mut leading = handle.leading();
-    let tending = async {
-        while next_check(&mut leading, 2 * CHECK_INTERVAL).await {
-            if let Err(failure) = Box::pin(lineage::tend(&node, &handle)).await {
-                debug!(shard = handle.number, %failure, "cannot remove old records of a split; will retry");
-            }
-        }
-    };
-    stop.run_until_cancelled(tending).await;
+/// Removes what the children of splits in a shard and their ancestors no longer need.
+pub(super) async fn tend_splits(node: &Node, handle: &ShardHandle) {
+    if let Err(failure) = Box::pin(lineage::tend(node, handle)).await {
+        debug!(shard = handle.number, %failure, "cannot remove old records of a split; will retry");
+    }
 }
 
 async fn remove(node: &Node, handle: &ShardHandle, place: (u32, u32)) -> Result<(), Failure> {

@@ -9,17 +9,27 @@ mod retention;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{sync::watch, task::JoinHandle};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{core::Node, shards::ShardHandle};
 
 pub use retention::trim;
 
-/// Waits for the next check, and until this replica leads. Returns false once it has stopped.
-async fn next_check(leading: &mut watch::Receiver<u64>, every: Duration) -> bool {
-    tokio::time::sleep(every).await;
-    leading.wait_for(|term| *term != 0).await.is_ok()
+/// Work that the leader of a shard repeats.
+type Check = for<'a> fn(&'a Node, &'a ShardHandle) -> BoxFuture<'a, ()>;
+
+/// Pauses, waits until this replica leads, and runs a check. Repeats that until the replica has stopped.
+async fn repeat(node: Arc<Node>, handle: Arc<ShardHandle>, pause: Duration, check: Check) {
+    let mut leading = handle.leading();
+    loop {
+        tokio::time::sleep(pause).await;
+        if leading.wait_for(|term| *term != 0).await.is_err() {
+            return;
+        }
+        check(&node, &handle).await;
+    }
 }
 
 /// Starts this work, until `stop`.
@@ -29,14 +39,17 @@ pub(super) fn start(
     stop: &CancellationToken,
 ) -> Vec<JoinHandle<()>> {
     handle.group.note_sweep(0);
-    let expiry = expiry::run(Arc::clone(node), Arc::clone(handle), stop.clone());
-    let retention = retention::run(Arc::clone(node), Arc::clone(handle), stop.clone());
-    let leftovers = leftovers::run(Arc::clone(node), Arc::clone(handle), stop.clone());
-    let splits = leftovers::tend_splits(Arc::clone(node), Arc::clone(handle), stop.clone());
-    vec![
-        tokio::spawn(expiry),
-        tokio::spawn(retention),
-        tokio::spawn(leftovers),
-        tokio::spawn(splits),
-    ]
+    let mut tasks =
+        vec![tokio::spawn(expiry::run(Arc::clone(node), Arc::clone(handle), stop.clone()))];
+    let mut every = |pause, check: Check| {
+        let checks = repeat(Arc::clone(node), Arc::clone(handle), pause, check);
+        tasks.push(tokio::spawn(stop.clone().run_until_cancelled_owned(checks).map(drop)));
+    };
+    if !node.config().pauses_retention {
+        every(retention::CHECK_INTERVAL, |node, handle| Box::pin(retention::check(node, handle)));
+    }
+    let pause = leftovers::CHECK_INTERVAL;
+    every(pause, |node, handle| Box::pin(leftovers::remove_all(node, handle)));
+    every(2 * pause, |node, handle| Box::pin(leftovers::tend_splits(node, handle)));
+    tasks
 }

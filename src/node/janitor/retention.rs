@@ -3,14 +3,12 @@
 //! With a key index, each key whose latest record would be removed first gets a tombstone,
 //! conditional on its version. Only then does the log start advance.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use prkdb_storage::{PastRetention, TrimPoint};
-use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::next_check;
 use crate::{
     core::Node,
     outcome::{Failure, Outcome},
@@ -19,39 +17,21 @@ use crate::{
 };
 
 /// Interval of checks for partitions beyond their retention.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Partitions with keys that are trimmed at the same time, so that their writes share a sync.
 const PARTITIONS_AT_ONCE: usize = 32;
 
-/// Trims a shard until `stop`.
-pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: CancellationToken) {
-    if node.config().pauses_retention {
-        return;
-    }
-    let mut leading = handle.leading();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            leads = next_check(&mut leading, CHECK_INTERVAL) => if !leads { return },
-        }
-        // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
-        let now_ms = handle.now_ms();
-        let mut due = handle.shard.past_retention(now_ms);
-        let together = handle.shard.trim_together(&mut due, node.clock().wall_ms());
-        let trims = async {
-            for request in together {
-                if let Err(failure) = node.write(handle.number, request, None).await {
-                    debug!(shard = handle.number, %failure, "cannot trim partitions; will retry");
-                }
-            }
-            let one = |past| retain(&node, &handle, past);
-            stream::iter(due).for_each_concurrent(PARTITIONS_AT_ONCE, one).await;
-        };
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = trims => {}
+/// Trims the partitions of a shard that are beyond their retention.
+pub(super) async fn check(node: &Node, handle: &ShardHandle) {
+    // Ages use the log's time, even without writes, so that setting the clock forward removes nothing.
+    let mut due = handle.shard.past_retention(handle.now_ms());
+    for request in handle.shard.trim_together(&mut due, node.clock().wall_ms()) {
+        if let Err(failure) = node.write(handle.number, request, None).await {
+            debug!(shard = handle.number, %failure, "cannot trim partitions; will retry");
         }
     }
+    let one = |past| retain(node, handle, past);
+    stream::iter(due).for_each_concurrent(PARTITIONS_AT_ONCE, one).await;
 }
 
 async fn retain(node: &Node, handle: &ShardHandle, past: PastRetention) {
