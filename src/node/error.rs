@@ -108,6 +108,14 @@ pub enum NodeError {
 const USAGE: u8 = 2;
 
 impl NodeError {
+    /// Returns the function that makes a [`NodeError::Io`] of the operating system's error.
+    pub(crate) fn io(
+        action: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.into(), source }
+    }
+
     /// Returns the row of the error table.
     pub fn code(&self) -> ErrorCode {
         match self {

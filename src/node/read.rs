@@ -65,17 +65,14 @@ pub fn resolve(
         Position::Offset(offset) => (offset, None),
         Position::Earliest => (bounds.log_start, None),
         Position::Latest => (bounds.high_watermark, None),
-        Position::Time(time_ms) => {
-            let found = shard.offset_at_time(place.partition, time_ms);
-            match found.map_err(|error| Failure::from(&error))? {
-                Some((offset, timestamp_ms))
-                    if offset < shard.stream_bounds(place.partition).high_watermark =>
-                {
-                    (offset, Some(timestamp_ms))
-                }
-                _ => (bounds.high_watermark, None),
+        Position::Time(time_ms) => match shard.offset_at_time(place.partition, time_ms)? {
+            Some((offset, timestamp_ms))
+                if offset < shard.stream_bounds(place.partition).high_watermark =>
+            {
+                (offset, Some(timestamp_ms))
             }
-        }
+            _ => (bounds.high_watermark, None),
+        },
     };
     Ok(Resolved { offset, timestamp_ms, bounds, held })
 }

@@ -144,7 +144,7 @@ async fn take(
 ) -> Result<Base, Failure> {
     let shard = Arc::clone(&handle.shard);
     let saved = if handle.checkpoint_if_room().await? {
-        blocking(move || shard.copy()).await?.map_err(|error| Failure::from(&error))?
+        blocking(move || shard.copy()).await??
     } else {
         None
     };

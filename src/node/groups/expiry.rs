@@ -52,8 +52,7 @@ async fn expire(node: &Node, shard: u32, name: &str, expiry: Duration) -> Result
     let expiry_ms = i64::try_from(expiry.as_millis()).unwrap_or(i64::MAX);
     let is_old = |time_ms: i64| now_ms.saturating_sub(time_ms) >= expiry_ms;
     // The own row is written when the last member leaves.
-    let row =
-        handle.shard.get(id, &rows::group_key(name)).map_err(|error| Failure::from(&error))?;
+    let row = handle.shard.get(id, &rows::group_key(name))?;
     let Some(row) = row.filter(|row| is_old(row.timestamp_ms)) else { return Ok(()) };
     let group = store::read(node, name).await?;
     let is_idle = group.version == Some(row.version)

@@ -56,7 +56,7 @@ pub async fn trim(
     // Any trim of a child removes all that it has inherited. The node's own records at its start are no reason for that.
     let is_child = handle.shard.settled(place.0).is_some();
     let loses_record = || handle.shard.has_user_record_before(place.0, planned.1.log_start);
-    if is_child && !loses_record().map_err(|error| Failure::from(&error))? {
+    if is_child && !loses_record()? {
         return Ok(());
     }
     let inherited = crate::reshape::lineage::before_trim(node, handle, place.0).await;

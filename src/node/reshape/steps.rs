@@ -78,7 +78,7 @@ fn not_ready((shard, _): Place) -> Failure {
 }
 
 fn unreadable(node: &Node) -> impl Fn(StorageError) -> Failure {
-    |error| node.read_failed(Failure::from(&error))
+    |error| node.read_failed(error.into())
 }
 
 fn measure(shard: &Shard, place: Place) -> Reply {
@@ -225,7 +225,7 @@ async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::C
         let piece = Piece::decode(piece).map_err(|error| {
             Failure::new(ErrorCode::Internal, format!("a piece of a partition: {error}"))
         })?;
-        match piece.write(partition, offset).map_err(|error| Failure::from(&error))? {
+        match piece.write(partition, offset)? {
             Some(write) => {
                 node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
             }

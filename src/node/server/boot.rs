@@ -84,11 +84,8 @@ pub(crate) async fn start(
     }
     node.cluster().resume_repairs();
     let tasks = start_tasks(node, directory, fatal);
-    let scrubber = Scrubber::start(node).map_err(|source| NodeError::Io {
-        action: "start a thread that reads logs of",
-        path: directory.path().to_path_buf(),
-        source,
-    })?;
+    let scrubber = Scrubber::start(node)
+        .map_err(NodeError::io("start a thread that reads logs of", directory.path()))?;
     Ok(Booted { node: Arc::clone(node), tasks, scrubber })
 }
 

@@ -65,7 +65,7 @@ pub(crate) async fn open_replicas(
         // Before the first log, so that no start takes this for a directory from before a recovery.
         node.open_fence().await?;
         if matches!(role, Role::Join { data_shards: 0, .. }) {
-            files::mark_placed(node.disk(), path)?;
+            ReplicaDir::mark_placed(node.disk(), path)?;
         }
         match role {
             Role::Begin => files::create_shards(node.disk(), path, node.config().shards)?,
@@ -150,7 +150,7 @@ async fn expect_catalogued(
     let metadata = replicas.sound().first().filter(|found| found.dir.shard() == 0);
     let Some(metadata) = metadata else { return Ok(()) };
     let catalog = metadata.log.shard.catalog();
-    if files::is_placed(node.disk(), directory.path())? {
+    if ReplicaDir::are_placed(node.disk(), directory.path())? {
         return Ok(());
     }
     if replicas.shards() == 1 && catalog.collections.is_empty() && metadata.dir.id().is_none() {

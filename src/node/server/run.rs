@@ -5,6 +5,7 @@ use std::{io, net::SocketAddr, pin::pin, sync::Arc, thread, time::Duration};
 use prkdb_storage::dir::{DataDir, DirError};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
+    signal::unix::SignalKind,
     task::JoinSet,
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -15,7 +16,7 @@ use super::{
     directory,
     listeners::{Listeners, Sockets},
     machine, open, readiness,
-    signals::{Reload, Signals, dump_on_signal, exit_at_once, reload_on_signal},
+    signals::{Reload, Signals, dump_on_signal, exit_at_once, listen, reload_on_signal},
 };
 use crate::{
     Config, Machine, NodeError, catalog,
@@ -119,7 +120,7 @@ fn runtime(name: &'static str, threads: usize) -> Result<Runtime, NodeError> {
         .thread_name(name)
         .enable_all()
         .build()
-        .map_err(|source| NodeError::Io { action: "start runtime", path: name.into(), source })
+        .map_err(NodeError::io("start runtime", name))
 }
 
 /// Announces that the node is ready, at most once.
@@ -131,11 +132,7 @@ fn announce<'a>(
     let Some(on_ready) = on_ready else { return Ok(()) };
     let ready = Ready { node_id: node.node_id(), grpc, http, kafka };
     info!(node = ready.node_id, %grpc, "ready");
-    on_ready(&ready).map_err(|source| NodeError::Io {
-        action: "announce readiness",
-        path: "the ready line or file".into(),
-        source,
-    })
+    on_ready(&ready).map_err(NodeError::io("announce readiness", "the ready line or file"))
 }
 
 async fn live(
@@ -146,6 +143,7 @@ async fn live(
 ) -> Result<Stopped, NodeError> {
     let Process { on_ready, on_stopping, on_reload, machine } = process;
     let mut signals = Signals::listen()?;
+    let (dump, hangup) = (listen(SignalKind::user_defined1())?, listen(SignalKind::hangup())?);
     let sockets = Sockets::bind(&config).await?;
     machine::check(&config, machine.clock.as_ref())?;
     let advertised = config.advertise.clone().unwrap_or_else(|| sockets.grpc.1.to_string());
@@ -158,17 +156,13 @@ async fn live(
     let _quotas = AbortOnDropHandle::new(tokio::spawn(crate::quotas::keep(Arc::clone(&node))));
     let _history =
         AbortOnDropHandle::new(tokio::spawn(crate::metrics::History::keep(Arc::clone(&node))));
-    let asked = signals.dump.take();
-    let reloads = signals
-        .hangup
-        .take()
-        .map(|hangup| tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup)));
+    let reloads = tokio::spawn(reload_on_signal(Arc::clone(&node), on_reload, hangup));
     node.cluster().advertise_kafka(&all_kafka);
     let stop_listening = CancellationToken::new();
     // A node that ends early must acknowledge nothing more, so it skips the drain.
     let _stop_on_return = stop_listening.clone().drop_guard();
     let listening = sockets.serve(&node, listeners, &stop_listening);
-    let dumps = asked.map(|asked| tokio::spawn(dump_on_signal(Arc::clone(&node), asked)));
+    let dumps = tokio::spawn(dump_on_signal(Arc::clone(&node), dump));
     let fatal = Fatal::default();
     let (fenced, ender) = (Arc::clone(&node), fatal.clone());
     let _shut_out = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -194,9 +188,8 @@ async fn live(
         error = fatal.raised() => return Err(error),
     };
     on_stopping();
-    for task in [dumps, reloads].into_iter().flatten() {
-        task.abort();
-    }
+    dumps.abort();
+    reloads.abort();
     let stopping = stop(&node, &stop_listening, listening, booted);
     tokio::select! {
         stopped = stopping => match fatal.take() {

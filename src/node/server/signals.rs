@@ -45,30 +45,22 @@ pub(super) async fn reload_on_signal(node: Arc<Node>, mut on_reload: Reload, mut
     }
 }
 
+/// Starts to receive a signal.
+pub(super) fn listen(kind: SignalKind) -> Result<Signal, NodeError> {
+    signal(kind).map_err(NodeError::io("listen for signals", "the process"))
+}
+
 /// SIGTERM and SIGINT.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// SIGUSR1, until a task takes it.
-    pub(super) dump: Option<Signal>,
-    /// SIGHUP, until a task takes it.
-    pub(super) hangup: Option<Signal>,
 }
 
 impl Signals {
     pub(super) fn listen() -> Result<Self, NodeError> {
-        let on = |kind| {
-            signal(kind).map_err(|source| NodeError::Io {
-                action: "listen for signals",
-                path: "the process".into(),
-                source,
-            })
-        };
         Ok(Self {
-            terminate: on(SignalKind::terminate())?,
-            interrupt: on(SignalKind::interrupt())?,
-            dump: Some(on(SignalKind::user_defined1())?),
-            hangup: Some(on(SignalKind::hangup())?),
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
         })
     }
 

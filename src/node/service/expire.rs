@@ -80,10 +80,7 @@ pub(super) async fn serve(
         }
         // A slice would pin the whole message.
         let key = bytes::Bytes::copy_from_slice(&request.key);
-        let write = handle
-            .shard
-            .renewal((place.partition, route.collection.id), key, leaf, ttl)
-            .map_err(|error| Failure::from(&error))?;
+        let write = handle.shard.renewal((place.partition, route.collection.id), key, leaf, ttl)?;
         let value_bytes = match &write {
             WriteRequest::Put { value, .. } => value.len(),
             _ => 0,

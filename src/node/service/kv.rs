@@ -165,8 +165,7 @@ pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::Ge
     check_key(key, context.node.config().max_key)?;
     let handle = context.node.shard(route.shard_of(key)?)?;
     let revision = handle.shard.revision();
-    let found =
-        handle.shard.get(route.collection.id, key).map_err(|error| Failure::from(&error))?;
+    let found = handle.shard.get(route.collection.id, key)?;
     if route.collection.can_reshape() {
         context.node.check_served(route, handle.number, route.of(key).into_iter())?;
     }

@@ -257,7 +257,7 @@ fn row(
         ..v1::scan_reply::Row::default()
     };
     if !keys_only {
-        let found = values.read(leaf).map_err(|error| Failure::from(&error))?;
+        let found = values.read(leaf)?;
         row.value = found.value;
         row.timestamp_ms = found.timestamp_ms;
     }

@@ -133,7 +133,7 @@ impl TxnService {
             check_shard(&kept, place.shard)?;
             context.node.check_served(&route, kept.shard, std::iter::once(place))?;
             let found = match kept.snapshot.leaf(route.collection.id, key) {
-                Some(leaf) => Some(values.read(leaf).map_err(|error| Failure::from(&error))?),
+                Some(leaf) => Some(values.read(leaf)?),
                 None => None,
             };
             bytes += found.as_ref().map_or(0, |found| found.value.len()) + page::ROW_OVERHEAD_BYTES;

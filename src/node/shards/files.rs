@@ -44,7 +44,7 @@ pub(crate) async fn on_site<T: Send + 'static>(
 pub(crate) fn is_begun(disk: &dyn Disk, data_dir: &Path) -> Result<bool, NodeError> {
     for dir in ReplicaDir::list(disk, data_dir)? {
         if dir.shard() == 0
-            || !disk.list(dir.path()).map_err(failed("list", dir.path()))?.is_empty()
+            || !disk.list(dir.path()).map_err(NodeError::io("list", dir.path()))?.is_empty()
         {
             return Ok(true);
         }
@@ -62,26 +62,11 @@ pub(crate) fn create_shards(
         let dir = ReplicaDir::first(data_dir, shard);
         match disk.create_dir(dir.path()) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            created => created.map_err(failed("create directory of shard", dir.path()))?,
+            created => created.map_err(NodeError::io("create directory of shard", dir.path()))?,
         }
-        disk.sync_dir(data_dir).map_err(failed("sync directory of shard", dir.path()))?;
+        disk.sync_dir(data_dir).map_err(NodeError::io("sync directory of shard", dir.path()))?;
     }
     Ok(())
-}
-
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeError + use<> {
-    let path = path.to_owned();
-    move |source| NodeError::Io { action, path, source }
-}
-
-/// Returns whether a data directory has only some of the data shards.
-pub(crate) fn is_placed(disk: &dyn Disk, data_dir: &Path) -> Result<bool, NodeError> {
-    Ok(ReplicaDir::are_placed(disk, data_dir)?)
-}
-
-/// Makes [`is_placed`] true.
-pub(crate) fn mark_placed(disk: &dyn Disk, data_dir: &Path) -> Result<(), NodeError> {
-    Ok(ReplicaDir::mark_placed(disk, data_dir)?)
 }
 
 /// Returns one replica of each shard in a directory.
@@ -93,7 +78,7 @@ pub(crate) fn existing_shards(
     data_dir: &Path,
 ) -> Result<Vec<ReplicaDir>, NodeError> {
     let dirs = ReplicaDir::list_current(disk, data_dir)?;
-    let everywhere = if is_placed(disk, data_dir)? { 0..1 } else { 0..u32::MAX };
+    let everywhere = if ReplicaDir::are_placed(disk, data_dir)? { 0..1 } else { 0..u32::MAX };
     match everywhere.zip(&dirs).find(|(expected, found)| *expected != found.shard()) {
         Some((lost, _)) => Err(Loss::missing(data_dir, lost).error),
         None => Ok(dirs),
@@ -200,9 +185,10 @@ pub(crate) fn remove_other_replicas(
     for old in dirs.iter().filter(|dir| dir.shard() == shard && Some(*dir) != new) {
         // It exists only after a snapshot that broke off.
         let _removed = disk.remove_dir_all(&old.incoming());
-        disk.rename(old.path(), &old.sibling(REMOVED)).map_err(failed("remove", old.path()))?;
+        disk.rename(old.path(), &old.sibling(REMOVED))
+            .map_err(NodeError::io("remove", old.path()))?;
     }
-    disk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
+    disk.sync_dir(data_dir).map_err(NodeError::io("sync", data_dir))?;
     remove_leftovers(disk, data_dir);
     Ok(())
 }
@@ -221,9 +207,5 @@ pub(crate) fn remove_leftovers(disk: &dyn Disk, data_dir: &Path) {
 
 /// Returns random numbers for the files of a directory.
 pub(crate) fn random(path: &Path) -> Result<OsRng, NodeError> {
-    OsRng::new().map_err(|source| NodeError::Io {
-        action: "draw random numbers for",
-        path: path.to_path_buf(),
-        source,
-    })
+    OsRng::new().map_err(NodeError::io("draw random numbers for", path))
 }

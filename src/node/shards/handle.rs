@@ -92,8 +92,8 @@ impl ShardHandle {
     /// The key index is too large for that; errors of the disk.
     pub async fn copy_in_memory(&self) -> Result<ShardCopy, Failure> {
         let copied = self.checkpointer.run(Shard::copy_in_memory).await;
-        let copy = copied.map_err(|_| self.no_checkpoint(&"the node is stopping"))?;
-        copy.map_err(|error| Failure::from(&error))?.ok_or_else(|| self.no_room_for_checkpoint())
+        let copy = copied.map_err(|_| self.no_checkpoint(&"the node is stopping"))??;
+        copy.ok_or_else(|| self.no_room_for_checkpoint())
     }
 
     fn no_checkpoint(&self, reason: &dyn fmt::Display) -> Failure {

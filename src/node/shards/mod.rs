@@ -28,7 +28,7 @@ use std::{
 use arc_swap::ArcSwap;
 pub use finding::{Cause, Finding};
 pub use handle::{ShardDamage, ShardHandle};
-use prkdb_storage::kv::catalog::Catalog;
+use prkdb_storage::{dir::ReplicaDir, kv::catalog::Catalog};
 use prkdb_types::ErrorCode;
 use recovery::{Found, Open};
 use running::Running;
@@ -151,7 +151,7 @@ impl Shards {
         if !self.is_marked.load(Ordering::Relaxed) {
             let path = node.config().data_dir.clone();
             let disk = Arc::clone(&node.disk);
-            off_runtime("open", move || files::mark_placed(disk.as_ref(), &path)).await??;
+            off_runtime("open", move || ReplicaDir::mark_placed(disk.as_ref(), &path)).await??;
             self.is_marked.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -189,7 +189,7 @@ impl Shards {
         self.metadata.get_or_init(|| Arc::clone(&host.metadata));
         let started =
             started.insert(Started { running: BTreeMap::new(), seconds: BTreeMap::new(), host });
-        let is_placed = files::is_placed(node.disk(), started.host.directory.path())?;
+        let is_placed = ReplicaDir::are_placed(node.disk(), started.host.directory.path())?;
         self.is_marked.store(is_placed, Ordering::Relaxed);
         let mut count = 0;
         for found in opened {

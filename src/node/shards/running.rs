@@ -115,11 +115,7 @@ impl Running {
             reserve: Arc::new(Ballast::new(directory, Arc::clone(&node.disk))),
             mode: if config.writes_directly { FlushMode::Direct } else { FlushMode::Synced },
         })
-        .map_err(|source| NodeError::Io {
-            action: "start threads of shard",
-            path: dir.path().to_owned(),
-            source,
-        })?;
+        .map_err(NodeError::io("start threads of shard", dir.path()))?;
         let clock = Arc::clone(&node.clock);
         let log_time = match (node.clock_ahead_ms(), shard.log_time_ms()) {
             (_, last_ms @ 1..) if config.pauses_retention => SharedLogTime::new(
@@ -190,11 +186,7 @@ impl Running {
             ),
             observer,
         })
-        .map_err(|source| NodeError::Io {
-            action: "start threads of shard",
-            path: dir.path().to_owned(),
-            source,
-        })?;
+        .map_err(NodeError::io("start threads of shard", dir.path()))?;
         let handle = Arc::new(ShardHandle {
             number,
             shard,

@@ -48,8 +48,7 @@ fn decode(value: Bytes) -> Result<Row, Failure> {
 /// Returns the row of an id, and its version.
 pub(super) fn read(node: &Node, id: &str) -> Result<Option<(Row, u64)>, Failure> {
     let Some(route) = rows::route(node, COLLECTION)? else { return Ok(None) };
-    let found = node.shard(0)?.shard.get(route.collection.id, &key(ROW, id.as_bytes()));
-    let found = found.map_err(|error| Failure::from(&error))?;
+    let found = node.shard(0)?.shard.get(route.collection.id, &key(ROW, id.as_bytes()))?;
     found.map(|found| Ok((decode(found.value)?, found.version))).transpose()
 }
 
@@ -63,7 +62,7 @@ pub(super) fn all(node: &Node, only_unfinished: bool) -> Result<Vec<(String, Row
     for (mut id, _) in keys {
         id.remove(0);
         let Some(leaf) = snapshot.leaf(collection, &key(ROW, &id)) else { continue };
-        let value = values.read(leaf).map_err(|error| Failure::from(&error))?.value;
+        let value = values.read(leaf)?.value;
         found.push((String::from_utf8_lossy(&id).into_owned(), decode(value)?));
     }
     Ok(found)

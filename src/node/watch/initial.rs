@@ -55,7 +55,7 @@ impl Unchanged {
         token: &Token,
     ) -> Result<Option<Event>, Failure> {
         let Some((key, leaf, values)) = self.next_key(source, token) else { return Ok(None) };
-        let found = values.read(leaf).map_err(|error| Failure::from(&error))?;
+        let found = values.read(leaf)?;
         Ok(Some(Event {
             kind: EventKind::Put,
             key: key.into(),

@@ -32,7 +32,7 @@ pub(super) fn read(
     while rows.len() < limit && bytes < bytes_max {
         let next = if request.reverse { rest.next_back() } else { rest.next() };
         let Some((key, leaf)) = next else { break };
-        let value = values.read(leaf).map_err(|error| Failure::from(&error))?.value;
+        let value = values.read(leaf)?.value;
         bytes += key.len() + value.len() + ROW_OVERHEAD_BYTES;
         rows.push(v1::scan_txn_reply::Row { key: key.into(), value });
     }
