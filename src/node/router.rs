@@ -22,7 +22,7 @@ use prkdb_types::{
     Cleanup, CollectionName, ErrorCode, KeyIndex, PartitionTable, command::PartitionPlace,
 };
 
-use super::outcome::Failure;
+use super::outcome::{Failure, invalid};
 
 /// The replica of shard 0 that serves: it has the catalogue of the cluster, and a repair may exchange it.
 pub type Metadata = Arc<ArcSwap<Shard>>;
@@ -211,6 +211,14 @@ impl Route {
     /// Returns whether the collection has a key index.
     pub fn is_keyed(&self) -> bool {
         self.collection.settings.key_index == KeyIndex::On
+    }
+
+    /// Refuses a collection without a key index.
+    pub(crate) fn check_keyed(&self) -> Result<(), Failure> {
+        if self.is_keyed() {
+            return Ok(());
+        }
+        Err(invalid(format!("collection '{}' has no key index", self.collection.name)))
     }
 
     /// Returns whether the collection is compacted.

@@ -99,7 +99,7 @@ where
                 }
                 _ => {
                     let answer = services.call(http::Request::from_parts(head, body)).await?;
-                    let_out(&node, Some(&connection), answer)
+                    let_out(&node, &connection, answer)
                 }
             };
             if let Some(own) = own {
@@ -189,7 +189,7 @@ fn no_place(node: &Node) -> Failure {
 
 fn let_out(
     node: &Node,
-    connection: Option<&Admitted>,
+    connection: &Admitted,
     mut answer: http::Response<Body>,
 ) -> http::Response<Body> {
     if let Some(failure) = of_transport(&answer) {
@@ -198,7 +198,7 @@ fn let_out(
     let Some(AnswerBytes(bytes)) = answer.extensions_mut().remove::<AnswerBytes>() else {
         return answer;
     };
-    match node.limits().hold_answer(connection, bytes) {
+    match node.limits().hold_answer(Some(connection), bytes) {
         Ok(held) => answer.map(|body| Body::new(Pieces { body, rest: Bytes::new(), _held: held })),
         Err(no_room) => {
             node.metrics().limit(no_room.limit);

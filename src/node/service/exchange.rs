@@ -191,29 +191,26 @@ impl Reader {
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
             let held = context.hold(size)?;
-            let shard = Arc::clone(&context.node.shard(routed.shard)?.shard);
+            let shard = Arc::clone(&context.node.shard(routed.place.shard)?.shard);
             Ok((routed, shard, held))
         });
         match prepared {
             Ok((routed, shard, held)) => {
-                let Routed { route, shard: to, number, request, wants_previous, may_arrive_again } =
-                    routed;
-                let shape = ReplyShape { shard, number, wants_previous };
+                let Routed { route, place, request, wants_previous, may_arrive_again } = routed;
+                let shape = ReplyShape { shard, number: place.number, wants_previous };
                 let reply = responder.into_reply(shape, held);
-                let deadline = Some(deadline);
-                let (flow, bytes) = (self.flow, size as u64);
                 let write = Submission {
                     request,
                     routes: vec![route],
-                    from: flow,
-                    bytes,
+                    from: self.flow,
+                    bytes: size as u64,
                     term: None,
-                    deadline,
+                    deadline: Some(deadline),
                     may_arrive_again,
                     refusal: None,
                     reply,
                 };
-                context.node.submit(to, write);
+                context.node.submit(place.shard, write);
             }
             Err(failure) => responder.send(Err(failure)),
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use prkdb_proto::v1::{self, kv_server::Kv};
 use prkdb_storage::sequencer::WriteRequest;
-use prkdb_types::batch::check_key;
+use prkdb_types::{batch::check_key, command::PartitionPlace};
 use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -21,13 +21,11 @@ use super::{
 };
 use crate::{
     context::{Admission, Context},
-    forward::keys,
-};
-use crate::{
     core::Submission,
+    forward::keys,
     limits::HeldBytes,
     metrics::Method,
-    outcome::{Failure, Reply, Written},
+    outcome::{Failure, Reply, Written, invalid},
     quotas::Direction,
     router::Route,
     security::{Action, Resource},
@@ -51,12 +49,12 @@ impl KvService {
     pub fn new(admission: Admission, stop: CancellationToken) -> Self {
         Self { admission, stop }
     }
+}
 
-    /// Admits a stream; each of its requests is authorised separately.
-    fn admit_stream(&self, context: &Context) -> Result<(), Failure> {
-        context.authorise(Action::Observe, Resource::Cluster)?;
-        if self.stop.is_cancelled() { Err(stopping()) } else { Ok(()) }
-    }
+/// Admits a stream; each of its requests is authorised separately.
+pub(super) fn admit_stream(context: &Context, stop: &CancellationToken) -> Result<(), Failure> {
+    context.authorise(Action::Observe, Resource::Cluster)?;
+    if stop.is_cancelled() { Err(stopping()) } else { Ok(()) }
 }
 
 /// The error that ends streams when the node stops.
@@ -119,7 +117,8 @@ pub(super) async fn write(context: &Context, change: Change) -> Result<v1::Write
     let routed = route(context, change).await?;
     context.check_deadline()?;
     let held = context.hold(bytes)?;
-    let Routed { route, shard: to, number, request, wants_previous, may_arrive_again } = routed;
+    let Routed { route, place, request, wants_previous, may_arrive_again } = routed;
+    let PartitionPlace { shard: to, number, .. } = place;
     let shard = Arc::clone(&context.node.shard(to)?.shard);
     let write = Write { shard: to, request, routes: vec![route], term: None, may_arrive_again };
     let written = submit(context, held, write).await?;
@@ -175,19 +174,13 @@ pub(super) fn get(context: &Context, route: &Route, key: &[u8]) -> Result<v1::Ge
 
 /// Refuses a collection whose keys cannot be read.
 pub(super) fn keyed(route: Arc<Route>) -> Result<Arc<Route>, Failure> {
-    if route.is_keyed() {
-        return Ok(route);
-    }
-    let message = format!("collection '{}' has no key index", route.collection.name);
-    Err(Failure::new(prkdb_types::ErrorCode::InvalidArgument, message))
+    route.check_keyed().map(|()| route)
 }
 
 /// Returns a consistency by its number.
 pub(super) fn consistency(number: i32) -> Result<v1::Consistency, Failure> {
-    v1::Consistency::try_from(number).map_err(|_| {
-        let message = format!("consistency {number} is not known");
-        Failure::new(prkdb_types::ErrorCode::InvalidArgument, message)
-    })
+    v1::Consistency::try_from(number)
+        .map_err(|_| invalid(format!("consistency {number} is not known")))
 }
 
 /// Reads several keys of one collection from this replica.
@@ -377,7 +370,7 @@ impl Kv for KvService {
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let context = self.admission.of(&request);
         let opened = async {
-            self.admit_stream(&context)?;
+            admit_stream(&context, &self.stop)?;
             // The clone counts references.
             Ok(exchange::serve(context.clone(), request.into_inner(), self.stop.clone()))
         };
@@ -391,18 +384,7 @@ impl Kv for KvService {
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::BatchPutStream>, Status> {
         let context = self.admission.of(&request);
-        let opened = async {
-            self.admit_stream(&context)?;
-            let batches = (BatchCall::BatchPut, produce::Sender::Client);
-            // The clone counts references.
-            let (context, stop) = (context.clone(), self.stop.clone());
-            Ok(produce::serve(batches, context, request.into_inner(), stop))
-        };
-        // Batches are counted, each by itself; so is a stream that is not opened.
-        match opened.await {
-            Ok(stream) => Ok(Response::new(stream)),
-            Err(failure) => context.open(Method::BatchPut, async { Err(failure) }).await,
-        }
+        produce::open(BatchCall::BatchPut, context, request.into_inner(), &self.stop).await
     }
 
     type ScanStream = Replies<v1::ScanReply>;

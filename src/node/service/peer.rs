@@ -1,8 +1,8 @@
 //! The service `Peer`: requests between nodes.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, peer_server::Peer};
 use prkdb_types::command::TransactionRecord;
 use tokio::time::Instant;
@@ -83,17 +83,12 @@ impl PeerService {
     }
 }
 
-fn stopped(error: String) -> Status {
-    Status::unavailable(error)
-}
-
 #[prkdb_macros::service]
 impl Peer for PeerService {
-    type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::AppendReply, Status>> + Send>>;
+    type AppendStream = Replies<v1::AppendReply>;
     type BatchPutStream = Replies<v1::ProduceReply>;
     type ProduceStream = Replies<v1::ProduceReply>;
-    type InstallSnapshotStream =
-        Pin<Box<dyn Stream<Item = Result<v1::SnapshotReply, Status>> + Send>>;
+    type InstallSnapshotStream = Replies<v1::SnapshotReply>;
 
     async fn introduce(
         &self,
@@ -166,7 +161,7 @@ impl Peer for PeerService {
         let stop = self.stop.clone();
         let requests = paced::entries(&self.admission.node, opening.to.as_ref(), requests);
         let replies = self.group(opening.to.as_ref())?.append(requests, stop);
-        Ok(Response::new(Box::pin(replies.map(|reply| reply.map_err(stopped)))))
+        Ok(Response::new(Box::pin(replies.map(|reply| reply.map_err(Status::unavailable)))))
     }
 
     async fn vote(
@@ -176,7 +171,7 @@ impl Peer for PeerService {
         self.admit(&request)?;
         let request = request.into_inner();
         let group = self.group(request.to.as_ref())?;
-        group.vote(&request).await.map(Response::new).map_err(stopped)
+        group.vote(&request).await.map(Response::new).map_err(Status::unavailable)
     }
 
     async fn take_over(
@@ -186,7 +181,8 @@ impl Peer for PeerService {
         self.admit(&request)?;
         let request = request.into_inner();
         let group = self.group(request.to.as_ref())?;
-        let refused = group.take_over(&request).await.map_err(stopped)?.unwrap_or_default();
+        let refused =
+            group.take_over(&request).await.map_err(Status::unavailable)?.unwrap_or_default();
         Ok(Response::new(v1::TakeOverReply { refused }))
     }
 
@@ -196,7 +192,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::ReadIndexReply>, Status> {
         self.admit(&request)?;
         let group = self.group(request.into_inner().to.as_ref())?;
-        let index = group.read_index().await.map_err(stopped)?;
+        let index = group.read_index().await.map_err(Status::unavailable)?;
         Ok(Response::new(v1::ReadIndexReply { index }))
     }
 
@@ -241,7 +237,7 @@ impl Peer for PeerService {
         };
         let requests = paced::snapshot(&self.admission.node, offer.to.as_ref(), requests);
         let replies = self.group(offer.to.as_ref())?.receive(offer, requests);
-        let replies = replies.map(|reply| reply.map_err(stopped));
+        let replies = replies.map(|reply| reply.map_err(Status::unavailable));
         Ok(Response::new(Box::pin(replies.take_until(self.stop.clone().cancelled_owned()))))
     }
 
@@ -251,7 +247,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::SharedIndexReply>, Status> {
         self.admit(&request)?;
         let group = self.group(request.into_inner().to.as_ref())?;
-        let index = group.index_all_have().map_err(stopped)?;
+        let index = group.index_all_have().map_err(Status::unavailable)?;
         Ok(Response::new(v1::SharedIndexReply { index }))
     }
 

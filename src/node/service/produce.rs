@@ -14,12 +14,12 @@ use prkdb_types::{ErrorCode, batch::Keyless, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use super::{
     convert,
     forwarder::Forwarder,
-    kv::{Replies, stopping},
+    kv::{Replies, admit_stream, stopping},
     stream::check_same,
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
     core::Submission,
     limits::HeldBytes,
     metrics::Method,
-    outcome::{Failure, Outcome, Reply, Written, WrittenKind, invalid, to_detail, to_status},
+    outcome::{Failure, Reply, Written, WrittenKind, invalid, to_detail, to_status},
     proposer::queue::Flow,
     quotas::Direction,
     reshape::{InFlight, ShardPins},
@@ -73,6 +73,20 @@ pub(crate) enum Sender {
     Client,
     /// Another node, which found that this one leads.
     Node,
+}
+
+/// Serves the stream of a client, unless it is refused.
+pub(super) async fn open(
+    call: BatchCall,
+    context: Context,
+    requests: Streaming<v1::ProduceRequest>,
+    stop: &CancellationToken,
+) -> Result<Response<Replies<v1::ProduceReply>>, Status> {
+    // Batches are counted, each by itself; so is a stream that is not opened.
+    match admit_stream(&context, stop) {
+        Ok(()) => Ok(Response::new(serve((call, Sender::Client), context, requests, stop.clone()))),
+        Err(failure) => context.open(call.method(), async { Err(failure) }).await,
+    }
 }
 
 /// Serves one stream.
@@ -159,9 +173,7 @@ impl Reader {
             );
         }
     }
-}
 
-impl Reader {
     /// Passes a batch to the leader of its shard.
     fn take(
         &self,
@@ -222,9 +234,7 @@ impl Reader {
             Err(failure) => responder.send(Err(failure)),
         }
     }
-}
 
-impl Reader {
     /// Reads the opening message and answers it. `None`: the client disconnected first.
     async fn open(
         &self,
@@ -347,6 +357,6 @@ impl Responder {
 impl Drop for Responder {
     fn drop(&mut self) {
         let message = "the node stopped before the batch was applied";
-        self.send_once(Err(Failure { outcome: Outcome::Unknown, ..Failure::unknown(message) }));
+        self.send_once(Err(Failure::unknown(message)));
     }
 }

@@ -3,12 +3,7 @@
 //! Every shard is read at one revision: the roots are taken when the scan begins. Values are read
 //! from the log page by page, as the client takes them.
 
-use std::{
-    cmp::Ordering,
-    collections::{BTreeSet, VecDeque},
-    ops::Bound,
-    sync::Arc,
-};
+use std::{cmp::Ordering, collections::BTreeSet, ops::Bound, sync::Arc};
 
 use futures_util::stream;
 use prkdb_proto::v1;
@@ -79,11 +74,7 @@ fn bounds(request: &v1::ScanRequest) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
 }
 
 fn as_slice(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
-    match bound {
-        Bound::Included(key) => Bound::Included(key),
-        Bound::Excluded(key) => Bound::Excluded(key),
-        Bound::Unbounded => Bound::Unbounded,
-    }
+    bound.as_ref().map(Vec::as_slice)
 }
 
 fn shards_of(places: &[PartitionPlace]) -> BTreeSet<u32> {
@@ -219,7 +210,7 @@ impl Scan {
     }
 
     fn page(&mut self) -> Result<v1::ScanReply, Failure> {
-        let mut rows = VecDeque::with_capacity(64);
+        let mut rows = Vec::with_capacity(64);
         let mut bytes = 0;
         while rows.len() < PAGE_ROWS && bytes < self.page_bytes && self.left > 0 {
             let Some(part) = self.next_part().and_then(|at| self.parts.get_mut(at)) else { break };
@@ -228,13 +219,13 @@ impl Scan {
             let mut row = row(&self.route, &mut part.values, key, leaf, self.keys_only)?;
             (row.expires_at_ms, row.ttl_ms) = expiry(leaf.expires_ms, || part.now_ms);
             bytes += row.key.len() + row.value.len() + ROW_OVERHEAD_BYTES;
-            rows.push_back(row);
+            rows.push(row);
             self.left -= 1;
             self.found += 1;
         }
         self.is_done = self.left == 0 || self.next_part().is_none();
         Ok(v1::ScanReply {
-            rows: rows.into(),
+            rows,
             count: self.is_done.then_some(self.found),
             revisions: std::mem::take(&mut self.revisions),
         })

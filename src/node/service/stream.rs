@@ -24,7 +24,7 @@ use crate::{
     quotas::Direction,
     read::{Piece, Position, Reader},
     router::Route,
-    security::{Action, Resource},
+    security::Action,
 };
 
 /// Bytes of batches in one reply, unless a single batch has more.
@@ -371,18 +371,7 @@ impl Stream for StreamService {
         request: Request<Streaming<v1::ProduceRequest>>,
     ) -> Result<Response<Self::ProduceStream>, Status> {
         let context = self.admission.of(&request);
-        let admitted = context
-            .authorise(Action::Observe, Resource::Cluster)
-            .and_then(|()| if self.stop.is_cancelled() { Err(stopping()) } else { Ok(()) });
-        // Batches are counted, each by itself; so is a stream that is not opened.
-        match admitted {
-            Ok(()) => {
-                let batches = (BatchCall::Produce, produce::Sender::Client);
-                let (requests, stop) = (request.into_inner(), self.stop.clone());
-                Ok(Response::new(produce::serve(batches, context, requests, stop)))
-            }
-            Err(failure) => context.open(Method::Produce, async { Err(failure) }).await,
-        }
+        produce::open(BatchCall::Produce, context, request.into_inner(), &self.stop).await
     }
 
     type FetchStream = Replies<v1::FetchReply>;

@@ -227,10 +227,7 @@ impl Gathered<'_> {
         is_known: impl Fn(u32) -> bool,
     ) -> Result<u32, Failure> {
         check_key(key, self.context.node.config().max_key)?;
-        if !route.is_keyed() {
-            let name = route.collection.name.as_str();
-            return Err(invalid(format!("collection '{name}' has no key index")));
-        }
+        route.check_keyed()?;
         let place = if route.collection.has_ranges() {
             route.place(route.known_partition_of(key, is_known))?
         } else {
