@@ -60,10 +60,6 @@ impl Damage {
 }
 
 impl Node {
-    pub(crate) fn damage(&self) -> &Damage {
-        &self.damage
-    }
-
     /// Marks the replica in which a request has met damage, and returns it.
     pub(crate) fn note_failure(&self, failure: &Failure) -> Option<Arc<ShardHandle>> {
         let file = failure.damaged_file.as_ref()?;

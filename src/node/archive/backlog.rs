@@ -78,8 +78,7 @@ async fn purge_limit(node: &Arc<Node>, number: u32, shard: &Shard) -> Option<u64
         *from = mark_of(handle.number).map_or(*from, |mark| mark.index);
         backlog += handle.shard.bytes_after((*from).max(self::purged(&handle.shard))).unwrap_or(0);
     }
-    let of_disk =
-        || node.disk().space(&node.config().data_dir).map_or(0, |it| it.total / DISK_PARTS);
+    let of_disk = || node.disk_space().map_or(0, |(_, total)| total / DISK_PARTS);
     let backlog_max = node.config().archive.backlog_bytes.unwrap_or_else(of_disk);
     let limit = mark.map_or(purged, |mark| mark.purge_limit().max(purged));
     (backlog <= backlog_max && shard.can_keep_after(limit, u64::MAX)).then_some(limit)

@@ -89,7 +89,7 @@ pub async fn change(
     change: Change,
 ) -> Result<(CollectionEntry, bool), Failure> {
     let node = Arc::clone(node);
-    let changing = tokio::spawn(async move {
+    to_the_end(async move {
         let mut turn = Turn::take(&node).await?;
         if matches!(change, Change::Rename(_)) {
             // Without the level, the rename is not counted.
@@ -113,9 +113,16 @@ pub async fn change(
                 Err(not_found)
             }
         }
-    });
-    let stopped = || Failure::unknown("the node stopped before the catalogue was changed");
-    changing.await.unwrap_or_else(|_| Err(stopped()))
+    })
+    .await
+}
+
+/// Runs a change in a task of its own: the catalogue's lock must be held while an entry is pending.
+pub(crate) async fn to_the_end<T: Send + 'static>(
+    change: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> Result<T, Failure> {
+    let stopped = |_| Err(Failure::unknown("the node stopped before the catalogue was changed"));
+    tokio::spawn(change).await.unwrap_or_else(stopped)
 }
 
 /// Decides a change as [`change`] does, and does not make it. Returns the row and the properties that the collection

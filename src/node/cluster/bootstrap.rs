@@ -59,6 +59,11 @@ pub(super) fn refuse(code: ErrorCode, reason: String, hint: String) -> NodeError
     NodeError::Cluster { code, reason, hint }
 }
 
+/// Returns the replies of the peers that have answered.
+fn replies(peers: &[Met]) -> impl Iterator<Item = &v1::IntroduceReply> {
+    peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok())
+}
+
 /// Asks all peers for their identity, and compares their clocks with the local one.
 async fn ask_all(node: &Node) -> Vec<Met> {
     let mut peers: Vec<(u64, String)> = node.config().other_peers().cloned().collect();
@@ -71,7 +76,7 @@ async fn ask_all(node: &Node) -> Vec<Met> {
         (*id, address.clone(), node.cluster().introduce(address).await.map_err(|it| it.to_string()))
     });
     let met: Vec<Met> = futures_util::future::join_all(asked).await;
-    let said = met.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref());
+    let said = replies(&met).filter_map(|reply| reply.from.as_ref());
     let now_ms = node.clock().wall_ms();
     let mut ahead: Vec<i64> = said.map(|peer| now_ms.saturating_sub(peer.wall_ms)).collect();
     if !ahead.is_empty() {
@@ -127,8 +132,7 @@ pub(crate) async fn meet(node: &Node) -> Result<Role, NodeError> {
                 node.waits(reason);
             }
             Decision::Go(role) => {
-                refuse_twin(node, peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()))
-                    .await?;
+                refuse_twin(node, replies(&peers)).await?;
                 return Ok(role);
             }
             Decision::Wait(reason) => {
@@ -152,11 +156,8 @@ pub(crate) async fn check_peers(node: &Node) -> Result<(), NodeError> {
                 .as_ref()
                 .is_ok_and(|reply| reply.from.as_ref().is_some_and(|peer| peer.node_id == *id))
         });
-        for (id, address, reply) in &peers {
-            let Ok(reply) = reply else { continue };
-            check(&own, *id, address, reply)?;
-        }
-        refuse_twin(node, peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok())).await?;
+        peers.iter().try_for_each(|met| check(&own, met))?;
+        refuse_twin(node, replies(&peers)).await?;
         let Some(other) = starts_another_cluster(&own, &peers)? else { return Ok(()) };
         node.waits(format!("waiting for node {other} to end: its directory is of another cluster"));
         tokio::time::sleep(PAUSE).await;
@@ -195,7 +196,7 @@ pub(super) async fn refuse_twin(
 /// of them. Only the node with the smallest id may continue. It waits until the others have exited, since a node that
 /// started to serve before it detected the conflict would keep serving. Returns the nodes that it waits for.
 fn starts_another_cluster(own: &Own, peers: &[Met]) -> Result<Option<u64>, NodeError> {
-    let said = peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref());
+    let said = replies(peers).filter_map(|reply| reply.from.as_ref());
     let own = &own.said;
     let mut others = said.filter(|peer| {
         peer.replica == 0 && !peer.cluster_id.is_empty() && peer.cluster_id != own.cluster_id
@@ -266,16 +267,12 @@ pub(super) fn check_protocol(peer: &v1::Introduction) -> Result<(), NodeError> {
     Err(refuse(ErrorCode::NewerFormat, reason, "run one release everywhere".into()))
 }
 
-/// Compares a peer with this node's configuration.
-fn check(
-    this @ Own { said: own, replica, .. }: &Own,
-    id: u64,
-    address: &str,
-    reply: &v1::IntroduceReply,
-) -> Result<(), NodeError> {
-    let Some(peer) = &reply.from else { return Ok(()) };
+/// Compares a peer with this node's configuration, if it has answered.
+fn check(this: &Own, (id, address, reply): &Met) -> Result<(), NodeError> {
+    let Own { said: own, replica, .. } = this;
+    let Ok(reply @ v1::IntroduceReply { from: Some(peer), .. }) = reply else { return Ok(()) };
     check_protocol(peer)?;
-    if peer.node_id != id {
+    if peer.node_id != *id {
         let reason =
             format!("--peers says that node {id} is at {address}: there is node {}", peer.node_id);
         return Err(refuse(ErrorCode::IdentityMismatch, reason, String::new()));
@@ -317,12 +314,9 @@ fn check_list(own: &v1::Introduction, peer: &v1::Introduction) -> Result<(), Nod
 
 /// Chooses the role of a node that belongs to no cluster.
 fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
-    for (id, address, reply) in peers {
-        let Ok(reply) = reply else { continue };
-        check(own, *id, address, reply)?;
-    }
+    peers.iter().try_for_each(|met| check(own, met))?;
     let said: Vec<&v1::Introduction> =
-        peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok()?.from.as_ref()).collect();
+        replies(peers).filter_map(|reply| reply.from.as_ref()).collect();
     let members: Vec<&&v1::Introduction> = said.iter().filter(|peer| peer.replica != 0).collect();
     let clusters: BTreeSet<_> = members.iter().map(|peer| &peer.cluster_id).collect();
     if clusters.len() > 1 {
@@ -335,8 +329,7 @@ fn decide(own: &Own, peers: &[Met]) -> Result<Decision, NodeError> {
         return Ok(match cluster_id.filter(|_| member.data_shards > 0) {
             Some(cluster_id) => {
                 let (data_shards, node_id) = (data_shards_everywhere(member), own.said.node_id);
-                let mut replies = peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok());
-                let needs_entries = replies.any(|reply| own.needs_entries(reply));
+                let needs_entries = replies(peers).any(|reply| own.needs_entries(reply));
                 Decision::Go(Role::Join { cluster_id, data_shards, node_id, needs_entries })
             }
             None => Decision::Wait(format!("node {} is starting", member.node_id)),

@@ -50,7 +50,7 @@ impl Cluster<'_> {
             peers.push(self.node.node_id());
             peers.sort_unstable();
         }
-        let (disk_free_bytes, disk_total_bytes) = self.disk_space();
+        let (disk_free_bytes, disk_total_bytes) = self.node.disk_space().unwrap_or_default();
         v1::Introduction {
             protocol: PROTOCOL,
             node_id: self.node.node_id(),

@@ -67,16 +67,9 @@ impl Adoption {
     async fn wait(&self) -> Adopted {
         self.is_awaited.send_replace(true);
         let mut adopted = self.adopted.subscribe();
-        let found = match adopted.wait_for(Option::is_some).await {
-            Ok(found) => found.clone(),
-            Err(_) => None,
-        };
+        let found = adopted.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
         self.is_awaited.send_replace(false);
-        match found {
-            Some(adopted) => adopted,
-            // The sender lives as long as this.
-            None => std::future::pending().await,
-        }
+        found.expect("the sender lives as long as this")
     }
 }
 

@@ -235,7 +235,7 @@ impl Cluster<'_> {
                 self.repairs.fills(&handle);
                 if shards.both(handle.number).count() == 2 {
                     // The old replica does not remember where it is damaged.
-                    self.node.damage().scrub_soon();
+                    self.node.damage.scrub_soon();
                 }
             }
         }
@@ -310,7 +310,7 @@ impl Cluster<'_> {
     pub(crate) fn watch_damage(self, handle: &ShardHandle) {
         self.node.note_met_damage(handle);
         if handle.group.take_suspicion() {
-            self.node.damage().scrub_soon();
+            self.node.damage.scrub_soon();
             // The scrubber does not read the checkpoint.
             drop(handle.checkpointer.ask());
         }
@@ -321,7 +321,7 @@ impl Cluster<'_> {
         }
         if handle.note_damage(|| handle.group.unreadable().unwrap_or_default()) {
             // So that the operator sees all damage.
-            self.node.damage().scrub_soon();
+            self.node.damage.scrub_soon();
         }
         if !handle.group.is_alone() {
             let finding = Finding::new(Cause::DamagedRecord, &handle.damage().first);

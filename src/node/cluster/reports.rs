@@ -116,14 +116,6 @@ impl Cluster<'_> {
         led.map(|handle| self.view_of(&handle)).collect()
     }
 
-    /// Returns the free and the total bytes of this node's disk.
-    pub(super) fn disk_space(self) -> (u64, u64) {
-        self.node
-            .disk()
-            .space(&self.node.config().data_dir)
-            .map_or((0, 0), |it| (it.free, it.total))
-    }
-
     /// Exchanges introductions with every member that is up.
     pub(super) async fn refresh_reports(self) {
         let others = self.node.other_replicas();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prkdb_proto::v1;
+use prkdb_storage::kv::lineage::is_annex;
 
 use super::{Cluster, admission::node_of, survey::has_log};
 use crate::{layout::Row, outcome::Failure, shards::ShardHandle};
@@ -82,30 +83,19 @@ impl Cluster<'_> {
                 lag: if of == leader { Some(0) } else { matched.map(|it| last.saturating_sub(it)) },
             }
         });
+        let catalog = handle.shard.catalog();
+        let partitions = catalog.partitions.keys().filter(|number| !is_annex(**number)).count();
+        let is_changing = handle.group.is_half_changed() || !handle.group.is_membership_applied();
         v1::ClusterShard {
             shard: handle.number,
             leader: node.leader_of_shard(handle.number).unwrap_or(0),
             term: handle.current_term(),
             committed: handle.shard.committed().map_or(0, |id| id.index),
             applied: handle.shard.revision(),
-            partitions: u32::try_from(
-                handle
-                    .shard
-                    .catalog()
-                    .partitions
-                    .keys()
-                    .filter(|number| !prkdb_storage::kv::lineage::is_annex(**number))
-                    .count(),
-            )
-            .unwrap_or(u32::MAX),
+            partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
             log_bytes: handle.shard.stats().log_bytes,
             replicas: replicas.collect(),
-            state: if handle.group.is_half_changed() || !handle.group.is_membership_applied() {
-                "moving"
-            } else {
-                ""
-            }
-            .to_owned(),
+            state: if is_changing { "moving" } else { "" }.to_owned(),
         }
     }
 

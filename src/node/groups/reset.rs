@@ -83,13 +83,13 @@ pub async fn plan_reset(
         _ => None,
     };
     if let Destination::Targets(targets) = destination {
-        planner.add_targets(context, targets.targets).await?;
+        planner.add_targets(targets.targets).await?;
     } else {
-        let scopes = planner.scopes(context, &request.scopes)?;
+        let scopes = planner.scopes(&request.scopes)?;
         if !request.allow_new {
             planner.check_known(&request.group, &scopes)?;
         }
-        planner.add_scopes(context, scopes, &destination, timestamp_ms).await?;
+        planner.add_scopes(scopes, &destination, timestamp_ms).await?;
     }
     Ok(v1::PlanOffsetResetReply {
         state,
@@ -101,14 +101,10 @@ pub async fn plan_reset(
 
 impl Planner<'_> {
     /// Plans partitions that each have a target of their own.
-    async fn add_targets(
-        &mut self,
-        context: &Context,
-        targets: Vec<Target>,
-    ) -> Result<(), Failure> {
+    async fn add_targets(&mut self, targets: Vec<Target>) -> Result<(), Failure> {
         let mut wanted = Vec::with_capacity(targets.len());
         for Target { collection, partition, offset } in targets {
-            let route = context.route(Action::Observe, &collection)?;
+            let route = self.context.route(Action::Observe, &collection)?;
             wanted.push((route, partition, offset.map_or(Wanted::Nothing, Wanted::Offset)));
         }
         catch_up(&self.context.node, wanted.iter().map(|(route, number, _)| (route, *number)))
@@ -122,7 +118,6 @@ impl Planner<'_> {
     /// Plans the same destination for all partitions. `time_ms` is the time that the destination means.
     async fn add_scopes(
         &mut self,
-        context: &Context,
         scopes: Vec<(Arc<Route>, u32)>,
         destination: &Destination,
         time_ms: Option<i64>,
@@ -132,7 +127,7 @@ impl Planner<'_> {
         let places = scopes.iter().map(|(route, number)| Ok((route.place(*number)?, position)));
         let found = resolve_all(node, &places.collect::<Result<Vec<_>, Failure>>()?).await?;
         let like = match destination {
-            Destination::GroupLike(name) => Some(offsets_of(context, name).await?),
+            Destination::GroupLike(name) => Some(offsets_of(self.context, name).await?),
             _ => None,
         };
         for ((route, partition), found) in scopes.into_iter().zip(found) {
@@ -163,11 +158,7 @@ impl Planner<'_> {
     }
 
     /// Returns the named partitions; without names, those of all collections with committed offsets of the group.
-    fn scopes(
-        &self,
-        context: &Context,
-        scopes: &[Scope],
-    ) -> Result<Vec<(Arc<Route>, u32)>, Failure> {
+    fn scopes(&self, scopes: &[Scope]) -> Result<Vec<(Arc<Route>, u32)>, Failure> {
         let mut named = Vec::new();
         if scopes.is_empty() {
             for route in committed_to(&self.context.node, &self.group)? {
@@ -177,7 +168,7 @@ impl Planner<'_> {
             }
         }
         for Scope { collection, partitions } in scopes {
-            let route = context.route(Action::Observe, collection)?;
+            let route = self.context.route(Action::Observe, collection)?;
             let all: Vec<u32> = (0..route.table.partitions()).collect();
             let partitions = if partitions.is_empty() { &all } else { partitions };
             for number in partitions {

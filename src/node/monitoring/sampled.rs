@@ -20,22 +20,13 @@ use crate::{
 
 type Read = fn(&Scrape<'_>) -> Samples;
 type Labels = &'static [&'static str];
+type Metric = (Description, Read);
 
-const fn gauge(
-    name: &'static str,
-    labels: Labels,
-    help: &'static str,
-    read: Read,
-) -> (Description, Read) {
+const fn gauge(name: &'static str, labels: Labels, help: &'static str, read: Read) -> Metric {
     (Description { name, kind: MetricType::Gauge, labels, help }, read)
 }
 
-const fn counter(
-    name: &'static str,
-    labels: Labels,
-    help: &'static str,
-    read: Read,
-) -> (Description, Read) {
+const fn counter(name: &'static str, labels: Labels, help: &'static str, read: Read) -> Metric {
     (Description { name, kind: MetricType::Counter, labels, help }, read)
 }
 
@@ -58,7 +49,7 @@ const COLLECTION: Labels = &["collection"];
 const USER: Labels = &["user", "direction"];
 
 #[rustfmt::skip]
-const TABLE: &[(Description, Read)] = &[
+const TABLE: &[Metric] = &[
     gauge("prkdb_ready", &[], "1 while the node accepts reads and writes", |it| single(Some(not_ready(it.node).is_none()))),
     gauge("prkdb_problem", &["code", "severity"], "1 while a reason of prkdb status holds", problem_samples),
     gauge("prkdb_build_info", &["version", "commit"], "Always 1", |_| labelled([([VERSION, COMMIT.unwrap_or("")], true)])),

@@ -81,7 +81,7 @@ impl<'n> Scrape<'n> {
     pub(super) fn of(node: &'n Node) -> Self {
         Self {
             node,
-            space: node.disk().space(&node.config().data_dir).ok().map(|it| (it.free, it.total)),
+            space: node.disk_space(),
             lags: groups::lags(node),
             stats: node
                 .shards()

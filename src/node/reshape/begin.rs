@@ -14,20 +14,12 @@ use tokio::time::timeout;
 use super::ask;
 use crate::{
     Node,
-    catalog::{Turn, check_split_key, next_partition, refused, shards},
+    catalog::{Turn, check_split_key, next_partition, refused, shards, to_the_end},
     outcome::{Failure, Outcome},
 };
 
 /// How long a stored split or move waits for its shards to learn of it. After that the mover tells them.
 const UPDATE_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// Runs a change in a task of its own: the catalogue's lock must be held while an entry is pending.
-async fn to_the_end<T: Send + 'static>(
-    change: impl Future<Output = Result<T, Failure>> + Send + 'static,
-) -> Result<T, Failure> {
-    let stopped = |_| Err(Failure::unknown("the node stopped before the catalogue was changed"));
-    tokio::spawn(change).await.unwrap_or_else(stopped)
-}
 
 /// Returns the next version of a collection's row, and one of its partitions.
 fn next_row(

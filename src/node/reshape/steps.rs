@@ -125,14 +125,11 @@ fn separator(below: &[u8], mut key: Vec<u8>) -> Bytes {
 }
 
 fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
-    let (config, id, number) = (node.config(), node.node_id(), handle.number);
+    let (id, number) = (node.node_id(), handle.number);
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
-    if let Some(space) =
-        node.disk().space(&config.data_dir).ok().filter(|space| space.free < needed)
-    {
+    if let Some((free, _)) = node.disk_space().filter(|(free, _)| *free < needed) {
         let message = format!(
-            "shard {number} has no room: the move needs {needed} bytes, and the disk of node {id} has {} free",
-            space.free
+            "shard {number} has no room: the move needs {needed} bytes, and the disk of node {id} has {free} free"
         );
         return Err(Failure::new(ErrorCode::DiskFull, message)
             .with_hint("free space there, or choose another shard"));

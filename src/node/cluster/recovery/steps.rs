@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::{settle, waiting};
 use crate::{
-    Node, NodeError, VERSION,
+    Node, VERSION,
     cluster::admission::node_of,
     config::SHARDS_MAX,
     fence, groups,
@@ -174,16 +174,12 @@ async fn answering(node: &Node, members: Vec<v1::Member>) -> Vec<u64> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-fn of_disk(error: &NodeError) -> Failure {
-    Failure::new(error.code(), error.to_string())
-}
-
 async fn set_fence(node: &Arc<Node>, new: v1::Fence) -> Result<(), Failure> {
     if !node.fencing().is_open() || new.number <= node.fencing().number() {
         return Ok(());
     }
     let (number, lost) = (new.number, new.lost.iter().map(|it| it.node).collect::<Vec<_>>());
-    node.set_fence(new).await.map_err(|error| of_disk(&error))?;
+    node.set_fence(new).await?;
     // Shards are about to go back in time.
     node.figures.forget();
     node.confirmed_rows.forget();
@@ -205,12 +201,8 @@ fn replica(
 async fn begin(node: &Arc<Node>, shard: u32) -> Result<(), Failure> {
     if node.shards().both(shard).next().is_none() {
         let finding = Finding::new(Cause::Moved, &"no replica of it was left");
-        node.shards().mark_placed(node).await.map_err(|error| of_disk(&error))?;
-        let new = node
-            .shards()
-            .start_second(node, shard, finding.clone())
-            .await
-            .map_err(|error| of_disk(&error))?;
+        node.shards().mark_placed(node).await?;
+        let new = node.shards().start_second(node, shard, finding.clone()).await?;
         node.cluster().repairs.begin(shard, &finding, node.clock().wall_ms());
         node.cluster().repairs.fills(&new);
         // Only now: a repair that is seen without its replica would start another one.

@@ -51,7 +51,7 @@ impl Cluster<'_> {
     }
 
     fn free_bytes(self) -> u64 {
-        self.node.disk().space(&self.node.config().data_dir).map_or(u64::MAX, |space| space.free)
+        self.node.disk_space().map_or(u64::MAX, |(free, _)| free)
     }
 
     /// Returns what is missing for the new replica of a shard, which may not run yet.

@@ -4,17 +4,13 @@ use std::collections::BTreeSet;
 
 use tokio::time::Instant;
 
-use super::{CommitKey, Coordinator, MemberAssignment, Membership, Present, Wait, balance, lock};
+use super::{CommitKey, MemberAssignment, Membership, Present, Wait, balance, lock};
 use crate::{
     groups::{Roster, store},
     outcome::Failure,
 };
 
 impl Membership {
-    fn coordinator(&self) -> &Coordinator {
-        self.node.coordinator()
-    }
-
     /// Returns the current assignment.
     pub fn assignment(&mut self) -> MemberAssignment {
         self.assignment.borrow_and_update().clone()
@@ -29,7 +25,7 @@ impl Membership {
 
     /// Records a heartbeat.
     pub fn heartbeat(&self) {
-        if let Some(live) = self.coordinator().live(&self.group) {
+        if let Some(live) = self.node.coordinator().live(&self.group) {
             let mut present = lock(&live.present);
             if self.is_in(&present) {
                 present.attendance.heartbeat(&self.id, Instant::now());
@@ -42,7 +38,7 @@ impl Membership {
     /// # Errors
     /// The errors of writing the group's row.
     pub async fn release(&self, partitions: &BTreeSet<CommitKey>) -> Result<(), Failure> {
-        let (live, _turn) = self.coordinator().enter(&self.node, &self.group).await?;
+        let (live, _turn) = self.node.coordinator().enter(&self.node, &self.group).await?;
         if !self.is_in(&lock(&live.present)) {
             return Ok(());
         }
@@ -69,7 +65,7 @@ impl Membership {
         if self.wait == Wait::Session {
             return Ok(());
         }
-        let (live, _turn) = self.coordinator().enter(&self.node, &self.group).await?;
+        let (live, _turn) = self.node.coordinator().enter(&self.node, &self.group).await?;
         if !self.is_in(&lock(&live.present)) {
             return Ok(());
         }
@@ -84,12 +80,12 @@ impl Membership {
 
 impl Drop for Membership {
     fn drop(&mut self) {
-        let Some(live) = self.coordinator().live(&self.group) else { return };
+        let Some(live) = self.node.coordinator().live(&self.group) else { return };
         let mut present = lock(&live.present);
         if self.is_in(&present) {
             present.streams.remove(&self.id);
             present.attendance.lose(&self.id, self.wait, Instant::now());
-            self.coordinator().is_sooner.notify_one();
+            self.node.coordinator().is_sooner.notify_one();
         }
     }
 }
