@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use prkdb_driver::signal::lock;
 use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, timeout};
@@ -255,7 +256,11 @@ pub(crate) async fn hand_over(node: &Node, handle: &ShardHandle, node_id: u64) {
     {
         return;
     }
-    info!(shard = handle.number, to = node_id, "leadership is handed over");
+    // Callers ask again until the target leads, which ends the term.
+    let handover = (handle.current_term(), node_id);
+    if lock(&handle.last_handover).replace(handover) != Some(handover) {
+        info!(shard = handle.number, to = node_id, "leadership is handed over");
+    }
     if let Err(error) = handle.group.hand_over(target.id).await {
         debug!(shard = handle.number, error, "cannot transfer the leadership");
     }

@@ -60,6 +60,8 @@ pub struct ShardHandle {
     pub(super) is_leaderless: AtomicBool,
     /// The id of a leader whose replica has been gone for a while; else 0. Without a majority, no election replaces it.
     pub(crate) vanished_leader: AtomicU64,
+    /// The term and the target node of the last handover that was logged.
+    pub(crate) last_handover: Mutex<Option<(u64, u64)>>,
     /// Cancelled when the shard stops.
     pub(super) stop: CancellationToken,
 }

@@ -202,6 +202,7 @@ impl Running {
             clock_skew_ms,
             is_leaderless: AtomicBool::new(false),
             vanished_leader: AtomicU64::new(0),
+            last_handover: Mutex::default(),
             stop,
         });
         let mut janitors = start_janitors(node, &handle, &handle.stop);
