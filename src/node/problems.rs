@@ -5,6 +5,7 @@ mod space;
 
 use std::{cell::LazyCell, time::Duration};
 
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{
     self,
     Severity::{Critical, Degraded},
@@ -153,6 +154,16 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
             let hint =
                 if handle.shard.lacks_files() { crate::budget::FILES_HINT } else { &space_hint };
             reasons.push(node.reason(severity, "disk_full", shard, message, hint));
+        }
+        let stalled = lock(&handle.stalls).nodes();
+        for other in stalled {
+            let message = format!(
+                "node {other} answers, but has taken no entries of shard {number} for 30 seconds"
+            );
+            let hint = format!(
+                "mend the other reasons first; then see the logs of both nodes, and restart node {other}"
+            );
+            reasons.push(node.reason(Degraded, "under_replicated", shard, message, &hint));
         }
         let skew_ms = handle.clock_skew_ms();
         if skew_ms.abs() >= CLOCK_SKEW_MS {

@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::Finding;
+use super::{Finding, stalls::Stalls};
 use crate::{
     Node,
     append_notifier::{AppendNotifier, Subscriber},
@@ -62,6 +62,8 @@ pub struct ShardHandle {
     pub(crate) vanished_leader: AtomicU64,
     /// The term and the target node of the last handover that was logged.
     pub(crate) last_handover: Mutex<Option<(u64, u64)>>,
+    /// The voters that make no progress while this replica leads.
+    pub(crate) stalls: Mutex<Stalls>,
     /// Cancelled when the shard stops.
     pub(super) stop: CancellationToken,
 }
@@ -131,7 +133,7 @@ impl ShardHandle {
     }
 
     /// Notes when the shard has had no leader for a while, and wakes its readers. Also keeps the shard within the
-    /// node's budget. Runs until the shard stops.
+    /// node's budget, and checks the progress of its voters. Runs until the shard stops.
     pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
         let (mut last_seen, mut last_there) = (Instant::now(), Instant::now());
         let mut was_full = false;
@@ -142,6 +144,10 @@ impl ShardHandle {
             if std::mem::replace(&mut was_full, is_full) != is_full {
                 node.wake.all();
             }
+            let mut followers = if self.leads_group() { self.replicas() } else { Vec::new() };
+            followers.retain(|it| node.is_other(&it.member));
+            let applied = self.shard.revision();
+            lock(&self.stalls).check(&followers, applied);
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
             if vanished.is_none() {

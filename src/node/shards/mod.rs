@@ -12,6 +12,7 @@ mod finding;
 mod handle;
 pub(crate) mod recovery;
 mod running;
+mod stalls;
 #[cfg(test)]
 mod tests;
 

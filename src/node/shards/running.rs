@@ -203,6 +203,7 @@ impl Running {
             is_leaderless: AtomicBool::new(false),
             vanished_leader: AtomicU64::new(0),
             last_handover: Mutex::default(),
+            stalls: Mutex::default(),
             stop,
         });
         let mut janitors = start_janitors(node, &handle, &handle.stop);
