@@ -118,11 +118,12 @@ pub async fn change(
 }
 
 /// Runs a change in a task of its own: the catalogue's lock must be held while an entry is pending.
-pub(crate) async fn to_the_end<T: Send + 'static>(
+pub(crate) fn to_the_end<T: Send + 'static>(
     change: impl Future<Output = Result<T, Failure>> + Send + 'static,
-) -> Result<T, Failure> {
+) -> impl Future<Output = Result<T, Failure>> {
     let stopped = |_| Err(Failure::unknown("the node stopped before the catalogue was changed"));
-    tokio::spawn(change).await.unwrap_or_else(stopped)
+    let task = tokio::spawn(change);
+    async move { task.await.unwrap_or_else(stopped) }
 }
 
 /// Decides a change as [`change`] does, and does not make it. Returns the row and the properties that the collection
