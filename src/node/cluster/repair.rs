@@ -12,7 +12,7 @@ mod state;
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use prkdb_proto::v1::{self, replace_reply::State};
+use prkdb_proto::v1::{self, peer_client::PeerClient, replace_reply::State};
 use prkdb_storage::bug::bug;
 use prkdb_types::ErrorCode;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +27,6 @@ use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
     fatal::Fatal,
     outcome::Failure,
-    raft::Purpose,
     shards::{Cause, Finding, ShardHandle, files},
     tasks::{Next, Task, Tasks},
     threads::off_runtime,
@@ -236,7 +235,7 @@ impl Cluster<'_> {
                 self.repairs.fills(&handle);
                 if shards.both(handle.number).count() == 2 {
                     // The old replica does not remember where it is damaged.
-                    self.node.damage().scrub_soon();
+                    self.node.damage.scrub_soon();
                 }
             }
         }
@@ -311,7 +310,7 @@ impl Cluster<'_> {
     pub(crate) fn watch_damage(self, handle: &ShardHandle) {
         self.node.note_met_damage(handle);
         if handle.group.take_suspicion() {
-            self.node.damage().scrub_soon();
+            self.node.damage.scrub_soon();
             // The scrubber does not read the checkpoint.
             drop(handle.checkpointer.ask());
         }
@@ -322,7 +321,7 @@ impl Cluster<'_> {
         }
         if handle.note_damage(|| handle.group.unreadable().unwrap_or_default()) {
             // So that the operator sees all damage.
-            self.node.damage().scrub_soon();
+            self.node.damage.scrub_soon();
         }
         if !handle.group.is_alone() {
             let finding = Finding::new(Cause::DamagedRecord, &handle.damage().first);
@@ -403,9 +402,8 @@ impl Cluster<'_> {
         }
         let request = &request;
         let ask = |address: String| async move {
-            let mut client = self.node.connections().at(&address, Purpose::Control).ok()?;
-            let reply = timeout(STEP_TIME_MAX * 2, client.replace(request.clone())).await;
-            Some(reply.ok()?.ok()?.into_inner())
+            let call = async |mut peer: PeerClient<_>| peer.replace(request.clone()).await;
+            self.call(&address, STEP_TIME_MAX * 2, call).await.ok()
         };
         // A leader that has reported is the only one to ask.
         let reported = self.reported_leader(shard).map(|leader| vec![leader.address]);

@@ -78,7 +78,7 @@ fn not_ready((shard, _): Place) -> Failure {
 }
 
 fn unreadable(node: &Node) -> impl Fn(StorageError) -> Failure {
-    |error| node.read_failed(Failure::from(&error))
+    |error| node.read_failed(error.into())
 }
 
 fn measure(shard: &Shard, place: Place) -> Reply {
@@ -125,14 +125,11 @@ fn separator(below: &[u8], mut key: Vec<u8>) -> Bytes {
 }
 
 fn check_room(node: &Node, handle: &ShardHandle, size: PartitionSize) -> Reply {
-    let (config, id, number) = (node.config(), node.node_id(), handle.number);
+    let (id, number) = (node.node_id(), handle.number);
     let needed = size.disk_bytes.saturating_add(DISK_MARGIN_BYTES);
-    if let Some(space) =
-        node.disk().space(&config.data_dir).ok().filter(|space| space.free < needed)
-    {
+    if let Some((free, _)) = node.disk_space().filter(|(free, _)| *free < needed) {
         let message = format!(
-            "shard {number} has no room: the move needs {needed} bytes, and the disk of node {id} has {} free",
-            space.free
+            "shard {number} has no room: the move needs {needed} bytes, and the disk of node {id} has {free} free"
         );
         return Err(Failure::new(ErrorCode::DiskFull, message)
             .with_hint("free space there, or choose another shard"));
@@ -225,7 +222,7 @@ async fn copy(node: &Node, shard: &Shard, place: Place, step: reshape_request::C
         let piece = Piece::decode(piece).map_err(|error| {
             Failure::new(ErrorCode::Internal, format!("a piece of a partition: {error}"))
         })?;
-        match piece.write(partition, offset).map_err(|error| Failure::from(&error))? {
+        match piece.write(partition, offset)? {
             Some(write) => {
                 node.write(place.0, write, Some(Instant::now() + WRITE_TIME_MAX)).await?;
             }

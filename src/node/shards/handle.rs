@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::Finding;
+use super::{Finding, stalls::Stalls};
 use crate::{
     Node,
     append_notifier::{AppendNotifier, Subscriber},
@@ -60,6 +60,10 @@ pub struct ShardHandle {
     pub(super) is_leaderless: AtomicBool,
     /// The id of a leader whose replica has been gone for a while; else 0. Without a majority, no election replaces it.
     pub(crate) vanished_leader: AtomicU64,
+    /// The term and the target node of the last handover that was logged.
+    pub(crate) last_handover: Mutex<Option<(u64, u64)>>,
+    /// The voters that make no progress while this replica leads.
+    pub(crate) stalls: Mutex<Stalls>,
     /// Cancelled when the shard stops.
     pub(super) stop: CancellationToken,
 }
@@ -92,8 +96,8 @@ impl ShardHandle {
     /// The key index is too large for that; errors of the disk.
     pub async fn copy_in_memory(&self) -> Result<ShardCopy, Failure> {
         let copied = self.checkpointer.run(Shard::copy_in_memory).await;
-        let copy = copied.map_err(|_| self.no_checkpoint(&"the node is stopping"))?;
-        copy.map_err(|error| Failure::from(&error))?.ok_or_else(|| self.no_room_for_checkpoint())
+        let copy = copied.map_err(|_| self.no_checkpoint(&"the node is stopping"))??;
+        copy.ok_or_else(|| self.no_room_for_checkpoint())
     }
 
     fn no_checkpoint(&self, reason: &dyn fmt::Display) -> Failure {
@@ -129,7 +133,7 @@ impl ShardHandle {
     }
 
     /// Notes when the shard has had no leader for a while, and wakes its readers. Also keeps the shard within the
-    /// node's budget. Runs until the shard stops.
+    /// node's budget, and checks the progress of its voters. Runs until the shard stops.
     pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
         let (mut last_seen, mut last_there) = (Instant::now(), Instant::now());
         let mut was_full = false;
@@ -140,6 +144,10 @@ impl ShardHandle {
             if std::mem::replace(&mut was_full, is_full) != is_full {
                 node.wake.all();
             }
+            let mut followers = if self.leads_group() { self.replicas() } else { Vec::new() };
+            followers.retain(|it| node.is_other(&it.member));
+            let applied = self.shard.revision();
+            lock(&self.stalls).check(&followers, applied);
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
             if vanished.is_none() {
