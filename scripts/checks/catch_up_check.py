@@ -26,6 +26,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from lib.nodes import TIME_LIMIT_SECONDS, Cluster, Node
+from lib.power import NO_LOG_FLUSH, cut_power
 
 MIB = 1 << 20
 DISK_MIB = int(os.environ.get("PRKDB_DISK_MIB", "128"))
@@ -35,7 +36,6 @@ RECEIVED_RATIO_MAX = 1.2
 OPTIONS = ("--segment-bytes=1MiB", "--checkpoint-bytes=1MiB", "--election-timeout=2s..3s")
 DELETED, INSTALLED = "the old replica is deleted to make room", "a snapshot of the leader is installed"
 SET_INTERFACE_FLAGS, INTERFACE_UP = 0x8914, 1
-SHUT_DOWN_FILE_SYSTEM, WITHOUT_FLUSH = 0x8004587D, 2
 # What ext4 takes of its device for the journal and its tables.
 EXT4_OVERHEAD_MIB = 5
 
@@ -117,9 +117,7 @@ class Story:
         """
         wait_until(what, lambda: holds() or self.is_installed(), pause=0.002)
         is_at_step = bool(holds())
-        root = os.open(self.away.dir, os.O_RDONLY)
-        fcntl.ioctl(root, SHUT_DOWN_FILE_SYSTEM, struct.pack("I", WITHOUT_FLUSH))
-        os.close(root)
+        cut_power(self.away.process, self.away.dir, NO_LOG_FLUSH)
         unmount(self.away)
         mount_image(self.away)
         self.away.start()

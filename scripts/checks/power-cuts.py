@@ -3,9 +3,9 @@
 
 usage: power-cuts.py PRKDB-BINARY [--cuts 30] [--seed N] [--direct-writes]
 
-Needs root: ext4 on a loop device is shut down by its own ioctl (EXT4_IOC_SHUTDOWN), which stops every write to the
-device at once, half of the times after its journal was flushed and half without. Then the node is killed, the file
-system unmounted, so that nothing of it is left in memory, and mounted again: its journal is replayed, and what was
+Needs root: ext4 on a loop device is shut down (lib/power.py), half of the times after its journal was flushed and half
+without. The node dies with it, or in a third of the cuts runs on for a moment and meets the errors. Then the file
+system is unmounted, so that nothing of it is left in memory, and mounted again: its journal is replayed, and what was
 not synced is gone. The node is started on what is left. Segments and checkpoints are small, one collection is
 compacted and one has a retention, so that rolling, checkpoints and cleanings are under way all the time.
 
@@ -17,12 +17,10 @@ group that it wrote past the page cache.
 """
 
 import argparse
-import fcntl
 import json
 import os
 import random
 import signal
-import struct
 import subprocess
 import sys
 import tempfile
@@ -33,9 +31,8 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "scripts"))
 from lib.nodes import TIME_LIMIT_SECONDS
 from lib.nodes import Node as BaseNode
+from lib.power import LOG_FLUSH, NO_LOG_FLUSH, cut_power
 
-SHUTDOWN = 0x8004587D  # _IOR('X', 125, __u32)
-LOG_FLUSH, NO_LOG_FLUSH = 1, 2
 KEYS = 60
 DIRECT = '"direct":true'
 
@@ -61,13 +58,6 @@ class Disk:
 
     def mount(self):
         subprocess.run(["mount", "-o", "loop", self.image, self.at], check=True)
-
-    def cut(self, how):
-        handle = os.open(self.at, os.O_RDONLY)
-        try:
-            fcntl.ioctl(handle, SHUTDOWN, struct.pack("I", how))
-        finally:
-            os.close(handle)
 
     def unmount(self):
         for _ in range(100):
@@ -226,9 +216,9 @@ def main():
                 if args.direct_writes:
                     node.wait_for_direct_write()
                 time.sleep(rng.uniform(0.05, 1.2 if args.direct_writes else 2.4))
-                disk.cut(rng.choice([LOG_FLUSH, NO_LOG_FLUSH]))
-                # What does not notice by itself is told by the end of the node.
-                time.sleep(rng.choice([0, 0.02, 0.2]))
+                how, survival = rng.choice([LOG_FLUSH, NO_LOG_FLUSH]), rng.choice([0, 0, 0, 0, 0.02, 0.2])
+                cut_power(node.process, disk.at, how, survives=survival > 0)
+                time.sleep(survival)
                 node.kill()
                 for thread in [*writers, events]:
                     thread.join()

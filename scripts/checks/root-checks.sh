@@ -133,6 +133,7 @@ echo "another program filled the disk, a collection was dropped: $(free) MiB are
 
 "$(dirname "$0")/full-disk.sh" "$binary"
 "$(dirname "$0")/maps_check.py" "$binary"
+"$(dirname "$0")/cut_check.py"
 
 # A disk whose sync fails: the writer is told that nobody knows, the node ends at once, nothing that
 # was acknowledged is gone. The node also syncs between two puts: where that fails, the next put finds no node, and
