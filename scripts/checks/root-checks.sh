@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The checks that need root: a node on a disk that fills up, on a loop device of its own, and one whose
-# sync fails.
+# sync fails or is slow.
 # usage: root-checks.sh PRKDB-BINARY
 set -euo pipefail
 binary=$(realpath "$1")
@@ -171,3 +171,23 @@ for n in $(seq "$last"); do
   [ "$(prkdb get "synced-$n")" = "$n" ] || fail "synced-$n was acknowledged and is gone"
 done
 echo "sync failed after $last puts: exit 5 for the writer, 13 for the node; all $last are there"
+
+# A slow disk: the node warns, and names the work that ran during a sync. Large values keep it zeroing small segments.
+kill -9 "$node"
+wait "$node" 2>/dev/null || true
+rm -rf "$work/data"
+: >"$work/ready"
+strace -D -f --seccomp-bpf -qqq -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_exit=100000 \
+  "$binary" serve --listen 127.0.0.1:0 --http none --data-dir "$work/data" --segment-bytes 128KiB \
+  --log-format json --log-level info,prkdb::driver=debug >"$work/ready" 2>"$work/log" &
+node=$!
+until_ready "the node did not start on a slow disk"
+PRKDB_SERVER=$(sed -n 's/.*grpc=\([^ ]*\).*/\1/p' "$work/ready")
+n=0
+until grep -q '"slow disk".*"meanwhile":"[^"]*zeroing a segment' "$work/log"; do
+  n=$((n + 1))
+  [ "$n" -le 100 ] || fail "no slow group names the zeroing of a segment"
+  prkdb put large "$(printf '%040000d' 0)" >/dev/null
+done
+grep -q '"WARN".*"slow sync".*"meanwhile":' "$work/log" || fail "a slow sync got no warning"
+echo "a slow disk: the node warns, and names the zeroing of a segment after $n puts"

@@ -13,7 +13,7 @@ use std::{
 };
 
 use prkdb_driver::{
-    Observer,
+    Activities, Observer,
     signal::{Signal, Wake, lock},
 };
 use tracing::error;
@@ -43,6 +43,7 @@ pub(super) struct Applier {
     signal: Signal,
     written_bytes: AtomicU64,
     groups: AtomicU64,
+    activities: Activities,
     /// The error that ended the database.
     failure: Mutex<Option<Arc<StorageError>>>,
     engine: OnceLock<Weak<Engine>>,
@@ -150,6 +151,10 @@ impl Observer for Applier {
 
     fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    fn activities(&self) -> &Activities {
+        &self.activities
     }
 
     fn checkpointed(&self, _bytes: u64, _took: Duration) {}

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use tracing::{debug, warn};
 
 use super::{
+    activities::Activity,
     room,
     signal::{Wake, lock},
     threads::Shared,
@@ -118,7 +119,7 @@ pub(super) fn run(shared: &Shared) {
         loop {
             let work = lock(&shared.orders).works.pop_front();
             let Some(work) = work else { break };
-            work(&shared.shard);
+            shared.activities().run(Activity::Snapshot, || work(&shared.shard));
         }
         let asked = std::mem::take(&mut lock(&shared.orders).asked);
         let job = if asked.is_empty() {
@@ -171,12 +172,16 @@ fn answer(shared: &Shared, one: Asked, taken: &Result<(), NoCheckpoint>) {
 fn take(shared: &Shared, job: CheckpointJob) -> Result<(), NoCheckpoint> {
     let (index, started) = (job.applied().index, shared.clock.monotonic());
     debug!(shard = shared.number, index, "checkpoint");
-    let (finished, result) = match job.bytes_to_free_space() {
-        Some(bytes) => room::with_room(shared, bytes, || job.run()),
-        None => job.run(),
-    };
+    let activities = shared.activities();
+    let (finished, result) =
+        activities.run(Activity::Checkpoint, || match job.bytes_to_free_space() {
+            Some(bytes) => room::with_room(shared, bytes, || job.run()),
+            None => job.run(),
+        });
     let took = shared.clock.monotonic().saturating_sub(started);
+    let deleting = finished.removes_files().then(|| activities.begin(Activity::Deleting));
     shared.shard.checkpointed(finished, &result);
+    drop(deleting);
     match result {
         Ok(CheckpointDone::Written { bytes }) => {
             let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);

@@ -8,7 +8,7 @@ use prkdb_storage::{
 };
 use tracing::{debug, warn};
 
-use super::{Checkpointer, Observer, sidecars};
+use super::{Activity, Checkpointer, Observer, sidecars};
 
 /// Interval of checks for garbage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -81,7 +81,7 @@ impl Cleaner {
             while stopped.recv_timeout(pause) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let now = parts.clock.monotonic();
                 if now.saturating_sub(forgotten) >= READ_TIME_MAX {
-                    parts.shard.forget_removed();
+                    parts.forget_removed();
                     forgotten = now;
                 }
                 if now.saturating_sub(retried) >= RETRY_AFTER {
@@ -113,11 +113,20 @@ impl Cleaner {
 }
 
 impl CleanerParts {
+    fn forget_removed(&self) {
+        // The file system frees the blocks of a removed file when the file is closed.
+        let _deleting = self
+            .shard
+            .has_removed_to_forget()
+            .then(|| self.observer.activities().begin(Activity::Deleting));
+        self.shard.forget_removed();
+    }
+
     fn clean_next(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<Duration, Stopped> {
         // The next checkpoint commits finished cleanings, if they free enough space.
         self.checkpointer.wake();
         // An idle log wakes no other thread.
-        sidecars::write(self.number, &self.shard);
+        sidecars::write(self.number, &self.shard, self.observer.activities());
         if let Some(metadata) = &self.metadata {
             self.shard.follow_metadata(metadata.catalog());
         }
@@ -141,6 +150,7 @@ impl CleanerParts {
         stop: &std::sync::mpsc::Receiver<()>,
     ) -> Result<Duration, Stopped> {
         let started = self.clock.monotonic();
+        let _cleaning = self.observer.activities().begin(Activity::Cleaning);
         let mut pace = Pace::new(self.clock.as_ref(), stop, job.garbage_bytes);
         let written = self
             .checkpointer
@@ -173,7 +183,11 @@ impl CleanerParts {
     fn mark(&self, stop: &std::sync::mpsc::Receiver<()>) -> Result<(), Stopped> {
         let started = self.clock.monotonic();
         let mut pace = Pace::new(self.clock.as_ref(), stop, 0);
+        let mut compacting = None;
         let marked = self.shard.mark_obsolete(PASS_KEYS_MAX, &mut |bytes| {
+            // Most calls find no partition that is due, and read nothing.
+            compacting
+                .get_or_insert_with(|| self.observer.activities().begin(Activity::Compacting));
             pace.read(bytes);
             !pace.is_stopped
         });

@@ -14,6 +14,7 @@
 
 pub mod signal;
 
+mod activities;
 mod ballast;
 mod checkpoints;
 mod cleaner;
@@ -30,6 +31,7 @@ mod writer;
 #[cfg(debug_assertions)]
 pub use self::inline::{Inline, NoReserve};
 pub use self::{
+    activities::{Activities, Activity, Running},
     ballast::Ballast,
     checkpoints::{Checkpointer, NoCheckpoint},
     cleaner::{Cleaner, CleanerParts, Metadata, Purge},

@@ -1,14 +1,15 @@
 //! The thread that prepares segments, and runs the work that follows a full one.
 
-use std::{ops::ControlFlow, sync::atomic::Ordering, time::Duration};
+use std::{io, ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 
 use prkdb_storage::{
     disk::is_out_of_files,
-    log::{PrepareMode, Prepared},
+    log::{PrepareDone, PrepareJob, PrepareMode, Prepared},
 };
 use tracing::debug;
 
 use super::{
+    activities::Activity,
     rate::AppendRate,
     room::{self, Room},
     sidecars,
@@ -50,7 +51,7 @@ pub(super) fn run(shared: &Shared) {
             let is_calm = rate.bytes_per_second < ZERO_BELOW_BYTES_PER_SECOND && !is_on_reserve;
             let mode = if is_calm { PrepareMode::Zero } else { PrepareMode::Allocate };
             debug!(shard = shared.number, file = %job.path().display(), ?mode, "prepare");
-            let result = job.run_paced(mode, pace(shared, &mut rate));
+            let result = prepare(shared, &job, mode, &mut rate);
             let reason = result.as_ref().err().map(ToString::to_string);
             if let Err(error) = &result {
                 shared.shard.set_lacks_files(is_out_of_files(error));
@@ -79,7 +80,7 @@ pub(super) fn run(shared: &Shared) {
                 }
             }
         }
-        sidecars::write(shared.number, &shared.shard);
+        sidecars::write(shared.number, &shared.shard, shared.activities());
         shared.checkpoint.wake();
         if !is_on_reserve && retry.is_none() && shared.reserve.is_lacking() {
             // The shard started without a reserve, so a failure here does not stop writes.
@@ -98,6 +99,20 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
+fn prepare(
+    shared: &Shared,
+    job: &PrepareJob,
+    mode: PrepareMode,
+    rate: &mut AppendRate,
+) -> io::Result<PrepareDone> {
+    let activity = match mode {
+        _ if job.frees_space() => Activity::Deleting,
+        PrepareMode::Zero => Activity::Zeroing,
+        PrepareMode::Allocate => Activity::Allocating,
+    };
+    shared.activities().run(activity, || job.run_paced(mode, pace(shared, rate)))
+}
+
 /// Returns the function to call between steps of zeros. It leaves the disk to the writer for as long as the step took,
 /// and ends the zeroing when the writer needs the segment or the disk's full rate.
 fn pace(shared: &Shared, rate: &mut AppendRate) -> impl FnMut() -> ControlFlow<()> {
@@ -112,7 +127,7 @@ fn pace(shared: &Shared, rate: &mut AppendRate) -> impl FnMut() -> ControlFlow<(
             Wake::Stop => return ControlFlow::Break(()),
             // A large segment takes seconds, which checkpoints should not wait for.
             Wake::Work => {
-                sidecars::write(shared.number, &shared.shard);
+                sidecars::write(shared.number, &shared.shard, shared.activities());
                 shared.checkpoint.wake();
             }
             Wake::Quiet => {}

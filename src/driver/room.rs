@@ -56,7 +56,7 @@ pub(super) fn with_room<T>(shared: &Shared, needed_bytes: u64, work: impl FnOnce
     let done = work();
     // A segment is not cleaned while its sidecar is missing.
     shared.shard.retry_sidecars();
-    sidecars::write(shard, &shared.shard);
+    sidecars::write(shard, &shared.shard, shared.activities());
     shared.reserve.end_loan();
     if shared.reserve.restore().is_err() {
         // The preparer refuses writes until it can restore the reserve.

@@ -3,10 +3,12 @@
 use prkdb_storage::Shard;
 use tracing::warn;
 
+use super::activities::{Activities, Activity};
+
 /// Writes the pending sidecars.
-pub(super) fn write(number: u32, shard: &Shard) {
+pub(super) fn write(number: u32, shard: &Shard, activities: &Activities) {
     while let Some(job) = shard.next_sidecar() {
-        let result = job.run();
+        let result = activities.run(Activity::Sidecar, || job.run());
         if let Err(error) = &result {
             warn!(shard = number, file = %job.path().display(), %error, "sidecar not written");
         }

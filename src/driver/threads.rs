@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tracing::error;
 
 use super::{
+    activities::Activities,
     checkpoints::{self, Checkpointer},
     preparer,
     signal::{Signal, Wake, lock},
@@ -37,6 +38,8 @@ pub trait Observer: Send + Sync + fmt::Debug {
     fn flushed(&self, bytes: u64, entries: usize, took: Duration);
     /// Returns how many bytes were written so far, to all logs that share the disk.
     fn written_bytes(&self) -> u64;
+    /// Returns the background work of all threads that share the disk.
+    fn activities(&self) -> &Activities;
     /// A checkpoint was written.
     fn checkpointed(&self, bytes: u64, took: Duration);
     /// A part of the log was cleaned, with the bytes read and the bytes kept.
@@ -126,6 +129,10 @@ impl Shared {
             has_no_segment: AtomicBool::new(false),
             unseen_bytes: AtomicU64::new(0),
         }
+    }
+
+    pub(super) fn activities(&self) -> &Activities {
+        self.observer.activities()
     }
 
     /// Wakes the other threads only if they have work: waking them for each group costs more than
@@ -325,7 +332,11 @@ pub(super) fn flush_all(
         let (bytes, entries) = (job.bytes(), job.entries());
         let reached = match mode {
             FlushMode::Synced | FlushMode::Direct => {
-                let result = lock(&shared.writer).write_and_sync(&job, shared.clock.as_ref());
+                let result = lock(&shared.writer).write_and_sync(
+                    &job,
+                    shared.clock.as_ref(),
+                    shared.activities(),
+                );
                 let synced = shared.shard.flushed(job, result);
                 synced.inspect(|lsn| shared.synced.reach(*lsn))
             }
@@ -367,7 +378,10 @@ fn sync_if_due(shared: &Shared, synced_at: &mut Duration) -> Result<(), ()> {
 /// Syncs the unsynced entries.
 fn sync_written(shared: &Shared) -> Result<(), ()> {
     let Some(job) = shared.shard.next_sync() else { return Ok(()) };
+    let (mark, begun) = (shared.activities().mark(), shared.clock.monotonic());
     let result = job.run();
+    let now = shared.clock.monotonic();
+    shared.activities().warn_if_slow(shared.number, mark, now.saturating_sub(begun), now);
     match shared.shard.synced(job, result) {
         Ok(lsn) => {
             shared.synced.reach(lsn);

@@ -8,6 +8,8 @@ use prkdb_storage::{
 };
 use tracing::{debug, trace, warn};
 
+use super::activities::Activities;
+
 /// A slower group is logged at debug level.
 const SLOW_GROUP: Duration = Duration::from_millis(10);
 
@@ -25,8 +27,13 @@ impl GroupWriter {
         Self { shard, direct: is_direct.then(DirectWriter::default), has_warned: false }
     }
 
-    pub(super) fn write_and_sync(&mut self, job: &FlushJob, clock: &dyn Clock) -> io::Result<()> {
-        let begun = clock.monotonic();
+    pub(super) fn write_and_sync(
+        &mut self,
+        job: &FlushJob,
+        clock: &dyn Clock,
+        activities: &Activities,
+    ) -> io::Result<()> {
+        let (mark, begun) = (activities.mark(), clock.monotonic());
         let direct = self.write(job)?;
         let written = clock.monotonic();
         job.sync()?;
@@ -36,8 +43,18 @@ impl GroupWriter {
         };
         let (wrote_us, synced_us) = (micros(begun, written), micros(written, synced));
         let (shard, bytes) = (self.shard, job.bytes());
-        if synced.saturating_sub(begun) >= SLOW_GROUP {
-            debug!(shard, bytes, direct, wrote_us, synced_us, "slow disk");
+        let took = synced.saturating_sub(begun);
+        activities.warn_if_slow(shard, mark, took, synced);
+        if took >= SLOW_GROUP {
+            debug!(
+                shard,
+                bytes,
+                direct,
+                wrote_us,
+                synced_us,
+                meanwhile = activities.since(mark),
+                "slow disk"
+            );
         } else {
             trace!(shard, bytes, direct, wrote_us, synced_us, "synced");
         }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use prkdb_driver::{Observer, signal::lock};
+use prkdb_driver::{Activities, Observer, signal::lock};
 use prkdb_storage::StorageError;
 use tokio::sync::Notify;
 
@@ -26,6 +26,10 @@ impl Observer for ShardObserver {
 
     fn written_bytes(&self) -> u64 {
         self.metrics.appended_bytes()
+    }
+
+    fn activities(&self) -> &Activities {
+        &self.metrics.activities
     }
 
     fn checkpointed(&self, bytes: u64, took: Duration) {

@@ -15,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use prkdb_driver::signal::{Signal, Wake};
+use prkdb_driver::{
+    Activity,
+    signal::{Signal, Wake},
+};
 use prkdb_storage::{
     StorageError,
     log::{Damaged, Lost},
@@ -207,6 +210,7 @@ fn read(
     skipped_bytes: u64,
     logged: &mut BTreeSet<String>,
 ) -> Result<(), Stopped> {
+    let _scrubbing = node.metrics.activities.begin(Activity::Scrubbing);
     let shard = handle.number;
     let mut found = ShardDamage::default();
     let mut on_damage = |path: &Path, damaged: Damaged| {

@@ -112,6 +112,13 @@ pub struct Finished {
     pub(crate) retired: usize,
 }
 
+impl Finished {
+    /// Returns whether the checkpoint, once written, makes segments obsolete.
+    pub fn removes_files(&self) -> bool {
+        self.retired > 0
+    }
+}
+
 impl Capture {
     fn needed_bytes(&self) -> u64 {
         let room = if self.gives_back { ROOM_BYTES_CLEANED } else { ROOM_BYTES };

@@ -173,6 +173,11 @@ impl PrepareJob {
         }
     }
 
+    /// Returns whether the job shortens or removes a file, and creates none.
+    pub fn frees_space(&self) -> bool {
+        !matches!(self.task, Task::Create { .. })
+    }
+
     /// Returns the file it is about, for messages.
     pub fn path(&self) -> &Path {
         match &self.task {
