@@ -6,7 +6,7 @@ use prkdb_client::{Client, Get, Put, wire};
 use tokio::time::sleep;
 
 use crate::{
-    chance,
+    chance, network,
     run::{Run, refuse_internal},
     scheduler,
 };
@@ -48,8 +48,10 @@ impl Session {
             scheduler::now() + left + SLACK >= end.start,
             "{key} expires early: {remaining:?} for {end:?}"
         );
+        // The shard's time passes the end of a value only with a commit.
+        let due = if left.is_zero() { end.end.max(network::lag_end()) } else { end.end };
         assert!(
-            self.is_gone || asked + left <= end.end + SLACK,
+            self.is_gone || asked + left <= due + SLACK,
             "{key} expires late: {left:?} for {end:?}"
         );
     }

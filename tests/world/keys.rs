@@ -59,7 +59,7 @@ impl Keys {
 
     async fn write(&self, client: &Client, key: &str, call: u64) -> Result<(), ClientError> {
         let begun = self.history.begin();
-        let put = Put::new(COLLECTION, key.to_owned(), format!("{call:2000}"));
+        let put = Put::new(COLLECTION, key.to_owned(), format!("{call:6000}"));
         let (wanted, answer) = match chance::below(5) {
             0 => {
                 let deleted = client.delete(Delete::new(COLLECTION, key.to_owned())).await;

@@ -77,6 +77,8 @@ struct Sockets {
     ends: BTreeMap<RawFd, (SocketAddrV4, SocketAddrV4)>,
     listeners: BTreeMap<SocketAddrV4, Listener>,
     last_port: u16,
+    /// When the last bytes arrive that have lagged between two nodes.
+    lag_end: Duration,
     /// Has all bytes that were sent, with their times.
     trace: DefaultHasher,
 }
@@ -105,6 +107,11 @@ pub(crate) fn trace() -> u64 {
     sockets().trace.finish()
 }
 
+/// Returns until when a lag between nodes may have held up a commit.
+pub(crate) fn lag_end() -> Duration {
+    sockets().lag_end
+}
+
 /// Lets nothing through from the first host of each pair to the second. All other links are whole.
 pub(crate) fn cut(links: impl IntoIterator<Item = (u8, u8)>) {
     FAULTS.send_modify(|faults| faults.cut = links.into_iter().collect());
@@ -120,10 +127,11 @@ pub(crate) fn set_lag_odds(odds: Option<LagOdds>) {
     FAULTS.send_modify(|faults| faults.lag_odds = odds);
 }
 
-/// While connections may lag, at times lets a client's next request arrive after its repeat.
+/// While connections may lag, at times lets a client's next change arrive after its repeat. What the client asks
+/// before it is not delayed.
 pub(crate) fn aim_at_request() {
     if chance::one_in(2) {
-        aim(0, Duration::ZERO..Duration::from_millis(1), chance::millis(6000..9000));
+        aim(0, Duration::from_micros(1)..Duration::from_millis(20), chance::millis(6000..9000));
     }
 }
 
@@ -310,6 +318,10 @@ async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, link: (u8, u8)) ->
                 if now >= lags_until {
                     lag = draw_lag(&faults, link).unwrap_or_default();
                     lags_until = now + lag * 2;
+                }
+                if !lag.is_zero() && link.0 != 0 {
+                    let end = &mut sockets().lag_end;
+                    *end = (scheduler::now() + lag).max(*end);
                 }
                 let slow = faults.slow.get(&link).copied().unwrap_or_default();
                 let jitter = chance::millis(if chance::one_in(200) { 0..60 } else { 0..2 });
