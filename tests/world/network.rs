@@ -131,7 +131,7 @@ pub(crate) fn set_lag_odds(odds: Option<LagOdds>) {
 /// before it is not delayed.
 pub(crate) fn aim_at_request() {
     if chance::one_in(2) {
-        aim(0, Duration::from_micros(1)..Duration::from_millis(20), chance::millis(6000..9000));
+        aim(0, Duration::from_micros(500)..Duration::from_millis(20), chance::millis(6000..9000));
     }
 }
 

@@ -34,7 +34,9 @@ pub(crate) async fn create_collections(run: &Run) {
         wire::CollectionSettings { partitions: streams::PARTITIONS, ..Default::default() };
     let no_index = wire::CollectionSettings { key_index: wire::KeyIndex::Off.into(), ..settings };
     client.create_collection(streams::COLLECTION, no_index).await.unwrap();
-    let settings = wire::CollectionSettings::default();
+    // Compaction lets the nodes purge their logs, so that one that was away needs a snapshot.
+    let cleanup = wire::Cleanup::Compact.into();
+    let settings = wire::CollectionSettings { cleanup, ..Default::default() };
     while let Err(error) = client.create_range_collection(keys::COLLECTION, settings, ["c"]).await {
         // Ranges wait until every member of a new cluster has said which release it runs.
         assert_eq!(error.code(), ErrorCode::MemberRefused, "{error}");
