@@ -67,7 +67,7 @@ pub const PROBLEMS: &[Problem] = &[
     },
     degraded("repairing", "Wait: the node [rebuilds a replica](../guide/repair.md). `prkdb status` names the cause."),
     degraded("no_room", "A replica has no room for [the copy that it needs](../guide/repair.md#when-two-copies-do-not-fit): free space, or mend what `prkdb status` names."),
-    degraded("under_replicated", "Start the node that is down. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
+    degraded("under_replicated", "Start the node that is down, or restart the one that takes no entries. After `serve --replace-after`, [other nodes get its replicas](../guide/grow.md#when-a-node-dies)."),
     degraded("rack_majority", "The loss of one rack would stop a shard: [spread the votes](../guide/grow.md#racks) over three racks."),
     degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck): `prkdb status` says why, and what helps."),
     degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
