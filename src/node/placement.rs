@@ -28,7 +28,7 @@ pub struct Leader {
 
 impl Leader {
     /// Returns the refusal that sends a client to this leader.
-    fn redirect(self, shard: u32) -> Failure {
+    pub(crate) fn redirect(self, shard: u32) -> Failure {
         let message = format!("shard {shard} is led by node {}", self.node_id);
         Failure { leader_address: self.advertised, ..Failure::new(ErrorCode::NotLeader, message) }
     }

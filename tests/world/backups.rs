@@ -30,6 +30,9 @@ use crate::{
     transfers,
 };
 
+/// A stale backup waits a second for each node that is silent, and for each replica that is behind.
+const STALE_TIME_MAX: Duration = Duration::from_secs(6);
+
 /// The clients whose acknowledged writes a backup must have.
 pub(crate) struct Sources<'a> {
     pub(crate) streams: &'a Streams,
@@ -179,7 +182,7 @@ impl Backups {
     pub(crate) async fn take_stale(&self, run: &Run, host: u8) {
         let taking = async {
             loop {
-                if let Some(client) = Hosts::try_client_of(host).await
+                if let Some(client) = Hosts::hasty_client_of(host, STALE_TIME_MAX).await
                     && let Ok(backup) = take(&client, true).await.inspect_err(refuse_internal)
                 {
                     log::note(&format!("node {host} has given a stale backup"));
@@ -189,7 +192,7 @@ impl Backups {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        self.stale.replace(timeout(Duration::from_secs(3), Box::pin(taking)).await.ok());
+        self.stale.replace(timeout(STALE_TIME_MAX, Box::pin(taking)).await.ok());
     }
 
     /// Stops the cluster, and checks what nodes serve on the kept backups.

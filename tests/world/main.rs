@@ -166,6 +166,21 @@ fn a_member_that_is_killed_in_its_first_start_on_a_new_disk_gets_every_shard() {
 }
 
 #[test]
+fn a_stale_backup_has_a_partition_that_moves_meanwhile() {
+    simulate(SCRIPT, 11, None).unwrap();
+}
+
+#[test]
+fn a_client_is_not_sent_to_a_deposed_leader_for_ever() {
+    simulate(SCRIPT, 12, None).unwrap();
+}
+
+#[test]
+fn a_node_with_a_new_disk_is_not_ready_while_its_vote_has_not_moved() {
+    simulate(SCRIPT, 13, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

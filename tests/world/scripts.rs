@@ -26,8 +26,8 @@ const REPLACE_AFTER: Duration = Duration::from_secs(36);
 pub(crate) fn nodes(number: u64) -> u8 {
     match number {
         3 | 9 => 1,
-        4 | 6 => 4,
-        5 | 7 | 8 => 5,
+        4 | 6 | 11 => 4,
+        5 | 7 | 8 | 12 | 13 => 5,
         _ => 3,
     }
 }
@@ -35,7 +35,7 @@ pub(crate) fn nodes(number: u64) -> u8 {
 pub(crate) async fn live(run: &Run, number: u64) {
     let story = async {
         if number >= 4 {
-            let shards = if matches!(number, 6 | 10) { 2 } else { 1 };
+            let shards = if matches!(number, 6 | 10 | 11) { 2 } else { 1 };
             run.hosts.configure(|_, config| {
                 (config.replace_after, config.shards) = (REPLACE_AFTER, shards);
             });
@@ -55,6 +55,9 @@ pub(crate) async fn live(run: &Run, number: u64) {
             8 => client_leaves_a_minority(run, &client).await,
             9 => late_put_after_a_drop(&client).await,
             10 => kills_in_the_first_start_on_a_new_disk(run).await,
+            11 => stale_backup_beside_a_move(run, &client).await,
+            12 => deposed_leader_beside_a_node_without_the_shard(run, &client).await,
+            13 => new_disk_during_a_move(run, &client).await,
             _ => panic!("there is no script {number}"),
         }
     };
@@ -156,28 +159,51 @@ async fn empty_replica_without_a_leader(run: &Run, client: &Client) {
     operator::await_healthy(run).await;
 }
 
-/// A node knows of a move, but its replica of the old shard does not. A stale scan there has each key once.
-async fn stale_scan_behind_a_move(run: &Run, client: &Client) {
-    let leaders: Vec<u8> =
-        rebalance(run, client, 0).await.iter().map(|it| it.leader.try_into().unwrap()).collect();
-    let late = run.hosts.all().into_iter().find(|host| !leaders.contains(host)).unwrap();
-    // The late node hears the leaders of the catalogue and of the new shard.
-    let (old, new) = if leaders[1] == leaders[0] { (2, 1) } else { (1, 2) };
-    assert_ne!(leaders[1], leaders[2], "the leaders are spread");
-    Table::create(client).await;
-    let move_to = async |partition: u32, shard: u32| loop {
+/// Two data shards with different leaders.
+struct Spread {
+    old: u32,
+    new: u32,
+    /// From the leader of the old shard, which leads nothing else, to a node that leads nothing.
+    late_link: (u8, u8),
+}
+
+impl Spread {
+    async fn find(run: &Run, client: &Client) -> Self {
+        rebalance(run, client, 0).await;
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            let shards = client.latest().list_shards().await.unwrap().shards;
+            let leaders: Vec<u8> = shards.iter().map(|it| it.leader.try_into().unwrap()).collect();
+            if leaders[1] != leaders[2] && !leaders.contains(&0) {
+                let late = run.hosts.all().into_iter().find(|it| !leaders.contains(it)).unwrap();
+                let (old, new) = if leaders[1] == leaders[0] { (2, 1) } else { (1, 2) };
+                return Self { old, new, late_link: (leaders[old as usize], late) };
+            }
+        }
+    }
+}
+
+/// Moves a partition of the table, and waits until it is in a shard.
+async fn move_to(client: &Client, partition: u32, shard: u32) {
+    loop {
         let described = client.latest().describe_collection(table::COLLECTION).await.unwrap();
         if described.partitions[partition as usize].place.as_ref().unwrap().shard == shard {
             return sleep(Duration::from_millis(300)).await;
         }
         let _under_way = client.move_partition(table::COLLECTION, partition, shard).await;
         sleep(Duration::from_millis(50)).await;
-    };
-    move_to(0, old).await;
-    move_to(1, old).await;
-    network::cut([(leaders[old as usize], late)]);
-    move_to(1, new).await;
-    let asked = Hosts::try_client_of(late).await.unwrap();
+    }
+}
+
+/// A node knows of a move, but its replica of the old shard does not. A stale scan there has each key once.
+async fn stale_scan_behind_a_move(run: &Run, client: &Client) {
+    let Spread { old, new, late_link } = Spread::find(run, client).await;
+    Table::create(client).await;
+    move_to(client, 0, old).await;
+    move_to(client, 1, old).await;
+    network::cut([late_link]);
+    move_to(client, 1, new).await;
+    let asked = Hosts::try_client_of(late_link.1).await.unwrap();
     table::scan(&asked, Consistency::Stale, &table::Counters::new()).await.unwrap();
 }
 
@@ -250,4 +276,78 @@ async fn kills_in_the_first_start_on_a_new_disk(run: &Run) {
         run.hosts.start(3, false);
         operator::await_healthy(run).await;
     }
+}
+
+/// A stale backup waits for the late replica of one shard. Meanwhile a partition moves to a shard that it already has.
+async fn stale_backup_beside_a_move(run: &Run, client: &Client) {
+    let Spread { old, new, late_link } = Spread::find(run, client).await;
+    Transfers::create(client).await;
+    Table::create(client).await;
+    move_to(client, 1, old).await;
+    let mover = Hosts::try_client_of(late_link.0).await.unwrap();
+    network::cut([late_link]);
+    let (backups, moving) = (Backups::default(), async {
+        // The backup first waits a second for the node that it does not hear.
+        sleep(Duration::from_millis(1200)).await;
+        move_to(&mover, 1, new).await;
+    });
+    tokio::join!(backups.take_stale(run, late_link.1), moving);
+    assert_eq!(run.counted("stale_backups"), 1);
+    backups.check(run).await;
+}
+
+/// Returns the hosts without a replica of a shard.
+fn without(run: &Run, shard: &wire::ClusterShard) -> impl Iterator<Item = u8> {
+    let lacks = |host: &u8| shard.replicas.iter().all(|it| it.node != u64::from(*host));
+    run.hosts.all().into_iter().filter(lacks)
+}
+
+/// A client's first server lacks a shard, and is cut off together with that shard's leader. The client leaves both.
+async fn deposed_leader_beside_a_node_without_the_shard(run: &Run, client: &Client) {
+    let shard = rebalance(run, client, 3).await.swap_remove(1);
+    let mut lacking = without(run, &shard);
+    let (home, other) = (lacking.next().unwrap(), lacking.next().unwrap());
+    // It gets the catalogue only, so the two shards have different leaders.
+    client.transfer_leader(Some(other.into())).await.unwrap();
+    let shards = client.latest().list_shards().await.unwrap().shards;
+    let shard = &shards[1];
+    let options = ClientOptions::at(&hosts::address(home)).unwrap();
+    let client = Client::connect(ClientOptions { timeout: None, retries: u32::MAX, ..options })
+        .await
+        .unwrap();
+    let apart = [home, shard.leader.try_into().unwrap()];
+    let others = run.hosts.all().into_iter().filter(|host| !apart.contains(host));
+    let writer = Hosts::try_client_of(apart[1]).await.unwrap();
+    writer.put(Put::new("default", "key", "0")).await.unwrap();
+    network::cut(others.flat_map(|other| apart.map(|it| [(it, other), (other, it)])).flatten());
+    // The leader does not learn what becomes of this write.
+    writer.put(Put::new("default", "key", "0")).await.unwrap_err();
+    sleep(Duration::from_secs(3)).await;
+    let both = async {
+        client.watch(Watch::new("default", "")).await.unwrap();
+        client.put(Put::new("default", "key", "1")).await.unwrap();
+    };
+    timeout(Duration::from_secs(20), Box::pin(both))
+        .await
+        .expect("the client stays with the minority");
+}
+
+/// A shard's leader gets a new disk just after its replica has begun to move away. It still has a vote, and is not ready
+/// before the shard has another leader.
+async fn new_disk_during_a_move(run: &Run, client: &Client) {
+    let shard = rebalance(run, client, 3).await.swap_remove(1);
+    let (leader, to) = (u8::try_from(shard.leader).unwrap(), without(run, &shard).next().unwrap());
+    let mut others = shard.replicas.iter().filter(|it| !it.is_leader).map(|it| it.node);
+    let [one, other] = [(); 2].map(|()| u8::try_from(others.next().unwrap()).unwrap());
+    let request = wire::MoveShardRequest { shard: 1, from: shard.leader, to: to.into() };
+    client.latest().move_shard(request).await.unwrap();
+    network::cut([(one, other), (other, one)]);
+    let mut tail = log::Tail::new();
+    run.hosts.renew_beside(leader, to);
+    tail.next(&[&format!("ready node={leader}")]).await;
+    sleep(Duration::from_secs(3)).await;
+    let asked = Hosts::try_client_of(leader).await.unwrap();
+    assert!(asked.latest().is_catching_up().await.unwrap(), "a voter without its data is ready");
+    network::cut([]);
+    operator::await_healthy(run).await;
 }

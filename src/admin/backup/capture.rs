@@ -11,12 +11,12 @@ use prkdb_proto::v1::{
     self,
     backup_reply::{Message, Shard},
 };
-use prkdb_storage::{ShardCopy, bug::bug, log::entry::LogId};
+use prkdb_storage::{ShardCopy, bug::bug, kv::catalog::Catalog, log::entry::LogId};
 use prkdb_types::ErrorCode;
 use tokio::time::{sleep, timeout};
 
 use super::{cut_short, next_message};
-use crate::snapshots;
+use crate::{catch_up_if_possible, snapshots};
 
 /// How long a stale backup waits for a replica to catch up with its leader, before it looks for the newest one.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
@@ -51,13 +51,32 @@ pub(super) async fn all(
     let count = survey.as_ref().map_or(node.shards().numbers().end, Survey::shards);
     let of_groups = node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default();
     let (first, others) = (1..count).partition(|shard| of_groups.contains(shard));
-    let mut captured = Vec::new();
+    let (mut captured, before) = (Vec::new(), node.catalog());
     for shards in [first, others, vec![0]] {
         let each = shards.into_iter().map(|shard| one(context, survey.as_ref(), shard, request));
         captured.extend(try_join_all(each).await?);
     }
+    if request.is_stale && count > 2 && !bug!(BackupMixesTimes) {
+        Box::pin(check_nothing_moved(node, &before)).await?;
+    }
     captured.sort_by_key(|(about, _)| about.shard);
     Ok(captured)
+}
+
+/// Refuses a stale backup during which a partition may have moved to a shard that was already captured. The client
+/// repeats it at the leader of the catalogue, whose lock keeps partitions in place. Without a leader nothing moves.
+async fn check_nothing_moved(node: &Node, before: &Catalog) -> Result<(), Failure> {
+    let is_current = catch_up_if_possible(node).await;
+    if is_current && node.catalog().collections == before.collections {
+        return Ok(());
+    }
+    match node.cluster().survey().await.redirect_to_leader(0).await {
+        Some(redirect) => Err(redirect),
+        None if is_current => {
+            Err(Failure::new(ErrorCode::NoLeader, "the catalogue has changed during the backup"))
+        }
+        None => Ok(()),
+    }
 }
 
 async fn one(

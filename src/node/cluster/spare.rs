@@ -81,10 +81,21 @@ impl Votes {
         })
     }
 
-    /// Returns whether too few voters have their replica to ever elect a leader.
-    fn is_lost(&self) -> bool {
+    /// Returns whether a node may have a vote, but no replica, in a shard without a leader. The voters are then those
+    /// that the layout wants: while one of them has no replica, any other node may still have its vote.
+    fn may_count_on_empty(&self, node: u64) -> bool {
+        let is_empty = |fault: &Option<Fault>| *fault == Some(Fault::Empty);
+        self.voters.get(&node).map_or_else(|| self.voters.values().any(is_empty), is_empty)
+    }
+
+    /// Returns whether too few nodes have a replica to ever elect a leader. One that is about to move away counts.
+    fn is_lost(&self, survey: &Survey<'_>) -> bool {
         let kept = self.voters.values().filter(|fault| **fault != Some(Fault::Empty));
-        kept.count() <= self.voters.len() / 2
+        let leaving = survey.nodes().filter(|node| {
+            !self.voters.contains_key(&node.node_id)
+                && node.replicas.iter().any(|it| it.shard == self.shard && has_log(node, it))
+        });
+        kept.count() + leaving.count() <= self.voters.len() / 2
     }
 
     fn has(&self, node: u64, fault: Fault) -> bool {
@@ -158,12 +169,12 @@ impl Cluster<'_> {
         let (survey, own) = (self.survey().await, self.node.node_id());
         for shard in shards.clone() {
             let lacks = match self.votes(&survey, shard) {
-                Some(votes) if !votes.voters.contains_key(&own) => false,
                 Some(votes) if survey.led(shard).is_some() => {
-                    votes.has(own, Fault::Empty) || !self.has_applied_all(shard).await
+                    votes.voters.contains_key(&own)
+                        && (votes.has(own, Fault::Empty) || !self.has_applied_all(shard).await)
                 }
                 // Voters that are silent may return. If the shard is lost, waiting only takes one more node out of service.
-                Some(votes) => votes.has(own, Fault::Empty) && !votes.is_lost(),
+                Some(votes) => votes.may_count_on_empty(own) && !votes.is_lost(&survey),
                 None => false,
             };
             if !lacks {

@@ -1,12 +1,17 @@
 //! Finds the best replica of each shard among the nodes that answer. It needs no leader.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use prkdb_proto::v1;
+use prkdb_proto::v1::{self, peer_client::PeerClient};
 
 use super::Cluster;
-use crate::{Leader, catalog::levels::LEVEL_OF_LOG_ENDS};
+use crate::{
+    Leader, catalog::levels::LEVEL_OF_LOG_ENDS, forward::replica_address, outcome::Failure,
+};
+
+/// How long a node may take to prove that it leads.
+const PROOF_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What this node and the others that answer have just said about their replicas.
 #[derive(Debug)]
@@ -64,6 +69,20 @@ impl Survey<'_> {
     pub(super) fn led(&self, shard: u32) -> Option<&v1::ClusterShard> {
         let claims = self.nodes.iter().flat_map(|node| &node.led);
         claims.filter(|led| led.shard == shard).max_by_key(|led| led.term)
+    }
+
+    /// Returns the refusal that sends a client to another node, if that node proves that it leads a shard.
+    pub async fn redirect_to_leader(&self, shard: u32) -> Option<Failure> {
+        let (cluster, node) = (self.cluster, self.cluster.node);
+        let others = self.nodes.iter().filter(|it| it.node_id != node.node_id());
+        let asked = others.map(async |other| {
+            let holder = cluster.holder(other, shard)?;
+            let asks = v1::ReadIndexRequest { to: Some(replica_address(node, shard, &holder)) };
+            let call = async |mut peer: PeerClient<_>| peer.read_index(asks).await;
+            cluster.call(&holder.address, PROOF_TIME_MAX, call).await.ok()?;
+            Some(holder.redirect(shard))
+        });
+        join_all(asked).await.into_iter().flatten().next()
     }
 
     /// Returns the number of shards, with shard 0.

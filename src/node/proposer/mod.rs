@@ -197,6 +197,10 @@ impl Proposer {
         let mut has_given_up = false;
         loop {
             let leads = matches!(self.group.leadership(), Leadership::Leading(_));
+            if !leads {
+                // This may last as long as a broken network. Meanwhile no client must be sent here.
+                self.open_term.send_if_modified(|term| std::mem::take(term) != 0);
+            }
             tokio::select! {
                 () = progress.all_resolved() => return,
                 write = self.queue.recv(), if !leads => (write.reply)(Err(no_leader())),
