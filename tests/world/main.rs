@@ -181,6 +181,11 @@ fn a_node_with_a_new_disk_is_not_ready_while_its_vote_has_not_moved() {
 }
 
 #[test]
+fn a_value_that_ends_without_a_majority_is_gone_for_the_first_read() {
+    simulate(SCRIPT, 14, None).unwrap();
+}
+
+#[test]
 fn recoveries_keep_what_the_survivors_have() {
     assert_seeds_pass(RECOVERY, 4);
 }

@@ -176,7 +176,8 @@ impl Operator {
             for (host, end) in
                 run.hosts.all().into_iter().filter_map(|it| Some((it, run.hosts.end_of(it)?)))
             {
-                let is_removed = self.replaced.borrow().contains(&host) && end.contains("removed");
+                let is_removed = self.replaced.borrow().contains(&host)
+                    && end.contains("taken out of the cluster");
                 if run.hosts.has_failed_sync(host) && end.contains("Input/output error") {
                     continue;
                 }

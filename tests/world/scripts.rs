@@ -58,6 +58,7 @@ pub(crate) async fn live(run: &Run, number: u64) {
             11 => stale_backup_beside_a_move(run, &client).await,
             12 => deposed_leader_beside_a_node_without_the_shard(run, &client).await,
             13 => new_disk_during_a_move(run, &client).await,
+            14 => expiry_without_a_majority(run, &client).await,
             _ => panic!("there is no script {number}"),
         }
     };
@@ -350,4 +351,24 @@ async fn new_disk_during_a_move(run: &Run, client: &Client) {
     assert!(asked.latest().is_catching_up().await.unwrap(), "a voter without its data is ready");
     network::cut([]);
     operator::await_healthy(run).await;
+}
+
+/// A value ends while its leader has no majority. That returns without an election, and no read has the value.
+async fn expiry_without_a_majority(run: &Run, client: &Client) {
+    let leader = client.latest().list_shards().await.unwrap().shards[1].leader;
+    let leader = u8::try_from(leader).unwrap();
+    let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    run.hosts.kill(third, None);
+    let (asked, get) = (Hosts::try_client_of(leader).await.unwrap(), || Get::new("default", "key"));
+    asked.put(Put::new("default", "key", "1").ttl(Duration::from_secs(3))).await.unwrap();
+    asked.get(get()).await.unwrap().value.unwrap();
+    network::cut([(leader, other), (other, leader)]);
+    sleep(Duration::from_secs(6)).await;
+    network::cut([]);
+    loop {
+        match asked.get(get()).await {
+            Ok(read) => return assert_eq!(read.value, None),
+            Err(_) => sleep(Duration::from_millis(1)).await,
+        }
+    }
 }

@@ -145,7 +145,12 @@ impl Wide {
             (config.kafka.listen, config.scrub_every) =
                 (vec![hosts::kafka_address(host)], outage::SCRUB_EVERY);
         });
-        run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
+        // Nodes that join one after the other get the votes in that order.
+        let pause = Duration::from_millis(chance::one_of(&[0, 400, 400]));
+        for host in run.hosts.all() {
+            run.hosts.start(host, false);
+            sleep(pause).await;
+        }
         operator::await_healthy(run).await;
         let client = run.hosts.client(None).await;
         operator::create_collections(run).await;

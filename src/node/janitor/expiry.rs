@@ -44,7 +44,11 @@ pub(super) async fn run(node: Arc<Node>, handle: Arc<ShardHandle>, stop: Cancell
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            _ = leading.changed() => {}
+            _ = leading.changed() => {
+                handle.group.note_no_sweeps();
+                // A leader that is losing its majority refuses a sweep at once, and begins to take writes again.
+                tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 }

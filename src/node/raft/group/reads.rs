@@ -22,12 +22,15 @@ const INDEX_TIME_MAX: Duration = Duration::from_millis(800);
 /// How long a read waits for the first sweep of a term. A full disk or a lost majority may hold that up.
 const FIRST_SWEEP_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// The last term in which expired keys were swept; `None` if nobody sweeps.
-///
-/// The log's time decides what has expired, and stops without a leader. The first sweep of a term
-/// carries it on, so reads wait for that.
+/// The log's time decides what has expired, and stops without a leader or a majority. The first sweep of expired keys
+/// after that carries it on, so reads wait for that.
 #[derive(Debug, Default)]
-pub(super) struct FirstSweep(watch::Sender<Option<u64>>);
+pub(super) struct FirstSweep {
+    /// The last term with a sweep; `None` if nobody sweeps.
+    term: watch::Sender<Option<u64>>,
+    /// This replica has not taken writes at some time since its last sweep. Its majority may return in the same term.
+    is_due: watch::Sender<bool>,
+}
 
 /// Batches requests for the read index: one round answers all callers that asked before it began.
 #[derive(Debug, Default)]
@@ -66,7 +69,7 @@ impl Group {
         }
         let reading = async {
             self.wait_for_first_sweep().await;
-            let index = self.read_index_of_round().await?.index;
+            let index = self.index_after_sweep(self.read_index_of_round().await?).await;
             let mut applied = self.applied.clone();
             let reached = applied.wait_for(|id| id.is_some_and(|id| id.index >= index)).await;
             reached.map(drop).map_err(|_| "the node is stopping".to_owned())
@@ -132,7 +135,19 @@ impl Group {
     /// It does not lead.
     pub(crate) async fn read_index(&self) -> Result<u64, String> {
         self.wait_for_first_sweep().await;
-        self.own_read_index().await.map(|read| read.index)
+        Ok(self.index_after_sweep(self.own_read_index().await?).await)
+    }
+
+    /// Returns a read index. That of a leader whose majority has just returned includes its next sweep.
+    async fn index_after_sweep(&self, read: ReadIndex) -> u64 {
+        if read.own_term.is_none() || !*self.first_sweep.is_due.borrow() {
+            return read.index;
+        }
+        let mut is_due = self.first_sweep.is_due.subscribe();
+        // Boxed, or every read would be as large.
+        let waiting = Box::pin(is_due.wait_for(|is_due| !is_due));
+        let _late = tokio::time::timeout(FIRST_SWEEP_TIME_MAX, waiting).await.is_err();
+        read.index.max(self.shard.revision())
     }
 
     async fn own_read_index(&self) -> Result<ReadIndex, String> {
@@ -149,7 +164,13 @@ impl Group {
 
     /// Notes that expired keys were swept in a term; 0 if they will be.
     pub(crate) fn note_sweep(&self, term: u64) {
-        self.first_sweep.0.send_replace(Some(term));
+        self.first_sweep.term.send_replace(Some(term));
+        self.first_sweep.is_due.send_replace(false);
+    }
+
+    /// Notes that this replica has stopped taking writes, and so sweeping.
+    pub(crate) fn note_no_sweeps(&self) {
+        self.first_sweep.is_due.send_replace(true);
     }
 
     /// Waits, as the leader, until expired keys were swept in its term.
@@ -161,8 +182,8 @@ impl Group {
 
     async fn wait_for_sweep_of(&self, term: u64) {
         let is_done = |swept: &Option<u64>| swept.is_none_or(|swept| swept >= term);
-        if !is_done(&self.first_sweep.0.borrow()) {
-            let mut swept = self.first_sweep.0.subscribe();
+        if !is_done(&self.first_sweep.term.borrow()) {
+            let mut swept = self.first_sweep.term.subscribe();
             // Boxed, or every read would be as large. The sender lives as long as the group.
             let waiting = Box::pin(swept.wait_for(is_done));
             let _late = tokio::time::timeout(FIRST_SWEEP_TIME_MAX, waiting).await;
