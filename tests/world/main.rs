@@ -168,6 +168,7 @@ fn a_member_that_is_killed_in_its_first_start_on_a_new_disk_gets_every_shard() {
 #[test]
 fn a_stale_backup_has_a_partition_that_moves_meanwhile() {
     simulate(SCRIPT, 11, None).unwrap();
+    simulate(SCRIPT, 15, None).unwrap();
 }
 
 #[test]

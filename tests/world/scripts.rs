@@ -26,7 +26,7 @@ const REPLACE_AFTER: Duration = Duration::from_secs(36);
 pub(crate) fn nodes(number: u64) -> u8 {
     match number {
         3 | 9 => 1,
-        4 | 6 | 11 => 4,
+        4 | 6 | 11 | 15 => 4,
         5 | 7 | 8 | 12 | 13 => 5,
         _ => 3,
     }
@@ -35,7 +35,7 @@ pub(crate) fn nodes(number: u64) -> u8 {
 pub(crate) async fn live(run: &Run, number: u64) {
     let story = async {
         if number >= 4 {
-            let shards = if matches!(number, 6 | 10 | 11) { 2 } else { 1 };
+            let shards = if matches!(number, 6 | 10 | 11 | 15) { 2 } else { 1 };
             run.hosts.configure(|_, config| {
                 (config.replace_after, config.shards) = (REPLACE_AFTER, shards);
             });
@@ -55,7 +55,7 @@ pub(crate) async fn live(run: &Run, number: u64) {
             8 => client_leaves_a_minority(run, &client).await,
             9 => late_put_after_a_drop(&client).await,
             10 => kills_in_the_first_start_on_a_new_disk(run).await,
-            11 => stale_backup_beside_a_move(run, &client).await,
+            11 | 15 => stale_backup_beside_a_move(run, &client, number == 15).await,
             12 => deposed_leader_beside_a_node_without_the_shard(run, &client).await,
             13 => new_disk_during_a_move(run, &client).await,
             14 => expiry_without_a_majority(run, &client).await,
@@ -280,19 +280,28 @@ async fn kills_in_the_first_start_on_a_new_disk(run: &Run) {
 }
 
 /// A stale backup waits for the late replica of one shard. Meanwhile a partition moves to a shard that it already has.
-async fn stale_backup_beside_a_move(run: &Run, client: &Client) {
+/// With `loses_leader`, the node then stops hearing the leader of the catalogue.
+async fn stale_backup_beside_a_move(run: &Run, client: &Client, loses_leader: bool) {
     let Spread { old, new, late_link } = Spread::find(run, client).await;
     Transfers::create(client).await;
     Table::create(client).await;
     move_to(client, 1, old).await;
+    let leader = client.latest().list_shards().await.unwrap().shards[0].leader;
     let mover = Hosts::try_client_of(late_link.0).await.unwrap();
     network::cut([late_link]);
     let (backups, moving) = (Backups::default(), async {
         // The backup first waits a second for the node that it does not hear.
         sleep(Duration::from_millis(1200)).await;
         move_to(&mover, 1, new).await;
+        if loses_leader {
+            network::cut([late_link, (leader.try_into().unwrap(), late_link.1)]);
+        }
     });
     tokio::join!(backups.take_stale(run, late_link.1), moving);
+    network::cut([]);
+    if loses_leader && run.counted("stale_backups") == 0 {
+        backups.take_stale(run, late_link.1).await;
+    }
     assert_eq!(run.counted("stale_backups"), 1);
     backups.check(run).await;
 }

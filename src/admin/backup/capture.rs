@@ -56,27 +56,34 @@ pub(super) async fn all(
         let each = shards.into_iter().map(|shard| one(context, survey.as_ref(), shard, request));
         captured.extend(try_join_all(each).await?);
     }
-    if request.is_stale && count > 2 && !bug!(BackupMixesTimes) {
-        Box::pin(check_nothing_moved(node, &before)).await?;
+    if let Some(survey) = survey.as_ref().filter(|_| request.is_stale && count > 2)
+        && !bug!(BackupMixesTimes)
+    {
+        Box::pin(check_nothing_moved(node, survey, &before)).await?;
     }
     captured.sort_by_key(|(about, _)| about.shard);
     Ok(captured)
 }
 
 /// Refuses a stale backup during which a partition may have moved to a shard that was already captured. The client
-/// repeats it at the leader of the catalogue, whose lock keeps partitions in place. Without a leader nothing moves.
-async fn check_nothing_moved(node: &Node, before: &Catalog) -> Result<(), Failure> {
-    let is_current = catch_up_if_possible(node).await;
-    if is_current && node.catalog().collections == before.collections {
+/// repeats it, if possible at the leader of the catalogue, whose lock keeps partitions in place.
+///
+/// The survey and the catalogue are those from before the capture.
+async fn check_nothing_moved(
+    node: &Node,
+    survey: &Survey<'_>,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    if catch_up_if_possible(node).await && node.catalog().collections == catalog.collections {
         return Ok(());
     }
-    match node.cluster().survey().await.redirect_to_leader(0).await {
-        Some(redirect) => Err(redirect),
-        None if is_current => {
-            Err(Failure::new(ErrorCode::NoLeader, "the catalogue has changed during the backup"))
-        }
-        None => Ok(()),
+    let now = node.cluster().survey().await;
+    if now.log_end(0) == survey.log_end(0) {
+        return Ok(());
     }
+    let changed =
+        || Failure::new(ErrorCode::NoLeader, "the catalogue has changed during the backup");
+    Err(now.redirect_to_leader(0).await.unwrap_or_else(changed))
 }
 
 async fn one(

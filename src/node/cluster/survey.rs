@@ -97,6 +97,12 @@ impl Survey<'_> {
         self.best_by(shard, |it| (it.last_term, it.last_index, !it.is_damaged))
     }
 
+    /// Returns the term and the index of the last entry in the newest log of a shard.
+    pub fn log_end(&self, shard: u32) -> Option<(u64, u64)> {
+        let replicas = self.nodes.iter().flat_map(|node| &node.replicas);
+        replicas.filter(|it| it.shard == shard).map(|it| (it.last_term, it.last_index)).max()
+    }
+
     /// Returns the newest of the sound replicas, if there is one.
     pub fn soundest(&self, shard: u32) -> Best {
         self.best_by(shard, |it| (!it.is_damaged, it.last_term, it.last_index))
