@@ -52,8 +52,17 @@ struct Host {
     starts: u32,
     /// It is no part of the cluster at present.
     is_apart: bool,
+    /// It is a standby that has got a vote. Its options still say `--standby`.
+    is_promoted: bool,
     /// Its process, and why the node has ended by itself.
     running: Option<(Process, Arc<OnceLock<String>>)>,
+}
+
+impl Host {
+    fn new(config: Config, disk: SimDisk) -> Self {
+        let clock = Arc::default();
+        Self { config, disk, clock, starts: 0, is_apart: false, is_promoted: false, running: None }
+    }
 }
 
 /// All hosts. Their numbers begin at 1, and are the ids of their nodes.
@@ -102,20 +111,16 @@ impl Hosts {
         let layouts = [if count > 5 { "aaabbcc" } else { "" }, "abcabca", "aaabbcc"];
         let (has_peers, racks) = (chance::one_in(2), chance::one_of(&layouts));
         let peers: Vec<_> = (1..=count).map(|host| (host.into(), address(host))).collect();
-        let host = |number: u8| Host {
-            config: Config {
+        let host = |number: u8| {
+            let config = Config {
                 node_id: number.into(),
                 listen: network::address(number, 9090).into(),
                 peers: if has_peers { peers.clone() } else { Vec::new() },
                 join: (!has_peers && number > 1).then(|| address(1)),
                 rack: racks.chars().skip(usize::from(number) - 1).take(1).collect(),
                 ..config.clone()
-            },
-            disk: SimDisk::new(),
-            clock: Arc::default(),
-            starts: 0,
-            is_apart: false,
-            running: None,
+            };
+            Host::new(config, SimDisk::new())
         };
         let Config { shards, replace_after, .. } = config;
         log::note(&format!(
@@ -153,15 +158,7 @@ impl Hosts {
             join: None,
             ..first
         };
-        let host = Host {
-            config,
-            disk: SimDisk::new(),
-            clock: Arc::default(),
-            starts: 0,
-            is_apart: false,
-            running: None,
-        };
-        self.0.borrow_mut().push(host);
+        self.0.borrow_mut().push(Host::new(config, SimDisk::new()));
         self.start(number, false);
         number
     }
@@ -171,9 +168,7 @@ impl Hosts {
         let number = self.next_number();
         let config =
             Config { node_id, listen: network::address(number, 9090).into(), ..draw_config() };
-        let host =
-            Host { config, disk, clock: Arc::default(), starts: 0, is_apart: true, running: None };
-        self.0.borrow_mut().push(host);
+        self.0.borrow_mut().push(Host { is_apart: true, ..Host::new(config, disk) });
         self.start(number, false);
         number
     }
@@ -192,9 +187,7 @@ impl Hosts {
             peers: peers.iter().map(|host| ((*host).into(), address(*host))).collect(),
             ..draw_config()
         };
-        let host =
-            Host { config, disk, clock: Arc::default(), starts: 0, is_apart: true, running: None };
-        self.0.borrow_mut().push(host);
+        self.0.borrow_mut().push(Host { is_apart: true, ..Host::new(config, disk) });
         self.start(number, false);
         number
     }
@@ -235,11 +228,15 @@ impl Hosts {
     }
 
     pub(crate) fn is_standby(&self, number: u8) -> bool {
-        self.with(number, |host| host.config.is_standby)
+        self.with(number, |host| host.config.is_standby && !host.is_promoted)
+    }
+
+    pub(crate) fn note_promotion(&self, number: u8) {
+        self.with(number, |host| host.is_promoted = true);
     }
 
     pub(crate) fn has_standby(&self) -> bool {
-        self.0.borrow().iter().any(|host| host.config.is_standby && !host.is_apart)
+        self.all().into_iter().any(|host| self.is_standby(host))
     }
 
     /// Returns what a host has synced.

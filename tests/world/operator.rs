@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
-use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, latest::wire};
+use prkdb_client::{Client, ClientError, ErrorCode, Get, Health, Outcome, latest::wire};
 use tokio::{
     sync::Mutex,
     time::{sleep, timeout},
@@ -85,6 +85,25 @@ async fn renew_in_turn(run: &Run, first: u8) {
     }
 }
 
+/// Runs `member promote`. After an unknown outcome the node may vote in some shards, so the operator repeats it until it succeeds.
+async fn promote(run: &Run, standby: u8) -> Result<(), ClientError> {
+    let client = run.hosts.client(Some(Duration::from_secs(5))).await;
+    let mut has_begun = false;
+    loop {
+        log::note(&format!("the operator runs: member promote {standby}"));
+        let Err(error) = client.promote_member(standby.into(), false).await else { break };
+        has_begun |= error.outcome() == Some(Outcome::Unknown);
+        if !has_begun || run.is_ending() {
+            return Err(error);
+        }
+        refuse_internal(&error);
+        sleep(Duration::from_millis(500)).await;
+    }
+    run.hosts.note_promotion(standby);
+    run.count("promotions");
+    Ok(())
+}
+
 impl Operator {
     /// Takes steps until the run ends. A step may be refused, or get no answer.
     pub(crate) async fn work(&self, run: &Run) {
@@ -147,7 +166,7 @@ impl Operator {
                 say(format!("split {}:{partition} --at {at}", keys::COLLECTION));
                 client.split_partition(keys::COLLECTION, partition, Some(at.as_bytes())).await?;
             }
-            _ if run.hosts.is_standby(host) => {}
+            _ if run.hosts.is_standby(host) => promote(run, host).await?,
             7 => self.replace(run, client, host).await?,
             _ => renew_in_turn(run, host).await,
         }
