@@ -125,6 +125,10 @@ impl Operator {
     }
 
     async fn step(&self, run: &Run, client: &Client) -> Result<(), ClientError> {
+        let standby = run.hosts.all().into_iter().find(|host| run.hosts.is_standby(*host));
+        if let Some(standby) = standby.filter(|_| chance::one_in(3)) {
+            return promote(run, standby).await;
+        }
         let say = |line: String| log::note(&format!("the operator runs: {line}"));
         let (host, list) = (run.hosts.any(), client.latest().list_shards().await?);
         let shard = chance::one_of(&list.shards.iter().skip(1).collect::<Vec<_>>());
@@ -166,7 +170,7 @@ impl Operator {
                 say(format!("split {}:{partition} --at {at}", keys::COLLECTION));
                 client.split_partition(keys::COLLECTION, partition, Some(at.as_bytes())).await?;
             }
-            _ if run.hosts.is_standby(host) => promote(run, host).await?,
+            _ if run.hosts.is_standby(host) => {}
             7 => self.replace(run, client, host).await?,
             _ => renew_in_turn(run, host).await,
         }
