@@ -9,6 +9,7 @@ use std::{
     fs::File,
     io,
     os::unix::fs::{FileExt as _, MetadataExt as _},
+    sync::atomic::Ordering,
 };
 
 use memmap2::{Advice, MmapMut};
@@ -56,6 +57,7 @@ impl DirectWriter {
             Ok(ready) => ready,
             Err(reason) => return job.write_for_sync().map(|()| Wrote::CachedInstead(reason)),
         };
+        job.segment.is_written_directly.store(true, Ordering::Relaxed);
         let blocks = job.position.next_multiple_of(BLOCK_BYTES)..job.end - job.end % BLOCK_BYTES;
         // A kill does not interrupt the long direct write. If that comes last, the group is then whole.
         for edge in [job.position..blocks.start, blocks.end..job.end] {
@@ -121,10 +123,7 @@ mod tests {
     use std::{
         ops::Range,
         path::Path,
-        sync::{
-            Arc,
-            atomic::{AtomicU64, Ordering},
-        },
+        sync::{Arc, atomic::AtomicU64},
     };
 
     use bytes::Bytes;
@@ -180,6 +179,7 @@ mod tests {
             job.sync().unwrap();
             end = job.end;
         }
+        assert_eq!(segment.is_written_directly.load(Ordering::Relaxed), is_direct);
         let file = std::fs::read(&segment.path).unwrap();
         let (written, rest) = file.split_at(usize::try_from(end).unwrap());
         assert!(written == pattern(0..end));

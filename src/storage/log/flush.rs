@@ -124,6 +124,7 @@ impl Log {
                     let position = u32::try_from(active.position).ok()?;
                     let place = LogPosition { segment: segment_number, position };
                     self.summary.index.set_place(entry.id, place);
+                    self.tail.set_place(entry.id, place);
                 }
                 Item::Control(control) => self.placed_state.adopt(*control),
             }

@@ -75,29 +75,24 @@ impl Log {
         positions: impl Iterator<Item = u32>,
     ) -> Vec<Option<Batch>> {
         let mut positions = positions.peekable();
-        let mut found = Vec::new();
-        let Some(first) = positions.peek().copied() else { return found };
-        let first = LogPosition { segment, position: first };
-        let place_of = |index| self.summary.index.place(index);
-        let entries = self.tail.since(|index| place_of(index).is_some_and(|place| place <= first));
-        let batches = entries.map_while(|entry| Some((entry, place_of(entry.id.index)?)));
-        let mut batches =
-            batches.take_while(|(_, place)| place.segment <= segment).flat_map(|(entry, place)| {
-                let Payload::Normal(write) = &entry.payload else { return Vec::new() };
-                let here = place.segment == segment;
-                let starts = batch_positions(write).map(|position| place.position + position);
-                starts.zip(&write.frames).filter(|_| here).collect()
-            });
-        let mut next = batches.next();
-        for position in positions {
-            while next.as_ref().is_some_and(|(start, _)| *start < position) {
-                next = batches.next();
-            }
-            let is_it = next.as_ref().filter(|(start, _)| *start == position);
+        let Some(position) = positions.peek().copied() else { return Vec::new() };
+        let entries = self.tail.since(LogPosition { segment, position });
+        let entries = entries.take_while(|(_, place)| place.segment <= segment);
+        let writes = entries.filter_map(|(entry, place)| match &entry.payload {
+            Payload::Normal(write) if place.segment == segment => Some((write, place.position)),
+            _ => None,
+        });
+        let mut batches = writes
+            .flat_map(|(write, start)| {
+                batch_positions(write).map(move |position| start + position).zip(&write.frames)
+            })
+            .peekable();
+        let find = |position| {
+            while batches.next_if(|(start, _)| *start < position).is_some() {}
             // The clone counts a reference.
-            found.push(is_it.map(|(_, frame)| frame.batch.clone()));
-        }
-        found
+            batches.next_if(|(start, _)| *start == position).map(|(_, frame)| frame.batch.clone())
+        };
+        positions.map(find).collect()
     }
 
     /// Returns the entries of a segment whose positions are known. They follow those of [`Log::stretches_in`].

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -47,6 +47,8 @@ pub struct Segment {
     pub(super) views: Arc<ViewCell>,
     /// The written length, as reported by the writer.
     written: AtomicU64,
+    /// Whether this process has written a part of it past the page cache.
+    pub(crate) is_written_directly: AtomicBool,
     /// Where damage is noted, once the segment is part of a log.
     pub(super) met: OnceLock<Arc<MetDamage>>,
 }
@@ -62,6 +64,7 @@ impl Segment {
             sealed_len: OnceLock::new(),
             views: Arc::default(),
             written: AtomicU64::new(0),
+            is_written_directly: AtomicBool::new(false),
             met: OnceLock::new(),
         }
     }

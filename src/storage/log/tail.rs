@@ -5,8 +5,9 @@
 use std::collections::VecDeque;
 
 use super::{
-    entry::{Entry, Frame, Payload, Write},
+    entry::{Entry, Frame, LogId, Payload, Write},
     header::Lsn,
+    index::LogPosition,
 };
 
 /// What the buffer of a batch takes beyond its bytes: its count of references, and the least rounding.
@@ -42,6 +43,8 @@ struct Cached {
     entry: Entry,
     bytes: u64,
     lsn: Lsn,
+    /// `None` until its group is cut. The index of entries forgets places at each checkpoint.
+    place: Option<LogPosition>,
 }
 
 impl TailCache {
@@ -63,14 +66,24 @@ impl TailCache {
         }
         let bytes = allocated_bytes(&entry, bytes);
         self.bytes += bytes;
-        self.entries.push_back(Cached { entry, bytes, lsn });
+        self.entries.push_back(Cached { entry, bytes, lsn, place: None });
+    }
+
+    /// Sets the position of an entry, unless it was truncated meanwhile.
+    pub(super) fn set_place(&mut self, id: LogId, place: LogPosition) {
+        let cached = self.slot(id.index).and_then(|slot| self.entries.get_mut(slot));
+        if let Some(cached) = cached.filter(|cached| cached.entry.id == id) {
+            cached.place = Some(place);
+        }
+    }
+
+    fn slot(&self, index: u64) -> Option<usize> {
+        usize::try_from(index.checked_sub(self.first_index()?)?).ok()
     }
 
     /// Returns the entry at `index`.
     pub(super) fn get(&self, index: u64) -> Option<&Entry> {
-        let first = self.entries.front()?.entry.id.index;
-        let slot = usize::try_from(index.checked_sub(first)?).ok()?;
-        self.entries.get(slot).map(|cached| &cached.entry)
+        self.entries.get(self.slot(index)?).map(|cached| &cached.entry)
     }
 
     /// Returns the index of the oldest entry.
@@ -80,17 +93,14 @@ impl TailCache {
 
     /// Returns the number in the log of the entry at `index`.
     pub(super) fn lsn_of(&self, index: u64) -> Option<Lsn> {
-        let slot = usize::try_from(index.checked_sub(self.first_index()?)?).ok()?;
-        self.entries.get(slot).map(|cached| cached.lsn)
+        self.entries.get(self.slot(index)?).map(|cached| cached.lsn)
     }
 
-    /// Returns the entries from the last one at or before a position onwards, using the caller's lookup of positions.
-    pub(super) fn since(
-        &self,
-        is_at_or_before: impl Fn(u64) -> bool,
-    ) -> impl Iterator<Item = &Entry> {
-        let after = self.entries.partition_point(|cached| is_at_or_before(cached.entry.id.index));
-        self.entries.range(after.saturating_sub(1)..).map(|cached| &cached.entry)
+    /// Returns the entries that have a place, from the last one at or before `first` onwards.
+    pub(super) fn since(&self, first: LogPosition) -> impl Iterator<Item = (&Entry, LogPosition)> {
+        let after = self.entries.partition_point(|it| it.place.is_some_and(|place| place <= first));
+        let entries = self.entries.range(after.saturating_sub(1)..);
+        entries.map_while(|cached| Some((&cached.entry, cached.place?)))
     }
 
     /// Drops the entries after `kept`; all of them for `None`.

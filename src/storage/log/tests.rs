@@ -276,3 +276,29 @@ fn zeros_beside_a_writer_are_synced_in_steps_and_can_end_early() {
     let (log, _) = open(&disk).unwrap();
     assert!(log.plan_read(0..2, u64::MAX).run().unwrap() == entries);
 }
+
+#[test]
+fn the_tail_cache_finds_its_batches_in_full_segments_and_below_a_checkpoint() {
+    let (mut log, _) = open(&new_disk()).unwrap();
+    let mut written = Vec::new();
+    for index in 0..300 {
+        let one = entry(index, index + 1, index, &[7; 300]);
+        log.append(vec![one.clone()]).unwrap();
+        drive(&mut log);
+        log.applied(index);
+        let Payload::Normal(write) = one.payload else { panic!() };
+        let place = log.locate(index).unwrap().1;
+        let position = place.position + super::entry::batch_positions(&write).next().unwrap();
+        written.push((place.segment, position, write.frames[0].batch.clone()));
+        if index % 7 == 0 {
+            log.summary.index.forget(index);
+        }
+        for (age, (segment, position, batch)) in written.iter().rev().enumerate().take(40) {
+            let found = log.cached_batches(*segment, [*position, position + 1].into_iter());
+            let is_cached = log.tail.get(index - age as u64).is_some();
+            assert!(is_cached || age > 5);
+            assert_eq!(found, [is_cached.then(|| batch.clone()), None], "{age} before {index}");
+        }
+    }
+    assert!(log.segments().count() > 2);
+}

@@ -1,11 +1,11 @@
 //! The stream view of a shard: the batches of a partition from an offset on.
 //!
-//! Sealed segments are returned as slices of their maps, the newest batches as slices of the tail cache; the rest is
-//! read. Each batch from a file is compared with its frame and its checksum, and is not decoded.
+//! The newest batches are returned as slices of the tail cache, and the others as slices of their segment's
+//! map. Each batch from a file is compared with its frame and its checksum, and is not decoded.
 
 use std::{
     io,
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
 };
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -142,7 +142,8 @@ impl Shard {
             return Err(StorageError::Discontinuous { index: from, reason });
         }
         let segment = self.segment(&frames)?;
-        if segment.is_sealed() {
+        let cached = self.cached(&segment, &frames);
+        if segment.is_sealed() && matches!(cached.first(), Some(None)) {
             // A page fault reads as much as the device's read-ahead, most of which belongs to other partitions.
             if frames.is_sparse() || frames.is_alone(bytes_max) {
                 announce(&segment, &frames.frames);
@@ -152,7 +153,7 @@ impl Shard {
             }
         }
         let mut sound = Parts::default();
-        let read = self.read_frames(&segment, &frames.frames, &mut sound);
+        let read = read_frames(&segment, &frames.frames, &cached, &mut sound);
         // Return the batches before a damaged one; the next fetch reports the damage.
         let next_offset = sound.next_offset.map_or_else(|| read.map(|()| from), Ok)?;
         let parts = self.without_withdrawn(partition, from, sound.finish())?;
@@ -230,33 +231,36 @@ impl Shard {
         })
     }
 
-    fn read_frames(
-        &self,
-        segment: &Segment,
-        frames: &[FrameRef],
-        parts: &mut Parts,
-    ) -> Result<(), StorageError> {
-        if segment.is_sealed() {
-            for run in frames.chunk_by(|one, next| one.position + one.bytes == next.position) {
-                read_run(segment, run, parts)?;
-            }
-            return Ok(());
+    /// Returns the batch of each frame that is in the tail cache.
+    fn cached(&self, segment: &Segment, frames: &Frames) -> Vec<Option<Batch>> {
+        if segment.is_sealed() && !segment.is_written_directly.load(Ordering::Relaxed) {
+            // The page cache has its newest part, and needs no lock.
+            return vec![None; frames.frames.len()];
         }
         // Numbers of segments have 32 bits in places.
-        let number = u32::try_from(segment.number).unwrap_or(u32::MAX);
-        let positions = frames.iter().map(|frame| frame.position);
-        let cached = self.log().cached_batches(number, positions);
-        for (frame, cached) in frames.iter().zip(cached) {
-            match cached {
-                Some(batch) => {
-                    parts.push_batch(&batch);
-                    parts.next_offset = Some(frame.next_offset());
-                }
-                None => read_run(segment, std::slice::from_ref(frame), parts)?,
-            }
-        }
-        Ok(())
+        let number = u32::try_from(frames.segment).unwrap_or(u32::MAX);
+        self.log().cached_batches(number, frames.frames.iter().map(|frame| frame.position))
     }
+}
+
+/// Reads frames, up to the first damaged one. `cached` has the result of [`Shard::cached`].
+fn read_frames(
+    segment: &Segment,
+    frames: &[FrameRef],
+    cached: &[Option<Batch>],
+    parts: &mut Parts,
+) -> Result<(), StorageError> {
+    // The tail cache has the newest entries, so the frames that it lacks come first.
+    let lacking = cached.iter().rposition(Option::is_none).map_or(0, |last| last + 1);
+    let (in_file, in_cache) = frames.split_at(lacking);
+    for run in in_file.chunk_by(|one, next| one.position + one.bytes == next.position) {
+        read_run(segment, run, parts)?;
+    }
+    for (frame, batch) in in_cache.iter().zip(cached.iter().skip(lacking).flatten()) {
+        parts.push_batch(batch);
+        parts.next_offset = Some(frame.next_offset());
+    }
+    Ok(())
 }
 
 impl Frames {
