@@ -12,6 +12,7 @@ use prkdb_node::{
     scrub,
     security::Action,
 };
+use prkdb_storage::Fetch;
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -101,20 +102,23 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     let first = call.session.next_turn() % cursors.len().max(1);
     cursors.rotate_left(first);
     let is_enough = |budget: &Budget| budget.is_final || budget.bytes >= size(request.min_bytes);
-    cursors.iter_mut().for_each(|cursor| cursor.read(call, &mut budget));
+    read_all(call, &mut cursors, &mut budget).await;
     if !is_enough(&budget) {
         let subscriber = Arc::new(Subscriber::default());
         let _listeners = listen(call, &cursors, &subscriber);
         // Records may have arrived before the listeners.
-        cursors.iter_mut().for_each(|cursor| cursor.read(call, &mut budget));
+        read_all(call, &mut cursors, &mut budget).await;
         let closing = &call.session.closing;
         while !is_enough(&budget)
             && let Some(Ok(())) =
                 closing.run_until_cancelled(timeout_at(deadline, subscriber.wait())).await
         {
             let grown = subscriber.take();
-            let grown = cursors.iter_mut().filter(|cursor| grown.contains(&cursor.place.partition));
-            grown.for_each(|cursor| cursor.read(call, &mut budget));
+            for cursor in &mut cursors {
+                if grown.contains(&cursor.place.partition) {
+                    cursor.read(call, &mut budget).await;
+                }
+            }
         }
     }
     if let Some(client) = call.context.client() {
@@ -124,6 +128,12 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         throttle_time_ms: throttle_time_ms(call, Direction::Read),
         error_code: 0,
         topics,
+    }
+}
+
+async fn read_all(call: &Call, cursors: &mut [Cursor<'_>], budget: &mut Budget) {
+    for cursor in cursors {
+        cursor.read(call, budget).await;
     }
 }
 
@@ -163,8 +173,8 @@ fn listen(call: &Call, cursors: &[Cursor<'_>], subscriber: &Arc<Subscriber>) -> 
 }
 
 impl Cursor<'_> {
-    fn read(&mut self, call: &Call, budget: &mut Budget) {
-        let read = self.try_read(call, budget);
+    async fn read(&mut self, call: &Call, budget: &mut Budget) {
+        let read = self.try_read(call, budget).await;
         budget.is_final |= !matches!(read, Ok(true));
         // The batches before an error are delivered; the next fetch meets the error again.
         if self.data.batches.is_empty() {
@@ -173,7 +183,7 @@ impl Cursor<'_> {
     }
 
     /// Adds batches to the answer. Returns whether the partition was read to its end.
-    fn try_read(&mut self, call: &Call, budget: &mut Budget) -> Result<bool> {
+    async fn try_read(&mut self, call: &Call, budget: &mut Budget) -> Result<bool> {
         // The right may have been revoked while the fetch waited.
         call.authorise(Action::Read, self.route.collection.name.as_str())?;
         let PartitionPlace { partition, number, shard } = self.place;
@@ -210,11 +220,13 @@ impl Cursor<'_> {
             if from >= end || budget.is_throttled || (room == 0 && budget.bytes > 0) {
                 return Ok(from >= end);
             }
-            let fetched = if self.is_committed {
-                shard.fetch(partition, from, room.max(1))
-            } else {
-                shard.fetch_uncommitted(partition, from, room.max(1))
-            };
+            let (bytes_max, is_committed) = (room.max(1), self.is_committed);
+            let fetch = Fetch { partition, from, bytes_max, is_committed };
+            let fetched = call.node().cold_reads().fetch(shard, fetch).await;
+            // The partition may have left while the fetch waited, and then looks empty.
+            if !shard.hosts(partition) {
+                return Err(Code::NotLeaderOrFollower.into());
+            }
             let fetched = fetched.map_err(unreadable)?;
             // Only the first batch of an answer may exceed the limits.
             if fetched.bytes > room && budget.bytes > 0 {

@@ -12,6 +12,8 @@ use crate::{Config, Node, metrics::process};
 
 /// More than this in all tail caches gains nothing: older entries are in the page cache.
 const CACHE_BYTES_MAX: u64 = 256 << 20;
+/// The buffers for consumers that read from the disk. Each partition that is read takes 8 MiB.
+const READ_BUFFER_BYTES_MAX: u64 = 256 << 20;
 /// The page tables and block checksums of an open segment take at most one part in so many of its size.
 const SEGMENT_BYTES_PER_BYTE_OF_MEMORY: u64 = 100;
 /// The segments that stay open however little memory there is.
@@ -35,6 +37,10 @@ impl Config {
     /// Returns a new pool of open segments. A quarter of the maps is left to the allocator, threads and active segments.
     pub(crate) fn file_pool(&self) -> Arc<FilePool> {
         FilePool::new(self.open_segments_max(), self.maps_max / 4 * 3)
+    }
+
+    pub(crate) fn read_buffer_bytes(&self) -> u64 {
+        (self.memory / 50).min(READ_BUFFER_BYTES_MAX)
     }
 
     pub(crate) fn budget(&self) -> Arc<Budget> {
@@ -92,6 +98,7 @@ pub(crate) fn usages(node: &Node) -> Vec<Usage> {
             ]),
         ),
         usage("cache_memory", (budget.used(MemoryUse::Caches), budget.cache_bytes_max()), None),
+        usage("read_buffers", node.cold_reads().buffers.bytes(), None),
         usage("open_segments", budget.files().open_segments(), None),
         usage(
             "memory_maps",

@@ -22,6 +22,7 @@ mod budget;
 pub mod catalog;
 mod clock_offset;
 mod cluster;
+pub mod cold;
 pub mod condition;
 pub mod config;
 pub mod context;

@@ -8,11 +8,12 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_storage::{Bounds, Fetched, kv::catalog::CONTROL_PARTITION};
+use prkdb_storage::{Bounds, Fetch, Fetched, kv::catalog::CONTROL_PARTITION};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 
 use super::{
     append_notifier::{Listener, Subscriber},
+    cold::ColdReads,
     core::Node,
     outcome::Failure,
     router::{Route, not_served},
@@ -101,6 +102,7 @@ pub struct Piece {
 pub struct Reader {
     /// The shard with the catalogue of the cluster.
     metadata: Arc<ShardHandle>,
+    cold_reads: Arc<ColdReads>,
     collection_id: u32,
     collection: String,
     cursors: BTreeMap<u32, Cursor>,
@@ -126,6 +128,7 @@ impl Reader {
     ) -> Result<Self, Failure> {
         let mut reader = Self {
             metadata: node.shard(0)?,
+            cold_reads: Arc::clone(node.cold_reads()),
             collection_id: route.collection.id,
             collection: route.collection.name.as_str().to_owned(),
             cursors: BTreeMap::new(),
@@ -215,7 +218,9 @@ impl Reader {
     ///
     /// A partition fails with [`ErrorCode::PartitionNotFound`] if it was dropped, with [`ErrorCode::NoLeader`] while it is
     /// being created or after it has moved, with [`ErrorCode::OffsetOutOfRange`] if its records were removed, and with the errors of reading.
-    pub fn next(&mut self, bytes_max: usize) -> Option<Piece> {
+    ///
+    /// Cancel safety: nothing is lost.
+    pub async fn next(&mut self, bytes_max: usize) -> Option<Piece> {
         if let Some((number, failure)) = self.take_failure() {
             return Some(Piece { number, fetched: Err(failure) });
         }
@@ -223,29 +228,54 @@ impl Reader {
         if self.metadata.is_stopped() {
             self.ready.extend(self.cursors.keys());
         }
-        while let Some(partition) = self.ready.pop_front() {
-            let Some(mut cursor) = self.cursors.remove(&partition) else { continue };
-            let number = cursor.number;
-            match self.read(partition, &mut cursor, bytes_max) {
-                Ok(fetched) => {
-                    self.cursors.insert(partition, cursor);
-                    if let Some(fetched) = fetched {
-                        return Some(Piece { number, fetched: Ok(fetched) });
-                    }
-                }
-                Err(failure) => return Some(Piece { number, fetched: Err(failure) }),
+        while let Some(&partition) = self.ready.front() {
+            let Some(cursor) = self.cursors.get(&partition) else {
+                self.ready.pop_front();
+                continue;
+            };
+            let (number, fetched) = (cursor.number, self.read(partition, cursor, bytes_max).await);
+            self.ready.pop_front();
+            let (Ok(read), Some(cursor)) = (&fetched, self.cursors.get_mut(&partition)) else {
+                self.cursors.remove(&partition);
+                return Some(Piece { number, fetched });
+            };
+            let from = std::mem::replace(&mut cursor.next_offset, read.next_offset);
+            if read.next_offset < read.bounds.high_watermark {
+                self.ready.push_back(partition);
+            }
+            if read.bytes > 0 || read.next_offset > from || !cursor.is_reported {
+                cursor.is_reported = true;
+                return Some(Piece { number, fetched });
             }
         }
         None
     }
 
-    /// Continues to read one partition. `None`: it has nothing new.
-    fn read(
-        &mut self,
+    /// Reads one partition at its cursor.
+    async fn read(
+        &self,
         partition: u32,
-        cursor: &mut Cursor,
+        cursor: &Cursor,
         bytes_max: usize,
-    ) -> Result<Option<Fetched>, Failure> {
+    ) -> Result<Fetched, Failure> {
+        self.check_served(partition, cursor)?;
+        let (number, shard, from) = (cursor.number, &cursor.handle.shard, cursor.next_offset);
+        let fetch = Fetch { partition, from, bytes_max, is_committed: true };
+        let fetched = self.cold_reads.fetch(shard, fetch).await;
+        // The partition may have left while the fetch waited, and then looks empty.
+        self.check_served(partition, cursor)?;
+        let fetched = fetched.map_err(|error| {
+            let next = shard.offset_behind(partition, from);
+            scrub::unreadable((&self.collection, number, from), next, &error)
+        })?;
+        if from < fetched.bounds.log_start {
+            // The reader's offset was trimmed meanwhile.
+            return Err(out_of_range(&self.collection, number, from, fetched.bounds));
+        }
+        Ok(fetched)
+    }
+
+    fn check_served(&self, partition: u32, cursor: &Cursor) -> Result<(), Failure> {
         cursor.handle.check_running()?;
         if self.metadata.is_stopped() {
             // This reader would not learn of new partitions from the replica that a repair has put in its place.
@@ -265,22 +295,7 @@ impl Reader {
                 format!("partition {number} of collection '{}' was dropped", self.collection);
             return Err(Failure::new(ErrorCode::PartitionNotFound, message));
         }
-        let from = cursor.next_offset;
-        let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
-            let next = shard.offset_behind(partition, from);
-            scrub::unreadable((&self.collection, number, from), next, &error)
-        })?;
-        if from < fetched.bounds.log_start {
-            // The reader's offset was trimmed meanwhile.
-            return Err(out_of_range(&self.collection, number, from, fetched.bounds));
-        }
-        cursor.next_offset = fetched.next_offset;
-        if fetched.next_offset < fetched.bounds.high_watermark {
-            self.ready.push_back(partition);
-        }
-        let is_news = fetched.bytes > 0 || fetched.next_offset > from || !cursor.is_reported;
-        cursor.is_reported |= is_news;
-        Ok(is_news.then_some(fetched))
+        Ok(())
     }
 
     /// Makes the next piece report the bounds of a partition once more, though nothing was appended.

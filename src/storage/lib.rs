@@ -17,6 +17,7 @@ mod error;
 pub mod fuzz;
 pub mod kv;
 pub mod log;
+mod read_ahead;
 pub mod sequencer;
 mod shard;
 mod stream;
@@ -34,12 +35,13 @@ pub use kv::{
     range::{KeyRange, after_prefix},
     snapshot::ShardSnapshot,
 };
+pub use read_ahead::ReadAhead;
 pub use shard::{
-    CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetched, Found, Inheritance,
+    CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetch, Fetched, Found, Inheritance,
     Install, Installed, JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention,
-    Piece, PieceCursor, PreparedSnapshot, SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, Shard, ShardCopy,
-    ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint, TrimmedKeys, adopt,
-    room_for_copy,
+    Piece, PieceCursor, PreparedSnapshot, SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, Served, Shard,
+    ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint, TrimmedKeys,
+    adopt, room_for_copy,
 };
 pub use stream::{Bounds, SidecarDone, SidecarJob};
 pub use values::ValueReader;

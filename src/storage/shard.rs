@@ -5,7 +5,7 @@
 //! Readers of keys take none: they follow a published root to a place in a segment.
 //!
 //! - `apply`: the log becomes state.
-//! - `stream`: the batches of a partition from an offset on.
+//! - `stream`: the batches of a partition from an offset on. `consume`: the same for threads that must not wait.
 //! - `checkpoint`: when one is due, and the state that a shard is opened with.
 //! - `clean`: removes garbage from the log. `retention`: finds records beyond their retention, `trimmed_keys` their keys.
 //! - `jobs`: the log's calls.
@@ -19,6 +19,7 @@
 mod apply;
 mod checkpoint;
 mod clean;
+mod consume;
 mod copy;
 mod damage;
 mod install;
@@ -47,6 +48,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use self::checkpoint::{Checkpoints, no_streams};
 pub use self::{
     clean::{CleanDone, CleanJob, CleanStep, Marked, NotCleaned, PASS_KEYS_MAX},
+    consume::{Fetch, Served},
     copy::{CopyPart, ShardCopy, adopt},
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot, room_for_copy},

@@ -277,7 +277,7 @@ impl Fetch {
                 None => REPLY_BYTES,
             };
             let room = self.context.answer_bytes(usize::try_from(room).unwrap_or(usize::MAX));
-            if let Some(Piece { number, fetched }) = self.reader.next(room) {
+            if let Some(Piece { number, fetched }) = self.reader.next(room).await {
                 return match fetched {
                     Ok(fetched) => Ok(Some(self.reply(number, fetched))),
                     Err(failure) if self.partition_errors => Ok(Some(self.failed(number, failure))),

@@ -91,13 +91,16 @@ fn one_shard_stops_and_starts_again_while_the_others_serve() {
         for round in 0..3 {
             assert_eq!(put(node, 1).await.unwrap(), round, "the shard has kept its records");
             let mut reader = Reader::open(node, &route, &[(1, Position::Latest)]).await.unwrap();
-            reader.next(1).unwrap().fetched.unwrap();
+            reader.next(1).await.unwrap().fetched.unwrap();
 
             shards.stop(2).await.unwrap();
             assert_eq!(put(node, 0).await.unwrap(), round);
             assert_eq!(put(node, 1).await.unwrap_err().code, ErrorCode::NoLeader);
             reader.grown().await;
-            assert_eq!(reader.next(1).unwrap().fetched.unwrap_err().code, ErrorCode::NoLeader);
+            assert_eq!(
+                reader.next(1).await.unwrap().fetched.unwrap_err().code,
+                ErrorCode::NoLeader
+            );
             assert_eq!(shards.local().map(|handle| handle.number).collect::<Vec<_>>(), [0, 1]);
             shards.everywhere().unwrap_err();
             assert_eq!(not_ready(node).unwrap(), "shard 2 is not on this node");

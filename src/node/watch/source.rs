@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use prkdb_storage::{
-    Bounds, Shard, TOMBSTONE_GRACE_MS,
+    Bounds, Fetch, Fetched, Shard, StorageError, TOMBSTONE_GRACE_MS,
     kv::{
         compaction,
         lineage::{annex_of, is_annex},
@@ -21,7 +21,7 @@ use prkdb_types::{
 };
 
 use super::{Event, EventKind, Token};
-use crate::{Node, outcome::Failure, router::Route, scrub, shards::ShardHandle};
+use crate::{Node, cold::ColdReads, outcome::Failure, router::Route, scrub, shards::ShardHandle};
 
 /// One read decodes about this many bytes.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -36,6 +36,7 @@ pub(super) struct Source {
     /// The token that the watch continues, with the offsets of all partitions.
     start: Option<Token>,
     metadata: Arc<ShardHandle>,
+    cold_reads: Arc<ColdReads>,
 }
 
 /// The result of one read.
@@ -58,7 +59,8 @@ impl Source {
             route.shards().into_iter().filter(|number| shard.is_none_or(|it| it == *number));
         let shards = shards.map(handle).collect::<Result<_, Failure>>()?;
         let only = shard.map(|shard| part_of(&route, shard, start));
-        Ok(Self { route, shards, only, start: start.cloned(), metadata: node.shard(0)? })
+        let (metadata, cold_reads) = (node.shard(0)?, Arc::clone(node.cold_reads()));
+        Ok(Self { route, shards, only, start: start.cloned(), metadata, cold_reads })
     }
 
     pub(super) fn watches(&self, number: u32) -> bool {
@@ -141,9 +143,9 @@ impl Source {
     }
 
     /// Returns the shard of a partition, and the partition's number in frames.
-    pub(super) fn place(&self, number: u32) -> Result<(&Shard, u32), Failure> {
+    pub(super) fn place(&self, number: u32) -> Result<(&Arc<Shard>, u32), Failure> {
         let place = self.route.place(number)?;
-        let shard = self.shards.get(&place.shard).map(|handle| &*handle.shard);
+        let shard = self.shards.get(&place.shard).map(|handle| &handle.shard);
         let shard = shard.filter(|shard| shard.hosts(place.partition));
         Ok((shard.ok_or_else(|| self.not_hosted())?, place.partition))
     }
@@ -188,13 +190,43 @@ impl Source {
         &self,
         (number, from): (u32, u64),
         bytes_max: usize,
+        visit: impl FnMut(&[u8], &RecordView<'_>),
+    ) -> Result<Read, Failure> {
+        let (shard, partition) = self.place_of_offset(number, from)?;
+        let fetched = shard.fetch(partition, from, bytes_max);
+        self.decode((number, partition, from), fetched, bytes_max, visit)
+    }
+
+    /// As [`Self::read`], for a watcher that is behind: another thread waits for the disk.
+    ///
+    /// Cancel safety: `visit` is called only after the last wait.
+    pub(super) async fn read_behind(
+        &self,
+        (number, from): (u32, u64),
+        visit: impl FnMut(&[u8], &RecordView<'_>),
+    ) -> Result<Read, Failure> {
+        let (shard, partition) = self.place_of_offset(number, from)?;
+        let fetch = Fetch { partition, from, bytes_max: READ_BYTES, is_committed: true };
+        let fetched = self.cold_reads.fetch(shard, fetch).await;
+        self.decode((number, partition, from), fetched, READ_BYTES, visit)
+    }
+
+    fn place_of_offset(&self, number: u32, offset: u64) -> Result<(&Arc<Shard>, u32), Failure> {
+        let (shard, partition) = self.place(number)?;
+        let is_annex = self.annex_bounds(number).is_some_and(|annex| offset < annex.high_watermark);
+        Ok((shard, if is_annex { annex_of(partition) } else { partition }))
+    }
+
+    fn decode(
+        &self,
+        (number, partition, from): (u32, u32, u64),
+        fetched: Result<Fetched, StorageError>,
+        bytes_max: usize,
         mut visit: impl FnMut(&[u8], &RecordView<'_>),
     ) -> Result<Read, Failure> {
-        let (shard, mut partition) = self.place(number)?;
-        if self.annex_bounds(number).is_some_and(|annex| from < annex.high_watermark) {
-            partition = annex_of(partition);
-        }
-        let fetched = shard.fetch(partition, from, bytes_max).map_err(|error| {
+        // This fails if the partition has left during the fetch.
+        let (shard, _) = self.place(number)?;
+        let fetched = fetched.map_err(|error| {
             let next = shard.offset_behind(partition, from);
             scrub::unreadable((self.name(), number, from), next, &error)
         })?;

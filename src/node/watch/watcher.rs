@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use prkdb_storage::bug::bug;
-use prkdb_types::{ErrorCode, crc::crc32c};
+use prkdb_types::{ErrorCode, RecordView, crc::crc32c};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -12,7 +12,7 @@ use super::{
     hub::{Delivery, PROGRESS_INTERVAL, Subscription},
     initial::Unchanged,
     previous::Previous,
-    source::{READ_BYTES, Source, event},
+    source::{Source, event},
     token::Token,
 };
 use crate::{Node, outcome::Failure, router::Route};
@@ -111,7 +111,7 @@ impl Watcher {
         self.source.check_partitions()?;
         loop {
             tokio::task::coop::consume_budget().await;
-            let is_live = self.initial.is_none() && self.unsent.is_empty() && self.read()?;
+            let is_live = self.initial.is_none() && self.unsent.is_empty() && self.read().await?;
             let events = self.take_events()?;
             if !events.is_empty() || self.is_synced() != was_synced || Instant::now() >= progress_at
             {
@@ -126,7 +126,7 @@ impl Watcher {
     }
 
     /// Reads more events. Returns whether they came from the hub.
-    fn read(&mut self) -> Result<bool, Failure> {
+    async fn read(&mut self) -> Result<bool, Failure> {
         let mut behind = match self.subscription.take(&self.token.offsets)? {
             Delivery::Behind(partitions) => partitions,
             Delivery::Events(mut events, offsets) => {
@@ -144,12 +144,13 @@ impl Watcher {
         behind.retain(|number| !layout.ancestors(*number).any(|parent| unread.contains(&parent)));
         self.turn += 1;
         let number = behind.swap_remove(self.turn % behind.len());
-        let read =
-            self.source.read((number, self.token.offset(number)), READ_BYTES, |key, record| {
-                if key.starts_with(&self.prefix) {
-                    self.unsent.push_back(event(number, key, record));
-                }
-            })?;
+        let place = (number, self.token.offset(number));
+        let visit = |key: &[u8], record: &RecordView<'_>| {
+            if key.starts_with(&self.prefix) {
+                self.unsent.push_back(event(number, key, record));
+            }
+        };
+        let read = self.source.read_behind(place, visit).await?;
         if read.gap_end.is_some() {
             let (shard, _) = self.source.place(number)?;
             let now_s = u64::try_from(shard.log_time_ms() / 1000).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Writing large groups past the page cache (`O_DIRECT`).
+//! Writing large groups, and reading old ones, past the page cache (`O_DIRECT`).
 //!
 //! Only the whole blocks of a group go directly. Its first and its last block are shared with other groups, and go
 //! through the page cache. So the bytes of earlier groups stay untouched. Around a direct write, the kernel drops the
@@ -8,6 +8,7 @@
 use std::{
     fs::File,
     io,
+    ops::Range,
     os::unix::fs::{FileExt as _, MetadataExt as _},
     sync::atomic::Ordering,
 };
@@ -22,8 +23,8 @@ use super::{job::FlushJob, options::GROUP_BYTES_MAX, segments::Segment};
 
 /// Smaller groups go through the page cache: for them, waiting for the disk twice costs more than the pages.
 const DIRECT_BYTES_MIN: u64 = 256 << 10;
-/// Position, length and memory of a direct write are multiples of this.
-const BLOCK_BYTES: u64 = 4096;
+/// Position, length and memory of a direct write or read are multiples of this.
+pub(crate) const BLOCK_BYTES: u64 = 4096;
 
 /// Writes the large groups of one log directly.
 #[derive(Debug, Default)]
@@ -53,7 +54,8 @@ impl DirectWriter {
             return job.write_for_sync().map(|()| Wrote::Cached);
         }
         // A descriptor that stayed open would keep the space of a removed segment.
-        let (file, buffer) = match open(&job.segment).and_then(|file| Ok((file, self.buffer()?))) {
+        let opened = open(&job.segment, OFlags::WRONLY);
+        let (file, buffer) = match opened.and_then(|file| Ok((file, self.buffer()?))) {
             Ok(ready) => ready,
             Err(reason) => return job.write_for_sync().map(|()| Wrote::CachedInstead(reason)),
         };
@@ -85,22 +87,45 @@ impl DirectWriter {
     fn buffer(&mut self) -> io::Result<&mut MmapMut> {
         let buffer = match self.buffer.take() {
             Some(buffer) => buffer,
-            None => {
-                let len = usize::try_from(GROUP_BYTES_MAX).map_err(io::Error::other)?;
-                let buffer = MmapMut::map_anon(len)?;
-                // Huge pages let the disk take a group in fewer requests. Only a hint.
-                let _heard = buffer.advise(Advice::HugePage);
-                buffer
-            }
+            None => aligned_buffer(usize::try_from(GROUP_BYTES_MAX).map_err(io::Error::other)?)?,
         };
         Ok(self.buffer.insert(buffer))
     }
 }
 
-/// Opens a segment a second time, for direct writes.
-fn open(segment: &Segment) -> io::Result<File> {
+/// Returns memory for direct writes or reads.
+pub(crate) fn aligned_buffer(len: usize) -> io::Result<MmapMut> {
+    let buffer = MmapMut::map_anon(len)?;
+    // Huge pages let the disk fill or take it in fewer requests. Only a hint.
+    let _heard = buffer.advise(Advice::HugePage);
+    Ok(buffer)
+}
+
+impl Segment {
+    /// Reads ascending ranges of whole blocks, end to end into aligned memory. Returns the position that it has reached:
+    /// the file may end earlier. It uses the page cache only if the file cannot be opened for direct reads.
+    pub(crate) fn read_directly(&self, ranges: &[Range<u64>], into: &mut [u8]) -> io::Result<u64> {
+        let (direct, mut room, mut reached) = (open(self, OFlags::RDONLY), into, 0);
+        for range in ranges {
+            let len = usize::try_from(range.end - range.start).map_err(io::Error::other)?;
+            let part = room.split_off_mut(..len).ok_or(io::ErrorKind::InvalidInput)?;
+            let read = match &direct {
+                Ok(file) => file.read_at(part, range.start)?,
+                Err(_) => self.file.read_at(range.start, part)?,
+            };
+            reached = range.start + read as u64;
+            if read < len {
+                break;
+            }
+        }
+        Ok(reached)
+    }
+}
+
+/// Opens a segment a second time, for direct writes or reads.
+fn open(segment: &Segment, access: OFlags) -> io::Result<File> {
     let cached = segment.file.map_source().ok_or(io::ErrorKind::Unsupported)?.metadata()?;
-    let flags = OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+    let flags = access | OFlags::DIRECT | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let file = File::from(rustix::fs::open(&segment.path, flags, Mode::empty())?);
     let opened = file.metadata()?;
     if (opened.dev(), opened.ino()) != (cached.dev(), cached.ino()) {
@@ -121,7 +146,6 @@ fn open(segment: &Segment) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use std::{
-        ops::Range,
         path::Path,
         sync::{Arc, atomic::AtomicU64},
     };
@@ -161,7 +185,7 @@ mod tests {
     fn groups_are_whole_wherever_they_begin_and_end() {
         let dir = tempfile::tempdir().unwrap();
         let segment = segment(&RealDisk, &dir.path().join("a"), 16 << 20);
-        let is_direct = open(&segment).is_ok();
+        let is_direct = open(&segment, OFlags::WRONLY).is_ok();
         let groups: [&[u64]; 7] = [
             &[LARGE],
             &[LARGE, 0, 1],

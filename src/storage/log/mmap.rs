@@ -55,6 +55,23 @@ pub(super) fn begin_writeback(file: &File, range: Range<u64>) {
         unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
+/// Returns whether all of these mapped bytes are in the page cache, so that reading them will not wait for the disk.
+pub(super) fn is_resident(bytes: &[u8]) -> bool {
+    // SAFETY: the call takes no pointer.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    let Ok(page @ 1..) = usize::try_from(page) else { return false };
+    let mut states = [0; 1024];
+    // One page less, because a piece begins within its first page.
+    bytes.chunks((states.len() - 1) * page).all(|piece| {
+        let before = piece.as_ptr().addr() % page;
+        let (start, len) = (piece.as_ptr().wrapping_sub(before), before + piece.len());
+        // SAFETY: the kernel does not touch the range, and writes one byte for each of its pages, for which `states`
+        // has room.
+        let failed = unsafe { libc::mincore(start.cast_mut().cast(), len, states.as_mut_ptr()) };
+        failed == 0 && states.iter().take(len.div_ceil(page)).all(|state| state & 1 == 1)
+    })
+}
+
 /// A map of a segment that is still written to.
 #[derive(Debug)]
 pub(super) struct GrowingMap(MmapRaw);

@@ -42,6 +42,7 @@ mod zeros;
 
 pub use damage::{DamageScan, Damaged, Lost};
 pub(super) use damage::{EndsWith, Pace, read_for_damage};
+pub(super) use direct::{BLOCK_BYTES, aligned_buffer};
 pub use direct::{DirectWriter, Wrote};
 pub(super) use history::{Entries, HISTORY_FIRST, HistoryWriter, Home, is_history};
 pub use index::LogPosition;

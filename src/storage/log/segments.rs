@@ -164,7 +164,7 @@ impl Segment {
         self.sealed_len().unwrap_or_else(|| self.written.load(Ordering::Acquire))
     }
 
-    fn mapped<'v>(&self, views: &'v Views) -> Option<&'v Bytes> {
+    pub(super) fn mapped<'v>(&self, views: &'v Views) -> Option<&'v Bytes> {
         let len = *self.sealed_len.get()?;
         // Without a map the segment is read by pread: slower, but correct.
         views.map.get_or_init(|| self.file.map(len)).as_ref()
@@ -176,7 +176,11 @@ impl Segment {
     }
 
     /// Returns the map and its written length; `None` if `position` is not written yet.
-    fn growing<'v>(&self, views: &'v Views, position: u64) -> Option<(&'v Arc<GrowingMap>, u64)> {
+    pub(super) fn growing<'v>(
+        &self,
+        views: &'v Views,
+        position: u64,
+    ) -> Option<(&'v Arc<GrowingMap>, u64)> {
         let written = self.written.load(Ordering::Acquire);
         if position >= written || self.is_sealed() {
             return None;

@@ -3,6 +3,8 @@
 //! The newest batches are returned as slices of the tail cache, and the others as slices of their segment's
 //! map. Each batch from a file is compared with its frame and its checksum, and is not decoded.
 
+mod plan;
+
 use std::{
     io,
     sync::{Arc, MutexGuard, PoisonError, atomic::Ordering},
@@ -14,18 +16,19 @@ use prkdb_types::{
     batch::{Batch, HEADER_LEN},
 };
 
-use super::Shard;
+use self::plan::Plan;
+pub(super) use self::plan::Planned;
+use super::{Fetch, Shard};
 use crate::{
     StorageError,
     kv::state::DECOMPRESSED_BYTES_MAX,
     log::{Segment, header::array_at},
+    read_ahead::Chunk,
     stream::{Bounds, FrameRef, Frames, SidecarDone, SidecarJob, StreamIndex},
 };
 
 /// A piece smaller than this is copied beside its neighbours: one slice costs more than the copy.
 const COPY_BELOW: usize = 4096;
-/// Frames within this distance are fetched from the disk together.
-const FETCH_GAP: u32 = 128 << 10;
 
 /// Batches of a partition.
 #[derive(Clone, Debug, Default)]
@@ -80,7 +83,7 @@ impl Shard {
         from: u64,
         bytes_max: usize,
     ) -> Result<Fetched, StorageError> {
-        self.fetch_view(partition, from, bytes_max, true)
+        self.fetch_view(Fetch { partition, from, bytes_max, is_committed: true })
     }
 
     /// As [`Shard::fetch`], with the batches of open and aborted transactions.
@@ -93,16 +96,25 @@ impl Shard {
         from: u64,
         bytes_max: usize,
     ) -> Result<Fetched, StorageError> {
-        self.fetch_view(partition, from, bytes_max, false)
+        self.fetch_view(Fetch { partition, from, bytes_max, is_committed: false })
     }
 
-    fn fetch_view(
-        &self,
-        partition: u32,
-        asked: u64,
-        bytes_max: usize,
-        is_committed: bool,
-    ) -> Result<Fetched, StorageError> {
+    fn fetch_view(&self, fetch: Fetch) -> Result<Fetched, StorageError> {
+        match self.plan_fetch(fetch)? {
+            Planned::Nothing(fetched) => Ok(fetched),
+            Planned::Frames(plan) => {
+                plan.announce();
+                self.run_fetch(plan, None)
+            }
+        }
+    }
+
+    /// Finds the frames of a fetch, and reads no segment.
+    pub(super) fn plan_fetch(&self, fetch: Fetch) -> Result<Planned, StorageError> {
+        let Fetch { partition, from: asked, bytes_max, is_committed } = fetch;
+        let nothing = |next_offset, bounds, aborted| {
+            Ok(Planned::Nothing(Fetched { next_offset, bounds, aborted, ..Fetched::default() }))
+        };
         let (bounds, found) = self.look_up(|stream| {
             let bounds =
                 if is_committed { stream.bounds(partition) } else { stream.all_bounds(partition) };
@@ -127,13 +139,13 @@ impl Shard {
             (bounds, Some((from, to, stream.cleaned_end(partition), frames, ahead)))
         })?;
         let Some((from, to, cleaned_end, frames, ahead)) = found else {
-            return Ok(Fetched { next_offset: asked, bounds, ..Fetched::default() });
+            return nothing(asked, bounds, 0);
         };
         let aborted = from - asked;
         let first = frames.frames.first().map(|frame| frame.base_offset);
         if first.is_none() && (from == to || cleaned_end >= to) {
             // The remaining records of the run are aborted, or cleaning has removed them.
-            return Ok(Fetched { next_offset: to, bounds, aborted, ..Fetched::default() });
+            return nothing(to, bounds, aborted);
         }
         let is_next = first <= Some(from) || from < cleaned_end;
         if first.is_none() || !is_next {
@@ -142,18 +154,44 @@ impl Shard {
             return Err(StorageError::Discontinuous { index: from, reason });
         }
         let segment = self.segment(&frames)?;
-        let cached = self.cached(&segment, &frames);
-        if segment.is_sealed() && matches!(cached.first(), Some(None)) {
-            // A page fault reads as much as the device's read-ahead, most of which belongs to other partitions.
-            if frames.is_sparse() || frames.is_alone(bytes_max) {
-                announce(&segment, &frames.frames);
-            }
-            if ahead.segment == frames.segment {
-                announce(&segment, &ahead.frames);
-            }
+        let cached = self.cached(&segment, &frames.frames);
+        // A page fault reads as much as the device's read-ahead, most of which belongs to other partitions.
+        let is_scattered =
+            segment.is_sealed() && (frames.is_sparse() || frames.is_alone(bytes_max));
+        let ahead =
+            if is_scattered && ahead.segment == frames.segment { ahead.frames } else { Vec::new() };
+        let frames = frames.frames;
+        let plan =
+            Plan { partition, from, bounds, aborted, segment, frames, cached, is_scattered, ahead };
+        Ok(Planned::Frames(plan))
+    }
+
+    /// Returns the batches of the last frames, as far as the tail cache has them.
+    fn cached(&self, segment: &Segment, frames: &[FrameRef]) -> Vec<Batch> {
+        if segment.is_sealed() && !segment.is_written_directly.load(Ordering::Relaxed) {
+            // The page cache has its newest part, and needs no lock.
+            return Vec::new();
         }
+        // Numbers of segments have 32 bits in places.
+        let number = u32::try_from(segment.number).unwrap_or(u32::MAX);
+        let cached = self.log().cached_batches(number, frames.iter().map(|frame| frame.position));
+        let lacking = cached.iter().rposition(Option::is_none).map_or(0, |last| last + 1);
+        cached.into_iter().skip(lacking).flatten().collect()
+    }
+
+    /// Reads the frames of a plan; with a chunk, only those that are in it.
+    pub(super) fn run_fetch(
+        &self,
+        mut plan: Plan,
+        chunk: Option<&Chunk>,
+    ) -> Result<Fetched, StorageError> {
+        if let Some(chunk) = chunk {
+            plan.frames.retain(|frame| frame.base_offset < chunk.next_offset());
+            plan.cached.clear();
+        }
+        let Plan { partition, from, bounds, aborted, .. } = plan;
         let mut sound = Parts::default();
-        let read = read_frames(&segment, &frames.frames, &cached, &mut sound);
+        let read = plan.read(chunk, &mut sound);
         // Return the batches before a damaged one; the next fetch reports the damage.
         let next_offset = sound.next_offset.map_or_else(|| read.map(|()| from), Ok)?;
         let parts = self.without_withdrawn(partition, from, sound.finish())?;
@@ -230,68 +268,6 @@ impl Shard {
             reason: format!("segment {} is not part of the log", frames.segment),
         })
     }
-
-    /// Returns the batch of each frame that is in the tail cache.
-    fn cached(&self, segment: &Segment, frames: &Frames) -> Vec<Option<Batch>> {
-        if segment.is_sealed() && !segment.is_written_directly.load(Ordering::Relaxed) {
-            // The page cache has its newest part, and needs no lock.
-            return vec![None; frames.frames.len()];
-        }
-        // Numbers of segments have 32 bits in places.
-        let number = u32::try_from(frames.segment).unwrap_or(u32::MAX);
-        self.log().cached_batches(number, frames.frames.iter().map(|frame| frame.position))
-    }
-}
-
-/// Reads frames, up to the first damaged one. `cached` has the result of [`Shard::cached`].
-fn read_frames(
-    segment: &Segment,
-    frames: &[FrameRef],
-    cached: &[Option<Batch>],
-    parts: &mut Parts,
-) -> Result<(), StorageError> {
-    // The tail cache has the newest entries, so the frames that it lacks come first.
-    let lacking = cached.iter().rposition(Option::is_none).map_or(0, |last| last + 1);
-    let (in_file, in_cache) = frames.split_at(lacking);
-    for run in in_file.chunk_by(|one, next| one.position + one.bytes == next.position) {
-        read_run(segment, run, parts)?;
-    }
-    for (frame, batch) in in_cache.iter().zip(cached.iter().skip(lacking).flatten()) {
-        parts.push_batch(batch);
-        parts.next_offset = Some(frame.next_offset());
-    }
-    Ok(())
-}
-
-impl Frames {
-    /// Returns whether the frames are a small part of the bytes between the first and the last.
-    fn is_sparse(&self) -> bool {
-        let (Some(first), Some(last)) = (self.frames.first(), self.frames.last()) else {
-            return false;
-        };
-        let span = u64::from(last.position) + u64::from(last.bytes) - u64::from(first.position);
-        let bytes: u64 = self.frames.iter().map(|frame| u64::from(frame.bytes)).sum();
-        span > 4 * bytes
-    }
-
-    /// Returns whether there is one small frame, although a fetch had room for more.
-    fn is_alone(&self, bytes_max: usize) -> bool {
-        let limit = FETCH_GAP.min(u32::try_from(bytes_max / 2).unwrap_or(u32::MAX));
-        matches!(self.frames.as_slice(), [only] if only.bytes < limit)
-    }
-}
-
-/// Prefetches frames by their length: they are too far apart for the kernel's read-ahead.
-fn announce(segment: &Segment, frames: &[FrameRef]) {
-    let is_near = |one: &FrameRef, next: &FrameRef| {
-        next.position.saturating_sub(one.position.saturating_add(one.bytes)) < FETCH_GAP
-    };
-    for run in frames.chunk_by(is_near) {
-        if let (Some(first), Some(last)) = (run.first(), run.last()) {
-            let end = u64::from(last.position) + u64::from(last.bytes);
-            segment.file.will_need(first.position.into(), end - u64::from(first.position));
-        }
-    }
 }
 
 /// Reads and verifies the batch of a frame.
@@ -301,11 +277,16 @@ pub(super) fn read_frame(segment: &Segment, frame: &FrameRef) -> Result<Batch, S
 }
 
 /// Reads adjacent frames, up to the first damaged one.
-fn read_run(segment: &Segment, run: &[FrameRef], parts: &mut Parts) -> Result<(), StorageError> {
+fn read_run(
+    (segment, chunk): (&Segment, Option<&Chunk>),
+    run: &[FrameRef],
+    parts: &mut Parts,
+) -> Result<(), StorageError> {
     let Some(first) = run.first() else { return Ok(()) };
     let len: u64 = run.iter().map(|frame| u64::from(frame.bytes)).sum();
-    let len = usize::try_from(len).unwrap_or(usize::MAX);
-    let mut bytes = segment.read(first.position.into(), len)?;
+    let (position, len) = (first.position.into(), usize::try_from(len).unwrap_or(usize::MAX));
+    let in_chunk = chunk.and_then(|chunk| chunk.slice(position, len));
+    let mut bytes = in_chunk.map_or_else(|| segment.read(position, len), Ok)?;
     let mut sound = 0;
     let checked = run.iter().try_for_each(|frame| {
         let end = usize::try_from(frame.bytes).unwrap_or(usize::MAX).saturating_add(sound);

@@ -1,0 +1,101 @@
+//! The fetches of consumers: those that memory can answer are kept apart from those that wait for the disk.
+
+use std::time::Duration;
+
+use super::{Fetched, Shard, stream::Planned};
+use crate::{
+    StorageError,
+    read_ahead::{CHUNK_BYTES, ReadAhead, is_dense},
+};
+
+/// The arguments of [`Shard::fetch`].
+#[derive(Clone, Copy, Debug)]
+pub struct Fetch {
+    /// The partition's number in frames.
+    pub partition: u32,
+    /// The first offset.
+    pub from: u64,
+    /// About how many bytes to return.
+    pub bytes_max: usize,
+    /// Whether open and aborted transactions are left out.
+    pub is_committed: bool,
+}
+
+/// The result of a consumer's fetch.
+#[derive(Debug)]
+pub struct Served {
+    /// The batches.
+    pub fetched: Fetched,
+    /// The offset for [`Shard::read_ahead`], if that is due.
+    pub read_ahead_from: Option<u64>,
+}
+
+impl Shard {
+    /// Fetches batches if they are in memory. `None`: call [`Shard::fetch_from_disk`], on a thread that may wait.
+    ///
+    /// # Errors
+    /// As [`Shard::fetch`].
+    pub fn fetch_from_memory(
+        &self,
+        fetch: Fetch,
+        buffers: &ReadAhead,
+        now: Duration,
+    ) -> Result<Option<Served>, StorageError> {
+        let plan = match self.plan_fetch(fetch)? {
+            Planned::Nothing(fetched) => {
+                return Ok(Some(Served { fetched, read_ahead_from: None }));
+            }
+            Planned::Frames(plan) => plan,
+        };
+        let chunk = plan.chunk_in(buffers);
+        if !chunk.as_ref().map_or_else(|| plan.is_in_memory(), |chunk| chunk.is_read()) {
+            return Ok(None);
+        }
+        let read_ahead_from =
+            chunk.as_ref().filter(|chunk| buffers.enter(chunk, now)).map(|it| it.next_offset());
+        Ok(Some(Served { fetched: self.run_fetch(plan, chunk.as_deref())?, read_ahead_from }))
+    }
+
+    /// Fetches batches wherever they are.
+    ///
+    /// # Errors
+    /// As [`Shard::fetch`].
+    pub fn fetch_from_disk(
+        &self,
+        fetch: Fetch,
+        buffers: &ReadAhead,
+        now: Duration,
+    ) -> Result<Served, StorageError> {
+        let plan = match self.plan_fetch(fetch)? {
+            Planned::Nothing(fetched) => return Ok(Served { fetched, read_ahead_from: None }),
+            Planned::Frames(plan) => plan,
+        };
+        if plan.chunk_in(buffers).is_none() && is_dense(plan.in_file()) {
+            self.read_ahead(fetch.partition, plan.from, buffers, now);
+        }
+        let chunk = plan.chunk_in(buffers);
+        if chunk.is_none() {
+            plan.announce();
+        }
+        let read_ahead_from =
+            chunk.as_ref().filter(|chunk| buffers.enter(chunk, now)).map(|it| it.next_offset());
+        Ok(Served { fetched: self.run_fetch(plan, chunk.as_deref())?, read_ahead_from })
+    }
+
+    /// Reads the batches from an offset on into a buffer, unless they are in memory. It waits for the disk, and leaves
+    /// errors to the fetch that needs the batches.
+    pub fn read_ahead(&self, partition: u32, from: u64, buffers: &ReadAhead, now: Duration) {
+        let fetch = Fetch { partition, from, bytes_max: CHUNK_BYTES, is_committed: false };
+        let Ok(Planned::Frames(plan)) = self.plan_fetch(fetch) else { return };
+        // A direct read would hold up the writer of an active segment: both lock its file.
+        if plan.segment.is_sealed() {
+            plan.segment.map_now();
+            if !plan.is_in_memory() {
+                buffers.read(&plan.segment, (partition, from), plan.in_file(), now);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
