@@ -12,8 +12,8 @@ compacted and one has a retention, so that rolling, checkpoints and cleanings ar
 Fails if an acknowledged value or event is not there, if an event stands twice or out of order, or if the node does
 not start. What was under way may be there or not; a value is the last one acknowledged or one sent after it.
 
-With --direct-writes the node has that option, and many events are large. Each cut waits until the node has logged a
-group that it wrote past the page cache.
+With --direct-writes many events are large, and each cut waits until the node has logged a group that it wrote past the
+page cache. In every second life the node has that option. In the others nobody puts, so that it chooses direct writes by itself.
 """
 
 import argparse
@@ -72,7 +72,7 @@ class Node(BaseNode):
         options = ["--segment-bytes", "128KiB"]
         if is_direct:
             # A large group must fit behind others, to share its first block with them.
-            options = ["--segment-bytes", "2MiB", "--direct-writes", "--log-level", "info,prkdb_driver=trace"]
+            options = ["--segment-bytes", "2MiB", "--log-level", "info,prkdb_driver=trace"]
         super().__init__(binary, work, *options, "--checkpoint-bytes", "128KiB", "--log-format", "json",
                          name="disk/data", http="none")
 
@@ -202,15 +202,17 @@ def main():
     with tempfile.TemporaryDirectory() as work:
         disk, node = Disk(work), Node(binary, work, args.direct_writes)
         try:
-            node.start().ready()
+            options = ["--direct-writes"] if args.direct_writes else []
+            node.start(*options).ready()
             node.must("collection", "create", "compacted", "--partitions", "1", "--cleanup", "compact")
             node.must("collection", "create", "events", "--partitions", "1", "--no-index", "--retention", "400KiB")
             known, there, unanswered, puts = {}, 0, 0, 0
             for cut in range(args.cuts):
-                writers = [Puts(node, number, {}) for number in range(2)]
+                is_unread = args.direct_writes and not options
+                writers = [] if is_unread else [Puts(node, number, {}) for number in range(2)]
                 for writer in writers:
                     writer.known = known
-                events = Events(node, there, 300 if args.direct_writes else 5000)
+                events = Events(node, there, (60 if is_unread else 300) if args.direct_writes else 5000)
                 for thread in [*writers, events]:
                     thread.start()
                 if args.direct_writes:
@@ -224,7 +226,8 @@ def main():
                     thread.join()
                 disk.unmount()
                 disk.mount()
-                node.start().ready()
+                options = ["--direct-writes"] if is_unread else []
+                node.start(*options).ready()
                 puts += sum(writer.acked for writer in writers)
                 unanswered += sum(writer.in_doubt is not None for writer in writers) + (events.sent > there + events.acked)
                 known, there = check(node, known, writers, events, there + events.acked)

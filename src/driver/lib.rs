@@ -25,6 +25,7 @@ mod rate;
 mod room;
 mod sidecars;
 mod threads;
+mod unread;
 mod waiters;
 mod writer;
 

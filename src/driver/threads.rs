@@ -115,7 +115,7 @@ impl Shared {
         Self {
             number,
             mode,
-            writer: Mutex::new(GroupWriter::new(number, mode == FlushMode::Direct)),
+            writer: Mutex::new(GroupWriter::new(number, mode, &shard)),
             synced: Waiters::from(shard.synced_lsn()),
             written: Waiters::from(shard.synced_lsn()),
             shard,
@@ -152,6 +152,8 @@ impl Shared {
 pub enum FlushMode {
     /// Each at once.
     Synced,
+    /// Each at once, and large ones are written past the page cache while the log grows fast without a reader.
+    Adaptive,
     /// Each at once, and large ones are written past the page cache.
     Direct,
     /// After an interval, when the segment is full, and when the log is idle. Callers that need the
@@ -331,9 +333,10 @@ pub(super) fn flush_all(
         let started = shared.clock.monotonic();
         let (bytes, entries) = (job.bytes(), job.entries());
         let reached = match mode {
-            FlushMode::Synced | FlushMode::Direct => {
+            FlushMode::Synced | FlushMode::Adaptive | FlushMode::Direct => {
                 let result = lock(&shared.writer).write_and_sync(
                     &job,
+                    shared.shard.take_has_reader(),
                     shared.clock.as_ref(),
                     shared.activities(),
                 );

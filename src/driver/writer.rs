@@ -3,12 +3,13 @@
 use std::{io, time::Duration};
 
 use prkdb_storage::{
+    Shard,
     clock::Clock,
     log::{DirectWriter, FlushJob, Wrote},
 };
 use tracing::{debug, trace, warn};
 
-use super::activities::Activities;
+use super::{activities::Activities, threads::FlushMode, unread::Unread};
 
 /// A slower group is logged at debug level.
 const SLOW_GROUP: Duration = Duration::from_millis(10);
@@ -17,24 +18,32 @@ const SLOW_GROUP: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(super) struct GroupWriter {
     shard: u32,
-    direct: Option<DirectWriter>,
+    mode: FlushMode,
+    unread: Unread,
+    direct: DirectWriter,
     /// Whether the log of the process already says that direct writes are not possible.
     has_warned: bool,
 }
 
 impl GroupWriter {
-    pub(super) fn new(shard: u32, is_direct: bool) -> Self {
-        Self { shard, direct: is_direct.then(DirectWriter::default), has_warned: false }
+    pub(super) fn new(number: u32, mode: FlushMode, shard: &Shard) -> Self {
+        let unread = Unread::new(shard.segment_bytes_max());
+        Self { shard: number, mode, unread, direct: DirectWriter::default(), has_warned: false }
     }
 
     pub(super) fn write_and_sync(
         &mut self,
         job: &FlushJob,
+        has_reader: bool,
         clock: &dyn Clock,
         activities: &Activities,
     ) -> io::Result<()> {
         let (mark, begun) = (activities.mark(), clock.monotonic());
-        let direct = self.write(job)?;
+        let may_be_direct = match self.mode {
+            FlushMode::Adaptive => self.unread.count(job.bytes(), has_reader, begun),
+            mode => mode == FlushMode::Direct,
+        };
+        let direct = self.write(job, may_be_direct)?;
         let written = clock.monotonic();
         job.sync()?;
         let synced = clock.monotonic();
@@ -62,10 +71,13 @@ impl GroupWriter {
     }
 
     /// Returns whether the group went past the page cache.
-    fn write(&mut self, job: &FlushJob) -> io::Result<bool> {
-        let Some(direct) = &mut self.direct else { return job.write_for_sync().map(|()| false) };
-        let wrote = direct.write(job)?;
+    fn write(&mut self, job: &FlushJob, may_be_direct: bool) -> io::Result<bool> {
+        if !may_be_direct {
+            return job.write_for_sync().map(|()| false);
+        }
+        let wrote = self.direct.write(job)?;
         if let Wrote::CachedInstead(reason) = &wrote
+            && self.mode == FlushMode::Direct
             && !std::mem::replace(&mut self.has_warned, true)
         {
             warn!(

@@ -162,6 +162,7 @@ impl JudgedShard {
             metadata: ArcSwapOption::empty(),
             share: OnceLock::new(),
             lacks_files: AtomicBool::new(false),
+            has_reader: AtomicBool::new(false),
         };
         shard.restore_streams()?;
         shard.fold_committed()?;
@@ -221,6 +222,8 @@ pub struct Shard {
     metadata: ArcSwapOption<Catalog>,
     share: OnceLock<Share>,
     lacks_files: AtomicBool,
+    /// See [`Shard::take_has_reader`].
+    has_reader: AtomicBool,
 }
 
 /// Figures of a shard.

@@ -1,4 +1,4 @@
-//! Readers of a node with `--direct-writes`.
+//! Readers of a node that writes directly: with `--direct-writes`, or by its own choice.
 //!
 //! The node writes large groups past the page cache, and reads through it. A page that was read ahead has zeros, and no
 //! reader may get those in place of what was written since.
@@ -7,7 +7,8 @@ use std::{fs, io::Read as _, path::PathBuf};
 
 use bytes::Bytes;
 use prkdb_client::{
-    BatchAnswer, BatchWriter, Client, Consumer, ConsumerOptions, Get, Put, Transport, WriterOptions,
+    BatchAnswer, BatchWriter, Client, Consumer, ConsumerOptions, Get, Purpose, Put, Transport,
+    WriterOptions, wire,
 };
 use prkdb_testkit::{Rng, within_limit};
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
@@ -136,4 +137,85 @@ async fn readers_get_what_was_written_directly_also_after_a_restart_without_the_
     get(&client, &cached).await;
     read_again(&client, &keys).await;
     assert_eq!(logged(&server), expected);
+}
+
+/// Sends a batch of one large record, without waiting for its answer. Its key names its offset.
+async fn send_large(writer: &BatchWriter, offset: usize) {
+    send(writer, 0, &[format!("large-{offset}").into()]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn kills_lose_nothing_while_a_node_changes_its_way_of_writing() {
+    let mut server = Server::start_with_options(&[
+        "--segment-bytes=1MiB",
+        "--checkpoint-bytes=1MiB",
+        LOG_GROUPS,
+    ]);
+    let (is_possible, mut rng) = (is_possible(&server), Rng::from_env());
+    let settings = wire::CollectionSettings {
+        partitions: 1,
+        key_index: wire::KeyIndex::Off.into(),
+        ..Default::default()
+    };
+    client(server.address, Transport::Stream)
+        .await
+        .create_collection(COLLECTION, settings)
+        .await
+        .unwrap();
+    let mut stored = 0;
+    for life in 0..prkdb_testkit::sweep(10) {
+        let client = client(server.address, Transport::Stream).await;
+        let options = WriterOptions { purpose: Purpose::Events, ..WriterOptions::default() };
+        let (writer, mut answers) = BatchWriter::open(&client, COLLECTION, options).await.unwrap();
+        let (before, mut acked) = (server.times_logged(WRITTEN), stored);
+        let mut append = async || {
+            send_large(&writer, acked).await;
+            let answer = within_limit("a batch is answered", answers.next_ack()).await.unwrap();
+            assert!(matches!(answer, BatchAnswer::Acked(_)), "{answer:?}");
+            acked += 1;
+            assert!(acked < stored + 1000, "no group is written directly");
+        };
+        // Eight segments have more than ten records.
+        for _ in 0..10 {
+            append().await;
+        }
+        assert_eq!(server.times_logged(WRITTEN), before, "a consumer may be a little late");
+        while is_possible && server.times_logged(WRITTEN) == before {
+            append().await;
+        }
+        if life % 2 == 1 {
+            let opened = Consumer::open(&client, COLLECTION, ConsumerOptions::default()).await;
+            opened.unwrap().next().await.unwrap().unwrap();
+            let direct = server.times_logged(WRITTEN);
+            append().await;
+            assert_eq!(server.times_logged(WRITTEN), direct, "a consumer gets the page cache");
+        }
+        for unanswered in 0..=rng.below(4) {
+            send_large(&writer, acked + unanswered).await;
+        }
+        tokio::task::yield_now().await;
+        server.kill();
+        // Its retries would add records while they are counted.
+        drop((writer, answers, client));
+        server.address.set_port(0);
+        server.start_again();
+        stored = count_large(&server).await;
+        assert!(stored >= acked, "{acked} records were acknowledged, and {stored} are stored");
+    }
+    assert!(!server.has_logged(REFUSED));
+}
+
+/// Compares all records of [`send_large`], and returns their number.
+async fn count_large(server: &Server) -> usize {
+    let client = client(server.address, Transport::Stream).await;
+    let described = client.describe_collection(COLLECTION).await.unwrap();
+    let end = described.partitions.first().unwrap().log_end;
+    let opened = Consumer::open(&client, COLLECTION, ConsumerOptions::default()).await;
+    let mut consumer = opened.unwrap();
+    for offset in 0..end {
+        let record = within_limit("a record is read", consumer.next()).await.unwrap().unwrap();
+        let key = Bytes::from(format!("large-{offset}"));
+        assert!(record.value == Some(value_of(&key)), "the value at offset {offset}");
+    }
+    end.try_into().unwrap()
 }

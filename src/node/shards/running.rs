@@ -113,7 +113,7 @@ impl Running {
             clock: Arc::clone(&node.clock),
             observer: Arc::clone(&observer),
             reserve: Arc::new(Ballast::new(directory, Arc::clone(&node.disk))),
-            mode: if config.writes_directly { FlushMode::Direct } else { FlushMode::Synced },
+            mode: if config.writes_directly { FlushMode::Direct } else { FlushMode::Adaptive },
         })
         .map_err(NodeError::io("start threads of shard", dir.path()))?;
         let clock = Arc::clone(&node.clock);

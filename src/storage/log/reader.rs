@@ -107,6 +107,11 @@ impl Log {
 }
 
 impl ReadPlan {
+    /// Returns whether the tail cache lacks an entry.
+    pub(crate) fn reads_files(&self) -> bool {
+        self.sources.iter().any(|source| !matches!(source, Source::Cached(_)))
+    }
+
     /// Reads the entries.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The fetches of consumers: those that memory can answer are kept apart from those that wait for the disk.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use super::{Fetched, Shard, stream::Planned};
 use crate::{
@@ -31,6 +31,16 @@ pub struct Served {
 }
 
 impl Shard {
+    /// Returns whether the log has had a reader since the last call: a consumer, a replica or an archive that is behind
+    /// the tail cache, or new keys, which a get may read at any time.
+    pub fn take_has_reader(&self) -> bool {
+        self.has_reader.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn note_reader(&self) {
+        self.has_reader.store(true, Ordering::Relaxed);
+    }
+
     /// Fetches batches if they are in memory. `None`: call [`Shard::fetch_from_disk`], on a thread that may wait.
     ///
     /// # Errors
@@ -41,6 +51,7 @@ impl Shard {
         buffers: &ReadAhead,
         now: Duration,
     ) -> Result<Option<Served>, StorageError> {
+        self.note_reader();
         let plan = match self.plan_fetch(fetch)? {
             Planned::Nothing(fetched) => {
                 return Ok(Some(Served { fetched, read_ahead_from: None }));

@@ -97,7 +97,15 @@ impl Shard {
     /// [`StorageError::Io`] and [`StorageError::Corrupt`].
     pub fn read(&self, range: Range<u64>, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
         let plan = self.log().plan_read(range, bytes_max);
+        if plan.reads_files() {
+            self.note_reader();
+        }
         plan.run()
+    }
+
+    /// Returns the size of a full segment.
+    pub fn segment_bytes_max(&self) -> u64 {
+        self.segment_bytes_max
     }
 
     /// As [`Log::next_flush`](crate::log::Log::next_flush).

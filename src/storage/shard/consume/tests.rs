@@ -258,3 +258,23 @@ fn a_segment_that_has_lost_its_name_is_still_read() {
     std::fs::write(&segment.path, "other").unwrap();
     assert!(rig.consume(1, &ReadAhead::new(BUFFER)).0 == rig.expected(1));
 }
+
+#[test]
+fn consumers_late_replicas_and_keys_count_as_readers() {
+    let mut rig = Rig::new(Arc::new(SimDisk::new()), Path::new("/"), [8, 8], 1);
+    rig.shard.take_has_reader();
+    rig.write(1, 8);
+    assert!(!rig.shard.take_has_reader());
+    rig.consume(1, &ReadAhead::new(0));
+    assert_eq!([rig.shard.take_has_reader(), rig.shard.take_has_reader()], [true, false]);
+    rig.shard.read(1..2, 1).unwrap();
+    assert!(rig.shard.take_has_reader());
+
+    let put = PartitionPut { partition: 4, collection: 4, key_index: true, ..Default::default() };
+    let change = Some(ShardChange::PartitionPut(put));
+    let commands = vec![ShardCommand { id: 4, version: 1, change }];
+    rig.commit(&WriteRequest::Control { commands, timestamp_ms: 0 });
+    rig.shard.take_has_reader();
+    rig.write(4, 8);
+    assert!(rig.shard.take_has_reader());
+}
