@@ -22,6 +22,8 @@ const MARK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const PIECE_BYTES: u64 = 1 << 20;
 /// Longest pause. With little garbage, the cleaner pauses for as long as each piece took.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Pause after each step of pointing the key index at a new segment: about as long as the step.
+const STEP_PAUSE: Duration = Duration::from_micros(150);
 /// Amount of garbage at which the pauses shrink to zero: otherwise fast writers would fill the
 /// disk.
 const GARBAGE_BYTES_MAX: u64 = 512 << 20;
@@ -168,7 +170,7 @@ impl CleanerParts {
             }
         };
         let (read, written) = (done.read_bytes, done.written_bytes);
-        if let Err(error) = self.shard.cleaned(job, done, &mut || {}) {
+        if let Err(error) = self.shard.cleaned(job, done, &mut || pace.step()) {
             self.observer.failed(error);
             return Err(Stopped);
         }
@@ -238,8 +240,20 @@ impl<'a> Pace<'a> {
             return;
         }
         let took = self.clock.monotonic().saturating_sub(self.since);
-        self.is_stopped = self.stop.recv_timeout(pause_after(took, self.garbage_bytes))
-            != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        self.pause(pause_after(took, self.garbage_bytes));
+    }
+
+    /// Pauses after a step that has locked the state, however much garbage there is. The lock is not fair: without a
+    /// pause, this thread would take it again before a waiting write has woken up.
+    fn step(&mut self) {
+        if !self.is_stopped {
+            self.pause(STEP_PAUSE);
+        }
+    }
+
+    fn pause(&mut self, pause: Duration) {
+        self.is_stopped =
+            self.stop.recv_timeout(pause) != Err(std::sync::mpsc::RecvTimeoutError::Timeout);
         (self.bytes, self.since) = (0, self.clock.monotonic());
     }
 }

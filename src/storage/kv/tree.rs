@@ -28,6 +28,7 @@ use std::{
 
 use prkdb_types::limits;
 
+pub(crate) use self::keys::common_len;
 use self::page::Page;
 pub use self::{build::Builder, iter::Iter};
 

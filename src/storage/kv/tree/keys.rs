@@ -382,7 +382,7 @@ pub(super) fn clone_entries<T: Clone>(vec: &[T]) -> Vec<T> {
 }
 
 /// Returns how many bytes two keys have in common at their start.
-pub(super) fn common_len(one: &[u8], other: &[u8]) -> usize {
+pub(crate) fn common_len(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(a, b)| a == b).count()
 }
 
