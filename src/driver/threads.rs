@@ -340,8 +340,7 @@ pub(super) fn flush_all(
                     shared.clock.as_ref(),
                     shared.activities(),
                 );
-                let synced = shared.shard.flushed(job, result);
-                synced.inspect(|lsn| shared.synced.reach(*lsn))
+                shared.shard.flushed(job, result)
             }
             FlushMode::Written => {
                 let result = job.write();
@@ -351,7 +350,13 @@ pub(super) fn flush_all(
         let took = shared.clock.monotonic().saturating_sub(started);
         shared.observer.flushed(bytes, entries, took);
         match reached {
-            Ok(lsn) => shared.written.reach(lsn),
+            Ok(lsn) => {
+                // Not before the time is taken: a callback may apply the group.
+                if mode != FlushMode::Written {
+                    shared.synced.reach(lsn);
+                }
+                shared.written.reach(lsn);
+            }
             Err(source) => return end(shared, "write", source),
         }
         count += 1;

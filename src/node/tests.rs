@@ -231,3 +231,43 @@ fn a_small_write_does_not_wait_behind_the_backlog_of_another_flow() {
     assert_eq!(offsets[32], 0, "before all of them");
     running.stop();
 }
+
+#[test]
+fn a_shard_applies_on_the_thread_that_syncs_only_while_it_has_one_replica() {
+    let dir = tempfile::tempdir().unwrap();
+    let running = Running::start(dir.path());
+    running.write(host_partition()).unwrap();
+    let (handle, mut sequences) = (running.node.shard(1).unwrap(), 0..);
+    let mut is_applied_by_flusher = || {
+        let (answer, answered) = std::sync::mpsc::channel();
+        let sequence = sequences.next().unwrap();
+        let write = Submission {
+            request: put(b"k", b"v", sequence),
+            routes: Vec::new(),
+            from: Flow::Node,
+            bytes: 0,
+            term: None,
+            deadline: None,
+            may_arrive_again: false,
+            refusal: None,
+            reply: Box::new(move |result| answer.send((result, std::thread::current())).unwrap()),
+        };
+        handle.group.run_here(|| running.node.submit(1, write));
+        let (written, thread) = answered.recv().unwrap();
+        let written = written.unwrap();
+        assert_eq!(written.base_offset, u64::try_from(sequence).unwrap());
+        assert_eq!(handle.shard.waits_for_sync_of(written.revision), None);
+        assert_eq!(handle.shard.leaf(1, b"k").unwrap().version, written.base_offset);
+        thread.name() == Some("flush-1")
+    };
+    prkdb_testkit::wait_until("the flusher applies a write", &mut is_applied_by_flusher);
+
+    // The new replica does not vote, and never answers.
+    let absent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = absent.local_addr().unwrap().to_string();
+    let member = raft::Member { node_id: 2, address, ..raft::Member::default() };
+    let change = raft::Change::AddLearners([(2, member)].into());
+    let added = handle.group.change_members(|_| Some(change));
+    running.runtime.block_on(added).unwrap();
+    assert!((0..10).all(|_| !is_applied_by_flusher()));
+}

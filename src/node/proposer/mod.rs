@@ -162,6 +162,8 @@ impl Proposer {
                 () = term.progress.changed() => {}
                 () = self.group.hold.ended(), if must_propose => {}
                 _ = watch.server_changed() => {
+                    // The shard may have got another replica.
+                    self.group.set_light_load(false);
                     if self.group.leadership() != Leadership::Leading(number) {
                         break;
                     }
@@ -181,6 +183,7 @@ impl Proposer {
                 () = &mut gives_up => break,
             }
         }
+        self.group.set_light_load(false);
         term.close();
         // Proposals are answered when they are applied or refused. A new sequencer must not start
         // from the applied state until all are resolved.
@@ -340,6 +343,7 @@ impl Proposer {
         let Some(write) = self.group.hold.pass(|| term.sequencer.take_entry()) else {
             return false;
         };
+        self.group.set_light_load(term.note_entry(write.frames.len(), write.body_bytes()));
         let waiters = std::mem::take(&mut term.gathering);
         let ticket = Ticket::new(Arc::clone(&term.progress), write.sequence, waiters);
         self.group.propose(number, write, Box::new(move |end| ticket.end(end))).await;

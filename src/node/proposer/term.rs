@@ -17,6 +17,9 @@ use crate::{
 const ENTRIES_UNDER_WAY: usize = 2;
 /// With more bytes waiting than this, they are proposed in any case.
 pub(super) const BYTES_WAITING: u64 = 256 << 10;
+/// The load is light after this many entries in a row that each had one small write, and no other entry in flight.
+const LIGHT_ENTRIES: u32 = 3;
+const LIGHT_BYTES_MAX: u64 = 16 << 10;
 
 /// One term's work.
 pub(super) struct Term {
@@ -31,6 +34,8 @@ pub(super) struct Term {
     pub(super) blocked: Option<Blocked>,
     /// The last entry known to be applied.
     pub(super) resolved: u64,
+    /// How many of the last entries were those of a light load.
+    light_entries: u32,
 }
 
 /// A write that waits.
@@ -59,6 +64,7 @@ impl Term {
             waiting_answers: BTreeMap::new(),
             blocked: None,
             resolved,
+            light_entries: 0,
         }
     }
 
@@ -94,6 +100,13 @@ impl Term {
         let (under_way, _) = self.sequencer.in_flight();
         let is_full = waiting >= BYTES_WAITING || matches!(self.blocked, Some(Blocked::Room(_)));
         waiting > 0 && self.sequencer.has_room() && (under_way < ENTRIES_UNDER_WAY || is_full)
+    }
+
+    /// Notes an entry that is about to be proposed, and returns whether the load is light.
+    pub(super) fn note_entry(&mut self, frames: usize, bytes: u64) -> bool {
+        let is_light = frames == 1 && bytes <= LIGHT_BYTES_MAX && self.progress.is_idle();
+        self.light_entries = if is_light { self.light_entries.saturating_add(1) } else { 0 };
+        self.light_entries >= LIGHT_ENTRIES
     }
 
     /// Returns whether nothing is gathered, blocked or in progress.

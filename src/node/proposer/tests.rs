@@ -1,4 +1,4 @@
-//! A proposer's answers to retries.
+//! A proposer's answers to retries, and how it judges its load.
 
 use std::sync::mpsc;
 
@@ -46,4 +46,21 @@ fn a_repeat_has_the_revision_of_its_own_entry_whatever_was_asked_before_it() {
     let answers: Vec<_> =
         answered.try_iter().map(|(entry, result)| (entry, result.unwrap().revision)).collect();
     assert_eq!(answers, [(1, 10), (2, 20)]);
+}
+
+#[test]
+fn the_load_is_light_only_while_small_writes_arrive_one_at_a_time() {
+    let mut term = Term::new(1, Sequencer::open(1, LIMITS), 0);
+    let becomes_light = |term: &mut Term| {
+        assert_eq!([(); 4].map(|()| term.note_entry(1, 200)), [false, false, true, true]);
+    };
+    becomes_light(&mut term);
+    assert!(!term.note_entry(2, 400));
+    becomes_light(&mut term);
+    assert!(!term.note_entry(1, 1 << 20));
+    becomes_light(&mut term);
+    let in_flight = Ticket::new(Arc::clone(&term.progress), 1, Waiters::default());
+    assert!(!term.note_entry(1, 200));
+    in_flight.end(applied(1, 10));
+    becomes_light(&mut term);
 }

@@ -36,6 +36,7 @@ use prkdb_storage::{
 
 use super::{
     damage::Damage,
+    executor::Executor,
     membership::OwnReplica,
     types::{TypeConfig, from_entry, from_log_id, from_vote, to_entry, to_log_id, to_vote},
 };
@@ -295,7 +296,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if changes_members {
             lsn = self.shard.mark().map_err(storage)?;
         }
-        self.flusher.when_synced(lsn, Box::new(move || callback.io_completed(Ok(()))));
+        let executor = Executor::current().filter(|_| !changes_members);
+        let report = move || callback.io_completed(Ok(()));
+        let when_synced = move || match executor {
+            Some(executor) => executor.run_here(report),
+            None => report(),
+        };
+        self.flusher.when_synced(lsn, Box::new(when_synced));
         Ok(())
     }
 

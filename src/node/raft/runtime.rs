@@ -1,4 +1,6 @@
-//! The runtime openraft runs on: tokio, but for one thing.
+//! The runtime openraft runs on: tokio, but for two things.
+//!
+//! A task that is started by a task of an [`Executor`] belongs to that executor.
 //!
 //! openraft limits how often it forwards flush completions by sleeping for a microsecond. A timer of
 //! tokio takes a millisecond at least, and every commit of the shard would wait for it. A deadline
@@ -14,6 +16,8 @@ use futures_util::future::Either;
 use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng as _, rngs::SmallRng};
+
+use super::executor::Executor;
 
 /// Deadlines nearer than this are past.
 const NEAR: Duration = Duration::from_micros(2);
@@ -53,7 +57,10 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        Inner::spawn(future)
+        match Executor::current() {
+            Some(executor) => executor.spawn(future),
+            None => Inner::spawn(future),
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

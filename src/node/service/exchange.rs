@@ -191,11 +191,12 @@ impl Reader {
         let prepared = routed.and_then(|routed| {
             check_deadline(deadline)?;
             let held = context.hold(size)?;
-            let shard = Arc::clone(&context.node.shard(routed.place.shard)?.shard);
-            Ok((routed, shard, held))
+            let handle = context.node.shard(routed.place.shard)?;
+            Ok((routed, handle, held))
         });
         match prepared {
-            Ok((routed, shard, held)) => {
+            Ok((routed, handle, held)) => {
+                let shard = Arc::clone(&handle.shard);
                 let Routed { route, place, request, wants_previous, may_arrive_again } = routed;
                 let shape = ReplyShape { shard, number: place.number, wants_previous };
                 let reply = responder.into_reply(shape, held);
@@ -210,7 +211,7 @@ impl Reader {
                     refusal: None,
                     reply,
                 };
-                context.node.submit(place.shard, write);
+                handle.group.run_here(|| context.node.submit(place.shard, write));
             }
             Err(failure) => responder.send(Err(failure)),
         }

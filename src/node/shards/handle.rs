@@ -167,7 +167,7 @@ impl ShardHandle {
 
     /// Wakes the node's tasks when the shard's leader or members change, or the catalogue. Runs until the shard stops.
     ///
-    /// It must run on the thread of consensus: Raft reports a change before it publishes the state that tasks read.
+    /// It must run on the shard's executor: Raft reports a change before it publishes the state that tasks read.
     pub(super) async fn wake_tasks(self: Arc<Self>, wake: Wake) {
         let (mut servers, mut leading) = (self.group.watch(), self.leading());
         let (commands, mut catalog) = (Arc::new(Subscriber::default()), None);

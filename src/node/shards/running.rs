@@ -28,7 +28,7 @@ use crate::{
     fatal::{Fatal, ShardObserver},
     log_time::SharedLogTime,
     proposer::{Proposer, queue},
-    raft::{Group, GroupOptions, OwnReplica},
+    raft::{Executor, Group, GroupOptions, OwnReplica},
     router::Metadata,
     threads::off_runtime,
     wake::Wake,
@@ -139,9 +139,10 @@ impl Running {
             election_timeout,
             cut_tail,
         };
+        let executor = Executor::new(consensus.clone());
         let started = {
             let (shard, driven) = (Arc::clone(&shard), (driver.flusher(), driver.checkpointer()));
-            consensus.spawn(Group::start(options, shard, driven))
+            executor.spawn(Group::start(options, shard, driven))
         };
         let group = started
             .await
@@ -171,7 +172,7 @@ impl Running {
             clock_skew_ms: Arc::clone(&clock_skew_ms),
             full_since: None,
         };
-        let proposer = consensus.spawn(proposer.run());
+        let proposer = executor.spawn(proposer.run());
         let checkpointer = driver.checkpointer();
         let cleaner = Cleaner::start(CleanerParts {
             number,
@@ -208,7 +209,7 @@ impl Running {
         });
         let mut janitors = start_janitors(node, &handle, &handle.stop);
         janitors.push(tokio::spawn(Arc::clone(&handle).watch_leader(Arc::clone(node))));
-        janitors.push(consensus.spawn(Arc::clone(&handle).wake_tasks(node.wake.clone())));
+        janitors.push(executor.spawn(Arc::clone(&handle).wake_tasks(node.wake.clone())));
         Ok(Self { handle, janitors, proposer, driver, cleaner, consensus: consensus.clone() })
     }
 
