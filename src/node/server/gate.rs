@@ -1,4 +1,4 @@
-//! Middleware for all services: connection limits, credentials, the cluster and the fence of a call, memory for answers, and the form of errors.
+//! Middleware for all services: connection limits, deadlines, credentials, the cluster and the fence of a call, memory for answers, and the form of errors.
 //!
 //! An answer counts against a memory limit until it has been sent. A client that asks and does not read would otherwise
 //! fill the memory of the node. The transport's own errors, for bytes that are no message, get the detail that all
@@ -11,16 +11,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::TryFutureExt as _;
 use hyper::body::{Body as HttpBody, Frame};
 use prkdb_proto::{CLUSTER_HEADER, HTTP_API_AGENT, cluster_header};
 use prkdb_types::ErrorCode;
 use tonic::{
     Code, Status,
     body::Body,
-    codegen::{Service, http},
+    codegen::{Service as _, http},
+    service::Routes,
 };
-use tower_layer::Layer;
 
 use crate::{
     Node,
@@ -29,7 +28,7 @@ use crate::{
     outcome::{Failure, Outcome, to_status},
     quotas::Protocol,
     security::{Action, Credential, Origin, Policy as _, Principal, Resource, Users},
-    service::{AnswerBytes, Identified},
+    service::{AnswerBytes, Identified, parse_timeout},
 };
 
 /// A large answer is handed over in pieces of this size, each when the client has taken the one before.
@@ -38,90 +37,78 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The paths of health checks begin with this.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// Puts the gate before the services.
-#[derive(Clone, Debug)]
-pub struct GateLayer(pub(super) Arc<Node>);
+/// The connection of a call.
+pub(super) type Accepted = (Admitted, Arc<Origin>);
 
-impl<S> Layer<S> for GateLayer {
-    type Service = Gate<S>;
-
-    fn layer(&self, inner: S) -> Gate<S> {
-        Gate { inner, node: Arc::clone(&self.0) }
-    }
-}
-
-/// The services behind the gate.
-#[derive(Clone, Debug)]
-pub struct Gate<S> {
-    inner: S,
+/// Passes a call through the gate to its service. At the call's deadline, it drops a service that has not begun to answer.
+pub(super) async fn answer(
     node: Arc<Node>,
+    services: Routes,
+    accepted: Accepted,
+    request: http::Request<Body>,
+) -> http::Response<Body> {
+    let (head, body) = request.into_parts();
+    let limit = head.headers.get("grpc-timeout").and_then(|it| parse_timeout(it.to_str().ok()?));
+    let visit = Visit::of_call(node.fencing(), &head);
+    let is_signed = visit.is_some();
+    let calling = Box::pin(call(&node, services, accepted, (head, body), visit));
+    let mut answer = match limit {
+        None => calling.await,
+        Some(limit) => match tokio::time::timeout(limit, calling).await {
+            Ok(answer) => answer,
+            // Clients know this status from other servers that use tonic.
+            Err(_) => return Status::cancelled("Timeout expired").into_http(),
+        },
+    };
+    if is_signed {
+        node.fencing().sign(answer.headers_mut());
+    }
+    answer
 }
 
-type Called<E> = Pin<Box<dyn Future<Output = Result<http::Response<Body>, E>> + Send>>;
-
-impl<S> Service<http::Request<Body>> for Gate<S>
-where
-    S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + 'static,
-    S::Future: Send + 'static,
-    S::Error: Send + 'static,
-{
-    type Response = http::Response<Body>;
-    type Error = S::Error;
-    type Future = Called<S::Error>;
-
-    fn poll_ready(&mut self, cx: &mut TaskContext<'_>) -> Poll<Result<(), Self::Error>> {
-        self.inner.poll_ready(cx)
+async fn call(
+    node: &Node,
+    mut services: Routes,
+    accepted: Accepted,
+    (mut head, body): (http::request::Parts, Body),
+    visit: Option<Visit>,
+) -> http::Response<Body> {
+    let connection = match let_in(node, accepted, &mut head).await {
+        Ok(connection) => connection,
+        Err(failure) => return to_status(&failure).into_http(),
+    };
+    let admitted = match visit {
+        Some(visit) => visit.admit(body),
+        None => Some(body),
+    };
+    let Some(body) = admitted else { return fence::refusal() };
+    // A health check needs no credentials, and so learns nothing about the cluster.
+    let own = cluster_header(&node.cluster_id()).filter(|_| !head.uri.path().starts_with(HEALTH));
+    let mut answer = match own.as_ref().zip(head.headers.get(CLUSTER_HEADER)) {
+        Some((own, named)) if !own.as_bytes().eq_ignore_ascii_case(named.as_bytes()) => {
+            to_status(&other_cluster(node)).into_http()
+        }
+        _ => {
+            // A router is always ready.
+            let Ok(answer) = services.call(http::Request::from_parts(head, body)).await;
+            let_out(node, &connection, answer)
+        }
+    };
+    if let Some(own) = own {
+        answer.headers_mut().insert(CLUSTER_HEADER, own);
     }
-
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (node, spare) = (Arc::clone(&self.node), self.inner.clone());
-        // Use the service that was polled: only that one is ready.
-        let mut services = std::mem::replace(&mut self.inner, spare);
-        let (mut head, body) = request.into_parts();
-        let visit = Visit::of_call(node.fencing(), &head);
-        let signer = visit.as_ref().map(|_| Arc::clone(node.fencing()));
-        let answering = async move {
-            let connection = match let_in(&node, &mut head).await {
-                Ok(connection) => connection,
-                Err(failure) => return Ok(to_status(&failure).into_http()),
-            };
-            let admitted = match visit {
-                Some(visit) => visit.admit(body),
-                None => Some(body),
-            };
-            let Some(body) = admitted else { return Ok(fence::refusal()) };
-            // A health check needs no credentials, and so learns nothing about the cluster.
-            let own =
-                cluster_header(&node.cluster_id()).filter(|_| !head.uri.path().starts_with(HEALTH));
-            let mut answer = match own.as_ref().zip(head.headers.get(CLUSTER_HEADER)) {
-                Some((own, named)) if !own.as_bytes().eq_ignore_ascii_case(named.as_bytes()) => {
-                    to_status(&other_cluster(&node)).into_http()
-                }
-                _ => {
-                    let answer = services.call(http::Request::from_parts(head, body)).await?;
-                    let_out(&node, &connection, answer)
-                }
-            };
-            if let Some(own) = own {
-                answer.headers_mut().insert(CLUSTER_HEADER, own);
-            }
-            Ok(answer)
-        };
-        Box::pin(answering.map_ok(|mut answer| {
-            if let Some(fencing) = signer {
-                fencing.sign(answer.headers_mut());
-            }
-            answer
-        }))
-    }
+    answer
 }
 
 /// Identifies the caller before the request's body is read, and leaves the result in its extensions.
-async fn let_in(node: &Node, head: &mut http::request::Parts) -> Result<Admitted, Failure> {
-    let accepted = head.extensions.remove::<(Admitted, Arc<Origin>)>();
-    let (connection, origin) = accepted
-        .filter(|(connection, _)| !connection.is_beyond_limit())
-        .ok_or_else(|| no_place(node))?;
+async fn let_in(
+    node: &Node,
+    (connection, origin): Accepted,
+    head: &mut http::request::Parts,
+) -> Result<Admitted, Failure> {
+    if connection.is_beyond_limit() {
+        return Err(no_place(node));
+    }
     head.extensions.insert(connection.clone());
     let path = head.uri.path();
     if path.starts_with(HEALTH) {
@@ -250,5 +237,30 @@ impl HttpBody for Pieces {
         }
         let piece = self.rest.len().min(PIECE_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(piece)))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use http_body_util::StreamBody;
+    use prkdb_testkit::within_limit;
+
+    use super::*;
+    use crate::{Config, core::Phase, testing::without_shards};
+
+    #[tokio::test]
+    async fn a_call_whose_request_never_arrives_ends_at_its_deadline() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = without_shards(Config::new(dir.path().join("data"), 1 << 30), Phase::Serving);
+        let peer = Ipv4Addr::LOCALHOST.into();
+        let accepted = (node.limits().connect(peer).unwrap(), Origin::new(peer, false, None));
+        let body = StreamBody::new(futures_util::stream::pending::<Result<Frame<Bytes>, Status>>());
+        let request = http::Request::post(format!("{HEALTH}Check")).header("grpc-timeout", "5m");
+        let services = Routes::new(tonic_health::server::health_reporter().1);
+        let answering = answer(node, services, accepted, request.body(Body::new(body)).unwrap());
+        let answered = within_limit("the call ends", answering).await;
+        assert_eq!(Status::from_header_map(answered.headers()).unwrap().code(), Code::Cancelled);
     }
 }

@@ -2,15 +2,18 @@
 //! and frames, so that both are measured alike.
 
 use std::{
+    convert::Infallible,
     io,
     net::SocketAddr,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context as TaskContext, Poll, ready},
     time::Duration,
 };
 
-use futures_util::Stream;
+use futures_util::FutureExt as _;
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use prkdb_proto::{
     CAUGHT_UP_SERVICE, DESCRIPTOR_SET, READINESS_SERVICE,
     v1::{
@@ -21,23 +24,19 @@ use prkdb_proto::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    task::JoinSet,
     time::{Instant, Sleep, sleep},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{
     Request,
-    service::interceptor::InterceptedService,
-    transport::{
-        Server,
-        server::{Connected, Router},
-    },
+    body::Body,
+    codegen::http,
+    service::{Routes, interceptor::InterceptedService},
 };
 use tonic_health::ServingStatus;
-use tower_layer::{Identity, Stack};
 use tracing::{debug, warn};
 
-use super::{Port, gate::GateLayer};
+use super::{Port, call_tasks::CallTasks, gate};
 use crate::{
     Node, NodeError,
     condition::not_ready,
@@ -45,7 +44,7 @@ use crate::{
     context::Admission,
     core::Phase,
     limits::{self, Connection as Admitted, HANDSHAKE_TIME_MAX},
-    security::{Origin, Policy},
+    security::Policy,
     service::{KvService, PeerService, StreamService, TxnService, WatchService},
 };
 
@@ -81,28 +80,32 @@ const SERVICES: [&str; 10] = [
 ];
 
 /// The services of a node, each call to which passes the gate.
-pub type Services = Router<Stack<GateLayer, Identity>>;
+pub type Services = Routes;
 
 /// Adds the services of the layer above. The token ends their streams.
 pub(super) type AddServices = fn(&Admission, &CancellationToken, Services) -> Services;
 
 /// Returns a server with the windows, frames and limits of a node.
-fn builder() -> Server {
-    Server::builder()
+fn builder() -> http2::Builder<CallTasks> {
+    let mut builder = http2::Builder::new(CallTasks);
+    builder
+        .timer(TokioTimer::new())
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_stream_window_size(WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES)
         .max_concurrent_streams(CONNECTION_STREAMS_MAX)
-        .http2_max_header_list_size(HEADER_LIST_BYTES)
-        .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .max_header_list_size(HEADER_LIST_BYTES)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(None)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    builder
 }
 
 /// Serves until stopped, and then until the calls in progress have ended.
 ///
 /// # Errors
-/// [`NodeError::Io`] if the server fails as a whole.
+/// [`NodeError::Io`] if the services cannot be built.
 pub async fn serve(
     port: Port,
     policy: Arc<dyn Policy>,
@@ -138,29 +141,24 @@ pub async fn serve(
         }
         Ok(request)
     });
-    let incoming = Incoming {
-        listener,
-        node: Arc::clone(&node),
-        handshakes: JoinSet::new(),
-        pause: None,
-        logged_at: None,
-    };
-    let services = builder()
-        .layer(GateLayer(Arc::clone(&node)))
-        .add_service(kv)
+    let services = Routes::new(kv)
         .add_service(streams)
         .add_service(transactions)
         .add_service(WatchServer::new(WatchService::new(admission.clone(), stop.clone())))
         .add_service(peers)
         .add_service(health_service)
         .add_service(reflection);
-    let served = add_services(&admission, &stop, services)
-        .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
-        .await;
-    // Ended by the stop, or together with the server.
-    stop.cancel();
+    let services = add_services(&admission, &stop, services).prepare();
+    let connections = TaskTracker::new();
+    stop.run_until_cancelled(accept(listener, &node, |tcp, admitted| {
+        let (node, services, stop) = (Arc::clone(&node), services.clone(), stop.clone());
+        connections.spawn(serve_connection(node, services, (tcp, admitted), stop));
+    }))
+    .await;
+    connections.close();
+    connections.wait().await;
     let _ended = watch.await;
-    served.map_err(|error| failed(io::Error::other(error)))
+    Ok(())
 }
 
 /// Keeps the health service in step with the node's phase.
@@ -210,77 +208,84 @@ async fn report_readiness(node: &Node, health: &tonic_health::server::HealthRepo
     }
 }
 
-/// Accepts connections up to the limit; excess ones are closed and counted.
-struct Incoming {
-    listener: TcpListener,
+/// Accepts connections up to the limit; excess ones are closed and counted. Never returns.
+async fn accept(listener: TcpListener, node: &Node, serve: impl Fn(TcpStream, Admitted)) {
+    let mut logged_at = None;
+    loop {
+        match listener.accept().await {
+            Ok((tcp, peer)) => {
+                if let Some(admitted) = admit(node, peer, &mut logged_at) {
+                    serve(tcp, admitted);
+                }
+            }
+            Err(error) => {
+                // No descriptor is free, or the peer has left. Pause before the next accept, to
+                // avoid a busy loop.
+                warn!(%error, "connection not accepted");
+                sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Gives a connection a slot. Without one, it is served only long enough to get the error. `logged_at` is when refused
+/// connections were last logged.
+fn admit(node: &Node, peer: SocketAddr, logged_at: &mut Option<Instant>) -> Option<Admitted> {
+    let limits = node.limits();
+    if let Some(admitted) = limits.connect(peer.ip()) {
+        return Some(admitted);
+    }
+    node.metrics().limit(limits::names::CONNECTIONS);
+    let limit = node.config().max_connections;
+    if logged_at.is_none_or(|logged_at| logged_at.elapsed() > LOG_INTERVAL) {
+        *logged_at = Some(Instant::now());
+        warn!(%peer, limit, "connections are refused: the node has as many as max-connections allows");
+    }
+    limits.connect_beyond_limit(peer.ip())
+}
+
+/// Answers the calls of a connection. After a stop, it ends with the calls that have begun.
+async fn serve_connection(
     node: Arc<Node>,
-    /// Each has a connection slot, which bounds their number.
-    handshakes: JoinSet<io::Result<Connection>>,
-    pause: Option<Pin<Box<Sleep>>>,
-    /// When refused connections were last logged.
-    logged_at: Option<Instant>,
-}
-
-impl Incoming {
-    /// Gives a connection a slot. Without one, it is served only long enough to get the error.
-    fn admit(&mut self, peer: SocketAddr) -> Option<Admitted> {
-        let limits = self.node.limits();
-        if let Some(admitted) = limits.connect(peer.ip()) {
-            return Some(admitted);
+    services: Services,
+    (tcp, admitted): (TcpStream, Admitted),
+    stop: CancellationToken,
+) {
+    let opening = Some(Opening {
+        // A connection without a slot is closed in any case.
+        bytes_left: if admitted.is_beyond_limit() { usize::MAX } else { PREFACE_BYTES },
+        limit: Box::pin(sleep(HANDSHAKE_TIME_MAX)),
+    });
+    let handshake = node.security().accept(tcp, &[prkdb_tls::HTTP2]);
+    let (stream, origin) = match stop.run_until_cancelled(handshake).await {
+        Some(Ok(accepted)) => accepted,
+        Some(Err(error)) => return debug!(%error, "connection closed before it began"),
+        None => return,
+    };
+    let service = service_fn(move |request: http::Request<Incoming>| {
+        let accepted = (admitted.clone(), Arc::clone(&origin));
+        gate::answer(Arc::clone(&node), services.clone(), accepted, request.map(Body::new))
+            .map(Ok::<_, Infallible>)
+    });
+    let connection = TokioIo::new(Connection { stream, opening });
+    let mut served = pin!(builder().serve_connection(connection, service));
+    let ended = match stop.run_until_cancelled(&mut served).await {
+        Some(ended) => ended,
+        None => {
+            served.as_mut().graceful_shutdown();
+            served.await
         }
-        self.node.metrics().limit(limits::names::CONNECTIONS);
-        let limit = self.node.config().max_connections;
-        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() > LOG_INTERVAL) {
-            self.logged_at = Some(Instant::now());
-            warn!(%peer, limit, "connections are refused: the node has as many as max-connections allows");
-        }
-        limits.connect_beyond_limit(peer.ip())
+    };
+    if let Err(error) = ended {
+        debug!(%error, "connection ended");
     }
 }
 
-impl Stream for Incoming {
-    type Item = io::Result<Connection>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            while let Poll::Ready(Some(ended)) = self.handshakes.poll_join_next(cx) {
-                match ended.map_err(io::Error::from).flatten() {
-                    Ok(connection) => return Poll::Ready(Some(Ok(connection))),
-                    Err(error) => debug!(%error, "connection closed before it began"),
-                }
-            }
-            if let Some(pause) = &mut self.pause {
-                ready!(pause.as_mut().poll(cx));
-                self.pause = None;
-            }
-            let accepted = match self.listener.poll_accept(cx) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(accepted) => accepted,
-            };
-            match accepted {
-                Ok((stream, peer)) => {
-                    let Some(admitted) = self.admit(peer) else { continue };
-                    let node = Arc::clone(&self.node);
-                    self.handshakes.spawn(Connection::accept(node, stream, admitted));
-                }
-                Err(error) => {
-                    // No descriptor is free, or the peer has left. Pause before the next accept, to
-                    // avoid a busy loop.
-                    warn!(%error, "connection not accepted");
-                    self.pause = Some(Box::pin(sleep(ACCEPT_PAUSE)));
-                }
-            }
-        }
-    }
-}
-
-/// A connection and its place among them.
+/// The bytes of a connection.
 #[derive(Debug)]
-pub(super) struct Connection {
+struct Connection {
     stream: prkdb_tls::Stream,
-    origin: Arc<Origin>,
     opening: Option<Opening>,
-    admitted: Admitted,
 }
 
 /// A connection that has not sent the HTTP/2 preface yet.
@@ -288,26 +293,6 @@ pub(super) struct Connection {
 struct Opening {
     bytes_left: usize,
     limit: Pin<Box<Sleep>>,
-}
-
-impl Connection {
-    async fn accept(node: Arc<Node>, tcp: TcpStream, admitted: Admitted) -> io::Result<Self> {
-        let opening = Some(Opening {
-            // A connection without a slot is closed in any case.
-            bytes_left: if admitted.is_beyond_limit() { usize::MAX } else { PREFACE_BYTES },
-            limit: Box::pin(sleep(HANDSHAKE_TIME_MAX)),
-        });
-        let (stream, origin) = node.security().accept(tcp, &[prkdb_tls::HTTP2]).await?;
-        Ok(Self { stream, origin, opening, admitted })
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = (Admitted, Arc<Origin>);
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        (self.admitted.clone(), Arc::clone(&self.origin))
-    }
 }
 
 impl AsyncRead for Connection {

@@ -3,6 +3,7 @@
 //! Does not know: the requests of operators. Their services come from above, as [`Listeners`].
 
 pub(super) mod boot;
+mod call_tasks;
 mod check;
 pub(super) mod directory;
 mod gate;

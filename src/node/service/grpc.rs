@@ -165,7 +165,7 @@ impl Drop for Unanswered<'_> {
 }
 
 /// Reads a timeout of gRPC over HTTP/2: at most eight digits and a unit.
-fn parse_timeout(header: &str) -> Option<Duration> {
+pub(crate) fn parse_timeout(header: &str) -> Option<Duration> {
     let (digits, unit) = header.split_at_checked(header.len().checked_sub(1)?)?;
     if digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;

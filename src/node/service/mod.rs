@@ -22,6 +22,7 @@ mod watch;
 
 pub use convert::limits as limits_message;
 pub use groups::GroupsService;
+pub(crate) use grpc::parse_timeout;
 pub use grpc::{AnswerBytes, Identified};
 pub use kv::KvService;
 pub use peer::PeerService;
