@@ -2,13 +2,15 @@
 //!
 //! It owns the shard's [`Sequencer`] while this replica leads. Writes come in over a bounded queue, are decided in the
 //! order of the queue, gathered into an entry, and proposed when fewer than two entries are in progress or 256 KiB
-//! wait: writes that arrive meanwhile form the next entry. Answers are sent from the task that applies, not from here.
+//! wait: writes that arrive meanwhile form the next entry. On a saturated node, a small entry of a replicated shard
+//! waits for the entry before, and briefly for its writers. Answers are sent from the task that applies, not from here.
 //!
 //! After an entry was refused or found void, everything decided on it is void too. Nothing is accepted then until every
 //! proposal of the term is resolved; a new sequencer starts from the applied state.
 
 mod progress;
 pub(super) mod queue;
+mod saturation;
 mod term;
 #[cfg(test)]
 mod tests;
@@ -21,13 +23,14 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use prkdb_storage::{
     Shard,
     dir::DataDir,
     sequencer::{Answer, OnFullDisk, Reshape, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
 use prkdb_types::ErrorCode;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -143,17 +146,23 @@ impl Proposer {
             tokio::time::sleep(STOP_TIME_MAX).await;
         };
         tokio::pin!(gives_up);
+        // Whether the next write may have waited for something else than a processor.
+        let mut is_late = true;
         while !term.progress.is_broken() {
             term.resolve();
             if let Some(write) = term.take_held() {
                 let is_full = self.shard.disk_is_full();
                 self.decide_write(&mut term, write, is_full);
             }
-            let must_propose = term.must_propose();
+            let is_saturated = self.group.is_saturated();
+            let is_due = term.must_propose(is_saturated);
+            let waits_until = (is_due && is_saturated).then(|| term.waits_until()).flatten();
+            let must_propose = is_due && waits_until.is_none();
             if must_propose && self.propose(&mut term, number).await {
                 continue;
             }
             let takes_more = term.blocked.is_none() && term.sequencer.has_room();
+            is_late |= !takes_more;
             if !takes_more && self.shard.disk_is_full() {
                 self.refuse_queued();
             }
@@ -176,7 +185,11 @@ impl Proposer {
                         break;
                     }
                 }
-                write = self.queue.recv(), if takes_more => self.decide_queued(&mut term, write),
+                write = self.queue.recv(), if takes_more => {
+                    self.note_delay(&mut term, std::mem::take(&mut is_late));
+                    self.decide_queued(&mut term, write);
+                }
+                Some(()) = OptionFuture::from(waits_until.map(sleep_until)) => {}
                 _ = full_disk.tick(), if !takes_more => {}
                 () = self.stop.cancelled(), if term.is_quiet() => break,
                 // Without a majority its proposals would never be resolved.
@@ -213,6 +226,14 @@ impl Proposer {
                 }
                 () = self.stop.cancelled(), if has_given_up => return,
             }
+        }
+    }
+
+    /// Judges the node's load by how long the first queued write has waited.
+    fn note_delay(&self, term: &mut Term, is_late: bool) {
+        if let Some(filled_at) = self.queue.take_filled_at().filter(|_| !is_late) {
+            term.saturation.note(filled_at.elapsed());
+            self.group.set_saturated(term.saturation.is_reached());
         }
     }
 
@@ -344,7 +365,7 @@ impl Proposer {
             return false;
         };
         self.group.set_light_load(term.note_entry(write.frames.len(), write.body_bytes()));
-        let waiters = std::mem::take(&mut term.gathering);
+        let waiters = term.take_gathered();
         let ticket = Ticket::new(Arc::clone(&term.progress), write.sequence, waiters);
         self.group.propose(number, write, Box::new(move |end| ticket.end(end))).await;
         true

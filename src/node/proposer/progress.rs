@@ -18,11 +18,19 @@ use crate::{
     raft::ProposalEnd,
 };
 
+/// An entry that was applied.
+pub(super) struct Resolved {
+    pub(super) sequence: u64,
+    pub(super) revision: u64,
+    /// How many writes it has answered.
+    pub(super) writes: usize,
+}
+
 /// The state of one term's proposals.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// Sequence and revision of entries that were applied, in order.
-    resolved: Mutex<Vec<(u64, u64)>>,
+    /// The entries that were applied, in order.
+    resolved: Mutex<Vec<Resolved>>,
     under_way: AtomicUsize,
     /// Callbacks by entry.
     waiting: Mutex<BTreeMap<u64, Waiters>>,
@@ -33,7 +41,7 @@ pub(super) struct Progress {
 
 impl Progress {
     /// Takes the entries applied since the last call.
-    pub(super) fn take_resolved(&self) -> Vec<(u64, u64)> {
+    pub(super) fn take_resolved(&self) -> Vec<Resolved> {
         std::mem::take(&mut *lock(&self.resolved))
     }
 
@@ -69,7 +77,7 @@ impl Progress {
         }
     }
 
-    fn end(&self, applied: Option<(u64, u64)>) {
+    fn end(&self, applied: Option<Resolved>) {
         match applied {
             Some(applied) => lock(&self.resolved).push(applied),
             None => self.is_broken.store(true, Ordering::Release),
@@ -87,6 +95,10 @@ impl Waiters {
     /// Adds the callback of a frame.
     pub(super) fn push(&mut self, frame: usize, reply: Reply) {
         self.0.push((frame, reply));
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
     }
 
     /// Returns the replies.
@@ -136,8 +148,9 @@ impl Ticket {
         let waiters = lock(&self.progress.waiting).remove(&self.sequence).unwrap_or_default();
         match end {
             ProposalEnd::Applied(applied) if !applied.is_void => {
+                let (sequence, revision, writes) = (self.sequence, applied.revision, waiters.len());
                 waiters.answer(&applied);
-                self.progress.end(Some((self.sequence, applied.revision)));
+                self.progress.end(Some(Resolved { sequence, revision, writes }));
             }
             ProposalEnd::Applied(_) | ProposalEnd::Refused => {
                 for reply in waiters.into_replies() {

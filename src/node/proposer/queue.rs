@@ -18,7 +18,7 @@ use std::{
 };
 
 use prkdb_driver::signal::lock;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use crate::core::Submission;
 
@@ -85,6 +85,8 @@ struct State {
     reached: u64,
     /// The flows and producers with waiting writes.
     flows: HashMap<Flow, Waiting>,
+    /// When a write last found the queue empty, until the receiver takes that time.
+    filled_at: Option<Instant>,
     is_closed: bool,
 }
 
@@ -117,6 +119,9 @@ impl QueueSender {
             return Err(PushError::Full(write));
         }
         let was_empty = state.waiting.is_empty();
+        if was_empty {
+            state.filled_at = Some(Instant::now());
+        }
         state.insert(write);
         drop(state);
         if was_empty {
@@ -178,6 +183,11 @@ impl QueueReceiver {
     /// Returns the next write, if one waits.
     pub(crate) fn try_recv(&self) -> Option<Submission> {
         lock(&self.0.state).take()
+    }
+
+    /// Returns when a write found the queue empty, if one did since the last call.
+    pub(crate) fn take_filled_at(&self) -> Option<Instant> {
+        lock(&self.0.state).filled_at.take()
     }
 
     /// Removes and returns the writes for which `stays` is false, in queue order.

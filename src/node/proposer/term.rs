@@ -1,12 +1,14 @@
 //! The writes and answers that are in progress during one term of a leader.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prkdb_storage::sequencer::{Answer, Sequencer};
+use tokio::time::Instant;
 
 use super::{
     no_leader,
-    progress::{Progress, Waiters},
+    progress::{Progress, Resolved, Waiters},
+    saturation::Saturation,
 };
 use crate::{
     core::Submission,
@@ -15,6 +17,10 @@ use crate::{
 
 /// With fewer pending entries than this, waiting writes are proposed at once.
 const ENTRIES_UNDER_WAY: usize = 2;
+/// On a saturated node, an entry waits this long for as many new writes as were just answered.
+const WRITERS_WAIT: Duration = Duration::from_millis(1);
+/// An entry with this many writes waits for no more: its messages and syncs cost less than its writes.
+const WRITES_ENOUGH: usize = 32;
 /// With more bytes waiting than this, they are proposed in any case.
 pub(super) const BYTES_WAITING: u64 = 256 << 10;
 /// The load is light after this many entries in a row that each had one small write, and no other entry in flight.
@@ -36,6 +42,9 @@ pub(super) struct Term {
     pub(super) resolved: u64,
     /// How many of the last entries were those of a light load.
     light_entries: u32,
+    pub(super) saturation: Saturation,
+    /// How many writes the next entry waits for on a saturated node, and until when.
+    awaited: Option<(usize, Instant)>,
 }
 
 /// A write that waits.
@@ -65,12 +74,15 @@ impl Term {
             blocked: None,
             resolved,
             light_entries: 0,
+            saturation: Saturation::new(),
+            awaited: None,
         }
     }
 
     /// Collects newly applied entries, and sends the answers that depended on them.
     pub(super) fn resolve(&mut self) {
-        for (sequence, revision) in self.progress.take_resolved() {
+        for Resolved { sequence, revision, writes } in self.progress.take_resolved() {
+            self.awaited = Some((self.gathering.len() + writes, Instant::now() + WRITERS_WAIT));
             self.resolved = sequence;
             self.sequencer.resolved(sequence);
             // Answers are not ordered by the entry that they depend on: a retry of an old write can
@@ -95,11 +107,38 @@ impl Term {
         if is_ready { self.blocked.take().map(Blocked::into_submission) } else { None }
     }
 
-    pub(super) fn must_propose(&self) -> bool {
-        let waiting = self.sequencer.pending_bytes();
+    fn is_full(&self) -> bool {
+        self.sequencer.pending_bytes() >= BYTES_WAITING
+            || matches!(self.blocked, Some(Blocked::Room(_)))
+    }
+
+    /// Returns whether more writes can join the next entry, and would make it much cheaper for each.
+    fn is_small(&self) -> bool {
+        self.gathering.len() < WRITES_ENOUGH && self.blocked.is_none() && !self.is_full()
+    }
+
+    /// Returns how many entries may be pending together with the next one.
+    pub(super) fn entries_max(&self, is_saturated: bool) -> usize {
+        if is_saturated && self.is_small() { 1 } else { ENTRIES_UNDER_WAY }
+    }
+
+    pub(super) fn must_propose(&self, is_saturated: bool) -> bool {
         let (under_way, _) = self.sequencer.in_flight();
-        let is_full = waiting >= BYTES_WAITING || matches!(self.blocked, Some(Blocked::Room(_)));
-        waiting > 0 && self.sequencer.has_room() && (under_way < ENTRIES_UNDER_WAY || is_full)
+        let has_place = under_way < self.entries_max(is_saturated) || self.is_full();
+        self.sequencer.pending_bytes() > 0 && self.sequencer.has_room() && has_place
+    }
+
+    /// Returns until when the next entry waits for more writes on a saturated node; `None` if it does not.
+    pub(super) fn waits_until(&self) -> Option<Instant> {
+        let (writes, until) = self.awaited?;
+        (self.is_small() && self.gathering.len() < writes && Instant::now() < until)
+            .then_some(until)
+    }
+
+    /// Takes the callbacks of the entry that is proposed.
+    pub(super) fn take_gathered(&mut self) -> Waiters {
+        self.awaited = None;
+        std::mem::take(&mut self.gathering)
     }
 
     /// Notes an entry that is about to be proposed, and returns whether the load is light.

@@ -64,3 +64,34 @@ fn the_load_is_light_only_while_small_writes_arrive_one_at_a_time() {
     in_flight.end(applied(1, 10));
     becomes_light(&mut term);
 }
+
+fn gather(waiters: &mut Waiters, writes: usize) {
+    (0..writes).for_each(|frame| waiters.push(frame, Box::new(|_| {})));
+}
+
+/// Returns a term that has gathered some writes, and has just answered some.
+fn after_an_entry(gathered: usize, answered: usize) -> Term {
+    let (mut term, mut waiters) = (Term::new(1, Sequencer::open(1, LIMITS), 0), Waiters::default());
+    gather(&mut term.gathering, gathered);
+    gather(&mut waiters, answered);
+    Ticket::new(Arc::clone(&term.progress), 1, waiters).end(applied(1, 10));
+    term.resolve();
+    term
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_entry_waits_briefly_for_the_writers_that_were_answered() {
+    // A single writer never waits, and neither does an entry that is large enough.
+    for (gathered, answered, awaited) in [(0, 1, 1), (3, 5, 5), (30, 20, 2)] {
+        let mut term = after_an_entry(gathered, answered);
+        gather(&mut term.gathering, awaited - 1);
+        assert!(term.waits_until().is_some());
+        assert_eq!((term.entries_max(true), term.entries_max(false)), (1, 2));
+        gather(&mut term.gathering, 1);
+        assert_eq!(term.waits_until(), None);
+        assert_eq!(term.entries_max(true), if gathered == 30 { 2 } else { 1 });
+    }
+    let term = after_an_entry(3, 5);
+    sleep_until(term.waits_until().unwrap()).await;
+    assert_eq!(term.waits_until(), None);
+}

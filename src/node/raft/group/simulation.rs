@@ -148,6 +148,7 @@ impl Replica {
             connections: Arc::clone(&options.connections),
             transfers: Arc::default(),
             damage: Arc::default(),
+            is_saturated: Arc::default(),
             checkpointer: driven.1.clone(),
         };
         let ends = Ends {
