@@ -225,6 +225,8 @@ async fn removal_beside_a_stuck_shard(run: &Run, client: &Client) {
     let gone = run.hosts.all().into_iter().rfind(|host| *host != founder).unwrap();
     run.hosts.kill(gone, None);
     run.hosts.set_apart(&[gone]);
+    // A removal is not repeated after a broken connection, and the first client may have one to that node.
+    let client = run.hosts.client(None).await;
     client.remove_member(gone.into(), false).await.unwrap();
     tail.next(&["a new shard begins again"]).await;
     operator::await_healthy(run).await;
