@@ -93,7 +93,9 @@ async fn promote(run: &Run, standby: u8) -> Result<(), ClientError> {
         log::note(&format!("the operator runs: member promote {standby}"));
         let Err(error) = client.promote_member(standby.into(), false).await else { break };
         has_begun |= error.outcome() == Some(Outcome::Unknown);
-        if !has_begun || run.is_ending() {
+        // With all votes taken, no attempt can have given the node one.
+        let has_no_vote = error.to_string().contains("nodes vote, and no more can");
+        if !has_begun || has_no_vote || run.is_ending() {
             return Err(error);
         }
         refuse_internal(&error);

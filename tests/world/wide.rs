@@ -21,10 +21,14 @@ use crate::{
     operator::{self, Operator},
     outage,
     run::{HEALING_TIME_MAX, Run, refuse_internal},
+    scheduler,
     streams::Streams,
     table::{self, Table},
     transfers::{self, Transfers},
 };
+
+/// The faults of a run have ended by this time, unless a step of the operator or the outage is stuck.
+const FAULTS_TIME_MAX: Duration = Duration::from_mins(5);
 
 /// The kinds of clients, each with the counts that must rise during an outage that leaves every shard its majority.
 const CLIENTS: [(&str, &[&str]); 10] = [
@@ -72,6 +76,7 @@ pub(crate) async fn live(run: &Run, seed: u64) {
     };
     let limit = async {
         while !run.is_ending() {
+            assert!(scheduler::now() < FAULTS_TIME_MAX, "waited in vain until the faults end");
             sleep(Duration::from_millis(500)).await;
         }
         sleep(HEALING_TIME_MAX).await;

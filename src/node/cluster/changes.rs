@@ -339,7 +339,8 @@ impl<'a> Cluster<'a> {
             return Ok(Voters { after: before.clone(), before });
         }
         if !before.contains(&node_id) && before.len() >= VOTERS_MAX {
-            return Err(refused(format!("{VOTERS_MAX} nodes vote, and no more can")));
+            return Err(refused(format!("{VOTERS_MAX} nodes vote, and no more can"))
+                .with_hint("remove one of them first: prkdb member remove ID"));
         }
         for replica in &known {
             // An unreachable voter could cost the others their majority.
