@@ -36,9 +36,10 @@ def arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("names", nargs="*", metavar="COMPARISON", help="comparisons to run [default: all]")
     add("--goals", nargs="*", metavar="GOAL", help="measure only these goals of speed, and print their table [default: all]")
-    add("--binary", type=Path, metavar="FILE", help="build of PrkDB [default: build the profile dist]")
+    add("--binary", type=Path, metavar="FILE", help="build of PrkDB [default: build one]")
+    add("--profile", choices=["dist", "release"], default="dist", help="profile to build without --binary [default: dist]")
     add("--other", type=Path, metavar="FILE", help="second build, measured in the same rounds and never published")
-    add("--rounds", type=int, default=3, metavar="N", help="number of rounds; delay and start have one [default: 3]")
+    add("--rounds", type=int, default=3, metavar="N", help="number of rounds; the longest loads have one [default: 3]")
     add("--sides", type=lambda text: text.split(","), default=[], metavar="A,B", help="sides to run [default: all]")
     add("--scale", type=float, default=1, metavar="X", help=f"factor for all times and sizes, from {SCALE_MIN} [default: 1]")
     add("--dir", type=Path, default=PROJECT / "target/figures", help="folder on the disk to measure [default: target/figures]")
@@ -84,7 +85,7 @@ def publish(files: list[Path]) -> None:
 
 def measure(args: argparse.Namespace) -> None:
     """Runs comparisons, and publishes a run of all."""
-    setup = Setup((args.binary or programs.build_prkdb()).resolve(), args.scale)
+    setup = Setup((args.binary or programs.build_prkdb(args.profile)).resolve(), args.scale)
     file = args.results or args.dir / f"{datetime.datetime.now():%Y-%m-%d-%H%M%S}.json"
     needed = goals.needed_sides(args.goals or [])
     plan = rounds.Plan(

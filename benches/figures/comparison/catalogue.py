@@ -89,9 +89,8 @@ def commits(about: str, clients: int) -> Comparison:
 
 def sustained(about: str, cleanup: str) -> Comparison:
     """Compares the first ten seconds of random puts with their fifth minute."""
-    return Comparison(
-        about, {"early": partial(loads.sustained, cleanup, 0, 10), "late": partial(loads.sustained, cleanup, 240, 60)}
-    )
+    early, late = partial(loads.sustained, cleanup, 0, 10), partial(loads.sustained, cleanup, 240, 60)
+    return Comparison(about, {"early": early, "late": late}, has_one_round=True)
 
 
 def fast_loop(seconds: float, flags: int, setup: Setup) -> Figures:
@@ -157,7 +156,7 @@ COMPARISONS = {
     "backlog": BACKLOG,
     "neighbour": NEIGHBOUR,
     "delay": Comparison("from due to consumed at 125 MB/s", {"prkdb": loads.delay, "loop": paced_loop}, has_one_round=True),
-    "start": Comparison("time to start, and idle memory", beside_kafka(loads.start), has_one_round=True),
+    "start": Comparison("time to start, and idle memory", beside_kafka(loads.start)),
     "waiting-64": franz_go("64 Kafka producers that wait for each answer", 16, HEADLINE_SECONDS, WAITING),
     "waiting": franz_go("one Kafka producer that waits for each answer", 1, 1.5, "-one-by-one -linger 0s"),
     "partitions": franz_go("10 MB/s into 100 partitions", 100, PARTITIONS_SECONDS, PACED),

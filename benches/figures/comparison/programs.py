@@ -78,13 +78,13 @@ def prepare(needs_etcd: bool) -> None:
         built.replace(BIN / "rk")
 
 
-def build_prkdb() -> Path:
-    """Builds the binary of the profile dist, and returns its path."""
+def build_prkdb(profile: str) -> Path:
+    """Builds the binary of a profile, and returns its path."""
     manifest = ["--manifest-path", str(PROJECT / "Cargo.toml")]
     target = json.loads(run("cargo", "metadata", "--format-version=1", "--no-deps", *manifest))["target_directory"]
-    if subprocess.run(["cargo", "build", "--locked", "--profile=dist", "-p", "prkdb", *manifest], cwd=PROJECT).returncode:
+    if subprocess.run(["cargo", "build", "--locked", "--profile", profile, "-p", "prkdb", *manifest], cwd=PROJECT).returncode:
         raise Failure("cannot build PrkDB: cargo's error is above")
-    return Path(target, "dist/prkdb")
+    return Path(target, profile, "prkdb")
 
 
 def versions() -> dict[str, str]:

@@ -57,7 +57,8 @@ def new_results(setup: Setup, is_built: bool) -> Results:
     if filesystem in ("tmpfs", "ramfs"):
         raise Failure(f"{tempfile.gettempdir()} is in memory, where a sync does nothing: name a folder on a disk with --dir")
     kernel = ".".join(os.uname().release.split(".")[:2])
-    build = "the profile `dist`" if setup.binary.parent.name == "dist" else "a given binary"
+    folder = setup.binary.parent.name
+    build = f"the profile `{folder}`" if folder in ("dist", "release") else "a given binary"
     if is_built:
         with contextlib.suppress(Failure):
             build += " of commit " + run("git", "-C", PROJECT, "describe", "--always", "--dirty", "--abbrev=8").strip()
