@@ -3,7 +3,7 @@
 
 usage: cleaning-figures.py PRKDB-BINARY [--rounds 3] [--seconds 40] [--keys 200000] [--value 500] [--results FILE.json]
 
-A build of the profile dist, as root, on a machine that does nothing else. In each round two nodes run, one after the other, with the
+An optimised build, as root, on a machine that does nothing else. In each round two nodes run, one after the other, with the
 same load: the same keys are put again and again, as fast as it goes, into a collection that is compacted on the
 one node and kept whole on the other; beside that a producer sends batches of 100 records, one at a time, and
 times them. Figures: the latencies of the producer, and how often the log was synced for how long; for the

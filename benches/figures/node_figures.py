@@ -6,7 +6,7 @@ usage: node_figures.py PRKDB-BINARY compare [--other BINARY] [--rounds 3]    wit
        node_figures.py PRKDB-BINARY idle [--consumers 2000]
        node_figures.py PRKDB-BINARY failover [--sync-ms 600]                 20 kills; slow syncs need strace
 
-A build of the profile dist, on a machine that does nothing else.
+An optimised build, on a machine that does nothing else.
 """
 
 import argparse

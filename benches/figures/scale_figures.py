@@ -3,7 +3,7 @@
 
 usage: scale_figures.py PRKDB-BINARY [--rounds 3]
 
-A build of the profile dist, on a machine that does nothing else. Each measurement has a new node.
+An optimised build, on a machine that does nothing else. Each measurement has a new node.
 """
 
 import argparse

@@ -3,7 +3,7 @@
 
 usage: startup-figures.py PRKDB-BINARY [--keys 10000000] [--tail 67108864] [--results FILE.json]
 
-A build of the profile dist, on a machine that does nothing else. Keys of 16 bytes with values of 100 are put into a new
+An optimised build, on a machine that does nothing else. Keys of 16 bytes with values of 100 are put into a new
 node, then more of them again until a checkpoint is taken, then --tail bytes more. The node is killed with
 SIGKILL and started: from the checkpoint, and, without its manifest, from the whole log; both with a cold page
 cache where the script may drop it (root). A node is ready when it says so; what was read is its own count,
