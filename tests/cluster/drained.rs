@@ -22,8 +22,17 @@ async fn a_drained_node_leads_nothing_until_that_is_undone() {
     let said = String::from_utf8_lossy(&status.stderr);
     assert_eq!(status.status.code(), Some(11), "{said}");
     assert!(said.contains(&format!("node {id} is drained")), "{said}");
-    assert_eq!(run(&["leader", "transfer", "--to", &id]).0, Some(7));
-    assert_eq!(run(&["put", "k", "v"]).0, Some(0), "a refused transfer is a pause");
+    // It is refused before the leader steps down: the drained node would take a shard that has no leader.
+    let transfer = cluster.prkdb(other, &["leader", "transfer", "--to", &id]);
+    let said = String::from_utf8_lossy(&transfer.stderr);
+    assert_eq!(transfer.status.code(), Some(7), "{said}");
+    assert!(said.contains(&format!("node {id} cannot lead: it is drained")), "{said}");
+    for _ in 0..2 {
+        let (code, said) = run(&["leader", "transfer"]);
+        assert_eq!(code, Some(0), "a leader does not choose the drained node");
+        assert!(!said.starts_with(&format!("node {id} ")), "{said}");
+    }
+    assert_eq!(run(&["put", "k", "v"]).0, Some(0));
     assert_eq!(run(&["drain", &id, "--undo"]).0, Some(0));
     assert_eq!(run(&["leader", "transfer", "--to", &id]).0, Some(0));
     assert!(run(&["leader", "show"]).1.starts_with(&format!("node {id} ")));

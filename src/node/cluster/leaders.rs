@@ -7,6 +7,7 @@ use std::{
 };
 
 use prkdb_driver::signal::lock;
+use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, timeout};
@@ -18,9 +19,9 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::Turn,
+    catalog::{Turn, levels::LEVEL_OF_LEADERS},
     outcome::Failure,
-    raft::Replica,
+    raft::{Member, Replica},
     shards::ShardHandle,
     tasks::{Next, Step, Task, Tasks},
 };
@@ -235,16 +236,22 @@ async fn lead_as_last_resort(node: &Node, without_leader: &mut BTreeMap<u32, u32
     Ok(next)
 }
 
-/// Returns the other node that is best placed to lead a shard: it runs, is sound, and has the most entries.
+/// Returns the other node that is best placed to lead a shard: it runs, is sound, is not drained, and has the most entries.
 pub(super) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
     let mut others = handle.replicas();
     others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
     let rank = |replica: &Replica| {
         let id = replica.member.node_id;
         let runs = !node.peers().is_down(id) && handle.is_near(replica);
-        (runs, node.cluster().fitness(id, handle.number), replica.matched)
+        let is_ready = node.peers().report(id).is_none_or(|said| says_ready(&said));
+        (runs, node.cluster().fitness(id, handle.number), is_ready, replica.matched)
     };
     others.into_iter().max_by_key(rank).map(|replica| replica.member.node_id)
+}
+
+/// Returns whether a node says that it can lead. An older release says nothing about it.
+fn says_ready(said: &v1::Introduction) -> bool {
+    said.ready_ms > 0 || said.level < LEVEL_OF_LEADERS
 }
 
 /// Asks a node's replica to lead a shard, if it can.
@@ -297,17 +304,16 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], and [`ErrorCode::MemberRefused`] if
-    /// it does not take over in time.
+    /// it is not ready to lead, or does not take over in time.
     pub async fn transfer_leader(self, to: Option<u64>) -> Result<u64, Failure> {
         self.node.check_leads(0)?;
         let metadata = self.node.shard(0)?;
-        let node_id = if let Some(node_id) = to {
-            self.replicas_of(node_id)?;
-            node_id
-        } else {
-            let next = next_leader(self.node, &metadata);
-            next.ok_or_else(|| refused("no other node can lead".to_owned()))?
-        };
+        let node_id = to.or_else(|| next_leader(self.node, &metadata));
+        let node_id = node_id.ok_or_else(|| refused("no other node can lead".to_owned()))?;
+        let replicas = self.replicas_of(node_id)?;
+        if let Some(replica) = replicas.last().filter(|_| node_id != self.node.node_id()) {
+            self.await_ready_to_lead(&replica.member).await?;
+        }
         {
             let turn = Turn::take(self.node).await?;
             let mut preferred = self.node.catalog().leaders.keys().copied().collect::<Vec<u32>>();
@@ -333,6 +339,24 @@ impl Cluster<'_> {
             }
         }
         Ok(node_id)
+    }
+
+    /// Waits until another node says that it can lead. A leader stops serving when it hands over, so a handover that is
+    /// declined leaves the shard without a leader until an election.
+    async fn await_ready_to_lead(self, member: &Member) -> Result<(), Failure> {
+        let until = Instant::now() + TRANSFER_TIME_MAX;
+        loop {
+            let reason = match self.ask_member(member).await {
+                Some(said) if says_ready(&said) => return Ok(()),
+                Some(_) => "it is drained, is not serving yet, or has a full disk",
+                None => "it does not answer",
+            };
+            if Instant::now() >= until {
+                let message = format!("node {} cannot lead: {reason}", member.node_id);
+                return Err(refused(message).with_hint("prkdb status"));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 
