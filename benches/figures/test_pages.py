@@ -156,8 +156,13 @@ class Pages(unittest.TestCase):
         for page in [*pages.PAGES, pages.CHART_FILE]:
             self.assertEqual((self.project / page).read_text(), (PROJECT / page).read_text(), page)
 
-    def test_the_readme_gets_the_pairs_once_they_are_measured(self) -> None:
-        """It then sets no stream beside 64 connections."""
+    def test_the_saved_results_fill_every_table(self) -> None:
+        """A new side or comparison is published together with its figures."""
+        for name, text in pages.blocks(Results.read(PROJECT / pages.RESULTS_FILE)).items():
+            self.assertNotIn(tables.NOT_MEASURED, text, name)
+
+    def test_the_readme_compares_like_with_like(self) -> None:
+        """It sets no stream beside 64 connections."""
         rates = {"prkdb": 111, "connections": 222, "valkey": 333, "pipeline": 444}
         results = dataclasses.replace(results_of({}), comparisons={"put-64": {side: [{"rate": rates[side]}] for side in rates}})
         pages.publish(results, self.project)

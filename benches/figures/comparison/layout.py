@@ -34,9 +34,9 @@ def stream(comparison: str, sides: str) -> list[list[str]]:
     ]
 
 
-def headline(many_puts: list[list[str]]) -> Table:
-    """Returns the table of the README, with these rows for the puts of 64 clients on one node."""
-    return Table(
+# The name of a table is that of its markers in the docs.
+TABLES = {
+    "headline": Table(
         ["", "PrkDB", "Kafka", "Kafka, not synced", "Valkey", "etcd"],
         [
             row("own client: produce, MB/s", "produce", "prkdb - - - -", "mb_s"),
@@ -44,22 +44,13 @@ def headline(many_puts: list[list[str]]) -> Table:
             row("Kafka clients: produce large batches, MB/s", "batches", "prkdb kafka kafka-cache - -", "mb_s"),
             row("Kafka clients: 64 that wait for each answer, records/s", "waiting-64", "prkdb kafka kafka-cache - -", "rate"),
             row("Kafka clients: small batches in 100 partitions, p99, ms", "partitions", "prkdb kafka kafka-cache - -", "p99_ms"),
-            *many_puts,
+            row("64 connections, puts/s", "put-64", "connections - - valkey -", "rate"),
+            row("64 puts in flight on one stream or pipeline, puts/s", "put-64", "prkdb - - pipeline -", "rate"),
+            row("64 clients with a gRPC call for each put, puts/s", "put-64", "calls - - - etcd", "rate"),
             row("64 clients on three nodes, puts/s", "put-64", "three - - - etcd-three", "rate"),
             row("one client, gets/s", "get", "prkdb - - valkey etcd", "rate"),
         ],
         has_ranges=False,
-    )
-
-
-# The name of a table is that of its markers in the docs.
-TABLES = {
-    "headline": headline(
-        [
-            row("64 connections, puts/s", "put-64", "connections - - valkey -", "rate"),
-            row("64 puts in flight on one stream or pipeline, puts/s", "put-64", "prkdb - - pipeline -", "rate"),
-            row("64 clients with a gRPC call for each put, puts/s", "put-64", "calls - - - etcd", "rate"),
-        ]
     ),
     "keys": Table(
         ["operations/s", "PrkDB", "PrkDB, calls", "Valkey", "etcd", "PrkDB / Valkey"],
@@ -76,7 +67,6 @@ TABLES = {
             for name, _ in MANY_CLIENTS
             for label, own, peer in (("64 connections", "connections", "valkey"), ("one stream or pipeline", "prkdb", "pipeline"))
         ],
-        is_optional=True,
     ),
     "sustained": Table(
         ["", "first ten seconds", "fifth minute", "ratio"],
@@ -85,7 +75,6 @@ TABLES = {
             for name, label in (("sustained", "kept"), ("compacted", "compacted"))
             for what, figure in (("puts/s", "rate"), ("p99, ms", "p99_ms"))
         ],
-        is_optional=True,
     ),
     "backlog": Table(
         ["", "from memory", "from the disk", "loop", "disk / memory", "disk / loop"],
@@ -95,12 +84,10 @@ TABLES = {
             row("server CPU, s/GB", "backlog", "cached cold - cold/cached -", "read_cpu_s_gb"),
             row("bytes read from the disk for each byte sent", "backlog", "cached cold - - -", "from_disk"),
         ],
-        is_optional=True,
     ),
     "neighbour": Table(
         ["", "alone", "beside the consumer", "ratio"],
         [["producer's p99, ms", *(f"neighbour prkdb {each}" for each in ("alone_p99_ms", "p99_ms", "p99_ms/alone_p99_ms"))]],
-        is_optional=True,
     ),
     "own-client": Table(
         ["", "PrkDB", "PrkDB, direct", "loop", "loop with `O_DIRECT`", "PrkDB / loop", "PrkDB, direct / loop"],
@@ -188,12 +175,3 @@ CHART = [
     Panel("64 connections: puts/s", [Bar("PrkDB", "put-64 connections rate"), Bar("Valkey", "put-64 valkey rate")]),
     Panel("One client: gets/s", key_bars("get")),
 ]
-
-# For results without the sides `connections` and `pipeline`: they set one stream beside 64 connections.
-UNPAIRED_HEADLINE = headline(
-    [
-        row("64 clients, puts/s", "put-64", "prkdb - - valkey etcd", "rate"),
-        row("the same with a gRPC call for each put", "put-64", "calls - - - -", "rate"),
-    ]
-)
-UNPAIRED_CHART = [*CHART[:2], Panel("64 clients: puts/s", key_bars("put-64")), *CHART[3:]]

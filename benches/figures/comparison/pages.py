@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from . import chart, goals, tables
-from .layout import CHART, TABLES, UNPAIRED_CHART, UNPAIRED_HEADLINE
+from .layout import CHART, TABLES
 from .results import Results
 
 PAGES = ["README.md", "docs/benchmarks.md", *(f"docs/benchmarks/{name}.md" for name in ("streams", "keys", "clusters"))]
@@ -13,18 +13,12 @@ RESULTS_FILE = "benches/results/comparisons.json"
 MARKED = re.compile(r"(<!-- figures: (\S+) -->\n)(?:(?!<!-- figures: ).)*?(<!-- end -->)", re.S)
 
 
-def has_pairs(results: Results) -> bool:
-    """Returns whether the results set connections beside connections."""
-    return "connections" in results.comparisons.get("put-64", {})
-
-
 def blocks(results: Results) -> dict[str, str]:
     """Returns the text for each pair of markers."""
     count = max((len(rounds) for sides in results.comparisons.values() for rounds in sides.values()), default=0)
     versions = ", ".join(f"{name} {version}" for name, version in results.versions.items())
     facts = [["machine", results.machine], ["PrkDB", results.build], ["others", versions], ["rounds", str(count)]]
-    shown = TABLES if has_pairs(results) else TABLES | {"headline": UNPAIRED_HEADLINE}
-    return {name: tables.render(table, results) for name, table in shown.items()} | {
+    return {name: tables.render(table, results) for name, table in TABLES.items()} | {
         "run": tables.markdown(["measured on", results.date], facts),
         "machine": f"Medians on {results.machine}. Clients and servers share the machine.\n",
     }
@@ -42,7 +36,7 @@ def publish(results: Results, project: Path) -> None:
         raise ValueError(f"each table needs one pair of markers in {', '.join(PAGES)}: check {', '.join(wrong)}")
     for path, text in pages.items():
         path.write_text(MARKED.sub(lambda match: f"{match[1]}\n{texts[match[2]]}\n{match[3]}", text))
-    (project / CHART_FILE).write_text(chart.render(CHART if has_pairs(results) else UNPAIRED_CHART, results))
+    (project / CHART_FILE).write_text(chart.render(CHART, results))
     results.write(project / RESULTS_FILE)
 
 

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from .results import OTHER, Results
 
 NOT_MEASURED = "not measured"
-NOT_IN_RUN = "The published run has no figures of this load.\n"
 
 
 @dataclass(frozen=True)
@@ -20,8 +19,6 @@ class Table:
     header: list[str]
     rows: list[list[str]]
     has_ranges: bool = True
-    # Saved results may be older than one of its sides. A sentence then replaces the table.
-    is_optional: bool = False
 
 
 def terms(cell: str) -> list[tuple[str, str, str]]:
@@ -63,19 +60,11 @@ def markdown(header: list[str], rows: list[list[str]]) -> str:
     return "\n".join([lines[0], "|---" * len(header) + "|", *lines[1:]]) + "\n"
 
 
-def has_run(table: Table, results: Results) -> bool:
-    """Returns whether the run included every side of a table."""
-    cells = [cell for _, *cells in table.rows for cell in cells if cell]
-    return all(side in results.comparisons.get(name, {}) for cell in cells for name, side, _ in terms(cell))
-
-
 def render(table: Table, results: Results, only_measured: bool = False) -> str:
     """Fills in a table. With `only_measured`, it leaves out the rows without any figure, and a table without rows."""
     rows = [
         [label, *(cell and spread(values(results, cell), table.has_ranges) for cell in cells)] for label, *cells in table.rows
     ]
-    if table.is_optional and not only_measured and not has_run(table, results):
-        return NOT_IN_RUN
     if only_measured:
         rows = [row for row in rows if set(row[1:]) - {"", NOT_MEASURED}]
     return markdown(table.header, rows) if rows else ""
