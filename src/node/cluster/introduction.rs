@@ -75,6 +75,7 @@ impl Cluster<'_> {
             disk_total_bytes,
             is_placed: self.node.shards().is_placed(),
             is_opening: self.is_opening(),
+            is_drained: self.node.shards().local().any(|handle| handle.is_drained()),
             led: self.led_shards(),
         }
     }

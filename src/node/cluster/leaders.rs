@@ -7,7 +7,6 @@ use std::{
 };
 
 use prkdb_driver::signal::lock;
-use prkdb_proto::v1;
 use prkdb_storage::kv::catalog::Catalog;
 use prkdb_types::command::PreferredLeader;
 use tokio::time::{Instant, timeout};
@@ -19,7 +18,7 @@ use super::{
 };
 use crate::{
     Node,
-    catalog::{Turn, levels::LEVEL_OF_LEADERS},
+    catalog::Turn,
     outcome::Failure,
     raft::{Member, Replica},
     shards::ShardHandle,
@@ -243,15 +242,10 @@ pub(super) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
     let rank = |replica: &Replica| {
         let id = replica.member.node_id;
         let runs = !node.peers().is_down(id) && handle.is_near(replica);
-        let is_ready = node.peers().report(id).is_none_or(|said| says_ready(&said));
-        (runs, node.cluster().fitness(id, handle.number), is_ready, replica.matched)
+        let is_drained = node.peers().report(id).is_some_and(|said| said.is_drained);
+        (runs, node.cluster().fitness(id, handle.number), !is_drained, replica.matched)
     };
     others.into_iter().max_by_key(rank).map(|replica| replica.member.node_id)
-}
-
-/// Returns whether a node says that it can lead. An older release says nothing about it.
-fn says_ready(said: &v1::Introduction) -> bool {
-    said.ready_ms > 0 || said.level < LEVEL_OF_LEADERS
 }
 
 /// Asks a node's replica to lead a shard, if it can.
@@ -285,6 +279,8 @@ impl Cluster<'_> {
         }
         self.check_spare(self.node.node_id(), Absence::Stop).await?;
         self.node.shards().local().for_each(|handle| handle.group.set_drained(true));
+        // The others learn of this drain, and this node of theirs.
+        self.refresh_reports().await;
         leave(self.node).await;
         let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {
             return Ok(());
@@ -304,15 +300,18 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], and [`ErrorCode::MemberRefused`] if
-    /// it is not ready to lead, or does not take over in time.
+    /// it is drained or silent, or does not take over in time.
     pub async fn transfer_leader(self, to: Option<u64>) -> Result<u64, Failure> {
         self.node.check_leads(0)?;
         let metadata = self.node.shard(0)?;
+        if to.is_none() {
+            self.refresh_reports().await;
+        }
         let node_id = to.or_else(|| next_leader(self.node, &metadata));
         let node_id = node_id.ok_or_else(|| refused("no other node can lead".to_owned()))?;
         let replicas = self.replicas_of(node_id)?;
         if let Some(replica) = replicas.last().filter(|_| node_id != self.node.node_id()) {
-            self.await_ready_to_lead(&replica.member).await?;
+            self.check_accepts(&replica.member).await?;
         }
         {
             let turn = Turn::take(self.node).await?;
@@ -341,21 +340,23 @@ impl Cluster<'_> {
         Ok(node_id)
     }
 
-    /// Waits until another node says that it can lead. A leader stops serving when it hands over, so a handover that is
-    /// declined leaves the shard without a leader until an election.
-    async fn await_ready_to_lead(self, member: &Member) -> Result<(), Failure> {
-        let until = Instant::now() + TRANSFER_TIME_MAX;
+    /// Checks that another node answers and is not drained. A leader stops serving when it hands over, so a handover that
+    /// is declined leaves the shard without a leader until an election.
+    async fn check_accepts(self, member: &Member) -> Result<(), Failure> {
+        let (id, until) = (member.node_id, Instant::now() + TRANSFER_TIME_MAX);
+        let cannot = |reason| refused(format!("node {id} cannot lead: {reason}"));
         loop {
-            let reason = match self.ask_member(member).await {
-                Some(said) if says_ready(&said) => return Ok(()),
-                Some(_) => "it is drained, is not serving yet, or has a full disk",
-                None => "it does not answer",
-            };
-            if Instant::now() >= until {
-                let message = format!("node {} cannot lead: {reason}", member.node_id);
-                return Err(refused(message).with_hint("prkdb status"));
+            match self.ask_member(member).await {
+                Some(said) if said.is_drained => {
+                    let hint = format!("prkdb drain {id} --undo");
+                    return Err(cannot("it is drained").with_hint(hint));
+                }
+                Some(_) => return Ok(()),
+                None if Instant::now() >= until => {
+                    return Err(cannot("it does not answer").with_hint("prkdb status"));
+                }
+                None => tokio::time::sleep(PAUSE).await,
             }
-            tokio::time::sleep(PAUSE).await;
         }
     }
 }

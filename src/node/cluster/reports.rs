@@ -56,8 +56,8 @@ pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64>
     replicas.iter().find(|replica| replica.shard == shard).map(|replica| replica.replica)
 }
 
-/// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have, when one of
-/// its replicas is found damaged or is sound again, and when a drain begins or ends.
+/// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have, and when one of
+/// its replicas is found damaged or is sound again.
 pub(crate) fn announce_changes(tasks: &mut Tasks) {
     let task = Task::new("announce changes", PAUSE).delayed();
     tasks.repeat(task, Announced::default(), |node, last| Box::pin(ready(Ok(last.renew(node)))));
@@ -65,8 +65,8 @@ pub(crate) fn announce_changes(tasks: &mut Tasks) {
 
 #[derive(Debug, Default)]
 struct Announced {
-    /// The led shards with their terms, the damaged shards, and whether the node is drained.
-    news: (Vec<(u32, u64)>, Vec<u32>, bool),
+    /// The led shards with their terms, and the damaged shards.
+    news: (Vec<(u32, u64)>, Vec<u32>),
     /// A node that does not answer must not delay the next announcement.
     calls: JoinSet<()>,
 }
@@ -77,8 +77,7 @@ impl Announced {
             node.shards().local().filter(|it| it.is_leading() && node.shards().has_row(it.number));
         let led = led.map(|handle| (handle.number, handle.term())).collect();
         let damaged = node.shards().local().filter(|handle| handle.group.is_damaged());
-        let is_drained = node.shards().local().any(|handle| handle.is_drained());
-        let news = (led, damaged.map(|handle| handle.number).collect(), is_drained);
+        let news = (led, damaged.map(|handle| handle.number).collect());
         if news != self.news {
             self.news = news;
             let node = Arc::clone(node);
