@@ -221,15 +221,16 @@ impl Cursor<'_> {
                 return Ok(from >= end);
             }
             let (bytes_max, is_committed) = (room.max(1), self.is_committed);
-            let fetch = Fetch { partition, from, bytes_max, is_committed };
+            // Only the first batch of an answer may exceed the limits.
+            let must_fit = budget.bytes > 0;
+            let fetch = Fetch { partition, from, bytes_max, is_committed, must_fit };
             let fetched = call.node().cold_reads().fetch(shard, fetch).await;
             // The partition may have left while the fetch waited, and then looks empty.
             if !shard.hosts(partition) {
                 return Err(Code::NotLeaderOrFollower.into());
             }
             let fetched = fetched.map_err(unreadable)?;
-            // Only the first batch of an answer may exceed the limits.
-            if fetched.bytes > room && budget.bytes > 0 {
+            if must_fit && fetched.bytes > room {
                 return Ok(false);
             }
             if self.is_committed {

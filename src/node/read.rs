@@ -260,7 +260,7 @@ impl Reader {
     ) -> Result<Fetched, Failure> {
         self.check_served(partition, cursor)?;
         let (number, shard, from) = (cursor.number, &cursor.handle.shard, cursor.next_offset);
-        let fetch = Fetch { partition, from, bytes_max, is_committed: true };
+        let fetch = Fetch::new(partition, from, bytes_max);
         let fetched = self.cold_reads.fetch(shard, fetch).await;
         // The partition may have left while the fetch waited, and then looks empty.
         self.check_served(partition, cursor)?;

@@ -200,11 +200,16 @@ impl ReadAhead {
         if std::mem::replace(is_reached, true) {
             return false;
         }
-        // Not at its last frame already: a Kafka fetch drops a batch that does not fit, and asks for it again.
+        // The consumer may have skipped the last frames of the chunk before, as aborted.
         chunks.retire(|before, _| {
             before.span.partition == chunk.span.partition && before.next_offset() == chunk.from
         });
         true
+    }
+
+    /// Gives up a chunk whose last frame was fetched. The next frames may be in the page cache, and have no chunk.
+    pub(crate) fn leave(&self, chunk: &Chunk) {
+        lock(&self.chunks).retire(|other, _| std::ptr::eq(other, chunk));
     }
 
     /// Reads the frames of a partition from the offset `from` on as a chunk, and waits for the disk. Does nothing if
@@ -239,7 +244,7 @@ impl ReadAhead {
         let bytes = reached.is_ok_and(|reached| reached >= needed).then_some(bytes);
         if bytes.is_none() {
             // The fetch reads the file itself, and reports what it finds.
-            lock(&self.chunks).retire(|other, _| std::ptr::eq(other, &raw const *chunk));
+            self.leave(&chunk);
         }
         chunk.bytes.get_or_init(|| bytes);
     }

@@ -206,7 +206,7 @@ impl Source {
         visit: impl FnMut(&[u8], &RecordView<'_>),
     ) -> Result<Read, Failure> {
         let (shard, partition) = self.place_of_offset(number, from)?;
-        let fetch = Fetch { partition, from, bytes_max: READ_BYTES, is_committed: true };
+        let fetch = Fetch::new(partition, from, READ_BYTES);
         let fetched = self.cold_reads.fetch(shard, fetch).await;
         self.decode((number, partition, from), fetched, READ_BYTES, visit)
     }

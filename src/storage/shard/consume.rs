@@ -1,11 +1,17 @@
 //! The fetches of consumers: those that memory can answer are kept apart from those that wait for the disk.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use super::{Fetched, Shard, stream::Planned};
+use super::{
+    Fetched, Shard,
+    stream::{Plan, Planned},
+};
 use crate::{
     StorageError,
-    read_ahead::{CHUNK_BYTES, ReadAhead, is_dense},
+    read_ahead::{CHUNK_BYTES, Chunk, ReadAhead, is_dense},
 };
 
 /// The arguments of [`Shard::fetch`].
@@ -19,6 +25,15 @@ pub struct Fetch {
     pub bytes_max: usize,
     /// Whether open and aborted transactions are left out.
     pub is_committed: bool,
+    /// Whether a first batch of more than `bytes_max` is left out, unread.
+    pub must_fit: bool,
+}
+
+impl Fetch {
+    /// Returns a fetch of committed batches, and of at least one.
+    pub fn new(partition: u32, from: u64, bytes_max: usize) -> Self {
+        Self { partition, from, bytes_max, is_committed: true, must_fit: false }
+    }
 }
 
 /// The result of a consumer's fetch.
@@ -62,9 +77,7 @@ impl Shard {
         if !chunk.as_ref().map_or_else(|| plan.is_in_memory(), |chunk| chunk.is_read()) {
             return Ok(None);
         }
-        let read_ahead_from =
-            chunk.as_ref().filter(|chunk| buffers.enter(chunk, now)).map(|it| it.next_offset());
-        Ok(Some(Served { fetched: self.run_fetch(plan, chunk.as_deref())?, read_ahead_from }))
+        self.serve(plan, chunk.as_ref(), buffers, now).map(Some)
     }
 
     /// Fetches batches wherever they are.
@@ -88,15 +101,28 @@ impl Shard {
         if chunk.is_none() {
             plan.announce();
         }
-        let read_ahead_from =
-            chunk.as_ref().filter(|chunk| buffers.enter(chunk, now)).map(|it| it.next_offset());
-        Ok(Served { fetched: self.run_fetch(plan, chunk.as_deref())?, read_ahead_from })
+        self.serve(plan, chunk.as_ref(), buffers, now)
+    }
+
+    fn serve(
+        &self,
+        plan: Plan,
+        chunk: Option<&Arc<Chunk>>,
+        buffers: &ReadAhead,
+        now: Duration,
+    ) -> Result<Served, StorageError> {
+        let read_ahead_from = chunk.filter(|it| buffers.enter(it, now)).map(|it| it.next_offset());
+        let fetched = self.run_fetch(plan, chunk.map(Arc::as_ref))?;
+        if let Some(chunk) = chunk.filter(|it| fetched.next_offset >= it.next_offset()) {
+            buffers.leave(chunk);
+        }
+        Ok(Served { fetched, read_ahead_from })
     }
 
     /// Reads the batches from an offset on into a buffer, unless they are in memory. It waits for the disk, and leaves
     /// errors to the fetch that needs the batches.
     pub fn read_ahead(&self, partition: u32, from: u64, buffers: &ReadAhead, now: Duration) {
-        let fetch = Fetch { partition, from, bytes_max: CHUNK_BYTES, is_committed: false };
+        let fetch = Fetch { is_committed: false, ..Fetch::new(partition, from, CHUNK_BYTES) };
         let Ok(Planned::Frames(plan)) = self.plan_fetch(fetch) else { return };
         // A direct read would hold up the writer of an active segment: both lock its file.
         if plan.segment.is_sealed() {

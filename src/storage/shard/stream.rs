@@ -16,8 +16,7 @@ use prkdb_types::{
     batch::{Batch, HEADER_LEN},
 };
 
-use self::plan::Plan;
-pub(super) use self::plan::Planned;
+pub(super) use self::plan::{Plan, Planned};
 use super::{Fetch, Shard};
 use crate::{
     StorageError,
@@ -83,7 +82,7 @@ impl Shard {
         from: u64,
         bytes_max: usize,
     ) -> Result<Fetched, StorageError> {
-        self.fetch_view(Fetch { partition, from, bytes_max, is_committed: true })
+        self.fetch_view(Fetch::new(partition, from, bytes_max))
     }
 
     /// As [`Shard::fetch`], with the batches of open and aborted transactions.
@@ -96,7 +95,7 @@ impl Shard {
         from: u64,
         bytes_max: usize,
     ) -> Result<Fetched, StorageError> {
-        self.fetch_view(Fetch { partition, from, bytes_max, is_committed: false })
+        self.fetch_view(Fetch { is_committed: false, ..Fetch::new(partition, from, bytes_max) })
     }
 
     fn fetch_view(&self, fetch: Fetch) -> Result<Fetched, StorageError> {
@@ -111,7 +110,7 @@ impl Shard {
 
     /// Finds the frames of a fetch, and reads no segment.
     pub(super) fn plan_fetch(&self, fetch: Fetch) -> Result<Planned, StorageError> {
-        let Fetch { partition, from: asked, bytes_max, is_committed } = fetch;
+        let Fetch { partition, from: asked, bytes_max, is_committed, must_fit } = fetch;
         let nothing = |next_offset, bounds, aborted| {
             Ok(Planned::Nothing(Fetched { next_offset, bounds, aborted, ..Fetched::default() }))
         };
@@ -152,6 +151,9 @@ impl Shard {
             // Only cleaning removes records, so any other gap means that the index has lost frames.
             let reason = format!("the index of partition {partition} has lost offset {from}");
             return Err(StorageError::Discontinuous { index: from, reason });
+        }
+        if must_fit && frames.frames.iter().any(|it| u64::from(it.bytes) > bytes_max as u64) {
+            return nothing(asked, bounds, 0);
         }
         let segment = self.segment(&frames)?;
         let cached = self.cached(&segment, &frames.frames);

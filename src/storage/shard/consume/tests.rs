@@ -133,7 +133,7 @@ impl Rig {
         buffers: &ReadAhead,
         now: Duration,
     ) -> Result<(Fetched, bool), StorageError> {
-        let fetch = Fetch { partition, from, bytes_max: 700_000, is_committed: true };
+        let fetch = Fetch::new(partition, from, 700_000);
         let warm = self.shard.fetch_from_memory(fetch, buffers, now)?;
         let is_cold = warm.is_none();
         let served = warm.map_or_else(|| self.shard.fetch_from_disk(fetch, buffers, now), Ok)?;
@@ -161,7 +161,7 @@ impl Rig {
     }
 
     fn is_in_page_cache(&self, partition: u32, from: u64) -> bool {
-        let fetch = Fetch { partition, from, bytes_max: 1, is_committed: true };
+        let fetch = Fetch::new(partition, from, 1);
         self.shard.fetch_from_memory(fetch, &ReadAhead::new(0), NOW).unwrap().is_some()
     }
 }
@@ -235,6 +235,29 @@ fn a_buffer_is_reused_only_after_its_consumer_has_left_and_its_answers_are_sent(
     assert!(has_chunk(2, 0, 19));
     assert!(rig.consume(2, &buffers).0 == rig.expected(2));
     assert_eq!(buffers.bytes(), (BUFFER, BUFFER));
+}
+
+#[test]
+fn a_chunk_that_no_other_follows_gives_its_buffer_back_at_its_end() {
+    let rig = Rig::new(Arc::new(SimDisk::new()), Path::new("/"), [300_000, 300_000], 10);
+    let buffers = ReadAhead::new(BUFFER);
+    for partition in [1, 2] {
+        let (bytes, cold) = rig.consume(partition, &buffers);
+        assert!(bytes == rig.expected(partition));
+        assert_eq!(cold, 1, "partition {partition} has found no free buffer");
+    }
+}
+
+#[test]
+fn a_batch_that_does_not_fit_is_not_read() {
+    let rig = Rig::new(Arc::new(SimDisk::new()), Path::new("/"), [300_000, 8], 3);
+    let (size, buffers) = (rig.shard.fetch(1, 1, 1).unwrap().bytes, ReadAhead::new(0));
+    let within = |bytes_max| Fetch { must_fit: true, ..Fetch::new(1, 1, bytes_max) };
+    let served = rig.shard.fetch_from_memory(within(size - 1), &buffers, NOW).unwrap();
+    let fetched = served.expect("it needs no disk").fetched;
+    assert_eq!((fetched.bytes, fetched.next_offset), (0, 1));
+    let fetched = rig.shard.fetch_from_disk(within(size), &buffers, NOW).unwrap().fetched;
+    assert_eq!((fetched.bytes, fetched.next_offset), (size, 2));
 }
 
 #[test]
