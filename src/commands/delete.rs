@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use prkdb_client::{Client, ClientError, Delete, Scan};
+use prkdb_client::{Client, ClientError, Delete, Get, Scan};
 use prkdb_documents::{
     failure::{Failure, Result},
     keys,
@@ -50,8 +50,8 @@ pub struct Args {
     /// Delete all keys with this prefix; asks first
     #[arg(long, value_name = "PREFIX", allow_hyphen_values = true)]
     prefix: Option<OsString>,
-    /// Print the keys that --prefix would delete, and delete nothing
-    #[arg(long, requires = "prefix")]
+    /// Print the keys that would be deleted, and delete nothing
+    #[arg(long)]
     dry_run: bool,
     /// Fail with exit code 3 if a key has no value
     #[arg(long, conflicts_with = "prefix")]
@@ -76,7 +76,39 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
         return by_prefix(session, args, &input::key(prefix, encoding)?);
     }
     let keys = args.keys.iter().map(|key| input::key(key, encoding)).collect::<Result<_>>()?;
+    if args.dry_run {
+        return block_on_beside(session, async |session| {
+            Box::pin(preview(session, args, keys)).await
+        });
+    }
     block_on_beside(session, async |session| Box::pin(each(session, args, keys)).await)
+}
+
+/// Lists those of `keys` that exist, and fails where the deletion would fail.
+async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
+    let collection = args.collection.name(session);
+    let client = session.client().await?;
+    let mut rows = Vec::new();
+    let mut missing = Vec::new();
+    for key in keys {
+        let read = client.get(Get::new(collection.clone(), key.clone())).await;
+        let value = read.map_err(|error| session::failure(&error))?.value;
+        let version = value.as_ref().map(|value| value.version);
+        if let Some(expected) = args.if_version.filter(|expected| version != Some(*expected)) {
+            let message = format!("delete {}: its version is not {expected}", escape_bytes(&key));
+            return Err(Failure::of(ErrorCode::VersionMismatch, message).into());
+        }
+        match value {
+            Some(value) => rows.push(vec![
+                Cell::Bytes(key),
+                Cell::Number(value.version),
+                Cell::Number(u64::from(value.partition)),
+            ]),
+            None => missing.push(key),
+        }
+    }
+    session.output.list(LISTING, rows, &session.stderr)?;
+    require_existence(args, &missing)
 }
 
 async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
@@ -93,6 +125,10 @@ async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result 
         }
     }
     report(session, deleted, &missing)?;
+    require_existence(args, &missing)
+}
+
+fn require_existence(args: &Args, missing: &[Vec<u8>]) -> Result {
     if args.must_exist && !missing.is_empty() {
         let names: Vec<_> = missing.iter().map(|key| escape_bytes(key)).collect();
         let message = format!("key not found: {}", names.join(", "));
