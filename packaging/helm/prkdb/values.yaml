@@ -1,7 +1,7 @@
 # docs/guide/kubernetes.md explains these values.
 
 # An image that you have built from docker/Dockerfile. PrkDB publishes none.
-image: prkdb:0.1.5
+image: prkdb:0.1.6
 imagePullSecrets: []
 
 # Name of a Secret with the entry cluster.key, from `prkdb auth init`. Required.
