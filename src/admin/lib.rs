@@ -34,7 +34,7 @@ mod test_client;
 mod truncate;
 mod users;
 
-use std::{collections::BTreeSet, pin::Pin, time::Duration};
+use std::{collections::BTreeSet, pin::Pin};
 
 use futures_util::Stream;
 use prkdb_node::{
@@ -46,6 +46,7 @@ use prkdb_node::{
     outcome::Failure,
     security::{Action, Resource},
     service::limits_message,
+    timeouts::PeerTimeout,
 };
 use prkdb_proto::v1::{self, admin_server::Admin};
 use prkdb_types::ErrorCode;
@@ -94,11 +95,14 @@ fn observe<T>(
 }
 
 /// How long a description waits for the current catalogue, before it uses the one that this node has.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+const CATCH_UP_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// Returns whether the catalogue is current. A node without a leader still describes the collections that it knows.
 async fn catch_up_if_possible(node: &Node) -> bool {
-    matches!(tokio::time::timeout(CATCH_UP_TIME_MAX, node.catch_up_catalog()).await, Ok(Ok(())))
+    matches!(
+        tokio::time::timeout(node.timeouts().of(CATCH_UP_TIME_MAX), node.catch_up_catalog()).await,
+        Ok(Ok(()))
+    )
 }
 
 /// Largest number of partitions in one reply.

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use kafka_protocol::{messages::TopicName, protocol::StrBytes};
@@ -13,6 +12,7 @@ use prkdb_node::{
     outcome::Failure,
     router::Route,
     security::{Action, Resource},
+    timeouts::PeerTimeout,
 };
 use prkdb_types::{ErrorCode, command::PartitionPlace};
 use tokio::{sync::OnceCell, time::timeout};
@@ -24,7 +24,7 @@ use super::{
 };
 
 /// How long a request waits for the current catalogue.
-const CATALOG_TIME_MAX: Duration = Duration::from_secs(1);
+const CATALOG_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// The context of a handler.
 pub(super) struct Call {
@@ -55,7 +55,14 @@ impl Call {
     /// Waits, once for each request, until this node has the current catalogue. Returns whether it has.
     pub(super) async fn refresh_catalog(&self) -> bool {
         let refresh = async || {
-            matches!(timeout(CATALOG_TIME_MAX, self.node().catch_up_catalog()).await, Ok(Ok(())))
+            matches!(
+                timeout(
+                    self.node().timeouts().of(CATALOG_TIME_MAX),
+                    self.node().catch_up_catalog()
+                )
+                .await,
+                Ok(Ok(()))
+            )
         };
         *self.catalog_is_current.get_or_init(refresh).await
     }

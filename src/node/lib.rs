@@ -64,6 +64,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod threads;
+pub mod timeouts;
 pub mod transactions;
 mod wake;
 pub mod watch;

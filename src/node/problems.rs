@@ -19,6 +19,7 @@ use super::{
     condition::lacks_room,
     shards::{Cause, ShardHandle},
 };
+use crate::timeouts::PeerTimeout;
 
 /// `status` reports a disk with less free space than this.
 const DISK_LOW_PERCENT: u64 = 10;
@@ -27,7 +28,7 @@ const DISK_LOW_PERCENT: u64 = 10;
 const CLOCK_SKEW_MS: i64 = 1000;
 
 /// A follower that has not answered for this long counts as down.
-const DOWN_AFTER: Duration = Duration::from_secs(5);
+const DOWN_AFTER: PeerTimeout = PeerTimeout::from_secs(5);
 
 /// The reasons that only a client can find.
 pub(super) const FOUND_BY_CLIENTS: [&str; 2] = ["leader_unreachable", "kafka_missing"];
@@ -120,7 +121,7 @@ pub(super) fn followers(node: &Node) -> Vec<Follower> {
                     .silence
                     .or_else(|| Some(handle.group.led_since.load().as_ref()?.elapsed())),
                 is_down: !replica.is_getting_snapshot
-                    && replica.silence.is_none_or(|it| it > DOWN_AFTER),
+                    && replica.silence.is_none_or(|it| it > node.timeouts().of(DOWN_AFTER)),
             });
         }
     }

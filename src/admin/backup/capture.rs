@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use prkdb_node::{
     Best, Leader, Node, Survey, context::Context, forward::parts::PartReplies, groups,
-    outcome::Failure, shards::ShardHandle,
+    outcome::Failure, shards::ShardHandle, timeouts::PeerTimeout,
 };
 use prkdb_proto::v1::{
     self,
@@ -19,7 +19,7 @@ use super::{cut_short, next_message};
 use crate::{catch_up_if_possible, snapshots};
 
 /// How long a stale backup waits for a replica to catch up with its leader, before it looks for the newest one.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+const CATCH_UP_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// How long a backup waits until the entries after an old checkpoint are committed, and the pause between two checks.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -100,7 +100,7 @@ async fn one(
         (Some(survey), None) if !request.is_stale => survey.soundest(shard),
         (Some(survey), None) => survey.newest(shard),
         (Some(survey), Some(handle)) => {
-            match timeout(CATCH_UP_TIME_MAX, handle.read_barrier()).await {
+            match timeout(node.timeouts().of(CATCH_UP_TIME_MAX), handle.read_barrier()).await {
                 Ok(Ok(())) => Best::Here,
                 _ => survey.newest(shard),
             }

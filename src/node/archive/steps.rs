@@ -19,11 +19,12 @@ use crate::{
     forward::failure_of,
     outcome::Failure,
     raft::{hold::Cut, of_peer},
+    timeouts::PeerTimeout,
 };
 
 /// Time limits of the steps.
-const QUESTION_TIME_MAX: Duration = Duration::from_secs(1);
-const ASK_TIME_MAX: Duration = Duration::from_secs(5);
+const QUESTION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
+const ASK_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(180);
 /// Interval at which a caller checks that the node it waits for still leads.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -179,8 +180,8 @@ pub(super) async fn call<T: DeserializeOwned>(
     step: Step,
 ) -> Result<T, Failure> {
     let time_max = match step {
-        Step::Settings | Step::Marks | Step::Hold { .. } => QUESTION_TIME_MAX,
-        Step::Ask(_) => ASK_TIME_MAX,
+        Step::Settings | Step::Marks | Step::Hold { .. } => node.timeouts().of(QUESTION_TIME_MAX),
+        Step::Ask(_) => node.timeouts().of(ASK_TIME_MAX),
         Step::Upload(_) => UPLOAD_TIME_MAX,
     };
     let answered = async {

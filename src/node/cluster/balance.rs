@@ -23,10 +23,11 @@ use crate::{
     outcome::Failure,
     raft::Replica,
     shards::ShardHandle,
+    timeouts::PeerTimeout,
 };
 
 /// How long other leaders may take to hand their shards over, and the polling interval.
-const GATHER_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+const GATHER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 const GATHER_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// Returns the node that is to lead each shard. `homes` has those that do now, or that are preferred. The data shards are
@@ -198,7 +199,7 @@ impl Cluster<'_> {
     /// [`prkdb_types::ErrorCode::MemberRefused`] if one does not hand over.
     pub(super) async fn lead_all(self) -> Result<(), Failure> {
         self.node.check_leads(0)?;
-        let until = Instant::now() + GATHER_TIME_MAX;
+        let until = Instant::now() + self.node.timeouts().of(GATHER_TIME_MAX);
         for handle in self.node.shards().everywhere()? {
             while !handle.is_leading() {
                 if Instant::now() >= until {
@@ -225,7 +226,9 @@ impl Cluster<'_> {
         let asks =
             v1::HandOverRequest { to: Some(replica_address(self.node, shard, &leader)), node: to };
         let _asked = self
-            .call(&leader.address, GATHER_TIME_MAX, async |mut peer| peer.hand_over(asks).await)
+            .call(&leader.address, self.node.timeouts().of(GATHER_TIME_MAX), async |mut peer| {
+                peer.hand_over(asks).await
+            })
             .await;
     }
 }

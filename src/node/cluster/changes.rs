@@ -19,15 +19,17 @@ use super::{
     spare::Absence,
 };
 use crate::{
+    Node,
     outcome::Failure,
     raft::{CHANGE_TIME_MAX, Change, ChangeError, Replica},
     shards::ShardHandle,
+    timeouts::PeerTimeout,
 };
 
 /// How long a change waits for the one before it.
-const TURN_TIME_MAX: Duration = Duration::from_secs(5);
+const TURN_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 /// Time limit for an invited node to start following.
-const ADOPTION_TIME_MAX: Duration = Duration::from_secs(8);
+const ADOPTION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(8);
 /// Polling interval while waiting for that, or for a majority.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -38,6 +40,7 @@ pub(super) fn refused(message: String) -> Failure {
 /// Applies an operator's change, which no task repeats. So it waits for a leader that was elected a moment ago, and
 /// for replicas that are busy.
 async fn change_patiently(
+    node: &Node,
     handle: &ShardHandle,
     decide: impl Fn(&[Replica]) -> Option<Change>,
 ) -> Result<(), ChangeError> {
@@ -51,7 +54,7 @@ async fn change_patiently(
             sleep(POLL_INTERVAL).await;
         }
     };
-    let changed = timeout(CHANGE_TIME_MAX, changing).await;
+    let changed = timeout(node.timeouts().of(CHANGE_TIME_MAX), changing).await;
     changed.unwrap_or(Err(last))
 }
 
@@ -106,10 +109,12 @@ impl<'a> Cluster<'a> {
     pub(super) async fn take_turn(self) -> Result<MutexGuard<'a, ()>, Failure> {
         self.node.check_leads(0)?;
         // The leader's own membership changes also take the lock, but only briefly.
-        timeout(TURN_TIME_MAX, self.member_changes.lock()).await.map_err(|_| {
-            refused("another change of the nodes is in progress".to_owned())
-                .with_hint("prkdb member list")
-        })
+        timeout(self.node.timeouts().of(TURN_TIME_MAX), self.member_changes.lock()).await.map_err(
+            |_| {
+                refused("another change of the nodes is in progress".to_owned())
+                    .with_hint("prkdb member list")
+            },
+        )
     }
 
     /// As [`Cluster::take_turn`]. Unless this is a dry run, this node then leads all shards.
@@ -196,7 +201,8 @@ impl<'a> Cluster<'a> {
                 if node_of(self.node, &replica) != node_id {
                     continue;
                 }
-                let removed = change_patiently(&handle, |_| Some(Change::Remove(replica.id)));
+                let removed =
+                    change_patiently(self.node, &handle, |_| Some(Change::Remove(replica.id)));
                 removed.await.map_err(|reason| {
                     let number = handle.number;
                     let message =
@@ -300,7 +306,10 @@ impl<'a> Cluster<'a> {
     async fn call_in(self, address: &str, node_id: u64, is_standby: bool) -> Result<(), Failure> {
         let asks =
             v1::AdoptRequest { address: self.node.advertised().to_owned(), node_id, is_standby };
-        let asked = self.call(address, ADOPTION_TIME_MAX, async |mut peer| peer.adopt(asks).await);
+        let asked =
+            self.call(address, self.node.timeouts().of(ADOPTION_TIME_MAX), async |mut peer| {
+                peer.adopt(asks).await
+            });
         let why = asked.await.map_err(|reason| refused(format!("{address}: {reason}")))?.refused;
         if why.is_empty() { Ok(()) } else { Err(refused(format!("{address}: {why}"))) }
     }
@@ -312,7 +321,7 @@ impl<'a> Cluster<'a> {
             replicas.iter().any(|replica| replica.member.node_id == node_id)
         };
         while !self.node.shards().are_all(|handle| follows(handle.replicas())) {
-            if began.elapsed() > ADOPTION_TIME_MAX {
+            if began.elapsed() > self.node.timeouts().of(ADOPTION_TIME_MAX) {
                 let message =
                     format!("node {node_id} ({address}) was invited, and has not joined yet");
                 return Err(Failure::unknown(message).with_hint("prkdb member list"));
@@ -377,7 +386,8 @@ impl<'a> Cluster<'a> {
             return Ok(voters);
         }
         for handle in self.node.shards().everywhere()? {
-            let promoted = change_patiently(&handle, |replicas| for_promotion(replicas, node_id));
+            let promoted =
+                change_patiently(self.node, &handle, |replicas| for_promotion(replicas, node_id));
             promoted.await.map_err(|reason| {
                 let number = handle.number;
                 let message = format!("node {node_id} may not vote in shard {number}: {reason}");

@@ -12,12 +12,13 @@ use crate::{
     catalog::levels::LEVEL,
     fence::Channel,
     raft::{Member, Purpose},
+    timeouts::PeerTimeout,
 };
 
 /// The version of the messages between nodes.
 pub(super) const PROTOCOL: u32 = 1;
 /// Time limit of a peer's introduction.
-const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
+const INTRODUCTION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// Why a peer has not answered a call.
 #[derive(Debug, thiserror::Error)]
@@ -134,7 +135,9 @@ impl Cluster<'_> {
     pub(super) async fn introduce(self, address: &str) -> Result<v1::IntroduceReply, Unanswered> {
         let request = v1::IntroduceRequest { from: Some(self.introduction()) };
         let reply = self
-            .call(address, INTRODUCTION_TIME_MAX, async |mut peer| peer.introduce(request).await)
+            .call(address, self.node.timeouts().of(INTRODUCTION_TIME_MAX), async |mut peer| {
+                peer.introduce(request).await
+            })
             .await?;
         if let Some((peer, fence)) = reply.from.as_ref().zip(reply.fence.as_ref()) {
             self.node.fencing().offer(peer.cluster_id.clone(), fence.clone());

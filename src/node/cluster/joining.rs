@@ -23,15 +23,16 @@ use crate::{
     fatal::Fatal,
     outcome::Failure,
     tasks::{Next, Step, Task, Tasks},
+    timeouts::PeerTimeout,
 };
 
 /// Pause between requests for membership; below, between a member's checks.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_OF_MEMBERS: Duration = Duration::from_secs(2);
 /// How long the leader may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 /// Time limit for reaching the node of `--join`.
-const SEARCH_TIME_MAX: Duration = Duration::from_secs(10);
+const SEARCH_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(10);
 
 /// A cluster's invitation to a waiting node.
 #[derive(Clone, Debug)]
@@ -197,7 +198,10 @@ impl Cluster<'_> {
         address: &str,
         asks: v1::AdmitRequest,
     ) -> Result<v1::AdmitReply, String> {
-        let asked = self.call(address, ANSWER_TIME_MAX, async |mut peer| peer.admit(asks).await);
+        let asked =
+            self.call(address, self.node.timeouts().of(ANSWER_TIME_MAX), async |mut peer| {
+                peer.admit(asks).await
+            });
         asked.await.map_err(|reason| format!("{address}: {reason}"))
     }
 
@@ -292,7 +296,7 @@ pub(super) async fn find_cluster(
                 }
                 None => format!("{address} has no cluster yet"),
             },
-            Err(reason) if began.elapsed() > SEARCH_TIME_MAX => {
+            Err(reason) if began.elapsed() > node.timeouts().of(SEARCH_TIME_MAX) => {
                 let reason = format!("cannot reach {address} to join its cluster: {reason}");
                 let hint = "--join names the address of a running node".to_owned();
                 return Err(refuse(ErrorCode::Unreachable, reason, hint));

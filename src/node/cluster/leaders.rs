@@ -23,6 +23,7 @@ use crate::{
     raft::{Member, Replica},
     shards::ShardHandle,
     tasks::{Next, Step, Task, Tasks},
+    timeouts::PeerTimeout,
 };
 
 /// Interval at which the leaders are checked while one may have to change.
@@ -30,12 +31,12 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// A drained or damaged replica leads after this many consecutive checks without a leader.
 const CHECKS_WITHOUT_LEADER: u32 = 3;
 /// How long a stop waits for others to take over, and the polling interval.
-const LEAVING_TIME_MAX: Duration = Duration::from_secs(2);
+const LEAVING_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 const LEAVING_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause between handovers of a node with a full disk: the other disks may be full too.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(10);
 /// Time limit of a transfer that an operator requests, and the polling interval.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
+const TRANSFER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a transfer waits for a membership change.
@@ -139,7 +140,9 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
             Some(Wanted::Preferred(next)) => returns.give_back(node, &handle, next).await,
             // It may have become the leader of the metadata shard before it had a vote in this one.
             Some(Wanted::OfMetadata(next)) => {
-                let _late = timeout(TRANSFER_TIME_MAX, let_lead(node, &handle, next)).await;
+                let _late =
+                    timeout(node.timeouts().of(TRANSFER_TIME_MAX), let_lead(node, &handle, next))
+                        .await;
             }
         }
     }
@@ -208,7 +211,7 @@ pub(crate) async fn leave(node: &Node) {
             }
         }
     };
-    if timeout(LEAVING_TIME_MAX, leaving).await.is_err() {
+    if timeout(node.timeouts().of(LEAVING_TIME_MAX), leaving).await.is_err() {
         info!("leaderships are left to an election");
     }
 }
@@ -320,7 +323,7 @@ impl Cluster<'_> {
             let none = preferred.into_iter().map(|shard| PreferredLeader { shard, node: 0 });
             turn.prefer(none.collect()).await?;
         }
-        let until = Instant::now() + TRANSFER_TIME_MAX;
+        let until = Instant::now() + self.node.timeouts().of(TRANSFER_TIME_MAX);
         for handle in self.node.shards().everywhere()? {
             while node_id != self.node.node_id()
                 && self.node.leader_of_shard(handle.number) != Some(node_id)
@@ -343,7 +346,8 @@ impl Cluster<'_> {
     /// Checks that another node answers and is not drained. A leader stops serving when it hands over, so a handover that
     /// is declined leaves the shard without a leader until an election.
     async fn check_accepts(self, member: &Member) -> Result<(), Failure> {
-        let (id, until) = (member.node_id, Instant::now() + TRANSFER_TIME_MAX);
+        let (id, until) =
+            (member.node_id, Instant::now() + self.node.timeouts().of(TRANSFER_TIME_MAX));
         let cannot = |reason| refused(format!("node {id} cannot lead: {reason}"));
         loop {
             match self.ask_member(member).await {

@@ -30,6 +30,7 @@ use crate::{
     shards::{Cause, Finding, ShardHandle, files},
     tasks::{Next, Task, Tasks},
     threads::off_runtime,
+    timeouts::PeerTimeout,
 };
 
 /// Interval at which a repair asks for its next step.
@@ -37,7 +38,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The pause of a repair that is blocked.
 const BLOCKED_PAUSE: Duration = Duration::from_millis(500);
 /// A repair that finds no leader for this long waits for more than an election.
-const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(10);
+const LEADERLESS_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(10);
 /// The remedy if two processes run as one node.
 const TWIN_HINT: &str = "stop one of the two";
 
@@ -167,7 +168,7 @@ async fn step(
             // The old replica goes on, so this must not end the node.
             Err(error) => {
                 cluster.repairs.block(shard, Some(format!("cannot start a new replica: {error}")));
-                return Ok(STEP_TIME_MAX);
+                return Ok(node.timeouts().of(STEP_TIME_MAX));
             }
         },
         (State::Done, Some(new)) => finish(node, &new).await?,
@@ -218,7 +219,9 @@ impl Cluster<'_> {
 
     /// Blocks a repair that has found no leader since a time, if that is long ago.
     fn note_no_leader(self, shard: u32, since: Instant) {
-        if since.elapsed() >= LEADERLESS_TIME_MAX && self.repairs.of(shard).is_some() {
+        if since.elapsed() >= self.node.timeouts().of(LEADERLESS_TIME_MAX)
+            && self.repairs.of(shard).is_some()
+        {
             let obstacle = "no node leads the shard. Start the nodes that are down; if most of its disks are lost: \
                             prkdb recover --dry-run";
             self.repairs.block(shard, Some(obstacle.to_owned()));
@@ -400,16 +403,16 @@ impl Cluster<'_> {
             let hands_over = own.group.replica() != new && self.fitter_voter(&own).is_some();
             return if hands_over { None } else { Some(self.answer_replace(request).await) };
         }
-        let request = &request;
+        let (request, step_time_max) = (&request, self.node.timeouts().of(STEP_TIME_MAX));
         let ask = |address: String| async move {
             let call = async |mut peer: PeerClient<_>| peer.replace(request.clone()).await;
-            self.call(&address, STEP_TIME_MAX * 2, call).await.ok()
+            self.call(&address, step_time_max * 2, call).await.ok()
         };
         // A leader that has reported is the only one to ask.
         let reported = self.reported_leader(shard).map(|leader| vec![leader.address]);
         let mut addresses = reported.unwrap_or_else(|| self.others());
         let mut asked: FuturesUnordered<_> = addresses.iter().cloned().map(ask).collect();
-        let mut until = Instant::now() + STEP_TIME_MAX * 2;
+        let mut until = Instant::now() + step_time_max * 2;
         // This node may be elected meanwhile, and no other may be left to answer.
         while Instant::now() < until && !self.node.shards().both(shard).any(|it| it.leads_group()) {
             let reply = match timeout(PAUSE, asked.next()).await {
@@ -422,7 +425,7 @@ impl Cluster<'_> {
             }
             if reply.leader.is_empty() {
                 // An election may be under way: a node that is frozen must not hold up the next round.
-                until = until.min(Instant::now() + STEP_TIME_MAX / 4);
+                until = until.min(Instant::now() + step_time_max / 4);
             } else if !addresses.contains(&reply.leader) {
                 addresses.push(reply.leader.clone());
                 asked.push(ask(reply.leader));

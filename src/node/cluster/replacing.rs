@@ -2,8 +2,6 @@
 
 mod soundness;
 
-use std::time::Duration;
-
 use prkdb_proto::v1::{self, replace_reply::State};
 use tokio::time::timeout;
 use tracing::{debug, info};
@@ -15,10 +13,11 @@ use crate::{
     catalog::levels::LEVEL_OF_REPAIRS,
     raft::{CHANGE_TIME_MAX, Change, Member, Replacement, Replica},
     shards::ShardHandle,
+    timeouts::PeerTimeout,
 };
 
 /// How long the leader may take for one step, with its checks.
-pub(super) const STEP_TIME_MAX: Duration = CHANGE_TIME_MAX;
+pub(super) const STEP_TIME_MAX: PeerTimeout = CHANGE_TIME_MAX;
 
 fn reply(state: State, reason: String) -> v1::ReplaceReply {
     v1::ReplaceReply { state: state.into(), reason, ..v1::ReplaceReply::default() }
@@ -36,8 +35,11 @@ impl Cluster<'_> {
             return v1::ReplaceReply { leader: leader.unwrap_or_default(), ..Default::default() };
         };
         if asks.asks_if_removed && asks.replica != 0 {
-            let checked =
-                timeout(STEP_TIME_MAX, self.check_others_sound(&handle, &from, asks.replica)).await;
+            let checked = timeout(
+                self.node.timeouts().of(STEP_TIME_MAX),
+                self.check_others_sound(&handle, &from, asks.replica),
+            )
+            .await;
             return match checked.unwrap_or_else(|_| Err("no majority answered".to_owned())) {
                 Ok(()) => reply(State::Removed, String::new()),
                 Err(reason) => reply(State::Blocked, reason),
@@ -47,7 +49,11 @@ impl Cluster<'_> {
         let has_old = handle.group.replicas().iter().any(is_own);
         if self.node.shards().has_row(asks.shard) && (asks.asks_if_removed || !has_old) {
             let new = Some((asks.replica, member_of(&from))).filter(|_| !asks.asks_if_removed);
-            let step = timeout(STEP_TIME_MAX, self.take_in(&handle, from.node_id, new)).await;
+            let step = timeout(
+                self.node.timeouts().of(STEP_TIME_MAX),
+                self.take_in(&handle, from.node_id, new),
+            )
+            .await;
             return step.ok().and_then(Result::ok).unwrap_or_default();
         }
         if asks.asks_if_removed {
@@ -112,7 +118,9 @@ impl Cluster<'_> {
             return reply(State::Blocked, reason.to_owned());
         }
         // An operator's change comes first.
-        let Ok(_turn) = timeout(STEP_TIME_MAX / 10, self.member_changes.lock()).await else {
+        let Ok(_turn) =
+            timeout(self.node.timeouts().of(STEP_TIME_MAX) / 10, self.member_changes.lock()).await
+        else {
             return reply(State::Underway, String::new());
         };
         match handle.group.replace(from.node_id, (new, member_of(from))).await {

@@ -11,12 +11,12 @@ use prkdb_storage::bug::bug;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, Survey, changes::refused, survey::has_log};
-use crate::outcome::Failure;
+use crate::{outcome::Failure, timeouts::PeerTimeout};
 
 /// A voter that lacks more committed entries than this would hold up the writes of its shard.
 const BEHIND_ENTRIES_MAX: u64 = 1000;
 /// How long a voter that is not known to be down may take to answer, and the pause between two questions.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// How a node is going to be missing.
@@ -143,7 +143,7 @@ impl Cluster<'_> {
 
     /// Refuses if some shard would have no majority without a node.
     pub(super) async fn check_spare(self, node: u64, absence: Absence) -> Result<(), Failure> {
-        let until = Instant::now() + ANSWER_TIME_MAX;
+        let until = Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX);
         loop {
             let survey = self.survey().await;
             let asked =

@@ -1,6 +1,6 @@
 //! Finds the best replica of each shard among the nodes that answer. It needs no leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use prkdb_proto::v1::{self, peer_client::PeerClient};
@@ -8,10 +8,11 @@ use prkdb_proto::v1::{self, peer_client::PeerClient};
 use super::Cluster;
 use crate::{
     Leader, catalog::levels::LEVEL_OF_LOG_ENDS, forward::replica_address, outcome::Failure,
+    timeouts::PeerTimeout,
 };
 
 /// How long a node may take to prove that it leads.
-const PROOF_TIME_MAX: Duration = Duration::from_secs(1);
+const PROOF_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// What this node and the others that answer have just said about their replicas.
 #[derive(Debug)]
@@ -79,7 +80,7 @@ impl Survey<'_> {
             let holder = cluster.holder(other, shard)?;
             let asks = v1::ReadIndexRequest { to: Some(replica_address(node, shard, &holder)) };
             let call = async |mut peer: PeerClient<_>| peer.read_index(asks).await;
-            cluster.call(&holder.address, PROOF_TIME_MAX, call).await.ok()?;
+            cluster.call(&holder.address, node.timeouts().of(PROOF_TIME_MAX), call).await.ok()?;
             Some(holder.redirect(shard))
         });
         join_all(asked).await.into_iter().flatten().next()

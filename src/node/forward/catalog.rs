@@ -1,7 +1,5 @@
 //! Changes of collections and of the metadata shard that another node decides.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use prkdb_proto::v1::{self, collections_client::CollectionsClient};
 use prkdb_types::ErrorCode;
@@ -9,12 +7,15 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Response};
 
 use super::{answer, connect, mark, replica_address};
-use crate::{Node, context::Context, outcome::Failure, placement::Leader, raft::of_peer};
+use crate::{
+    Node, context::Context, outcome::Failure, placement::Leader, raft::of_peer,
+    timeouts::PeerTimeout,
+};
 
 /// How long the leader of a data shard may take to write commands.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(10);
+const COMMAND_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(10);
 /// How long the leader of the metadata shard may take to write a definition, and the commands for it.
-const DEFINITION_TIME_MAX: Duration = Duration::from_secs(15);
+const DEFINITION_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(15);
 
 /// Lets the leader of a data shard write commands.
 pub(crate) async fn commands(
@@ -25,7 +26,7 @@ pub(crate) async fn commands(
 ) -> Result<(), Failure> {
     let request = v1::CommandRequest { to: Some(replica_address(node, shard, leader)), commands };
     let mut client = of_peer(connect(node, leader)?);
-    answer(leader, COMMAND_TIME_MAX, client.command(request)).await.map(drop)
+    answer(leader, node.timeouts().of(COMMAND_TIME_MAX), client.command(request)).await.map(drop)
 }
 
 /// Lets the leader of a data shard take one step of a split or a move.
@@ -38,7 +39,8 @@ pub(crate) async fn reshape(
     let to = Some(replica_address(node, shard, leader));
     let request = v1::ReshapeRequest { to, partition, step: Some(step) };
     let mut client = of_peer(connect(node, leader)?);
-    let mut reply = answer(leader, DEFINITION_TIME_MAX, client.reshape(request)).await?;
+    let mut reply =
+        answer(leader, node.timeouts().of(DEFINITION_TIME_MAX), client.reshape(request)).await?;
     let Some(error) = reply.error.take() else { return Ok(reply) };
     let code = ErrorCode::from_name(&error.code).unwrap_or(ErrorCode::Internal);
     Err(Failure::new(code, error.message).with_hint(error.hint))
@@ -53,7 +55,7 @@ pub(crate) async fn definition(
     let mut client = of_peer(connect(node, leader)?);
     let reply = answer(
         leader,
-        DEFINITION_TIME_MAX,
+        node.timeouts().of(DEFINITION_TIME_MAX),
         client.define(super::in_cluster(node.cluster_id(), Request::new(request))),
     )
     .await?;
@@ -82,7 +84,7 @@ pub(crate) async fn repeat(
             reply => reply,
         }
     };
-    answer(leader, COMMAND_TIME_MAX, noted).await.map(drop)
+    answer(leader, node.timeouts().of(COMMAND_TIME_MAX), noted).await.map(drop)
 }
 
 /// Lets the leader of a shard truncate one of its partitions, in the name of the caller.

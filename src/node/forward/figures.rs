@@ -6,7 +6,6 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use futures_util::future::join_all;
@@ -24,10 +23,11 @@ use crate::{
     raft::of_peer,
     read::{Position, Resolved, resolve},
     shards::ShardHandle,
+    timeouts::PeerTimeout,
 };
 
 /// How long another node may take to answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 /// One request reads at most about so many bytes to count the records of compacted partitions.
 pub(crate) const COUNTED_BYTES_MAX: usize = 64 << 20;
 /// Steps in which one request measures the stored bytes of a partition. The next request goes on from there.
@@ -155,8 +155,12 @@ pub(crate) async fn ask(
 ) -> Result<Vec<Item>, Failure> {
     let asks = FiguresRequest { cluster_id: node.cluster_id().to_vec().into(), ..asks };
     let mut client = of_peer(connect(node, holder)?);
-    let reply =
-        answer_by(Instant::now() + ANSWER_TIME_MAX, holder, client.figures(asks.clone())).await?;
+    let reply = answer_by(
+        Instant::now() + node.timeouts().of(ANSWER_TIME_MAX),
+        holder,
+        client.figures(asks.clone()),
+    )
+    .await?;
     if reply.items.len() != asks.items.len() {
         let (id, got, wanted) = (holder.node_id, reply.items.len(), asks.items.len());
         let message = format!("node {id} sent the figures of {got} partitions instead of {wanted}");

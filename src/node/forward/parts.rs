@@ -1,7 +1,7 @@
 //! Reads of shards that this node lacks. It asks a node that has one for that shard's *part* of the answer, by the same call
 //! and in the name of the same caller. A part is never passed on again.
 
-use std::{pin::Pin, time::Duration};
+use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _};
 use prkdb_proto::v1::{self, admin_client::AdminClient, groups_client::GroupsClient};
@@ -17,12 +17,13 @@ use crate::{
     outcome::{Failure, of_a_read, to_status},
     placement::Leader,
     router::Route,
+    timeouts::PeerTimeout,
 };
 
 /// The header of a call for one shard's part.
 const HEADER: &str = "prkdb-part";
 /// How long another node may take to begin its answer. The client then tries again, and finds the next leader.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 
 /// The replies of another node.
 pub type PartReplies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -104,7 +105,12 @@ impl Context {
         call: impl AsyncFnOnce(Channel, Request<Q>) -> Result<Response<R>, Status>,
     ) -> Result<R, Failure> {
         let call = call(connect(&self.node, holder)?, self.part_request(part, message));
-        answer_by(self.deadline.min(Instant::now() + ANSWER_TIME_MAX), holder, call).await
+        answer_by(
+            self.deadline.min(Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX)),
+            holder,
+            call,
+        )
+        .await
     }
 
     /// Asks another node for a part that is a stream.
@@ -114,7 +120,7 @@ impl Context {
         message: Q,
         call: impl AsyncFnOnce(Channel, Request<Q>) -> Result<Response<Streaming<R>>, Status>,
     ) -> Result<PartReplies<R>, Failure> {
-        let deadline = self.deadline.min(Instant::now() + ANSWER_TIME_MAX);
+        let deadline = self.deadline.min(Instant::now() + self.node.timeouts().of(ANSWER_TIME_MAX));
         self.open_part_by(deadline, (holder, part), message, call).await
     }
 

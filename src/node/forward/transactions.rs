@@ -15,10 +15,11 @@ use crate::{
     fence::Channel,
     outcome::{Failure, of_a_read, to_status},
     placement::Leader,
+    timeouts::PeerTimeout,
 };
 
 /// How long a leader may take to end a Kafka transaction. The request is then repeated, perhaps at the next leader.
-const END_TIME_MAX: Duration = Duration::from_secs(3);
+const END_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
 
 /// The nodes that keep snapshots for this node's clients.
 #[derive(Debug)]
@@ -71,7 +72,7 @@ pub(crate) async fn end(
     let request =
         v1::CommandRequest { to: Some(super::replica_address(node, shard, leader)), commands };
     let mut client = crate::raft::of_peer(connect(node, leader)?);
-    super::answer(leader, END_TIME_MAX, client.command(request)).await.map(drop)
+    super::answer(leader, node.timeouts().of(END_TIME_MAX), client.command(request)).await.map(drop)
 }
 
 /// Returns the leader's own answer, or the failure to get one.

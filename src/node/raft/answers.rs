@@ -13,14 +13,15 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::{connections::PeerConnections, messages, network::unreachable, types::TypeConfig};
+use crate::timeouts::{PeerTimeout, Timeouts};
 
 /// A stream of entries restarts without an answer for this time, plus the transfer time on a slow
 /// link. openraft would allow only one heartbeat, whatever the size of the entries.
-pub(super) const APPEND_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const APPEND_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 /// The slowest supported link to a replica, in bytes per millisecond.
 const LINE_BYTES_PER_MS: u64 = 100;
 /// Grace period for a node's stream of entries after its control connection timed out.
-const SILENCE_TIME_MAX: Duration = Duration::from_secs(2);
+const SILENCE_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 /// Interval of checks whether an answer is overdue.
 const APPEND_LOOKS: Duration = Duration::from_millis(250);
 
@@ -52,12 +53,12 @@ impl Unanswered {
     }
 
     /// Returns whether the next answer should have come. `silent_at`: when the node did not answer on another connection.
-    fn is_overdue(&self, silent_at: Option<Instant>) -> bool {
+    fn is_overdue(&self, silent_at: Option<Instant>, timeouts: &Timeouts) -> bool {
         let waiting = lock(&self.0);
         let Some((sent, bytes)) = waiting.requests.front() else { return false };
         let since = waiting.answered.max(*sent);
-        let limit = APPEND_TIME_MAX + Duration::from_millis(bytes / LINE_BYTES_PER_MS);
-        let is_lost = |at: Instant| since < at && at.elapsed() > SILENCE_TIME_MAX;
+        let limit = timeouts.of(APPEND_TIME_MAX) + Duration::from_millis(bytes / LINE_BYTES_PER_MS);
+        let is_lost = |at: Instant| since < at && at.elapsed() > timeouts.of(SILENCE_TIME_MAX);
         since.elapsed() > limit || silent_at.is_some_and(is_lost)
     }
 }
@@ -78,7 +79,7 @@ impl Answers {
             let silent_at = self.connections.silent_at(&self.address);
             match tokio::time::timeout(APPEND_LOOKS, self.replies.message()).await {
                 Ok(reply) => break reply,
-                Err(_) if self.unanswered.is_overdue(silent_at) => {
+                Err(_) if self.unanswered.is_overdue(silent_at, &self.connections.timeouts) => {
                     self.connections.give_up(&self.address);
                     return Some(Err(unreachable(format!("{}: no answer", self.address)).into()));
                 }
@@ -101,18 +102,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_entry_gets_the_time_that_a_slow_line_takes() {
-        let unanswered = Unanswered::new();
+        let (unanswered, timeouts) = (Unanswered::new(), Timeouts::default());
         unanswered.sent(1_000_000);
         unanswered.sent(10);
         tokio::time::advance(Duration::from_secs(14)).await;
-        assert!(!unanswered.is_overdue(None), "the line has taken no more than 10 s for it");
+        assert!(
+            !unanswered.is_overdue(None, &timeouts),
+            "the line has taken no more than 10 s for it"
+        );
         // The second one was after it: its time begins with the answer to the first.
         unanswered.answered();
-        tokio::time::advance(APPEND_TIME_MAX).await;
-        assert!(!unanswered.is_overdue(None));
+        tokio::time::advance(timeouts.of(APPEND_TIME_MAX)).await;
+        assert!(!unanswered.is_overdue(None, &timeouts));
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(unanswered.is_overdue(None));
+        assert!(unanswered.is_overdue(None, &timeouts));
         unanswered.answered();
-        assert!(!unanswered.is_overdue(None), "nothing is awaited");
+        assert!(!unanswered.is_overdue(None, &timeouts), "nothing is awaited");
     }
 }

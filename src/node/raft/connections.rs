@@ -25,10 +25,11 @@ use crate::{
     config::{CONNECTION_STREAMS_MAX, WINDOW_BYTES},
     fence::{Channel, Fencing},
     peers::Peers,
+    timeouts::{PeerTimeout, Timeouts},
 };
 
 /// Time limit for connecting.
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 /// Interval of keep-alive pings, and their time limit.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// Largest message between nodes: an entry and what it is wrapped in, and entries of a mebibyte at once.
@@ -72,6 +73,7 @@ pub(crate) struct PeerConnections {
     /// Decides which nodes may talk to this one.
     pub(crate) fencing: Arc<Fencing>,
     pub(crate) peers: Peers,
+    pub(crate) timeouts: Timeouts,
     channels: Mutex<BTreeMap<(String, Purpose), Channel>>,
     /// Counts forwarded requests.
     requests: AtomicU8,
@@ -120,7 +122,7 @@ impl PeerConnections {
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?
             .initial_connection_window_size(connection_window)
             .initial_stream_window_size(stream_window)
-            .connect_timeout(CONNECT_TIME_MAX)
+            .connect_timeout(self.timeouts.of(CONNECT_TIME_MAX))
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true);

@@ -1,6 +1,6 @@
 //! Begins the split or the move of a partition.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prkdb_proto::v1::reshape_request::{Measure, Step};
@@ -16,10 +16,11 @@ use crate::{
     Node,
     catalog::{Turn, check_split_key, next_partition, refused, shards, to_the_end},
     outcome::{Failure, Outcome},
+    timeouts::PeerTimeout,
 };
 
 /// How long a stored split or move waits for its shards to learn of it. After that the mover tells them.
-const UPDATE_TIME_MAX: Duration = Duration::from_secs(2);
+const UPDATE_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 
 /// Returns the next version of a collection's row, and one of its partitions.
 fn next_row(
@@ -89,7 +90,7 @@ pub async fn split_partition(
         }
         row.begin_split(place, at, next_partition(&node)?, node.clock().wall_ms());
         turn.write_row(&row, None).await?;
-        let _or_later = timeout(UPDATE_TIME_MAX, shards::update_one(&node, &row, place.shard)).await;
+        let _or_later = timeout(node.timeouts().of(UPDATE_TIME_MAX), shards::update_one(&node, &row, place.shard)).await;
         Ok(row)
     })
     .await
@@ -130,8 +131,11 @@ pub async fn move_partition(
             begin_move(&node, &mut row, place, to_shard).await?;
         }
         turn.write_row(&row, None).await?;
-        let _or_later =
-            timeout(UPDATE_TIME_MAX, shards::update_one(&node, &row, place.shard)).await;
+        let _or_later = timeout(
+            node.timeouts().of(UPDATE_TIME_MAX),
+            shards::update_one(&node, &row, place.shard),
+        )
+        .await;
         Ok((row, true))
     })
     .await

@@ -1,6 +1,6 @@
 //! Authentication: from a credential to a principal, for every protocol.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
 use prkdb_tls::{Holder, Token};
 use prkdb_types::ErrorCode;
@@ -10,10 +10,10 @@ use super::{
     Action, Caller, Credential, Login, Origin, Policy as _, Principal, Proof, Resource, Users,
     keys::Keys, rights::unknown_token, unauthenticated,
 };
-use crate::{Node, core::Phase, limits::names, outcome::Failure};
+use crate::{Node, core::Phase, limits::names, outcome::Failure, timeouts::PeerTimeout};
 
 /// How long a new connection waits for the newest users. Without a leader, those of this replica count.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_millis(250);
+const CATCH_UP_TIME_MAX: PeerTimeout = PeerTimeout::from_millis(250);
 
 impl Users {
     /// Identifies a caller. On a node without a cluster key, every caller is anonymous.
@@ -116,7 +116,10 @@ pub(super) async fn catch_up(node: &Node) -> Result<(), Failure> {
     }
     let late =
         |_| Failure::new(ErrorCode::NoLeader, "no leader answers, so new tokens are not known");
-    timeout(CATCH_UP_TIME_MAX, Box::pin(Users::latest(node))).await.map_err(late)?.map(drop)
+    timeout(node.timeouts().of(CATCH_UP_TIME_MAX), Box::pin(Users::latest(node)))
+        .await
+        .map_err(late)?
+        .map(drop)
 }
 
 fn by_token(node: &Node, keys: &Keys, token: &Token) -> Option<Login> {

@@ -64,6 +64,7 @@ pub(crate) async fn start(
         let measure = move || sync_time::election_timeout(configured, &place, &owner);
         off_runtime("sync", measure).await?
     };
+    node.timeouts().follow(election_timeout.1);
     let host = Host {
         directory: Arc::clone(directory),
         consensus: consensus.clone(),

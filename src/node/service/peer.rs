@@ -1,6 +1,6 @@
 //! The service `Peer`: requests between nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use prkdb_proto::v1::{self, peer_server::Peer};
@@ -23,10 +23,11 @@ use crate::{
     raft::Group,
     repeats::{self, Attempt},
     security::{Action, Principal, Resource},
+    timeouts::PeerTimeout,
 };
 
 /// How long a change of the catalogue may take that another node asks for.
-const COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
+const COMMAND_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(5);
 
 /// The service `Peer`.
 #[derive(Clone, Debug)]
@@ -291,8 +292,12 @@ impl Peer for PeerService {
         self.admit(&request)?;
         let attempt = Attempt::from_message(request.get_ref())
             .ok_or_else(|| Status::invalid_argument("the id of a request has 16 bytes"))?;
-        let noted =
-            repeats::note(&self.admission.node, attempt, Instant::now() + COMMAND_TIME_MAX).await;
+        let noted = repeats::note(
+            &self.admission.node,
+            attempt,
+            Instant::now() + self.admission.node.timeouts().of(COMMAND_TIME_MAX),
+        )
+        .await;
         noted.map(|()| Response::new(v1::NoteRepeatReply {})).map_err(|failure| to_status(&failure))
     }
 
@@ -310,7 +315,15 @@ impl Peer for PeerService {
                 Some(TransactionRecord::End(end)) => {
                     crate::transactions::end_here(node, shard, end).await
                 }
-                _ => write_commands(node, shard, commands, Instant::now() + COMMAND_TIME_MAX).await,
+                _ => {
+                    write_commands(
+                        node,
+                        shard,
+                        commands,
+                        Instant::now() + self.admission.node.timeouts().of(COMMAND_TIME_MAX),
+                    )
+                    .await
+                }
             };
         written.map_err(|failure: Failure| to_status(&failure))?;
         Ok(Response::new(v1::CommandReply {}))

@@ -27,12 +27,13 @@ use crate::{
     outcome::Failure,
     proposer::queue::QueueSender,
     raft::{Group, Leadership, Replica},
+    timeouts::PeerTimeout,
     wake::Wake,
 };
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long readers wait at a node that knows no leader.
-const LEADERLESS_MAX: Duration = Duration::from_secs(2);
+const LEADERLESS_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 
 /// A shard of this node.
 #[derive(Debug)]
@@ -153,12 +154,13 @@ impl ShardHandle {
             if vanished.is_none() {
                 last_there = Instant::now();
             }
-            let vanished = vanished.filter(|_| last_there.elapsed() > LEADERLESS_MAX);
+            let vanished =
+                vanished.filter(|_| last_there.elapsed() > node.timeouts().of(LEADERLESS_MAX));
             self.vanished_leader.store(vanished.unwrap_or(0), Ordering::Relaxed);
             if node.leader_of_shard(self.number).is_some() {
                 last_seen = Instant::now();
             }
-            let is_leaderless = last_seen.elapsed() > LEADERLESS_MAX;
+            let is_leaderless = last_seen.elapsed() > node.timeouts().of(LEADERLESS_MAX);
             if !self.is_leaderless.swap(is_leaderless, Ordering::Relaxed) && is_leaderless {
                 self.append_notifier().changed();
             }

@@ -23,14 +23,14 @@ use super::{
     pace::{PAUSE_MAX, Pace},
     source::{READ_BYTES, Source, event},
 };
-use crate::{append_notifier::Subscriber, outcome::Failure};
+use crate::{append_notifier::Subscriber, outcome::Failure, timeouts::PeerTimeout};
 
 /// Events that wait for one watcher (`watch-inbox-bytes`).
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// How often the hub confirms that this node is up to date, and watchers report progress.
 pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Watches end if this node reaches no majority for this long, so that their clients try another node.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(3);
+const UNCONFIRMED_MAX: PeerTimeout = PeerTimeout::from_secs(3);
 /// An empty inbox makes room for this many events at its first one.
 const INBOX_EVENTS_FIRST: usize = 16;
 
@@ -272,7 +272,7 @@ async fn confirm(source: &Source, state: &Mutex<State>) {
                 let mut state = lock(state);
                 (state.confirmed, state.failure) = (Some(Arc::new(confirmed)), None);
             }
-            Err(failure) if last.elapsed() >= UNCONFIRMED_MAX => {
+            Err(failure) if last.elapsed() >= source.timeouts().of(UNCONFIRMED_MAX) => {
                 lock(state).failure = Some(failure);
             }
             Err(_) => {}

@@ -21,7 +21,10 @@ use prkdb_types::{
 };
 
 use super::{Event, EventKind, Token};
-use crate::{Node, cold::ColdReads, outcome::Failure, router::Route, scrub, shards::ShardHandle};
+use crate::{
+    Node, cold::ColdReads, outcome::Failure, router::Route, scrub, shards::ShardHandle,
+    timeouts::Timeouts,
+};
 
 /// One read decodes about this many bytes.
 pub(super) const READ_BYTES: usize = 256 << 10;
@@ -61,6 +64,10 @@ impl Source {
         let only = shard.map(|shard| part_of(&route, shard, start));
         let (metadata, cold_reads) = (node.shard(0)?, Arc::clone(node.cold_reads()));
         Ok(Self { route, shards, only, start: start.cloned(), metadata, cold_reads })
+    }
+
+    pub(super) fn timeouts(&self) -> &Timeouts {
+        self.metadata.group.timeouts()
     }
 
     pub(super) fn watches(&self, number: u32) -> bool {

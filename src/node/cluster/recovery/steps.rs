@@ -1,6 +1,6 @@
 //! The steps of a recovery, as the node takes them that they concern. Each can be repeated, and can arrive late.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
@@ -25,11 +25,12 @@ use crate::{
     outcome::Failure,
     raft::{Change, Member, Purpose},
     shards::{Cause, Finding, ShardHandle},
+    timeouts::PeerTimeout,
 };
 
 /// How long a node may take to say what it has, and to take any other step.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(3);
-const STEP_TIME_MAX: Duration = Duration::from_secs(30);
+const LOOK_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(3);
+const STEP_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(30);
 /// Number of keys that one entry disowns at most.
 const KEYS_AT_ONCE: usize = 8192;
 
@@ -43,8 +44,11 @@ pub(super) async fn ask(
     (fence, shard): (u64, u32),
     step: Step,
 ) -> Result<Reply, Failure> {
-    let limit =
-        if matches!(step, Step::Look(_) | Step::Probe(_)) { LOOK_TIME_MAX } else { STEP_TIME_MAX };
+    let limit = if matches!(step, Step::Look(_) | Step::Probe(_)) {
+        node.timeouts().of(LOOK_TIME_MAX)
+    } else {
+        node.timeouts().of(STEP_TIME_MAX)
+    };
     let request =
         Request { cluster_id: node.cluster_id().to_vec().into(), fence, shard, step: Some(step) };
     let address = node.connections().address(member);
@@ -230,7 +234,7 @@ async fn tidy(node: &Node, shard: u32, Tidy { lost, promoted }: &Tidy) -> Result
         }
         Ok(())
     };
-    timeout(LOOK_TIME_MAX, changing)
+    timeout(node.timeouts().of(LOOK_TIME_MAX), changing)
         .await
         .unwrap_or_else(|_| Err(format!("no majority of shard {shard} answers")))
 }

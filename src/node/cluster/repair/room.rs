@@ -148,7 +148,7 @@ pub(super) async fn make(
             {
                 warn!(shard, %error, "cannot start the old replica again");
             }
-            return blocked(&stays(why), STEP_TIME_MAX);
+            return blocked(&stays(why), node.timeouts().of(STEP_TIME_MAX));
         }
     }
     warn!(

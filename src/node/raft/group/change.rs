@@ -3,10 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::ChangeMembers;
 use tokio::{
@@ -16,10 +13,13 @@ use tokio::{
 use tracing::info;
 
 use super::{Group, Leadership, Replica};
-use crate::raft::membership::{Member, passes_vote_to_another_node};
+use crate::{
+    raft::membership::{Member, passes_vote_to_another_node},
+    timeouts::PeerTimeout,
+};
 
 /// The time limit of a guard, from the wait for it to its last change: a majority must answer.
-pub(crate) const CHANGE_TIME_MAX: Duration = Duration::from_secs(10);
+pub(crate) const CHANGE_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(10);
 
 /// A change of the members of a shard. The numbers are ids of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,7 +145,7 @@ impl Group {
     /// Returns the right to change the members, once a majority has confirmed that this replica leads and the last change
     /// is finished.
     pub(crate) async fn begin_change(&self) -> Result<Changing<'_>, ChangeError> {
-        let deadline = Instant::now() + CHANGE_TIME_MAX;
+        let deadline = Instant::now() + self.timeouts().of(CHANGE_TIME_MAX);
         let alone = timeout_at(deadline, self.changing.lock()).await;
         let alone = alone.map_err(|_| ChangeError::TimedOut)?;
         let term = match self.leadership() {
@@ -176,7 +176,7 @@ impl Group {
     /// Finishes a change of voters that was begun by a leader that died, or that its caller has not waited for.
     pub(crate) async fn finish_abandoned_change(&self) -> Result<(), ChangeError> {
         let Ok(_alone) = self.changing.try_lock() else { return Ok(()) };
-        self.finish_change(Instant::now() + CHANGE_TIME_MAX).await
+        self.finish_change(Instant::now() + self.timeouts().of(CHANGE_TIME_MAX)).await
     }
 
     /// Replicas that lose their vote are removed, unless the change was [`Change::PassVote`].

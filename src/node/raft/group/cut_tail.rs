@@ -8,10 +8,7 @@
 //!
 //! Until its own log reaches the floor, the replica does not campaign, and votes only for a log that does.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::{BoxFuture, join_all};
 use openraft::{
@@ -27,14 +24,17 @@ use prkdb_storage::{
 };
 use tracing::{info, warn};
 
-use super::Group;
-use crate::raft::{
-    membership::Member,
-    types::{TypeConfig, from_log_id, to_log_id},
+use super::{Group, GroupOptions};
+use crate::{
+    raft::{
+        membership::Member,
+        types::{TypeConfig, from_log_id, to_log_id},
+    },
+    timeouts::PeerTimeout,
 };
 
 /// How long another voter may take to say where its log ends.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 
 /// The directory that has the note [`Note::CutTail`].
 #[derive(Clone, Debug)]
@@ -68,17 +68,21 @@ pub(super) struct Doubt {
 }
 
 impl Doubt {
-    pub(super) fn new(is_cut: bool, network: impl RaftNetworkFactory<TypeConfig> + Clone) -> Self {
+    pub(super) fn new(
+        options: &GroupOptions,
+        network: impl RaftNetworkFactory<TypeConfig> + Clone,
+    ) -> Self {
+        let time_max = options.connections.timeouts.of(ANSWER_TIME_MAX);
         let ask = move |to: u64, member: Member| -> BoxFuture<'static, Answer> {
             let mut network = network.clone();
             Box::pin(async move {
                 // A trial vote in term 0 changes nothing, and every release answers it.
                 let request = VoteRequest::new(VoteOf::<TypeConfig>::new(0, 0), None);
                 let mut link = network.new_client(to, &member).await;
-                link.pre_vote(request, RPCOption::new(ANSWER_TIME_MAX)).await.ok()
+                link.pre_vote(request, RPCOption::new(time_max)).await.ok()
             })
         };
-        let state = if is_cut { State::NoFloor } else { State::Whole };
+        let state = if options.cut_tail.is_some() { State::NoFloor } else { State::Whole };
         Self { state: Mutex::new(state), ask: Box::new(ask) }
     }
 

@@ -5,16 +5,19 @@ use std::{collections::BTreeSet, time::Duration};
 use openraft_rt::{Instant as _, WatchReceiver as _};
 
 use super::Group;
-use crate::raft::{
-    membership::{Member, membership_from_bytes},
-    transfer::Transfer,
+use crate::{
+    raft::{
+        membership::{Member, membership_from_bytes},
+        transfer::Transfer,
+    },
+    timeouts::PeerTimeout,
 };
 
 /// Largest lag at which a replica counts as caught up.
 const LAG_ENTRIES_MAX: u64 = 1000;
 const LAG_BYTES_MAX: u64 = 32 << 20;
 /// How long one call waits for the new replica to get the leader's last entry.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(2);
+const CATCH_UP_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 
 /// A replica of a shard, as the membership has it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,7 +88,7 @@ impl Group {
             return false;
         }
         let goal = self.last_index();
-        let wait = self.raft.wait(Some(CATCH_UP_TIME_MAX));
+        let wait = self.raft.wait(Some(self.timeouts().of(CATCH_UP_TIME_MAX)));
         let reached = wait.metrics(
             |metrics| {
                 let matched = metrics.replication.as_ref().and_then(|all| *all.get(&replica.id)?);

@@ -9,12 +9,13 @@ use super::{Group, Leadership, Replica};
 use crate::{
     NodeError,
     raft::{connections::Purpose, transfer::Transfer},
+    timeouts::PeerTimeout,
 };
 
 /// The mark is moved within this time, or later.
 const PURGE_LIMIT: Duration = Duration::from_secs(10);
 /// Time limit for asking the leader which entries are needed.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+const ANSWER_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(1);
 /// Garbage that may be kept for a replica of a small shard, if the disk has room.
 const KEPT_GARBAGE_BYTES_MIN: u64 = 1 << 30;
 
@@ -114,7 +115,8 @@ impl Group {
         let link = self.links.to(leader, &member, Purpose::Control);
         let asked = v1::SharedIndexRequest { to: Some(link.replica_address()) };
         let mut client = link.client().map_err(|error| error.to_string())?;
-        let reply = link.answer(ANSWER_TIME_MAX, client.shared_index(asked)).await;
+        let reply =
+            link.answer(self.timeouts().of(ANSWER_TIME_MAX), client.shared_index(asked)).await;
         reply.map(|reply| reply.index).map_err(|error| error.to_string())
     }
 

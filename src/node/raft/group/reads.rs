@@ -1,9 +1,6 @@
 //! Linearizable reads: waits until this replica has every write acknowledged before the read.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::ReadPolicy;
 use prkdb_proto::v1;
@@ -11,16 +8,16 @@ use prkdb_storage::bug::bug;
 use tokio::sync::{Mutex, watch};
 
 use super::{Group, Leadership};
-use crate::raft::connections::Purpose;
+use crate::{raft::connections::Purpose, timeouts::PeerTimeout};
 
 /// How long a read may wait for the leader, and for this replica to catch up.
-const READ_TIME_MAX: Duration = Duration::from_secs(2);
+const READ_TIME_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 /// How long the leader may take to say its read index. After that another replica may lead: the client tries again and
 /// finds it.
-const INDEX_TIME_MAX: Duration = Duration::from_millis(800);
+const INDEX_TIME_MAX: PeerTimeout = PeerTimeout::from_millis(800);
 
 /// How long a read waits for the first sweep of a term. A full disk or a lost majority may hold that up.
-const FIRST_SWEEP_TIME_MAX: Duration = Duration::from_millis(500);
+const FIRST_SWEEP_TIME_MAX: PeerTimeout = PeerTimeout::from_millis(500);
 
 /// The log's time decides what has expired, and stops without a leader or a majority. The first sweep of expired keys
 /// after that carries it on, so reads wait for that.
@@ -75,7 +72,7 @@ impl Group {
             reached.map(drop).map_err(|_| "the node is stopping".to_owned())
         };
         // Boxed, or every call would be as large as a question to the leader.
-        let read = tokio::time::timeout(READ_TIME_MAX, Box::pin(reading)).await;
+        let read = tokio::time::timeout(self.timeouts().of(READ_TIME_MAX), Box::pin(reading)).await;
         read.unwrap_or_else(|_| Err("no majority answered in time".to_owned()))
     }
 
@@ -90,7 +87,10 @@ impl Group {
         if bug!(TermNotConfirmed) {
             return Ok(());
         }
-        let asked = tokio::time::timeout(READ_TIME_MAX, Box::pin(self.read_index_of_round()));
+        let asked = tokio::time::timeout(
+            self.timeouts().of(READ_TIME_MAX),
+            Box::pin(self.read_index_of_round()),
+        );
         let confirmed = asked.await.unwrap_or_else(|_| Err("no majority answered in time".into()));
         match confirmed?.own_term {
             Some(own) if own == term => Ok(()),
@@ -124,7 +124,7 @@ impl Group {
         let link = self.links.to(leader, &member, Purpose::Control);
         let asked = v1::ReadIndexRequest { to: Some(link.replica_address()) };
         let mut client = link.client().map_err(|error| error.to_string())?;
-        let reply = link.answer(INDEX_TIME_MAX, client.read_index(asked)).await;
+        let reply = link.answer(self.timeouts().of(INDEX_TIME_MAX), client.read_index(asked)).await;
         let found = reply.map(|reply| ReadIndex { index: reply.index, own_term: None });
         found.map_err(|error| error.to_string())
     }
@@ -146,7 +146,8 @@ impl Group {
         let mut is_due = self.first_sweep.is_due.subscribe();
         // Boxed, or every read would be as large.
         let waiting = Box::pin(is_due.wait_for(|is_due| !is_due));
-        let _late = tokio::time::timeout(FIRST_SWEEP_TIME_MAX, waiting).await.is_err();
+        let _late =
+            tokio::time::timeout(self.timeouts().of(FIRST_SWEEP_TIME_MAX), waiting).await.is_err();
         read.index.max(self.shard.revision())
     }
 
@@ -186,7 +187,8 @@ impl Group {
             let mut swept = self.first_sweep.term.subscribe();
             // Boxed, or every read would be as large. The sender lives as long as the group.
             let waiting = Box::pin(swept.wait_for(is_done));
-            let _late = tokio::time::timeout(FIRST_SWEEP_TIME_MAX, waiting).await;
+            let _late =
+                tokio::time::timeout(self.timeouts().of(FIRST_SWEEP_TIME_MAX), waiting).await;
         }
     }
 }

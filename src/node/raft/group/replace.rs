@@ -8,10 +8,10 @@ use std::time::Duration;
 use tracing::info;
 
 use super::{Change, ChangeError, Group, Replica};
-use crate::raft::membership::Member;
+use crate::{raft::membership::Member, timeouts::PeerTimeout};
 
 /// A voter that has been silent for longer does not count towards a majority.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_MAX: PeerTimeout = PeerTimeout::from_secs(2);
 
 /// How far a replacement is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +32,7 @@ fn next_step(
     (own, is_damaged): (u64, bool),
     from: u64,
     (new, member): (u64, Member),
+    silence_max: Duration,
 ) -> (Replacement, Option<Change>) {
     let successor = replicas.iter().find(|replica| replica.id == new);
     let is_old = |replica: &&Replica| replica.member.node_id == from && replica.id != new;
@@ -43,7 +44,7 @@ fn next_step(
         _ if is_damaged => return blocked("no sound replica leads the shard".to_owned()),
         _ => {}
     }
-    if let Some(reason) = obstacle(replicas, own, from) {
+    if let Some(reason) = obstacle(replicas, own, from, silence_max) {
         return blocked(reason);
     }
     let is_standby = old.iter().all(|replica| replica.member.is_standby);
@@ -58,13 +59,13 @@ fn next_step(
 }
 
 /// Returns why the other voters cannot replace the replicas of a node now.
-fn obstacle(replicas: &[Replica], own: u64, from: u64) -> Option<String> {
+fn obstacle(replicas: &[Replica], own: u64, from: u64, silence_max: Duration) -> Option<String> {
     let others = replicas.iter().filter(|it| it.is_voter && it.member.node_id != from);
     if others.clone().all(|other| other.id != own) {
         return Some("no other node leads the shard".to_owned());
     }
     let answers =
-        |it: &&Replica| it.id == own || it.silence.is_some_and(|time| time <= SILENCE_MAX);
+        |it: &&Replica| it.id == own || it.silence.is_some_and(|time| time <= silence_max);
     let (count, answering) = (others.clone().count(), others.filter(answers).count());
     (answering <= count / 2).then(|| {
         format!("only {answering} of the {count} other voters can be reached: start the others")
@@ -83,7 +84,7 @@ impl Group {
     ) -> Result<Replacement, ChangeError> {
         let guard = self.begin_change().await?;
         let (replica, leader) = (new.0, (self.replica(), self.is_damaged()));
-        match next_step(&guard.replicas, leader, from, new) {
+        match next_step(&guard.replicas, leader, from, new, self.timeouts().of(SILENCE_MAX)) {
             (Replacement::Done, _) if !self.is_membership_applied() => Ok(Replacement::Underway),
             (state, None) => Ok(state),
             (state, Some(change)) => {
@@ -123,7 +124,7 @@ mod tests {
             ..Replica::default()
         };
         let replicas: Vec<Replica> = voters.iter().chain(learners).map(replica).collect();
-        next_step(&replicas, (10, false), 3, (new, Member::default()))
+        next_step(&replicas, (10, false), 3, (new, Member::default()), Duration::ZERO)
     }
 
     #[test]
