@@ -6,6 +6,7 @@ use std::{
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
 use prkdb_client::{Client, ClientOptions, Credentials, Endpoint};
@@ -16,6 +17,9 @@ use crate::{
     access::{auth, credentials::Source},
     support::session::{self, Session},
 };
+
+/// How long a command without a timeout waits for a connection to its own node.
+const CONNECT_TIME_MAX: Duration = Duration::from_hours(1);
 
 /// A node in a child process. Dropping it kills the node, unless `is_kept` is set.
 pub(crate) struct Node {
@@ -102,6 +106,9 @@ impl Node {
         let failed = |error| session::failure(&error);
         let server = Endpoint::parse(&self.address).map_err(failed)?;
         let mut options = ClientOptions { servers: vec![server], ..session.options.clone() };
+        // There is no other server to try, so a node on a busy machine gets the whole timeout.
+        options.connect_timeout =
+            options.connect_timeout.max(options.timeout.unwrap_or(CONNECT_TIME_MAX));
         if let Some(credentials) = &self.credentials {
             options = options.with_credentials(credentials.clone());
         }
