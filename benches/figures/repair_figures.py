@@ -90,9 +90,9 @@ def wait_until(holds: Callable[[], bool], what: str, cluster: Cluster) -> None:
 
 
 def problems(cluster: Cluster) -> list[str]:
-    """Returns what `status` reports, without a lack of disk space, which is the machine's."""
+    """Returns what `status` reports."""
     reasons = json.loads(cluster.run("status --fail-on never -o json"))["reasons"]
-    return [reason["message"] for reason in reasons if reason["code"] != "disk_low"]
+    return [reason["message"] for reason in reasons]
 
 
 def repairs(node: Node) -> int:

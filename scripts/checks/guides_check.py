@@ -48,7 +48,6 @@ my-alarms() { cat; }
 """
 # Every so many flights are enough for an unoptimised build.
 FLIGHTS_STEP = 50
-EXIT_DEGRADED = 11
 
 
 def pages() -> list[Path]:
@@ -77,6 +76,7 @@ class Reader(contextlib.ExitStack):
         grpc, http, _ = self.addresses
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.home), "PRKDB_YES": "true", "PRKDB_TIMEOUT": "60s"}
         self.env |= {"PRKDB_SERVER": grpc, "PRKDB_LISTEN": grpc, "PRKDB_HTTP": http, "PROJECT": str(PROJECT)}
+        self.env |= {"PRKDB_DISK_LOW_PERCENT": "0"}
         self.prelude, self.serve = PRELUDE, ""
         self.node: subprocess.Popen[str] | None = None
         flights = "examples/data/flights.csv.zst"
@@ -131,8 +131,6 @@ class Reader(contextlib.ExitStack):
             return
         else:
             self.start_node()
-        log = self.home / "stderr"
-        logged = log.stat().st_size if log.exists() else 0
         process = self.spawn(command)
         if re.search(FOLLOWS, command):
             self.check(first_line(process) and first_line(process), "it printed less than two lines")
@@ -141,10 +139,7 @@ class Reader(contextlib.ExitStack):
             self.check(process.returncode in (0, 130, -signal.SIGINT), f"exit code {process.returncode}")
             return
         printed = process.communicate(timeout=TIME_LIMIT_SECONDS)[0]
-        # The machine's disk may be nearly full, which is no fault of a guide.
-        reasons = re.findall(rb"^degraded: (\w+)", log.read_bytes()[logged:], re.M)
-        is_disk_low = process.returncode == EXIT_DEGRADED and reasons == [b"disk_low"]
-        self.check(process.returncode == 0 or is_disk_low, f"exit code {process.returncode}\n{printed[-500:]}")
+        self.check(process.returncode == 0, f"exit code {process.returncode}\n{printed[-500:]}")
         if shown and not re.search(r"\d", shown):
             self.check(printed.split() == shown.split(), f"it printed {printed!r}, and the page shows {shown!r}")
 

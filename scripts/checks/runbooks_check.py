@@ -28,9 +28,9 @@ def attempt(cluster: Cluster, line: str) -> subprocess.CompletedProcess[str]:
 
 
 def reasons(cluster: Cluster) -> set[str]:
-    """Returns the reasons of `status`, without that of the machine's own disk."""
+    """Returns the reasons of `status`."""
     document = json.loads(attempt(cluster, "status -o json").stdout or "{}")
-    return {reason["code"] for reason in document.get("reasons", [{"code": "no answer"}])} - {"disk_low"}
+    return {reason["code"] for reason in document.get("reasons", [{"code": "no answer"}])}
 
 
 def begins(cluster: Cluster, *codes: str) -> None:

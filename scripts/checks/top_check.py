@@ -84,4 +84,4 @@ def check_down(binary: str, environment: dict[str, str], node: int) -> None:
 def check_no_majority(binary: str, environment: dict[str, str]) -> None:
     """Checks that a lost majority is the first problem, and that its symptoms are left out."""
     with top(binary, environment, 80, b"q") as terminal:
-        terminal.expect(r"^puts .*\nno_quorum: no majority: 1 of 3 nodes answer.*\n(disk_low.*\n)*\nNODE")
+        terminal.expect(r"^puts .*\nno_quorum: no majority: 1 of 3 nodes answer.*\n\nNODE")

@@ -21,9 +21,6 @@ use super::{
 };
 use crate::timeouts::PeerTimeout;
 
-/// `status` reports a disk with less free space than this.
-const DISK_LOW_PERCENT: u64 = 10;
-
 /// `status` reports a clock that is ahead of a shard's time by more than this.
 const CLOCK_SKEW_MS: i64 = 1000;
 
@@ -72,7 +69,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("rack_majority", "The loss of one rack would stop a shard: [spread the votes](../guide/grow.md#racks) over three racks."),
     degraded("move_stuck", "A replica [cannot move](../guide/grow.md#when-a-move-is-stuck): `prkdb status` says why, and what helps."),
     degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
-    degraded("disk_low", "Less than 10 % of the disk is free: free space."),
+    degraded("disk_low", "Less of the disk is free than `serve --disk-low-percent`, 10 % by default. Free disk space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
     degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
@@ -345,7 +342,9 @@ fn report_node(node: &Node, space: Option<(u64, u64)>, reasons: &mut Vec<v1::Rea
         let hint = "check the network between the two";
         reasons.push(node.reason(Degraded, "link_down", None, message, hint));
     }
-    if let Some((free, total)) = space.filter(is_low) {
+    if let Some((free, total)) =
+        space.filter(|space| is_low(*space, node.config().disk_low_percent))
+    {
         let message = format!("{free} of {total} bytes are free on the disk of the data directory");
         let hint = "free space on it: writes are refused once it is full";
         reasons.push(node.reason(Degraded, "disk_low", None, message, hint));
@@ -356,8 +355,8 @@ fn report_node(node: &Node, space: Option<(u64, u64)>, reasons: &mut Vec<v1::Rea
 }
 
 /// Returns whether so little of a disk is free that `status` reports it.
-fn is_low((free, total): &(u64, u64)) -> bool {
-    *free < total / 100 * DISK_LOW_PERCENT
+fn is_low((free, total): (u64, u64), percent: u8) -> bool {
+    free < total / 100 * u64::from(percent)
 }
 
 #[cfg(test)]
@@ -365,7 +364,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_low_below_a_tenth() {
-        assert_eq!([9, 10, 100].map(|free| is_low(&(free << 30, 100 << 30))), [true, false, false]);
+    fn a_disk_is_low_below_the_configured_percentage() {
+        let are_low = |percent| [0, 9, 10].map(|free| is_low((free << 30, 100 << 30), percent));
+        assert_eq!(are_low(10), [true, true, false]);
+        assert_eq!(are_low(0), [false; 3]);
     }
 }

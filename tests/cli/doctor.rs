@@ -127,9 +127,10 @@ fn what_is_wrong_with_the_cluster_is_found_too() {
     let node = Node::start();
     let found = node.run("doctor -o json");
     let (status, text) = check(&found, "cluster");
-    // The disk of this machine may be nearly full, which the node reports.
-    let is_low = status == "WARN" && text.contains(" are free on the disk");
-    assert!(is_low || (&*status, &*text) == ("OK", "1 node, all well | null"), "{status} {text}");
+    assert_eq!((&*status, &*text), ("OK", "1 node, all well | null"));
+    let low = Node::start_with(Home::new(), &["--disk-low-percent", "100"]);
+    let (status, text) = check(&low.run("doctor -o json"), "cluster");
+    assert!(status == "WARN" && text.contains(" are free on the disk"), "{status} {text}");
     let home = Home::new();
     let free = free_addresses(1)[0].to_string();
     let mut standby = Process::spawn(&mut Node::command_at(home.dir.path(), &free, &["--standby"]));

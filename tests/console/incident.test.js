@@ -8,13 +8,10 @@ import { browse } from "./browser.js";
 import { run, start } from "./nodes.js";
 
 const picture = (page, node, name) => page.screenshot({ path: join(process.env.PRKDB_PICTURES ?? node.cwd, `${name}.png`) });
-// The machine's disk may be nearly full, which makes the cluster degraded.
-const DISK_LOW = "are free on the disk";
-const banners = (page) => page.locator(".problem:visible > span").filter({ hasNotText: DISK_LOW }).allTextContents();
+const banners = (page) => page.locator(".problem:visible > span").allTextContents();
 
 /** Waits until the page has a current status without problems. */
-const healthy = (page) => page.waitForSelector(
-  `:is([data-cluster=healthy], [data-cluster=degraded]):not(:has([role=status] .problem:not(:has-text("${DISK_LOW}")))) #page:not(:has(.old))`);
+const healthy = (page) => page.waitForSelector("[data-cluster=healthy]:not(:has([role=status] .problem)) #page:not(:has(.old))");
 
 /** Reports how long something takes. The goal is checked only on request, since the machine may be busy. */
 async function timed(t, name, goalMs, action) {

@@ -54,9 +54,7 @@ async fn metadata_says_where_things_are() {
 async fn a_healthy_node_leads_its_shards_and_has_no_reasons() {
     let rig = Rig::with(|settings| settings.shards = 2).await;
     let reply = rig.admin().status(StatusRequest {}).await.unwrap().into_inner();
-    // How full the disk is, is the machine's.
-    let found = reply.reasons.iter().filter(|reason| reason.code != "disk_low");
-    assert_eq!(found.count(), 0, "{:?}", reply.reasons);
+    assert_eq!(reply.reasons, []);
     assert_eq!(reply.nodes.len(), 1);
     let node = reply.node.unwrap();
     assert_eq!((node.id, node.role()), (1, Role::Leader));

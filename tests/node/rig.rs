@@ -85,6 +85,7 @@ impl Settings {
             index_memory: self.index_memory,
             max_connections: self.max_connections,
             shutdown_timeout: self.shutdown_timeout,
+            disk_low_percent: 0,
             ..Config::new(self.data_dir.clone(), 1 << 30)
         }
     }

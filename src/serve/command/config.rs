@@ -71,6 +71,7 @@ pub(super) fn config(args: &Args) -> Result<Config> {
     set(&mut config.scrub_rate, args.scrub_rate);
     set(&mut config.move_rate, args.move_rate);
     set(&mut config.repairs_per_day, args.repairs_per_day);
+    set(&mut config.disk_low_percent, args.disk_low_percent);
     set(&mut config.rack, args.rack.clone());
     set(&mut config.replace_after, args.replace_after);
     (config.repairs, config.trusts_log) = (!args.no_repair, args.trust_log);

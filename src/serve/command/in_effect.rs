@@ -125,6 +125,7 @@ fn limits(config: &Config) -> Keys {
         ("move_rate", number(config.move_rate)),
         ("no_repair", Some((!config.repairs).into())),
         ("repairs_per_day", number(config.repairs_per_day)),
+        ("disk_low_percent", number(config.disk_low_percent)),
         ("replace_after", text(time(config.replace_after))),
         ("trust_log", Some(config.trusts_log.into())),
         ("pause_retention", Some(config.pauses_retention.into())),
