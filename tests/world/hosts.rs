@@ -146,6 +146,15 @@ impl Hosts {
 
     /// Starts one more node, which waits for a cluster. Returns its number.
     pub(crate) fn add_standby(&self) -> u8 {
+        self.add_node(None)
+    }
+
+    /// Starts one more node, which joins through the first one. Returns its number.
+    pub(crate) fn add_member(&self) -> u8 {
+        self.add_node(Some(address(1)))
+    }
+
+    fn add_node(&self, join: Option<String>) -> u8 {
         let number = self.next_number();
         let mut first = self.config(1);
         first.kafka.listen.iter_mut().for_each(|at| *at = kafka_address(number));
@@ -153,9 +162,9 @@ impl Hosts {
         let config = Config {
             node_id: number.into(),
             listen,
-            is_standby: true,
+            is_standby: join.is_none(),
             peers: Vec::new(),
-            join: None,
+            join,
             ..first
         };
         self.0.borrow_mut().push(Host::new(config, SimDisk::new()));

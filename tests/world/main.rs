@@ -34,8 +34,8 @@ mod os;
 mod outage;
 mod planted;
 mod run;
+mod scenarios;
 mod scheduler;
-mod scripts;
 mod seeds;
 mod streams;
 mod table;
@@ -69,8 +69,6 @@ const ARCHIVE: &str = "archive-";
 const ARCHIVE_RECOVERY: &str = "archive-recovery-";
 /// More kinds of clients, and an outage during which progress is checked.
 const WIDE: &str = "wide-";
-/// A fixed story, whose number is that of the seed.
-const SCRIPT: &str = "script-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
@@ -93,15 +91,17 @@ fn end(code: i32, result: &str) -> ! {
 #[ignore = "the other tests start it in a new process for each seed"]
 fn one_seed() {
     let name = env::var("PRKDB_SIM_SEED").expect("PRKDB_SIM_SEED");
+    std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
+    if let Some(scenario) = scenarios::ALL.iter().find(|scenario| scenario.name == name) {
+        end(0, &run::run(scenario.seed, Story::Scenario(scenario), false));
+    }
     let seed = name.rsplit('-').next().unwrap();
     let story = match name.trim_start_matches(ARCHIVE).trim_end_matches(seed) {
         FAULTS => Story::Faults,
         RECOVERY => Story::Disaster,
         WIDE => Story::Wide,
-        SCRIPT => Story::Script,
         kind => panic!("no seed begins with {kind}"),
     };
-    std::panic::set_hook(Box::new(|panic| end(1, &panic.to_string())));
     end(0, &run::run(seed.parse().unwrap(), story, name.starts_with(ARCHIVE)));
 }
 
@@ -113,77 +113,6 @@ fn seeds_keep_every_promise() {
 #[test]
 fn all_kinds_of_clients_get_through_an_outage() {
     assert_seeds_pass(WIDE, 1);
-}
-
-#[test]
-fn transactions_follow_the_next_leader() {
-    simulate(SCRIPT, 1, None).unwrap();
-}
-
-#[test]
-fn a_stale_backup_from_a_change_of_members_serves() {
-    simulate(SCRIPT, 2, None).unwrap();
-}
-
-#[test]
-fn a_time_to_live_goes_down_in_an_idle_shard() {
-    simulate(SCRIPT, 3, None).unwrap();
-}
-
-#[test]
-fn a_node_without_power_is_replaced() {
-    simulate(SCRIPT, 4, None).unwrap();
-}
-
-#[test]
-fn a_node_without_its_data_is_not_ready_while_the_shard_has_no_leader() {
-    simulate(SCRIPT, 5, None).unwrap();
-}
-
-#[test]
-fn a_stale_scan_behind_a_move_has_each_key_once() {
-    simulate(SCRIPT, 6, None).unwrap();
-}
-
-#[test]
-fn a_dead_node_is_removed_although_a_new_shard_waits_for_it() {
-    simulate(SCRIPT, 7, None).unwrap();
-}
-
-#[test]
-fn a_client_leaves_two_nodes_that_are_cut_off() {
-    simulate(SCRIPT, 8, None).unwrap();
-}
-
-#[test]
-fn a_late_put_does_not_reach_the_next_collection_of_its_name() {
-    simulate(SCRIPT, 9, None).unwrap();
-}
-
-#[test]
-fn a_member_that_is_killed_in_its_first_start_on_a_new_disk_gets_every_shard() {
-    simulate(SCRIPT, 10, None).unwrap();
-}
-
-#[test]
-fn a_stale_backup_has_a_partition_that_moves_meanwhile() {
-    simulate(SCRIPT, 11, None).unwrap();
-    simulate(SCRIPT, 15, None).unwrap();
-}
-
-#[test]
-fn a_client_is_not_sent_to_a_deposed_leader_for_ever() {
-    simulate(SCRIPT, 12, None).unwrap();
-}
-
-#[test]
-fn a_node_with_a_new_disk_is_not_ready_while_its_vote_has_not_moved() {
-    simulate(SCRIPT, 13, None).unwrap();
-}
-
-#[test]
-fn a_value_that_ends_without_a_majority_is_gone_for_the_first_read() {
-    simulate(SCRIPT, 14, None).unwrap();
 }
 
 #[test]

@@ -20,7 +20,8 @@ use crate::{
     keys::Keys,
     log, network,
     operator::{self, Operator},
-    scheduler, scripts,
+    scenarios::Scenario,
+    scheduler,
     streams::Streams,
     wide,
 };
@@ -41,8 +42,8 @@ pub(crate) enum Story {
     Disaster,
     /// More kinds of clients, and an outage.
     Wide,
-    /// A fixed story.
-    Script,
+    /// Fixed steps.
+    Scenario(&'static Scenario),
 }
 
 pub(crate) struct Run {
@@ -103,7 +104,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
-            Story::Script => &[scripts::nodes(seed)],
+            Story::Scenario(scenario) => &[scenario.nodes],
         };
         let hosts = Hosts::draw(counts, archive);
         let run = Run { hosts, archived, counts: RefCell::default(), is_ending: Cell::default() };
@@ -112,7 +113,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => live(&run).boxed_local(),
             Story::Disaster => disaster::live(&run).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
-            Story::Script => scripts::live(&run, seed).boxed_local(),
+            Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
         };
         runtime.block_on(async {
             let Some(archived) = &run.archived else { return story.await };

@@ -1,7 +1,10 @@
-//! Fixed stories for defects that seeds have found. They need no luck, so they outlast changes of the code.
+//! Scenarios: fixed sequences of faults and commands. They need no luck, so they outlast changes of the code.
+
+mod members;
 
 use std::time::Duration;
 
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use prkdb::storage::dir::ReplicaDir;
 use prkdb_client::{
     Client, ClientOptions, Consistency, Get, Isolation, Put, Scan, Watch, latest::wire,
@@ -14,59 +17,84 @@ use crate::{
     hosts::{self, Hosts},
     log, network, operator,
     run::Run,
+    seeds::simulate_named,
     table::{self, Table},
     transfers::Transfers,
 };
 
-const TIME_MAX: Duration = Duration::from_secs(60);
+/// The simulated time that a scenario may take.
+const TIME_MAX: Duration = Duration::from_secs(180);
 /// Longer than a node waits before it looks for a silent member at other addresses.
 const REPLACE_AFTER: Duration = Duration::from_secs(36);
 
-/// Returns how many nodes a script has.
-pub(crate) fn nodes(number: u64) -> u8 {
-    match number {
-        3 | 9 => 1,
-        4 | 6 | 11 | 15 => 4,
-        5 | 7 | 8 | 12 | 13 => 5,
-        _ => 3,
+pub(crate) struct Scenario {
+    /// The name of its test, and its value of `PRKDB_SIM_SEED`.
+    pub(crate) name: &'static str,
+    pub(crate) seed: u64,
+    pub(crate) nodes: u8,
+    steps: fn(&Run) -> LocalBoxFuture<'_, ()>,
+}
+
+impl Scenario {
+    pub(crate) async fn live(&self, run: &Run) {
+        timeout(TIME_MAX, (self.steps)(run)).await.expect("the scenario ends");
     }
 }
 
-pub(crate) async fn live(run: &Run, number: u64) {
-    let story = async {
-        if number >= 4 {
-            let shards = if matches!(number, 6 | 10 | 11 | 15) { 2 } else { 1 };
-            run.hosts.configure(|_, config| {
-                (config.replace_after, config.shards) = (REPLACE_AFTER, shards);
-            });
-        }
-        run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
-        operator::await_healthy(run).await;
-        operator::create_collections(run).await;
-        let client = run.hosts.client(None).await;
-        match number {
-            1 => transactions_follow_the_leader(run, &client).await,
-            2 => stale_backup_in_a_change_of_members(run, &client).await,
-            3 => time_to_live_in_an_idle_shard(&client).await,
-            4 => silent_node_is_replaced(run, &client).await,
-            5 => empty_replica_without_a_leader(run, &client).await,
-            6 => stale_scan_behind_a_move(run, &client).await,
-            7 => removal_beside_a_stuck_shard(run, &client).await,
-            8 => client_leaves_a_minority(run, &client).await,
-            9 => late_put_after_a_drop(&client).await,
-            10 => kills_in_the_first_start_on_a_new_disk(run).await,
-            11 | 15 => stale_backup_beside_a_move(run, &client, number == 15).await,
-            12 => deposed_leader_beside_a_node_without_the_shard(run, &client).await,
-            13 => new_disk_during_a_move(run, &client).await,
-            14 => expiry_without_a_majority(run, &client).await,
-            _ => panic!("there is no script {number}"),
-        }
+/// Each line has the name of a test, its seed, its number of nodes, and the function with its setup and steps.
+macro_rules! scenarios {
+    ($($test:ident: $seed:literal, $nodes:literal, $steps:path $(, $argument:expr)?;)*) => {
+        pub(crate) const ALL: &[Scenario] = &[$(Scenario {
+            name: stringify!($test),
+            seed: $seed,
+            nodes: $nodes,
+            steps: |run| $steps(run $(, $argument)?).boxed_local(),
+        }),*];
+        $(
+            #[test]
+            fn $test() {
+                simulate_named(stringify!($test), None).unwrap();
+            }
+        )*
     };
-    timeout(TIME_MAX, Box::pin(story)).await.expect("the script ends");
+}
+
+scenarios! {
+    transactions_follow_the_next_leader: 1, 3, transactions_follow_the_leader;
+    a_stale_backup_from_a_change_of_members_serves: 2, 3, stale_backup_in_a_change_of_members;
+    a_time_to_live_goes_down_in_an_idle_shard: 3, 1, time_to_live_in_an_idle_shard;
+    a_node_without_power_is_replaced: 4, 4, silent_node_is_replaced;
+    a_node_without_its_data_is_not_ready_while_the_shard_has_no_leader: 5, 5, empty_replica_without_a_leader;
+    a_stale_scan_behind_a_move_has_each_key_once: 6, 4, stale_scan_behind_a_move;
+    a_dead_node_is_removed_although_a_new_shard_waits_for_it: 7, 5, removal_beside_a_stuck_shard;
+    a_client_leaves_two_nodes_that_are_cut_off: 8, 5, client_leaves_a_minority;
+    a_late_put_does_not_reach_the_next_collection_of_its_name: 9, 1, late_put_after_a_drop;
+    a_member_that_is_killed_in_its_first_start_on_a_new_disk_gets_every_shard: 10, 3, kills_in_the_first_start_on_a_new_disk;
+    a_stale_backup_has_a_partition_that_moves_meanwhile: 11, 4, stale_backup_beside_a_move, false;
+    a_stale_backup_has_a_moved_partition_after_the_catalogue_leader_is_lost: 15, 4, stale_backup_beside_a_move, true;
+    a_client_is_not_sent_to_a_deposed_leader_for_ever: 12, 5, deposed_leader_beside_a_node_without_the_shard;
+    a_node_with_a_new_disk_is_not_ready_while_its_vote_has_not_moved: 13, 5, new_disk_during_a_move;
+    a_value_that_ends_without_a_majority_is_gone_for_the_first_read: 14, 3, expiry_without_a_majority;
+    reads_a_join_and_a_drain_succeed_on_slow_links: 16, 3, members::slow_links;
+}
+
+/// Starts the nodes, waits until the cluster is healthy, and creates the collections of the workloads.
+async fn start(run: &Run) -> Client {
+    run.hosts.all().into_iter().for_each(|host| run.hosts.start(host, false));
+    operator::await_healthy(run).await;
+    operator::create_collections(run).await;
+    run.hosts.client(None).await
+}
+
+async fn start_with_shards(run: &Run, shards: u32) -> Client {
+    run.hosts
+        .configure(|_, config| (config.replace_after, config.shards) = (REPLACE_AFTER, shards));
+    start(run).await
 }
 
 /// Clients that know only the old leader commit at the next one, and soon as fast as before.
-async fn transactions_follow_the_leader(run: &Run, client: &Client) {
+async fn transactions_follow_the_leader(run: &Run) {
+    let client = &start(run).await;
     Transfers::create(client).await;
     let commit = async |client: &Client, reads: bool| {
         let committed = client.transact(Isolation::Serializable, async |tx| {
@@ -94,7 +122,8 @@ async fn transactions_follow_the_leader(run: &Run, client: &Client) {
 }
 
 /// The last node has a membership in its log, which is not committed. Its backup must serve.
-async fn stale_backup_in_a_change_of_members(run: &Run, client: &Client) {
+async fn stale_backup_in_a_change_of_members(run: &Run) {
+    let client = &start(run).await;
     Transfers::create(client).await;
     Table::create(client).await;
     let leader = client.latest().list_shards().await.unwrap().shards[0].leader;
@@ -119,7 +148,8 @@ async fn stale_backup_in_a_change_of_members(run: &Run, client: &Client) {
 }
 
 /// The time that a value has left goes down although nothing is written.
-async fn time_to_live_in_an_idle_shard(client: &Client) {
+async fn time_to_live_in_an_idle_shard(run: &Run) {
+    let client = &start(run).await;
     client.put(Put::new("default", "key", "1").ttl(Duration::from_secs(60))).await.unwrap();
     sleep(Duration::from_millis(5500)).await;
     let value = client.get(Get::new("default", "key")).await.unwrap().value.unwrap();
@@ -137,7 +167,8 @@ async fn rebalance(run: &Run, client: &Client, replicas: u32) -> Vec<wire::Clust
 }
 
 /// A machine without power refuses no connection. `--replace-after` counts its whole silence.
-async fn silent_node_is_replaced(run: &Run, client: &Client) {
+async fn silent_node_is_replaced(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     let shard = rebalance(run, client, 3).await.swap_remove(1);
     let silent = shard.replicas.iter().find(|it| !it.is_leader).unwrap().node;
     run.hosts.kill(silent.try_into().unwrap(), Some(faults::draw_loss()));
@@ -146,7 +177,8 @@ async fn silent_node_is_replaced(run: &Run, client: &Client) {
 
 /// A node gets a new disk while another voter is down. It is not ready before it has the shard: the next new disk would
 /// leave the data on one node.
-async fn empty_replica_without_a_leader(run: &Run, client: &Client) {
+async fn empty_replica_without_a_leader(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     let shard = rebalance(run, client, 3).await.swap_remove(1);
     let [empty, down] = [0, 1].map(|at| u8::try_from(shard.replicas[at].node).unwrap());
     run.hosts.kill(down, None);
@@ -197,7 +229,8 @@ async fn move_to(client: &Client, partition: u32, shard: u32) {
 }
 
 /// A node knows of a move, but its replica of the old shard does not. A stale scan there has each key once.
-async fn stale_scan_behind_a_move(run: &Run, client: &Client) {
+async fn stale_scan_behind_a_move(run: &Run) {
+    let client = &start_with_shards(run, 2).await;
     let Spread { old, new, late_link } = Spread::find(run, client).await;
     Table::create(client).await;
     move_to(client, 0, old).await;
@@ -209,7 +242,8 @@ async fn stale_scan_behind_a_move(run: &Run, client: &Client) {
 }
 
 /// A new shard has lost its first voter, and waits for all members. One of them is down, and its removal must end.
-async fn removal_beside_a_stuck_shard(run: &Run, client: &Client) {
+async fn removal_beside_a_stuck_shard(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     rebalance(run, client, 3).await;
     let (mut tail, request) =
         (log::Tail::new(), wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 });
@@ -233,7 +267,8 @@ async fn removal_beside_a_stuck_shard(run: &Run, client: &Client) {
 }
 
 /// The first two servers of a client are cut off from the others, and each refuses slowly. The client goes on to the third.
-async fn client_leaves_a_minority(run: &Run, client: &Client) {
+async fn client_leaves_a_minority(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     client.transfer_leader(Some(3)).await.unwrap();
     network::cut(
         [1, 2].into_iter().flat_map(|one| (3..=5).flat_map(move |it| [(one, it), (it, one)])),
@@ -249,7 +284,8 @@ async fn client_leaves_a_minority(run: &Run, client: &Client) {
 }
 
 /// The first attempt of a put arrives when its repeat is answered, and another collection has the name.
-async fn late_put_after_a_drop(client: &Client) {
+async fn late_put_after_a_drop(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     client.ensure_collection("name", 1).await.unwrap();
     client.put(Put::new("default", "key", "1")).await.unwrap();
     client.partitions("name").await.unwrap();
@@ -267,6 +303,7 @@ async fn late_put_after_a_drop(client: &Client) {
 
 /// A member gets a new disk, and is killed when it has made the directories of only some shards. It gets all of them.
 async fn kills_in_the_first_start_on_a_new_disk(run: &Run) {
+    start_with_shards(run, 2).await;
     let made = || ReplicaDir::list(&run.hosts.disk(3), &hosts::data_dir()).map_or(0, |it| it.len());
     for (count, later) in (1..=3).flat_map(|count| [(count, 0), (count, 8)]) {
         run.hosts.renew(3);
@@ -283,7 +320,8 @@ async fn kills_in_the_first_start_on_a_new_disk(run: &Run) {
 
 /// A stale backup waits for the late replica of one shard. Meanwhile a partition moves to a shard that it already has.
 /// With `loses_leader`, the node then stops hearing the leader of the catalogue.
-async fn stale_backup_beside_a_move(run: &Run, client: &Client, loses_leader: bool) {
+async fn stale_backup_beside_a_move(run: &Run, loses_leader: bool) {
+    let client = &start_with_shards(run, 2).await;
     let Spread { old, new, late_link } = Spread::find(run, client).await;
     Transfers::create(client).await;
     Table::create(client).await;
@@ -315,7 +353,8 @@ fn without(run: &Run, shard: &wire::ClusterShard) -> impl Iterator<Item = u8> {
 }
 
 /// A client's first server lacks a shard, and is cut off together with that shard's leader. The client leaves both.
-async fn deposed_leader_beside_a_node_without_the_shard(run: &Run, client: &Client) {
+async fn deposed_leader_beside_a_node_without_the_shard(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     let shard = rebalance(run, client, 3).await.swap_remove(1);
     let mut lacking = without(run, &shard);
     let (home, other) = (lacking.next().unwrap(), lacking.next().unwrap());
@@ -346,7 +385,8 @@ async fn deposed_leader_beside_a_node_without_the_shard(run: &Run, client: &Clie
 
 /// A shard's leader gets a new disk just after its replica has begun to move away. It still has a vote, and is not ready
 /// before the shard has another leader.
-async fn new_disk_during_a_move(run: &Run, client: &Client) {
+async fn new_disk_during_a_move(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     let shard = rebalance(run, client, 3).await.swap_remove(1);
     let (leader, to) = (u8::try_from(shard.leader).unwrap(), without(run, &shard).next().unwrap());
     let mut others = shard.replicas.iter().filter(|it| !it.is_leader).map(|it| it.node);
@@ -365,7 +405,8 @@ async fn new_disk_during_a_move(run: &Run, client: &Client) {
 }
 
 /// A value ends while its leader has no majority. That returns without an election, and no read has the value.
-async fn expiry_without_a_majority(run: &Run, client: &Client) {
+async fn expiry_without_a_majority(run: &Run) {
+    let client = &start_with_shards(run, 1).await;
     let leader = client.latest().list_shards().await.unwrap().shards[1].leader;
     let leader = u8::try_from(leader).unwrap();
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);

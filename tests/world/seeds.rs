@@ -55,10 +55,14 @@ pub(crate) fn simulate(
     seed: u64,
     planted: Option<Planted<'_>>,
 ) -> Result<String, String> {
-    let seed = format!("{kind}{seed}");
+    simulate_named(&format!("{kind}{seed}"), planted)
+}
+
+/// As [`simulate`], for a value of `PRKDB_SIM_SEED`.
+pub(crate) fn simulate_named(seed: &str, planted: Option<Planted<'_>>) -> Result<String, String> {
     let output = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(env::current_exe().unwrap());
-    command.args(["--exact", "one_seed", "--ignored", "--nocapture"]).env("PRKDB_SIM_SEED", &seed);
+    command.args(["--exact", "one_seed", "--ignored", "--nocapture"]).env("PRKDB_SIM_SEED", seed);
     command.envs(planted.map(|it| ("PRKDB_PLANTED_BUG", it.bug)));
     command.envs(planted.map(|it| ("PRKDB_SIM_CLIENTS", it.clients)));
     command.stdout(output.reopen().unwrap());
