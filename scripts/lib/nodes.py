@@ -21,6 +21,8 @@ from pathlib import Path
 from typing import Self
 
 TIME_LIMIT_SECONDS = 120
+# A command waits for a node on a machine that stalls.
+TIMEOUTS = {"PRKDB_TIMEOUT": "100s", "PRKDB_CONNECT_TIMEOUT": "100s"}
 # `prkdb bench` refuses to measure while the nodes still finish the work of the run before.
 BUSY_TRIES = 20
 
@@ -117,8 +119,10 @@ class Node:
     def start(self, *options: str) -> Self:
         """Starts the node without waiting for it, since the nodes of a cluster wait for each other."""
         command = [*self.wrapper, self.binary, "serve", *self.options, *options]
+        # The host's disk may be nearly full. Older releases ignore this variable, but would refuse the option.
+        env = {"PRKDB_DISK_LOW_PERCENT": "0", **(os.environ if self.env is None else self.env)}
         with self.log.open("a") as log:
-            self.process = subprocess.Popen(command, cwd=self.home, env=self.env, stdout=subprocess.PIPE, stderr=log, text=True)
+            self.process = subprocess.Popen(command, cwd=self.home, env=env, stdout=subprocess.PIPE, stderr=log, text=True)
         return self
 
     def ready(self) -> Self:
@@ -175,6 +179,7 @@ class Cluster(contextlib.ExitStack):
         self.home = Path(self.enter_context(tempfile.TemporaryDirectory()))
         self.addresses = free_addresses(count)
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.home), "PRKDB_SERVER": ",".join(self.addresses)}
+        self.env |= TIMEOUTS
         self.nodes = []
         for number, address in enumerate(self.addresses, 1):
             peers = ",".join(f"{other}={at}" for other, at in enumerate(self.addresses, 1) if other != number)

@@ -38,6 +38,7 @@ impl Home {
         let mut command = Command::new(env!("CARGO_BIN_EXE_prkdb"));
         command
             .env_clear()
+            .envs(prkdb_testkit::ENVIRONMENT)
             .env("HOME", self.dir.path())
             .env("XDG_CONFIG_HOME", self.dir.path().join("config"))
             .current_dir(self.dir.path())

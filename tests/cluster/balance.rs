@@ -47,9 +47,18 @@ fn once_accepted(cluster: &Cluster, node: usize, args: &[&str]) -> Vec<u8> {
 
 /// Starts three nodes, of which each leads one of three data shards.
 pub(crate) fn spread() -> Cluster {
-    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
-    cluster.start_again(&ALL);
+    start_spread(Cluster::new(3))
+}
+
+/// As [`spread`], with short timeouts.
+pub(crate) fn spread_for_failovers() -> Cluster {
+    start_spread(Cluster::new(3).with_short_timeouts())
+}
+
+fn start_spread(cluster: Cluster) -> Cluster {
+    let cluster = cluster.with(&["--segment-bytes", "1MiB", "--shards", "3"]).started();
     once_accepted(&cluster, 1, &["rebalance", "--wait"]);
+    cluster.await_settled(&ALL);
     let shards = leaders(&cluster, 2).unwrap();
     let data: std::collections::BTreeSet<usize> = (1..4).map(|shard| shards[&shard]).collect();
     assert_eq!(data.len(), 3, "{shards:?}");
@@ -60,7 +69,7 @@ pub(crate) fn spread() -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_kills_lose_nothing_where_every_node_leads() {
-    let mut cluster = spread();
+    let mut cluster = spread_for_failovers();
     let ledger = Arc::new(Ledger::new());
     let writers = Writers::start(&cluster.addresses, &ledger, false).await;
     let (addresses, home) = (cluster.addresses.clone(), cluster.home());
@@ -107,7 +116,7 @@ async fn transactions_work_through_any_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_writes_wait_for_an_election_and_rebalance_returns_the_shard() {
-    let mut cluster = spread();
+    let mut cluster = spread_for_failovers();
     let before = leaders(&cluster, 0).unwrap();
     let (witness, killed) = (before[&0], (before[&0] + 1) % 3);
     let (keys, file) = (["a", "b", "c", "d", "e", "f"], cluster.home().join("keys"));

@@ -6,7 +6,7 @@ use prkdb_client::Transport;
 use prkdb_testkit::wait_until_async;
 
 use crate::{
-    balance::{leaders, spread},
+    balance::{leaders, spread_for_failovers},
     clients::client_of,
     nodes::Cluster,
 };
@@ -16,7 +16,7 @@ const PARTITIONS: usize = 30_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_collection_whose_creation_was_interrupted_is_finished() {
-    let mut cluster = spread();
+    let mut cluster = spread_for_failovers();
     let leader = leaders(&cluster, 0).unwrap()[&0];
     let (witness, frozen) = ((leader + 1) % 3, (leader + 2) % 3);
     let client =

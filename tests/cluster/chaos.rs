@@ -65,7 +65,7 @@ async fn kill(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let calls = Calls::start(&cluster.addresses).await;
     let mut pauses = kill(&mut cluster, &calls, 20, |leader, _| vec![leader]).await;
     judge("leader killed 20 times", &calls.end().await, &mut pauses);
@@ -73,7 +73,7 @@ async fn leader_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_killed() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let calls = Calls::start(&cluster.addresses).await;
     let follower = |leader, count| vec![(leader + 1) % count];
     let mut pauses = kill(&mut cluster, &calls, 3, follower).await;
@@ -82,7 +82,7 @@ async fn follower_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_killed() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     for _ in 0..3 {
         // Nobody is promised an answer while no majority is up; what was answered holds.
         let calls = Calls::start(&cluster.addresses).await;
@@ -96,7 +96,7 @@ async fn all_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_five_killed() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::start_for_failovers(5);
     let calls = Calls::start(&cluster.addresses).await;
     let two = |leader, count| vec![leader, (leader + 2) % count];
     let mut pauses = kill(&mut cluster, &calls, 3, two).await;
@@ -105,7 +105,7 @@ async fn two_of_five_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_frozen() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_for_failovers(3);
     let calls = Calls::start(&cluster.addresses).await;
     let mut pauses = Vec::new();
     for _ in 0..3 {
@@ -183,7 +183,7 @@ fn fill(file: &std::path::Path) {
 #[ignore = "needs a small disk: scripts/chaos_test.sh mounts one"]
 async fn disk_full() {
     let disk = PathBuf::from(std::env::var_os("PRKDB_SMALL_DISK").expect("PRKDB_SMALL_DISK"));
-    let mut cluster = Cluster::new(3).with_first_on(disk.clone());
+    let mut cluster = Cluster::new(3).with_short_timeouts().with_first_on(disk.clone());
     tokio::task::block_in_place(|| cluster.start_again(&[0, 1, 2]));
     let transferred = cluster.prkdb(1, &["leader", "transfer", "--to", "1"]);
     assert!(transferred.status.success(), "{transferred:?}");

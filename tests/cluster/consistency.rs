@@ -27,7 +27,7 @@ async fn rows(cluster: &Cluster, node: usize) -> BTreeMap<Bytes, (u32, u64, Byte
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_are_equal_at_one_index() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let calls = Calls::start(&cluster.addresses).await;
     for killed in 0..3 {
         calls.pause().await;

@@ -1,7 +1,5 @@
 //! A node that an operator lets lead nothing.
 
-use prkdb_testkit::wait_until;
-
 use crate::nodes::Cluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -17,7 +15,7 @@ async fn a_drained_node_leads_nothing_until_that_is_undone() {
     assert!(!run(&["leader", "show"]).1.starts_with(&format!("node {id} ")));
     // A drain ends when the node has stepped down. The elections may end later, and each node hears of them by itself.
     cluster.leader_among(&[other, (leader + 2) % 3]).await;
-    wait_until("every node knows the leader", || run(&["status"]).0 != Some(10));
+    cluster.await_settled(&[0, 1, 2]);
     let status = cluster.prkdb(other, &["status"]);
     let said = String::from_utf8_lossy(&status.stderr);
     assert_eq!(status.status.code(), Some(11), "{said}");

@@ -21,7 +21,7 @@ async fn client(cluster: &Cluster, node: usize, timeout: Duration) -> PrkDbClien
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_was_told_one_address_goes_on_without_that_node() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let leader = cluster.leader_among(&[0, 1, 2]).await;
     let client = client(&cluster, leader, TIME_LIMIT).await;
     client.put(b"k", b"1").await.unwrap();

@@ -8,7 +8,7 @@ use crate::{clients::client_of, ledger::COLLECTION, nodes::Cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_frozen_answers_no_read_from_the_past() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_for_failovers(3);
     for round in 0..3 {
         let frozen = cluster.leader_among(&[0, 1, 2]).await;
         let address = |node: usize| *cluster.addresses.get(node).unwrap();

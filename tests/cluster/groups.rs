@@ -16,7 +16,7 @@ async fn fail_over(cluster: &mut Cluster) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_leaves_nothing_out_when_leaders_are_killed() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let (addresses, home) = (cluster.addresses.clone(), cluster.home());
     let disturb = async || {
         let (killed, _) = fail_over(&mut cluster).await;
@@ -27,7 +27,7 @@ async fn a_group_leaves_nothing_out_when_leaders_are_killed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitions_move_at_another_leader_as_they_did_before() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let (addresses, home) = (cluster.addresses.clone(), cluster.home());
     let disturb = async || {
         let (killed, leader) = fail_over(&mut cluster).await;
@@ -41,7 +41,7 @@ async fn partitions_move_at_another_leader_as_they_did_before() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_frozen_leader_is_a_pause_for_those_who_follow_it() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_for_failovers(3);
     let pause = moves::interruption(&cluster.addresses, async || {
         let leader = cluster.leader_among(&[0, 1, 2]).await;
         cluster.signal(leader, "STOP");

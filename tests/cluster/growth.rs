@@ -24,7 +24,8 @@ const STEPS: [Option<&str>; 4] = [
 
 /// Starts three nodes, of five that have an address.
 fn three_of_five(options: &[&'static str]) -> Cluster {
-    let mut cluster = Cluster::new(5).with(&["--segment-bytes", "1MiB"]).with(options);
+    let mut cluster =
+        Cluster::new(5).with_short_timeouts().with(&["--segment-bytes", "1MiB"]).with(options);
     cluster.start_alone(0, &[]);
     join(&mut cluster, &[1, 2]);
     cluster
@@ -115,7 +116,12 @@ async fn three_nodes_grow_to_five_and_shrink_to_three_through_kills() {
 
 #[test]
 fn a_move_to_a_node_that_is_down_says_so_and_can_be_cancelled() {
-    let mut cluster = Cluster::new(4).with(&["--segment-bytes", "1MiB", "--replace-after", "0"]);
+    let mut cluster = Cluster::new(4).with_short_timeouts().with(&[
+        "--segment-bytes",
+        "1MiB",
+        "--replace-after",
+        "0",
+    ]);
     cluster.start_again(&[0, 1, 2, 3]);
     cluster.must(0, "put k kept");
     for (line, code) in [

@@ -17,7 +17,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kills_of_any_node_lose_nothing_and_repeat_nothing() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let ledger = Arc::new(Ledger::new());
     let writers = Writers::start(&cluster.addresses, &ledger, false).await;
     let reader = client_of(&cluster.addresses, Transport::Stream, u32::MAX).await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, thread};
 use prkdb_testkit::wait_until;
 use serde_json::Value;
 
-use crate::{nodes::Cluster, shell::text};
+use crate::nodes::Cluster;
 
 /// A row of `shard list`. Nodes are counted from 0, as everywhere in these tests.
 #[derive(Clone, Debug)]
@@ -73,8 +73,7 @@ impl Cluster {
 
     /// Returns the reasons of `status`; `None` if it prints no document.
     fn reasons(&self, node: usize) -> Option<Vec<Value>> {
-        let status = text(&self.line(node, "status -o json").output().unwrap());
-        serde_json::from_str::<Value>(&status).ok()?["reasons"].as_array().cloned()
+        self.status_document(node)?["reasons"].as_array().cloned()
     }
 
     /// Waits until `status` has a reason with this code and these words.
@@ -86,14 +85,14 @@ impl Cluster {
         });
     }
 
-    /// Waits until `status` finds nothing wrong with the cluster. The disk of the machine may be nearly full.
+    /// Waits until `status` finds nothing wrong with the cluster.
     #[track_caller]
     pub(crate) fn await_healthy(&self, node: usize) {
         let mut last = LastSeen::default();
         wait_until("the status is healthy", || {
             let reasons = self.reasons(node);
             last.0 = format!("{reasons:?}");
-            reasons.is_some_and(|reasons| reasons.iter().all(|it| it["code"] == "disk_low"))
+            reasons.is_some_and(|reasons| reasons.is_empty())
         });
     }
 }

@@ -52,6 +52,7 @@ mod reshape;
 mod restores;
 mod scaling;
 mod security;
+mod settled;
 mod shell;
 mod snapshots;
 mod spare;

@@ -8,10 +8,13 @@ use std::{
 };
 
 use prkdb_client::Transport;
-use prkdb_testkit::{Process, free_addresses, print_log, wait_until_async};
+use prkdb_testkit::{Process, Stalls, free_addresses, print_log, wait_until_async};
 use tempfile::TempDir;
 
 use crate::{clients::client_of, wires::Wires};
+
+/// With these options, a machine that stalls for a few seconds causes no election.
+const LONG_TIMEOUTS: [&str; 4] = ["--election-timeout", "4s..5s", "--heartbeat", "500ms"];
 
 /// Nodes that know each other, and their processes while they run. Node `n` is at index `n - 1`.
 pub(crate) struct Cluster {
@@ -20,6 +23,9 @@ pub(crate) struct Cluster {
     nodes: Vec<Option<Process>>,
     /// What every node is started with besides.
     options: Vec<&'static str>,
+    /// The nodes have the default election timeout instead of [`LONG_TIMEOUTS`].
+    has_short_timeouts: bool,
+    stalls: Stalls,
     /// Where the first node has its data; `None`: where the others have theirs.
     first_disk: Option<PathBuf>,
     /// What lies between the nodes; `None`: they reach each other at once.
@@ -47,6 +53,8 @@ impl Cluster {
             addresses: free_addresses(count),
             nodes,
             options: Vec::new(),
+            has_short_timeouts: false,
+            stalls: Stalls::from_env(),
             first_disk: None,
             wires: None,
             planted_bug: None,
@@ -58,6 +66,17 @@ impl Cluster {
     pub(crate) fn with(mut self, options: &[&'static str]) -> Self {
         self.options.extend_from_slice(options);
         self
+    }
+
+    /// Uses the default election timeout, for a test that waits for failovers. The test must tolerate further elections.
+    pub(crate) fn with_short_timeouts(mut self) -> Self {
+        self.has_short_timeouts = true;
+        self
+    }
+
+    /// Returns whether every node is started with an option.
+    pub(crate) fn has_option(&self, option: &str) -> bool {
+        self.options.contains(&option)
     }
 
     /// Starts every node without an option and its value from now on.
@@ -73,7 +92,7 @@ impl Cluster {
         self
     }
 
-    /// Starts nodes whose connections can be cut; waits until all are ready.
+    /// Starts nodes whose connections can be cut, with short timeouts; waits until all are ready.
     pub(crate) async fn with_wires(count: usize) -> Self {
         Self::new(count).start_with_wires().await
     }
@@ -81,10 +100,8 @@ impl Cluster {
     /// As [`Cluster::with_wires`], for nodes that have options.
     pub(crate) async fn start_with_wires(mut self) -> Self {
         self.wires = Some(Wires::between(&self.addresses).await);
-        let all: Vec<usize> = (0..self.addresses.len()).collect();
         // The wires are served meanwhile.
-        tokio::task::block_in_place(|| self.start_again(&all));
-        self
+        tokio::task::block_in_place(|| self.with_short_timeouts().started())
     }
 
     /// Gives a node that does not run another address. The others are still told the old one.
@@ -97,11 +114,20 @@ impl Cluster {
         self.wires.as_ref().unwrap()
     }
 
-    /// Starts nodes and waits until all are ready.
+    /// Starts a new cluster, and waits until it has settled.
     pub(crate) fn start(count: usize) -> Self {
-        let mut cluster = Self::new(count);
-        cluster.start_again(&(0..count).collect::<Vec<_>>());
-        cluster
+        Self::new(count).started()
+    }
+
+    /// As [`Cluster::start`], [with short timeouts](Cluster::with_short_timeouts).
+    pub(crate) fn start_for_failovers(count: usize) -> Self {
+        Self::new(count).with_short_timeouts().started()
+    }
+
+    /// Starts all nodes of a new cluster, and waits until it has settled.
+    pub(crate) fn started(mut self) -> Self {
+        self.start_again(&(0..self.addresses.len()).collect::<Vec<_>>());
+        self
     }
 
     /// Returns the directory that everything is in.
@@ -159,16 +185,24 @@ impl Cluster {
             .args(["--listen", &self.addresses.get(node).unwrap().to_string()])
             .arg("--data-dir")
             .arg(self.data(node));
+        if !self.has_short_timeouts && !self.has_option("--election-timeout") {
+            command.args(LONG_TIMEOUTS);
+        }
         if !peers.is_empty() {
             command.args(["--peers", peers]);
         }
         command
     }
 
-    /// Starts nodes and waits until all of them are ready.
+    /// Starts nodes and waits until all of them are ready. A new cluster must have settled too.
     pub(crate) fn start_again(&mut self, nodes: &[usize]) {
+        let is_new = nodes.len() > 1
+            && (0..self.addresses.len()).all(|it| nodes.contains(&it) && !self.data(it).exists());
         nodes.iter().for_each(|node| self.spawn(*node, &[]));
         nodes.iter().for_each(|node| self.await_ready(*node));
+        if is_new {
+            self.await_formed();
+        }
     }
 
     /// Starts a node that was told of no peers, with more arguments, and waits until it is ready.
@@ -179,13 +213,19 @@ impl Cluster {
 
     /// Starts a node that was told of no peers, and does not wait for it.
     pub(crate) fn spawn_alone(&mut self, node: usize, args: &[&str]) {
-        let process = Process::spawn(self.command_with(node, "").args(args));
-        *self.nodes.get_mut(node).unwrap() = Some(process);
+        self.launch(node, self.command_with(node, "").args(args));
     }
 
     /// Starts a node with more arguments, and does not wait for it.
     pub(crate) fn spawn(&mut self, node: usize, args: &[&str]) {
-        *self.nodes.get_mut(node).unwrap() = Some(Process::spawn(self.command(node).args(args)));
+        self.launch(node, self.command(node).args(args));
+    }
+
+    /// Starts the process of a node, and does not wait for it.
+    pub(crate) fn launch(&mut self, node: usize, command: &mut Command) {
+        let mut process = Process::spawn(command);
+        self.stalls.add(&mut process);
+        *self.nodes.get_mut(node).unwrap() = Some(process);
     }
 
     /// Returns the id of a node's process.
@@ -252,6 +292,10 @@ impl Cluster {
     pub(crate) fn client(&self, node: usize, args: &[&str]) -> Command {
         let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), self.home.path());
         command.args(args).env("PRKDB_SERVER", self.addresses.get(node).unwrap().to_string());
+        if self.has_short_timeouts {
+            // A command must give up on a frozen node, and try the next one.
+            command.env_remove("PRKDB_CONNECT_TIMEOUT");
+        }
         command
     }
 }

@@ -120,7 +120,7 @@ async fn transfers_take_effect_once_through_kills_of_workers_and_leaders() {
         return work(&servers).await;
     }
     let kills: usize = std::env::var("PRKDB_KILLS").map_or(4, |text| text.parse().unwrap());
-    let (mut cluster, mut rng) = (Cluster::start(3), Rng::from_env());
+    let (mut cluster, mut rng) = (Cluster::start_for_failovers(3), Rng::from_env());
     cluster.must(0, &format!("collection create transfers --partitions {PARTITIONS}"));
     cluster.must(0, "collection create accounts --partitions 2");
     cluster.must(0, "collection create receipts --partitions 2 --colocate");

@@ -104,7 +104,8 @@ impl Drop for Raise<'_> {
 
 #[test]
 fn a_move_outlives_its_leaders() {
-    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
+    let mut cluster =
+        Cluster::new(3).with_short_timeouts().with(&["--segment-bytes", "1MiB", "--shards", "3"]);
     cluster.planted_bug = Some("MovePauses");
     cluster.start_again(&[0, 1, 2]);
     cluster.must(0, "collection create moving --partitions 1 --movable");

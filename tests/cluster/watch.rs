@@ -47,7 +47,7 @@ async fn lines(cluster: &Cluster, count: usize) -> Vec<Line> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_has_every_change_once_and_in_order() {
     let rounds = std::env::var("PRKDB_WATCH_ROUNDS").map_or(7, |rounds| rounds.parse().unwrap());
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_for_failovers(3);
     let client = client_of(&cluster.addresses, Transport::default(), u32::MAX).await;
     let mut watcher = watch(&cluster, client.watch("user:").await.unwrap().token());
     let mut written: BTreeMap<String, Vec<(u64, Option<String>)>> = BTreeMap::new();
@@ -106,7 +106,7 @@ async fn a_watch_has_every_change_once_and_in_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_leaves_a_frozen_node_and_ends_with_its_collection() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_for_failovers(3);
     let frozen = cluster.leader_among(&[0, 1, 2]).await;
     let client = client_of(&cluster.addresses, Transport::default(), u32::MAX).await;
     let mut stream = client.watch(b"user:").await.unwrap();

@@ -9,8 +9,12 @@ pub mod fake;
 pub mod model;
 mod process;
 mod rng;
+mod stalls;
 mod wait;
 
-pub use process::{Process, command, free_addresses, print_log, private_ip, serve, signal};
+pub use process::{
+    ENVIRONMENT, Process, command, free_addresses, print_log, private_ip, serve, signal,
+};
 pub use rng::{Rng, sweep};
+pub use stalls::Stalls;
 pub use wait::{TIME_LIMIT, speed_goal, wait_until, wait_until_async, within_limit};

@@ -7,6 +7,7 @@ use std::{
     path::Path,
     process::{Child, ChildStdout, Command, Stdio},
     sync::{
+        Arc, Weak,
         atomic::{AtomicU8, Ordering},
         mpsc,
     },
@@ -15,12 +16,19 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::wait::{TIME_LIMIT, wait_until};
+use crate::{
+    stalls::Pausable,
+    wait::{TIME_LIMIT, wait_until},
+};
 
-/// Prepares a program that sees nothing of the machine but `home`: no variables and no input.
+/// The variables that keep the speed and the disk of the host out of a test.
+pub const ENVIRONMENT: [(&str, &str); 3] =
+    [("PRKDB_TIMEOUT", "100s"), ("PRKDB_CONNECT_TIMEOUT", "100s"), ("PRKDB_DISK_LOW_PERCENT", "0")];
+
+/// Prepares a program that sees nothing of the machine but `home`. It has the variables of [`ENVIRONMENT`], and no input.
 pub fn command(binary: &str, home: &Path) -> Command {
     let mut command = Command::new(binary);
-    command.env_clear().env("HOME", home).current_dir(home).stdin(Stdio::null());
+    command.env_clear().envs(ENVIRONMENT).env("HOME", home).current_dir(home).stdin(Stdio::null());
     command
 }
 
@@ -82,13 +90,18 @@ pub fn signal(child: &Child, name: &str) {
 pub struct Process {
     child: Child,
     stdout: Option<BufReader<ChildStdout>>,
+    pausable: Option<Arc<Pausable>>,
 }
 
 impl Process {
     /// Starts a process.
     pub fn spawn(command: &mut Command) -> Self {
         let mut child = command.spawn().unwrap();
-        Self { stdout: child.stdout.take().map(BufReader::new), child }
+        Self { stdout: child.stdout.take().map(BufReader::new), child, pausable: None }
+    }
+
+    pub(crate) fn pausable(&mut self) -> Weak<Pausable> {
+        Arc::downgrade(self.pausable.insert(Arc::new(Pausable::open(Pid::from_child(&self.child)))))
     }
 
     /// Returns its process id.
@@ -126,6 +139,9 @@ impl Process {
 
     /// Sends a signal, named as for [`signal`].
     pub fn signal(&self, name: &str) {
+        if let Some(pausable) = &self.pausable {
+            *pausable.is_frozen.lock().unwrap() = name.ends_with("STOP");
+        }
         signal(&self.child, name);
     }
 

@@ -43,7 +43,7 @@ impl Cluster {
 
 #[test]
 fn a_bundle_has_all_nodes_and_in_an_outage_names_those_that_it_lacks() {
-    let mut cluster = Cluster::secured(3);
+    let mut cluster = Cluster::configured(3, WITH_KEY).with_short_timeouts().started();
     let token = cluster.user("root", "admin");
     wait_until("the last node knows all others", || cluster.set_level("debug") == "1 2 3");
     assert_eq!(cluster.set_level("trace --node 2"), "2");

@@ -44,11 +44,6 @@ impl Cluster {
         cluster
     }
 
-    fn started(mut self) -> Self {
-        self.start_again(&(0..self.addresses.len()).collect::<Vec<_>>());
-        self
-    }
-
     fn secured(count: usize) -> Self {
         Self::configured(count, WITH_KEY).started()
     }
@@ -80,9 +75,7 @@ impl Cluster {
 
     #[track_caller]
     fn ok(&self, who: Who<'_>, line: &str) -> String {
-        let limit = format!("{}s", TIME_LIMIT.as_secs());
-        let patient = [&[("PRKDB_TIMEOUT", limit.as_str())], who].concat();
-        let (code, stdout, stderr) = self.run(&patient, line, "");
+        let (code, stdout, stderr) = self.run(who, line, "");
         assert_eq!(code, 0, "{line}\n{stderr}");
         stdout.trim_end().to_owned()
     }

@@ -139,7 +139,7 @@ impl World {
 #[test]
 fn epochs_never_fall_and_every_reader_reaches_the_end() {
     let rounds = std::env::var("PRKDB_RUNS").map_or(1, |text| text.parse().unwrap());
-    let scene = Scene::start(3, "--no-index --cleanup compact");
+    let scene = Scene::start_for_failovers(3, "--no-index --cleanup compact");
     scene.eventually(0, "partition move t:0 --to-shard 1 --wait");
     let producers = ["one", "two"].map(|id| Producer::start(&scene.kafka, id, HOUR_MS));
     let readers = [false, false, true].map(|it| Reader { is_uncommitted: it, ..Reader::default() });

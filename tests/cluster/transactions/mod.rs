@@ -41,10 +41,22 @@ impl Scene {
 
     /// Starts nodes, and creates the topic `t` with three partitions.
     fn start(count: usize, options: &str) -> Self {
-        let mut scene = Self::stopped(count);
-        scene.start_again(&(0..count).collect::<Vec<_>>());
-        scene.cluster.must(0, &format!("collection create t --partitions 3 {options}"));
-        scene
+        Self::stopped(count).started(options)
+    }
+
+    /// As [`Scene::start`], with short timeouts.
+    fn start_for_failovers(count: usize, options: &str) -> Self {
+        let Self { cluster, kafka } = Self::stopped(count);
+        Self { cluster: cluster.with_short_timeouts(), kafka }.started(options)
+    }
+
+    fn started(mut self, options: &str) -> Self {
+        self.start_again(&(0..self.kafka.len()).collect::<Vec<_>>());
+        if self.kafka.len() > 1 {
+            self.cluster.await_formed();
+        }
+        self.cluster.must(0, &format!("collection create t --partitions 3 {options}"));
+        self
     }
 
     fn start_again(&mut self, nodes: &[usize]) {
@@ -101,7 +113,7 @@ enum After {
 #[test]
 fn a_kill_after_any_write_tears_no_transaction_and_leaves_none_open() {
     let kills = std::env::var("PRKDB_KILLS").map_or(3, |text| text.parse().unwrap());
-    let mut scene = Scene::start(3, "--no-index");
+    let mut scene = Scene::start_for_failovers(3, "--no-index");
     let (mut producer, mut expected) =
         (Producer::start(&scene.kafka, "id", HOUR_MS), BTreeMap::new());
     let moments = [After::Decision, After::OneBatch, After::LastEnd, After::Beginning];
