@@ -206,9 +206,9 @@ impl Members for MembersService {
         let drained = async {
             context.authorise(Action::Administer, Resource::Cluster)?;
             if undo {
-                context.node.cluster().undrain();
+                context.node.cluster().undrain().await;
             } else {
-                context.node.cluster().drain().await?;
+                Box::pin(context.node.cluster().drain()).await?;
             }
             Ok(v1::DrainReply {})
         };

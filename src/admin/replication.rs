@@ -22,6 +22,9 @@ pub(super) async fn stop(node: &Node, target: &str) -> Result<v1::StopReplicatio
     let is_target = |member: &&v1::Member| {
         member.is_standby && (member.address == target || member.node_id.to_string() == target)
     };
+    // Of two standbys at one address, the one that responds there is not meant.
+    let displaced = node.cluster().displaced().into_iter().map(|(member, _)| member);
+    let members: Vec<v1::Member> = displaced.chain(members).collect();
     let Some(standby) = members.iter().find(is_target) else {
         let failure = Failure::new(ErrorCode::NodeNotFound, format!("{target} is no standby"));
         return Err(failure.with_hint("prkdb replication list"));

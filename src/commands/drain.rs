@@ -1,7 +1,10 @@
 //! `prkdb drain`: moves all leaderships away from a node.
 
 use prkdb_client::{Client, ClientOptions, Endpoint, ErrorCode};
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::{
+    failure::{Failure, Result},
+    status::check_sender,
+};
 
 use crate::support::{
     output::Object,
@@ -45,6 +48,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     // A retry could reach another node.
     let options = ClientOptions { retries: 0, ..session.options.for_server(&server) };
     let own = Client::connect(options).await.map_err(failed)?;
+    let status = own.latest().status().await.map_err(failed)?;
+    check_sender(node, &status).map_err(|failure| failure.hint("prkdb status"))?;
     session.writing(own.drain(undo)).await.map_err(failed)?;
     let mut document = Object::document("prkdb.drain/1");
     document.add("node", node).add("drained", !undo);

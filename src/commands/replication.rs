@@ -7,7 +7,7 @@ use prkdb_documents::{
     failure::{Failure, Result},
     values,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     member::lags,
@@ -177,11 +177,14 @@ async fn add(session: &mut Session, args: AddArgs) -> Result {
     session.output.confirmation(&format!("standby {id} has everything"))
 }
 
-/// Waits until standbys lack at most `most` entries.
+/// Waits until standbys lack at most `most` entries. Each must have responded since the wait began: a standby that is
+/// silent may have lost what it had.
 async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duration>) -> Result {
     let client = client.with_deadline(None);
+    let (began, mut silent) = (Instant::now(), None);
     let caught_up = async {
         loop {
+            let waited = began.elapsed();
             let standbys = standbys(&client).await?;
             let mut asked =
                 standbys.iter().filter(|(member, _)| id.is_none_or(|id| member.node == id));
@@ -192,15 +195,23 @@ async fn wait(client: &Client, id: Option<u64>, most: u64, limit: Option<Duratio
                 let failure = Failure::of(ErrorCode::NodeNotFound, message);
                 return Err(failure.hint("prkdb replication list").into());
             }
-            if asked.all(|(_, lag)| lag.is_some_and(|lag| lag <= most)) {
+            let is_silent = |member: &&ClusterMember| {
+                member.silent_ms.is_none_or(|silent_ms| Duration::from_millis(silent_ms) > waited)
+            };
+            silent = asked.clone().map(|(member, _)| member).find(is_silent).map(|it| it.node);
+            if silent.is_none() && asked.all(|(_, lag)| lag.is_some_and(|lag| lag <= most)) {
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
     };
     let Some(limit) = limit else { return caught_up.await };
-    timeout(limit, caught_up).await.unwrap_or_else(|_| {
-        let message = format!("the standbys are still behind after {limit:?}");
+    let ended = timeout(limit, caught_up).await;
+    ended.unwrap_or_else(|_| {
+        let message = match silent {
+            Some(id) => format!("standby {id} has not responded within {limit:?}"),
+            None => format!("the standbys are still behind after {limit:?}"),
+        };
         Err(Failure::of(ErrorCode::Deadline, message).hint("prkdb replication list").into())
     })
 }

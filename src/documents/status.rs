@@ -80,7 +80,9 @@ pub struct Asked {
 }
 
 impl Asked {
+    /// The response of another node than `id` counts as a failure.
     pub fn new(id: u64, address: String, answer: Result<wire::StatusReply, Failure>) -> Self {
+        let answer = answer.and_then(|reply| check_sender(id, &reply).map(|()| reply));
         Self { id, address, answer, is_foreign: false, certificates: BTreeMap::new() }
     }
 
@@ -88,6 +90,20 @@ impl Asked {
     async fn with_certificates(mut self, client: &Client) -> Self {
         self.certificates.extend(client.who_am_i().await.unwrap_or_default().certificates);
         self
+    }
+}
+
+/// Checks that a response comes from the node that was meant. Another member may have taken its address.
+///
+/// # Errors
+/// `unreachable`, as if nothing had responded.
+pub fn check_sender(id: u64, reply: &wire::StatusReply) -> Result<(), Failure> {
+    match reply.node.as_ref().filter(|node| node.id != id) {
+        Some(other) => {
+            let message = format!("node {} responds at the address of node {id}", other.id);
+            Err(Failure::of(prkdb_client::ErrorCode::Unreachable, message))
+        }
+        None => Ok(()),
     }
 }
 

@@ -25,7 +25,11 @@ pub(super) async fn get(call: Call) -> Result {
     let is_wanted = call.query.flag("cluster")?;
     others.retain(|member| is_wanted && ![0, node.node_id()].contains(&member.node_id));
     others.sort_by_key(|member| member.node_id);
-    let mut missing = Vec::new();
+    // Another node would respond at the address of a displaced member.
+    let displaced = node.cluster().displaced();
+    let is_displaced = |id: u64| displaced.iter().any(|(member, _)| member.node_id == id);
+    let displaced = others.extract_if(.., |member| is_displaced(member.node_id));
+    let mut missing: Vec<u64> = displaced.map(|member| member.node_id).collect();
     if let Some((_, oldest)) = items.first() {
         let age_max_ms = oldest.age_ms + 3 * STEP_MS;
         let asking = others.iter().map(|member| ask(&call, &member.address, age_max_ms, began));

@@ -57,12 +57,13 @@ impl Peer {
     fn gist(&self) -> impl PartialEq + use<> {
         let report = self.report.as_ref().map(|said| {
             let replicas = said.replicas.iter();
-            let replicas = replicas.map(|it| (it.shard, it.replica, it.is_damaged, it.is_filling));
+            let replicas =
+                replicas.map(|it| (it.shard, it.replica, it.is_damaged, it.is_filling, it.is_full));
             let led = said.led.iter().flat_map(|led| {
                 led.replicas.iter().map(|it| (led.shard, led.term, it.replica, it.is_voter))
             });
             let (replicas, led): (Vec<_>, Vec<_>) = (replicas.collect(), led.collect());
-            (said.incarnation, said.ready_ms > 0, replicas, led)
+            (said.incarnation, said.ready_ms > 0, said.is_drained, replicas, led)
         });
         (self.is_down, self.level, self.misses.clone(), report)
     }
@@ -144,6 +145,14 @@ impl Peers {
     /// Returns the last introduction of a node.
     pub(crate) fn report(&self, node: u64) -> Option<Arc<Introduction>> {
         self.read(node, |peer| peer.report.clone())
+    }
+
+    /// Returns whether a node has reported that the replica that serves a shard has no disk space for its next entry.
+    pub(crate) fn is_blocked(&self, node: u64, shard: u32) -> bool {
+        let serving = |peer: &Peer| {
+            peer.report.as_ref()?.replicas.iter().find(|it| it.shard == shard).copied()
+        };
+        self.read(node, serving).is_some_and(|replica| replica.is_blocked)
     }
 
     /// Returns the last introduction of each node that has made one.

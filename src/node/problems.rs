@@ -1,5 +1,6 @@
 //! The problems of a node. `prkdb status` and the metric `prkdb_problem` report the same reasons.
 
+mod members;
 mod outage;
 mod space;
 
@@ -71,6 +72,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("cut_tail", "Start the nodes that are down: [this one does not vote](../guide/repair.md#after-a-power-cut) until then."),
     degraded("disk_low", "Less of the disk is free than `serve --disk-low-percent`, 10 % by default. Free disk space."),
     degraded("node_down", "Start the node. In the metrics, the leaders that miss it report this."),
+    degraded("duplicate_address", "Two members have the same address. [Remove the member](../guide/runbooks.md#two-members-have-the-same-address) that `prkdb status` reports."),
     degraded("link_down", "Two running nodes do not reach each other: mend the network. A node that reaches both leads meanwhile."),
     degraded("kafka_missing", "Restart the node with `serve --kafka`, like the others. Only `status` reports this."),
     degraded("partition_stuck", "A [split or a move of a partition](../guide/ranges.md#move-a-partition) waits or falls behind: mend what `prkdb status` names, or cancel the move."),
@@ -153,6 +155,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
                 if handle.shard.lacks_files() { crate::budget::FILES_HINT } else { &space_hint };
             reasons.push(node.reason(severity, "disk_full", shard, message, hint));
         }
+        reasons.extend(members::blocked_quorum(node, &handle));
         let stalled = lock(&handle.stalls).nodes();
         for other in stalled {
             let message = format!(
@@ -183,6 +186,7 @@ pub fn reasons(node: &Node, space: Option<(u64, u64)>, may_see: MaySee<'_>) -> V
     report_node(node, space, &mut reasons);
     report_tasks(node, may_see, &mut reasons);
     report_layout(node, may_see, &mut reasons);
+    reasons.extend(members::duplicate_addresses(node));
     reasons.extend(outage::of_recovery(node));
     reasons.extend(crate::transactions::stuck(node));
     reasons.extend(crate::archive::reasons(node));

@@ -51,6 +51,43 @@ fn status_names_another_cluster_at_the_address_of_a_member() {
     cluster.says(0, 3, "get k");
 }
 
+#[test]
+fn status_reports_a_member_whose_address_another_member_has_taken() {
+    let mut cluster = Cluster::start(3);
+    cluster.lose_disk(2);
+    cluster.kill(&[1]);
+    cluster.addresses.swap(1, 2);
+    cluster.start_alone(1, &[]);
+    cluster.await_reason(0, "duplicate_address", "node 3 has the same address as node 2");
+    let status = cluster.status_document(0).unwrap();
+    assert_eq!(status["nodes"][2]["health"], "down", "{status}");
+    let mut reasons = status["reasons"].as_array().unwrap().iter();
+    let hint = reasons.find_map(|it| it["hint"].as_str()?.split_once("run: prkdb ")).unwrap().1;
+    assert_eq!(hint, "member remove 3");
+    let refusal = cluster.says(0, 4, "drain 3 --undo");
+    assert!(refusal.contains("node 2 responds at the address of node 3"), "{refusal}");
+    cluster.must(0, &format!("{hint} --yes"));
+    cluster.await_healthy(0);
+}
+
+#[test]
+fn replication_wait_does_not_count_a_standby_that_has_lost_its_disk() {
+    let mut cluster = Cluster::new(2);
+    let add = format!("replication add {} --wait", cluster.addresses[1]);
+    cluster.start_alone(0, &[]);
+    cluster.start_alone(1, &["--standby"]);
+    cluster.must(0, "put k v");
+    cluster.insist(0, &add);
+    cluster.lose_disk(1);
+    cluster.start_alone(1, &["--standby"]);
+    let waited = cluster.prkdb(0, &["replication", "wait", "--timeout", "1s"]);
+    assert_eq!(waited.status.code(), Some(5), "{waited:?}");
+    cluster.must(0, &add);
+    assert_eq!(cluster.rows(0, "replication list").len(), 1);
+    cluster.await_healthy(0);
+    assert_eq!(cluster.must(1, "get k --consistency stale"), "v");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_stays_in_the_cluster_of_its_first_answer() {
     let mut cluster = Cluster::start(1);

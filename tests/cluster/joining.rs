@@ -56,7 +56,7 @@ async fn one_node_grows_to_three_and_shrinks_again_without_a_stop() {
     cluster.kill(&[2]);
     // With one node down, another cannot be taken out: the rest would have no majority.
     let said = refused(&cluster, 0, &["member", "remove", "2", "--yes", "--timeout", "60s"], 7);
-    assert!(said.contains("1 of 2 nodes that vote can be reached"), "{said}");
+    assert!(said.contains("1 of 2 nodes that vote are available"), "{said}");
     cluster.start_alone(2, &["--join", &first]);
 
     // The one that leads goes, too, and ends by itself.

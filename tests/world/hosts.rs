@@ -54,6 +54,8 @@ struct Host {
     is_apart: bool,
     /// It is a standby that has got a vote. Its options still say `--standby`.
     is_promoted: bool,
+    /// Its next start has no `--node-id`, if it has `--join`.
+    omits_id: bool,
     /// Its process, and why the node has ended by itself.
     running: Option<(Process, Arc<OnceLock<String>>)>,
 }
@@ -61,7 +63,16 @@ struct Host {
 impl Host {
     fn new(config: Config, disk: SimDisk) -> Self {
         let clock = Arc::default();
-        Self { config, disk, clock, starts: 0, is_apart: false, is_promoted: false, running: None }
+        Self {
+            config,
+            disk,
+            clock,
+            starts: 0,
+            is_apart: false,
+            is_promoted: false,
+            omits_id: false,
+            running: None,
+        }
     }
 }
 
@@ -272,7 +283,10 @@ impl Hosts {
             host.running = Some((process, Arc::clone(&end)));
             network::set_power(number, true);
             host.disk.before_each_sync(wait_for_sync);
-            let config = Config { trusts_log, ..host.config.clone() };
+            let mut config = Config { trusts_log, ..host.config.clone() };
+            if std::mem::take(&mut host.omits_id) && config.join.is_some() {
+                config.node_id = 0;
+            }
             let machine = Machine { clock: host.clock.clone(), disk: Arc::new(host.disk.clone()) };
             scheduler::spawn(process, move || {
                 let ended =
@@ -299,6 +313,11 @@ impl Hosts {
     /// Starts a node again on an empty disk.
     pub(crate) fn renew(&self, number: u8) {
         self.renew_beside(number, self.all().into_iter().find(|it| *it != number).unwrap());
+    }
+
+    /// Leaves `--node-id` out of the next start of a node, which then depends on its address to find its place.
+    pub(crate) fn omit_id(&self, number: u8) {
+        self.with(number, |host| host.omits_id = true);
     }
 
     /// As [`Hosts::renew`]. The node joins another one, unless that is among its peers.

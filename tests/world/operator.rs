@@ -66,7 +66,7 @@ pub(crate) async fn are_ready(run: &Run) -> bool {
 }
 
 /// Gives a node an empty disk, and perhaps the next ones in turn. The guide allows each when every node is ready.
-async fn renew_in_turn(run: &Run, first: u8) {
+async fn renew_in_turn(run: &Run, first: u8, replaced: &RefCell<BTreeSet<u8>>) {
     let mut hosts = run.hosts.all();
     hosts.retain(|host| !run.hosts.is_standby(*host));
     hosts.sort_by_key(|host| *host < first);
@@ -75,6 +75,10 @@ async fn renew_in_turn(run: &Run, first: u8) {
             return;
         }
         log::note(&format!("the operator runs: node {host} gets an empty disk"));
+        // A node that may have been removed would get another ID, and the run knows each node by the number of its host.
+        if !replaced.borrow().contains(&host) && chance::one_in(2) {
+            run.hosts.omit_id(host);
+        }
         run.hosts.renew(host);
         let _late = timeout(Duration::from_secs(2), async {
             while !is_ready(host).await {
@@ -106,6 +110,25 @@ async fn promote(run: &Run, standby: u8) -> Result<(), ClientError> {
     Ok(())
 }
 
+/// Runs `drain`, and soon undoes it. The undo is repeated until it succeeds, since a drain without a response may have
+/// taken effect.
+async fn drain_for_a_while(run: &Run, host: u8) -> Result<(), ClientError> {
+    let connect = || Hosts::hasty_client_of(host, Duration::from_secs(15));
+    let Some(client) = connect().await else { return Ok(()) };
+    log::note(&format!("the operator runs: drain {host}"));
+    let drained = client.drain(false).await;
+    run.count_up("drains", usize::from(drained.is_ok()));
+    sleep(chance::millis(0..2000)).await;
+    log::note(&format!("the operator runs: drain {host} --undo"));
+    while run.hosts.all().contains(&host) {
+        match connect().await {
+            Some(client) if client.drain(true).await.is_ok() => break,
+            _ => sleep(Duration::from_millis(200)).await,
+        }
+    }
+    drained
+}
+
 impl Operator {
     /// Takes steps until the run ends. A step may be refused, or get no answer.
     pub(crate) async fn work(&self, run: &Run) {
@@ -134,7 +157,7 @@ impl Operator {
         let say = |line: String| log::note(&format!("the operator runs: {line}"));
         let (host, list) = (run.hosts.any(), client.latest().list_shards().await?);
         let shard = chance::one_of(&list.shards.iter().skip(1).collect::<Vec<_>>());
-        match chance::below(10) {
+        match chance::below(11) {
             0 | 1 => {
                 let shards =
                     u32::try_from(list.shards.len()).unwrap().min(4) - chance::one_of(&[0, 1]);
@@ -172,9 +195,10 @@ impl Operator {
                 say(format!("split {}:{partition} --at {at}", keys::COLLECTION));
                 client.split_partition(keys::COLLECTION, partition, Some(at.as_bytes())).await?;
             }
+            10 => drain_for_a_while(run, host).await?,
             _ if run.hosts.is_standby(host) => {}
             7 => self.replace(run, client, host).await?,
-            _ => renew_in_turn(run, host).await,
+            _ => renew_in_turn(run, host, &self.replaced).await,
         }
         Ok(())
     }
@@ -256,6 +280,7 @@ pub(crate) async fn await_healthy(run: &Run) {
         if last != said.join("; ") {
             last = said.join("; ");
             log::note(&format!("status: {last}"));
+            assert!(found.iter().all(|it| it.code != "duplicate_address"), "{last}");
         }
         let in_doubt = found.iter().filter(|it| it.code == "cut_tail").find_map(|it| it.node);
         if let Some(host) = in_doubt.filter(|_| scheduler::now() > since + PATIENCE) {

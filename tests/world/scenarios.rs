@@ -76,6 +76,11 @@ scenarios! {
     a_node_with_a_new_disk_is_not_ready_while_its_vote_has_not_moved: 13, 5, new_disk_during_a_move;
     a_value_that_ends_without_a_majority_is_gone_for_the_first_read: 14, 3, expiry_without_a_majority;
     reads_a_join_and_a_drain_succeed_on_slow_links: 16, 3, members::slow_links;
+    a_node_without_an_id_takes_its_old_place_with_a_new_disk: 17, 3, members::new_disk_without_an_id;
+    a_standby_with_a_new_disk_takes_its_old_place: 18, 1, members::standby_with_a_new_disk;
+    a_new_disk_with_many_shards_is_one_repair: 19, 4, members::new_disk_with_many_shards;
+    a_full_follower_does_not_count_and_is_rebuilt_after_a_drop: 20, 3, members::full_follower;
+    a_second_drain_is_refused_and_changes_nothing: 21, 3, members::second_drain;
 }
 
 /// Starts the nodes, waits until the cluster is healthy, and creates the collections of the workloads.

@@ -49,6 +49,10 @@ pub fn reasons(asked: &[Asked]) -> Vec<wire::Reason> {
             }
         }
     }
+    // The hint for a node that is down would be wrong while another member has its address.
+    let displaced = all.iter().filter(|reason| reason.code == "duplicate_address");
+    let displaced: Vec<Option<u64>> = displaced.map(|reason| reason.node).collect();
+    all.retain(|reason| reason.code != "node_down" || !displaced.contains(&reason.node));
     let down = asked.iter().filter(|node| node.answer.is_err()).count();
     let is_reported = all.iter().any(|reason| reason.code == NO_QUORUM);
     // A leader proves that a majority of the voters runs; standbys do not count.

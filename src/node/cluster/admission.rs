@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{
-    Cluster, ends::short_logs, intake::has_missing, introduction::PROTOCOL, levels::check_member,
-    reports::serving,
+    Cluster, duplicates, ends::short_logs, intake::has_missing, introduction::PROTOCOL,
+    levels::check_member, reports::serving,
 };
 use crate::{
     Node,
@@ -198,11 +198,19 @@ impl Cluster<'_> {
             return Ok(id);
         }
         let members = metadata.group.replicas();
+        let own_ids = members.iter().filter(|replica| node_of(self.node, replica) == id);
+        let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
+        // Members are not checked: two of them may be exchanging their addresses.
+        if own_ids.is_empty()
+            && !asks.was_member
+            && let Some(member) = duplicates::holder(&self.members(), &from.address, id)
+        {
+            let (message, hint) = duplicates::taken_address(member);
+            return Err(mismatch(message).with_hint(hint));
+        }
         if id == 0 {
             return Ok(self.candidates.free_id(&from.address, self.node.node_id(), &members));
         }
-        let own_ids = members.iter().filter(|replica| node_of(self.node, replica) == id);
-        let own_ids: Vec<u64> = own_ids.map(|replica| replica.id).collect();
         let is_member = own_ids.contains(&asks.replica);
         if !own_ids.is_empty() && !is_member {
             if asks.repairs {

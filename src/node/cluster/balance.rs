@@ -148,8 +148,8 @@ impl Cluster<'_> {
         let asked = others.map(async |replica| {
             let node = replica.member.node_id;
             let address = self.node.connections().address(&replica.member);
-            let from = match self.introduce(&address).await {
-                Ok(reply) => reply.from.unwrap_or_default(),
+            let from = match self.introduce_to_member(&replica.member).await {
+                Ok(from) => from,
                 Err(reason) => {
                     let reason = match &reason {
                         Unanswered::Silent => "does not answer",
@@ -161,10 +161,8 @@ impl Cluster<'_> {
                     );
                 }
             };
-            if from.node_id == node && from.cluster_id == self.node.cluster_id().as_slice() {
-                // A node that has just started would otherwise get no replica.
-                self.node.peers().set_down(node, false);
-            }
+            // A node that has just started would otherwise get no replica.
+            self.node.peers().set_down(node, false);
             if from.level < LEVEL_OF_LEADERS {
                 let message =
                     format!("node {node} runs an older release, which would take the shards back");

@@ -241,6 +241,12 @@ impl Own {
         }
     }
 
+    /// Sets the ID that the cluster gives to a node which was started without one.
+    pub(super) fn with_id(mut self, node_id: u64) -> Self {
+        self.said.node_id = node_id;
+        self
+    }
+
     /// Returns whether a peer would rebuild the replicas of this node.
     fn is_repaired_by(&self, reply: &v1::IntroduceReply) -> bool {
         self.repairs && reply.from.as_ref().is_some_and(|peer| peer.level >= LEVEL_OF_REPAIRS)

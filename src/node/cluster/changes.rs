@@ -14,6 +14,7 @@ use tokio::{
 use super::{
     Cluster,
     admission::{VOTERS_MAX, node_of},
+    duplicates, eligibility,
     leaders::leave,
     next_change::for_promotion,
     spare::Absence,
@@ -246,7 +247,7 @@ impl<'a> Cluster<'a> {
             return Err(refused(format!("{address} is node {} itself, which leads", from.node_id)));
         }
         if is_member {
-            self.check_role(from.node_id, is_standby)?;
+            self.check_role(from.node_id, is_standby, &from.address)?;
             return Ok((from.node_id, Voters { before: voters, after }, Added::Known));
         }
         // This may be a retry after another leader invited the node.
@@ -258,21 +259,8 @@ impl<'a> Cluster<'a> {
         if node != 0 && from.node_id != 0 && node != from.node_id {
             return Err(refused(format!("the node at {address} is node {}", from.node_id)));
         }
-        let wanted = node.max(from.node_id);
-        if !joins && wanted != 0 && self.replicas_of(wanted).is_ok() {
-            return Err(refused(format!("the cluster has a node {wanted}"))
-                .with_hint(format!("prkdb member replace {wanted}")));
-        }
-        let node_id = if wanted == 0 {
-            self.candidates.free_id(
-                &from.address,
-                self.node.node_id(),
-                &self.node.shard(0)?.replicas(),
-            )
-        } else {
-            wanted
-        };
-        if !is_standby && after.len() < VOTERS_MAX {
+        let node_id = self.id_for(&from, node.max(from.node_id), is_standby)?;
+        if !is_standby && after.len() < VOTERS_MAX && !after.contains(&node_id) {
             after.push(node_id);
             after.sort_unstable();
         }
@@ -281,23 +269,66 @@ impl<'a> Cluster<'a> {
             return Ok((node_id, voters, Added::New));
         }
         drop(turn);
-        if !joins {
+        // A node with a new disk is added when its new replicas follow, and not while only its lost ones are listed.
+        let known = self.node.shards().local().flat_map(|handle| handle.group.replicas());
+        let is_lost = |id: &u64| from.replicas.iter().all(|running| running.replica != *id);
+        let lost: BTreeSet<u64> = known.map(|replica| replica.id).filter(is_lost).collect();
+        if from.awaits_adoption {
             self.call_in(&address, node_id, is_standby).await?;
         }
-        self.await_replica(&address, node_id).await?;
+        self.await_replica(&address, node_id, &lost).await?;
         Ok((node_id, voters, Added::New))
     }
 
+    /// Returns the ID for a node that is to be added; `wanted` is 0 if nobody has chosen one. A node at the address of a
+    /// member has lost that member's disk, and takes its place.
+    fn id_for(
+        self,
+        from: &v1::Introduction,
+        wanted: u64,
+        is_standby: bool,
+    ) -> Result<u64, Failure> {
+        let members = self.members();
+        let is_same = |it: &&v1::Member| it.node_id == wanted && it.address == from.address;
+        match members.iter().find(is_same).or(duplicates::holder(&members, &from.address, 0)) {
+            Some(former) if [0, former.node_id].contains(&wanted) => {
+                self.check_role(former.node_id, is_standby, &from.address)?;
+                Ok(former.node_id)
+            }
+            Some(former) => {
+                let (message, hint) = duplicates::taken_address(former);
+                Err(refused(message).with_hint(hint))
+            }
+            None if wanted == 0 => {
+                let replicas = self.node.shard(0)?.replicas();
+                Ok(self.candidates.free_id(&from.address, self.node.node_id(), &replicas))
+            }
+            None if *from.cluster_id != self.node.cluster_id()
+                && self.replicas_of(wanted).is_ok() =>
+            {
+                Err(refused(format!("the cluster has a node {wanted}"))
+                    .with_hint(format!("prkdb member replace {wanted}")))
+            }
+            None => Ok(wanted),
+        }
+    }
+
     /// Refuses to add a standby as a voter, or a voter as a standby.
-    fn check_role(self, node_id: u64, is_standby: bool) -> Result<(), Failure> {
+    fn check_role(self, node_id: u64, is_standby: bool, address: &str) -> Result<(), Failure> {
         if self.replicas_of(node_id)?.iter().all(|replica| replica.member.is_standby) == is_standby
         {
             return Ok(());
         }
         let (is, hint) = if is_standby {
-            ("a member that votes", String::new())
+            (
+                "a member that votes",
+                format!("if it has a new disk, run: prkdb member add {address}"),
+            )
         } else {
-            ("a standby", format!("prkdb member promote {node_id}"))
+            let hint = format!(
+                "prkdb member promote {node_id}; if it has a new disk, first run: prkdb replication add {address}"
+            );
+            ("a standby", hint)
         };
         Err(refused(format!("node {node_id} is {is}")).with_hint(hint))
     }
@@ -315,12 +346,19 @@ impl<'a> Cluster<'a> {
     }
 
     /// Waits until an invited node follows every shard.
-    async fn await_replica(self, address: &str, node_id: u64) -> Result<(), Failure> {
+    async fn await_replica(
+        self,
+        address: &str,
+        node_id: u64,
+        lost: &BTreeSet<u64>,
+    ) -> Result<(), Failure> {
         let began = Instant::now();
         let follows = |replicas: Vec<Replica>| {
-            replicas.iter().any(|replica| replica.member.node_id == node_id)
+            replicas
+                .iter()
+                .any(|replica| replica.member.node_id == node_id && !lost.contains(&replica.id))
         };
-        while !self.node.shards().are_all(|handle| follows(handle.replicas())) {
+        while !self.node.shards().are_all(|handle| follows(handle.group.replicas())) {
             if began.elapsed() > self.node.timeouts().of(ADOPTION_TIME_MAX) {
                 let message =
                     format!("node {node_id} ({address}) was invited, and has not joined yet");
@@ -359,6 +397,10 @@ impl<'a> Cluster<'a> {
                 return Err(Failure::new(ErrorCode::NodeUnreachable, message)
                     .with_hint("start it, and promote it then"));
             }
+        }
+        if self.node.peers().report(node_id).is_some_and(|report| eligibility::is_full(&report)) {
+            return Err(refused(format!("node {node_id} cannot become a voter: its disk is full"))
+                .with_hint("free disk space on that node, and then promote it"));
         }
         // Only a shard's leader knows how far a replica is.
         let everywhere = self.node.shards().everywhere()?.into_iter();

@@ -155,6 +155,7 @@ async fn take_in(
     let joins = Joins {
         running: reached.iter().map(|it| (it.id_in(shard), it.member.clone())).collect(),
         own: (handle.group.replica(), node.cluster().own_member()),
+        is_metadata: shard == 0,
         // A node that a data shard names, and the metadata shard does not, would take that for its removal.
         admitted: nodes.filter(|id| shard == 0 || is_member(node, *id)).collect(),
         caught_up: caught_up.clone(),

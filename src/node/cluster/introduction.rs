@@ -110,9 +110,28 @@ impl Cluster<'_> {
         self.introduce(address).await.ok()?.from
     }
 
-    /// As [`Cluster::node_at`], at the last address of a member. Another node may answer there.
+    /// Returns the introduction of a member, if that member responds at its last address.
     pub(super) async fn ask_member(self, member: &Member) -> Option<v1::Introduction> {
-        self.node_at(&self.node.connections().address(member)).await
+        self.introduce_to_member(member).await.ok()
+    }
+
+    /// As [`Cluster::ask_member`], with the reason of a failure. The response of any other node is a failure.
+    pub(super) async fn introduce_to_member(
+        self,
+        member: &Member,
+    ) -> Result<v1::Introduction, Unanswered> {
+        let reply = self.introduce(&self.node.connections().address(member)).await?;
+        let from = reply.from.unwrap_or_default();
+        let other = if from.cluster_id.is_empty() {
+            "a node with an empty data directory".to_owned()
+        } else if *from.cluster_id != self.node.cluster_id() {
+            "a node of another cluster".to_owned()
+        } else if from.node_id != member.node_id {
+            format!("node {}", from.node_id)
+        } else {
+            return Ok(from);
+        };
+        Err(Unanswered::Failed(format!("{other} responds at its address")))
     }
 
     /// Calls the node at an address, and waits at most `time_max` for its reply.

@@ -15,6 +15,7 @@ use super::{
     Cluster,
     admission::VOTERS_MAX,
     bootstrap::{Own, Role, refuse, refuse_twin},
+    duplicates,
     ends::{Short, short_logs},
     introduction::data_shards_everywhere,
 };
@@ -273,8 +274,11 @@ pub(super) async fn find_cluster(
         let reason = match node.cluster().introduce(address).await {
             Ok(reply) => match found(node, address, &reply)? {
                 Some((cluster_id, data_shards)) => {
+                    // Without an ID, a node takes the place of the member that had its address.
+                    let former = duplicates::holder(&reply.members, node.advertised(), 0);
+                    let node_id = former.filter(|_| node_id == 0).map_or(node_id, |it| it.node_id);
                     refuse_twin(node, std::iter::once(&reply)).await?;
-                    let needs_entries = Own::of(node).needs_entries(&reply);
+                    let needs_entries = Own::of(node).with_id(node_id).needs_entries(&reply);
                     let mut request = node.cluster().asks();
                     if let Some(from) = &mut request.from {
                         from.node_id = node_id;

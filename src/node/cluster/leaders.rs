@@ -13,14 +13,20 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
 use super::{
-    Cluster, bootstrap::ask_peers_for_time, changes::refused, intake::has_missing, let_lead,
-    reports::Fitness, spare::Absence,
+    Cluster,
+    bootstrap::ask_peers_for_time,
+    changes::refused,
+    eligibility::{self, Ineligible},
+    intake::has_missing,
+    let_lead,
+    next_change::of_node,
+    spare::Absence,
 };
 use crate::{
     Node,
     catalog::Turn,
     outcome::Failure,
-    raft::{Member, Replica},
+    raft::Member,
     shards::ShardHandle,
     tasks::{Next, Step, Task, Tasks},
     timeouts::PeerTimeout,
@@ -132,7 +138,10 @@ async fn move_leaderships(node: &Node, returns: &mut Returns) -> Step {
                 .map(|it| it.node_id)
                 .filter(|_| !node.shards().has_row(handle.number)),
         };
-        let wanted = options.wanted(|other| cluster.fitness(other, handle.number) >= own);
+        let wanted = options.wanted(|other| {
+            eligibility::check_last_report(node, other, handle.number).is_ok()
+                && cluster.fitness(other, handle.number) >= own
+        });
         has_work |= wanted.is_some_and(|wanted| wanted != Wanted::Preferred(node.node_id()));
         match wanted {
             None => {}
@@ -184,7 +193,8 @@ impl Returns {
         }
         let replicas = handle.replicas();
         let target = replicas.iter().find(|replica| replica.member.node_id == preferred);
-        let Some(target) = target.filter(|target| target.is_voter && handle.is_near(target)) else {
+        let Some(target) = target.filter(|target| eligibility::check(node, handle, target).is_ok())
+        else {
             return;
         };
         let ready_ms =
@@ -205,7 +215,7 @@ pub(crate) async fn leave(node: &Node) {
         // Transfer the metadata shard first: the other shards follow its leader.
         for handle in node.shards().local() {
             let Some(next) = next_leader(node, &handle) else { continue };
-            while handle.leads_group() {
+            while handle.leads_group() && next_leader(node, &handle).is_some() {
                 hand_over(node, &handle, next).await;
                 tokio::time::sleep(LEAVING_POLL_INTERVAL).await;
             }
@@ -238,27 +248,24 @@ async fn lead_as_last_resort(node: &Node, without_leader: &mut BTreeMap<u32, u32
     Ok(next)
 }
 
-/// Returns the other node that is best placed to lead a shard: it runs, is sound, is not drained, and has the most entries.
+/// Returns the other node that is best placed to lead a shard, among those that may lead it once they have caught up.
 pub(super) fn next_leader(node: &Node, handle: &ShardHandle) -> Option<u64> {
-    let mut others = handle.replicas();
-    others.retain(|replica| replica.is_voter && replica.member.node_id != node.node_id());
-    let rank = |replica: &Replica| {
-        let id = replica.member.node_id;
-        let runs = !node.peers().is_down(id) && handle.is_near(replica);
-        let is_drained = node.peers().report(id).is_some_and(|said| said.is_drained);
-        (runs, node.cluster().fitness(id, handle.number), !is_drained, replica.matched)
-    };
-    others.into_iter().max_by_key(rank).map(|replica| replica.member.node_id)
+    let others = handle.replicas().into_iter().filter(|replica| node.is_other(&replica.member));
+    let ranked = others.filter_map(|replica| {
+        let (id, checked) = (replica.member.node_id, eligibility::check(node, handle, &replica));
+        let is_best = checked.is_ok() && !node.peers().is_down(id);
+        let rank = (is_best, node.cluster().fitness(id, handle.number), replica.matched);
+        matches!(checked, Ok(()) | Err(Ineligible::Behind)).then_some((rank, id))
+    });
+    ranked.max_by_key(|(rank, _)| *rank).map(|(_, id)| id)
 }
 
-/// Asks a node's replica to lead a shard, if it can.
+/// Asks a node's replica to lead a shard, if it is [eligible](eligibility). Every transfer goes through this function.
 pub(crate) async fn hand_over(node: &Node, handle: &ShardHandle, node_id: u64) {
     let replicas = handle.replicas();
-    let target = replicas.iter().find(|replica| replica.member.node_id == node_id);
-    let Some(target) = target.filter(|replica| replica.is_voter) else { return };
-    if !handle.is_near(target) || node.cluster().fitness(node_id, handle.number) == Fitness::Damaged
-    {
-        return;
+    let Some(target) = of_node(&replicas, node_id) else { return };
+    if let Err(reason) = eligibility::check(node, handle, target) {
+        return debug!(shard = handle.number, to = node_id, %reason, "cannot transfer the leadership");
     }
     // Callers ask again until the target leads, which ends the term.
     let handover = (handle.current_term(), node_id);
@@ -280,22 +287,42 @@ impl Cluster<'_> {
         if self.node.shard(0)?.group.is_alone() {
             return Err(refused("no other node can lead".to_owned()));
         }
-        self.check_spare(self.node.node_id(), Absence::Stop).await?;
+        self.check_drain().await?;
+        let was_drained = self.node.shards().local().any(|handle| handle.is_drained());
         self.node.shards().local().for_each(|handle| handle.group.set_drained(true));
-        // The others learn of this drain, and this node of theirs.
-        self.refresh_reports().await;
+        let drained = self.give_up_leaderships().await;
+        if drained.is_err() && !was_drained {
+            self.undrain().await;
+        }
+        drained
+    }
+
+    /// Checks that every shard keeps a quorum and a leader without this node. It exchanges reports with all members.
+    async fn check_drain(self) -> Result<(), Failure> {
+        self.check_spare(self.node.node_id(), Absence::Stop).await?;
+        let mut led = self.node.shards().local().filter(|handle| handle.leads_group());
+        let Some(kept) = led.find(|handle| next_leader(self.node, handle).is_none()) else {
+            return Ok(());
+        };
+        let message = format!("no other node can lead shard {}", kept.number);
+        Err(refused(message).with_hint("prkdb status"))
+    }
+
+    async fn give_up_leaderships(self) -> Result<(), Failure> {
+        // Of two nodes that are drained at the same time, at least one sees the other here.
+        self.check_drain().await?;
         leave(self.node).await;
         let Some(led) = self.node.shards().local().find(|handle| handle.leads_group()) else {
             return Ok(());
         };
-        self.undrain();
         let message = format!("no other node takes over shard {}", led.number);
         Err(refused(message).with_hint("prkdb status"))
     }
 
-    /// Undoes a drain, so that this node can lead again.
-    pub fn undrain(self) {
+    /// Undoes a drain, and tells the other nodes that this node can lead again.
+    pub async fn undrain(self) {
         self.node.shards().local().for_each(|handle| handle.group.set_drained(false));
+        self.refresh_reports().await;
     }
 
     /// Transfers the shards that every node has to another node (`None`: the most up-to-date one), and clears their
@@ -303,7 +330,7 @@ impl Cluster<'_> {
     ///
     /// # Errors
     /// [`ErrorCode::NotLeader`], [`ErrorCode::NodeNotFound`], and [`ErrorCode::MemberRefused`] if
-    /// it is drained or silent, or does not take over in time.
+    /// it may not lead, or does not take over in time.
     pub async fn transfer_leader(self, to: Option<u64>) -> Result<u64, Failure> {
         self.node.check_leads(0)?;
         let metadata = self.node.shard(0)?;
@@ -343,22 +370,18 @@ impl Cluster<'_> {
         Ok(node_id)
     }
 
-    /// Checks that another node answers and is not drained. A leader stops serving when it hands over, so a handover that
-    /// is declined leaves the shard without a leader until an election.
+    /// Checks that another node responds, and that its report allows it to lead every shard that all nodes have.
     async fn check_accepts(self, member: &Member) -> Result<(), Failure> {
         let (id, until) =
             (member.node_id, Instant::now() + self.node.timeouts().of(TRANSFER_TIME_MAX));
-        let cannot = |reason| refused(format!("node {id} cannot lead: {reason}"));
         loop {
             match self.ask_member(member).await {
-                Some(said) if said.is_drained => {
-                    let hint = format!("prkdb drain {id} --undo");
-                    return Err(cannot("it is drained").with_hint(hint));
+                Some(report) => {
+                    let mut shards = self.node.shards().numbers_everywhere();
+                    let checked = shards.try_for_each(|it| eligibility::check_report(&report, it));
+                    return checked.map_err(|reason| reason.refusal(id));
                 }
-                Some(_) => return Ok(()),
-                None if Instant::now() >= until => {
-                    return Err(cannot("it does not answer").with_hint("prkdb status"));
-                }
+                None if Instant::now() >= until => return Err(Ineligible::Down.refusal(id)),
                 None => tokio::time::sleep(PAUSE).await,
             }
         }

@@ -89,8 +89,8 @@ impl Cluster<'_> {
         for replica in self.node.other_replicas() {
             let (node, address) =
                 (replica.member.node_id, self.node.connections().address(&replica.member));
-            let state = match self.introduce(&address).await {
-                Ok(_) if self.node.peers().level(node) >= needed => continue,
+            let state = match self.introduce_to_member(&replica.member).await {
+                Ok(from) if from.level >= needed => continue,
                 Ok(_) => "runs an older one",
                 Err(_) => "does not answer",
             };

@@ -20,6 +20,8 @@ pub(super) struct Joins {
     pub(super) running: BTreeMap<u64, Member>,
     /// The leader's replica. One that was registered alone has no node id in the membership yet.
     pub(super) own: (u64, Member),
+    /// The shard is the metadata shard.
+    pub(super) is_metadata: bool,
     /// The nodes that may become learners.
     pub(super) admitted: BTreeSet<u64>,
     /// The nodes that have caught up in every such shard.
@@ -38,6 +40,8 @@ pub(super) fn for_joins(
     new.retain(|id, member| {
         joins.admitted.contains(&member.node_id)
             && replicas.iter().all(|it| it.id != *id && it.member.node_id != member.node_id)
+            // Two nodes at one address may both have asked before either was a member. Only the metadata shard admits.
+            && !(joins.is_metadata && replicas.iter().any(|it| it.member.address == member.address))
     });
     if !new.is_empty() {
         return Some(Change::AddLearners(new));

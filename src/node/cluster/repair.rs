@@ -232,6 +232,7 @@ impl Cluster<'_> {
     pub(crate) fn resume_repairs(self) {
         let (shards, now_ms) = (self.node.shards(), self.node.clock().wall_ms());
         self.repairs.load_history(self.node.disk(), &self.node.config().data_dir);
+        self.repairs.note_start(now_ms, self.node.identity().map(|identity| identity.created_ms));
         for handle in shards.numbers().flat_map(|shard| shards.both(shard)) {
             if let Some(finding) = &handle.begun_for {
                 self.repairs.begin(handle.number, finding, now_ms);

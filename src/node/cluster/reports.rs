@@ -6,7 +6,11 @@ use futures_util::future::join_all;
 use prkdb_proto::v1;
 use tokio::task::JoinSet;
 
-use super::{Cluster, introduction::member_of};
+use super::{
+    Cluster,
+    eligibility::{self, Ineligible},
+    introduction::member_of,
+};
 use crate::{
     Node,
     placement::Leader,
@@ -57,7 +61,7 @@ pub(super) fn serving(replicas: &[v1::ReplicaReport], shard: u32) -> Option<u64>
 }
 
 /// Tells the other nodes at once when this one begins or ceases to lead a shard that not all of them have, and when one of
-/// its replicas is found damaged or is sound again.
+/// its replicas becomes damaged or full, or recovers from that.
 pub(crate) fn announce_changes(tasks: &mut Tasks) {
     let task = Task::new("announce changes", PAUSE).delayed();
     tasks.repeat(task, Announced::default(), |node, last| Box::pin(ready(Ok(last.renew(node)))));
@@ -65,8 +69,8 @@ pub(crate) fn announce_changes(tasks: &mut Tasks) {
 
 #[derive(Debug, Default)]
 struct Announced {
-    /// The led shards with their terms, and the damaged shards.
-    news: (Vec<(u32, u64)>, Vec<u32>),
+    /// The led shards with their terms, the damaged shards, and whether the disk is full.
+    news: (Vec<(u32, u64)>, Vec<u32>, bool),
     /// A node that does not answer must not delay the next announcement.
     calls: JoinSet<()>,
 }
@@ -77,7 +81,8 @@ impl Announced {
             node.shards().local().filter(|it| it.is_leading() && node.shards().has_row(it.number));
         let led = led.map(|handle| (handle.number, handle.term())).collect();
         let damaged = node.shards().local().filter(|handle| handle.group.is_damaged());
-        let news = (led, damaged.map(|handle| handle.number).collect());
+        let is_full = node.shards().local().any(|handle| handle.shard.disk_is_full());
+        let news = (led, damaged.map(|handle| handle.number).collect(), is_full);
         if news != self.news {
             self.news = news;
             let node = Arc::clone(node);
@@ -101,6 +106,9 @@ impl Cluster<'_> {
                     shard: handle.number,
                     replica: handle.group.replica(),
                     is_damaged: handle.group.is_damaged(),
+                    is_full: handle.shard.disk_is_full(),
+                    is_blocked: handle.is_blocked(),
+                    log_bytes: if handle.is_leading() { handle.shard.stats().log_bytes } else { 0 },
                     is_filling: self.repairs.is_filling(&handle)
                         && self.repairs.of(handle.number).is_some(),
                 }
@@ -144,6 +152,17 @@ impl Cluster<'_> {
     ) -> Option<T> {
         let peer = self.node.peers().leader_of(shard)?;
         Some(read(&peer, peer.led.iter().find(|led| led.shard == shard)?))
+    }
+
+    /// Returns the size of a shard's log, as another node that is up and leads it has reported.
+    pub(super) fn reported_log_bytes(self, shard: u32) -> Option<u64> {
+        let reports = self.node.peers().reports();
+        let up = reports.iter().filter(|peer| !self.node.peers().is_down(peer.node_id));
+        let replicas = up.flat_map(|peer| &peer.replicas);
+        let leading = replicas.filter(|replica| replica.shard == shard && replica.log_bytes > 0);
+        let bytes = leading.max_by_key(|replica| replica.last_term).map(|it| it.log_bytes);
+        // An older release reports only the shards that are on some nodes.
+        bytes.or_else(|| self.reported_shard(shard, |_, led| led.log_bytes))
     }
 
     /// Returns the other node that leads a shard, by the reports.
@@ -213,7 +232,8 @@ impl Cluster<'_> {
             let node = replica.member.node_id;
             let report = self.report_of(node);
             let fitness = report.fitness(handle.number);
-            let can_lead = replica.is_voter && report.is_ready && !self.node.peers().is_down(node);
+            let checked = eligibility::check(self.node, handle, &replica);
+            let can_lead = report.is_ready && matches!(checked, Ok(()) | Err(Ineligible::Behind));
             (can_lead && fitness > own)
                 .then_some(((handle.is_near(&replica), fitness, replica.matched), replica))
         });

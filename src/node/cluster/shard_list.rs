@@ -75,6 +75,10 @@ impl Cluster<'_> {
         let replicas = handle.replicas().into_iter().map(|replica| {
             let of = node_of(node, &replica);
             let matched = replica.matched.or_else(|| self.known_end(handle.number, replica.id));
+            // A node with a new disk does not have the entries that its lost replica had.
+            let report = node.peers().report(of);
+            let is_lost = report.is_some_and(|report| has_lost(&report, handle.number, replica.id));
+            let matched = matched.filter(|_| !is_lost);
             v1::ShardReplica {
                 node: of,
                 replica: replica.id,

@@ -35,7 +35,10 @@ pub(super) enum Absence {
 enum Fault {
     Silent,
     Empty,
+    Full,
     Behind,
+    /// The node is about to be stopped.
+    Drained,
 }
 
 /// The nodes that vote in one shard.
@@ -62,8 +65,10 @@ impl Votes {
             let words = match (*fault)? {
                 Fault::Silent => "does not answer",
                 Fault::Empty => "has not rebuilt its replica",
+                Fault::Full => "has a full disk",
                 Fault::Behind if absence == Absence::Stop => "is far behind",
-                Fault::Behind => return None,
+                Fault::Drained if absence == Absence::Stop => "is drained",
+                Fault::Behind | Fault::Drained => return None,
             };
             Some(format!("; node {voter} {words}"))
         });
@@ -77,8 +82,22 @@ impl Votes {
             format!("shard {shard} needs node {node}: without it,")
         };
         (working <= of / 2).then(|| {
-            format!("{what} {working} of {of} nodes that vote can be reached, which is no majority{faults}")
+            format!("{what} {working} of {of} nodes that vote are available, which is no majority{faults}")
         })
+    }
+
+    /// Returns what to do so that the shard can do without a node.
+    fn hint(&self, node: u64) -> String {
+        let other = |fault| self.voters.keys().find(|it| **it != node && self.has(**it, fault));
+        match (other(Fault::Full), other(Fault::Drained)) {
+            (Some(full), _) => format!("free disk space on node {full}: prkdb status"),
+            (None, Some(drained)) if other(Fault::Silent).is_none() => {
+                format!(
+                    "finish the maintenance of node {drained} first: prkdb drain {drained} --undo"
+                )
+            }
+            _ => "start the nodes that are down, and wait for repairs: prkdb status".to_owned(),
+        }
     }
 
     /// Returns whether a node may have a vote, but no replica, in a shard without a leader. The voters are then those
@@ -113,6 +132,8 @@ fn fault_of(answer: Option<&v1::Introduction>, view: &v1::ClusterShard, id: u64)
     let mut own = node.replicas.iter().filter(|replica| replica.shard == view.shard);
     match own.find(|own| own.replica == id || (id == 0 && has_log(node, own))) {
         None => Some(Fault::Empty),
+        Some(own) if own.is_full => Some(Fault::Full),
+        Some(_) if node.is_drained => Some(Fault::Drained),
         // Older releases report no index.
         Some(own) => (own.last_index > 0 && own.last_index + BEHIND_ENTRIES_MAX < view.committed)
             .then_some(Fault::Behind),
@@ -157,8 +178,7 @@ impl Cluster<'_> {
             // A busy node may miss one question.
             let may_answer = |voter: &u64| votes.has(*voter, Fault::Silent) && self.is_up(*voter);
             if Instant::now() >= until || !votes.voters.keys().any(may_answer) {
-                let hint = "start the nodes that are down, and wait for repairs: prkdb status";
-                return Err(refused(objection).with_hint(hint));
+                return Err(refused(objection).with_hint(votes.hint(node)));
             }
             sleep(PAUSE).await;
         }
@@ -207,6 +227,8 @@ mod tests {
         for is_placed in [false, true] {
             assert_eq!(spares(is_placed, &[Some(Silent), None, None]), [true; 3]);
             assert_eq!(spares(is_placed, &[None, Some(Behind), None]), [false, true, true]);
+            assert_eq!(spares(is_placed, &[None, Some(Drained), None]), [false, true, true]);
+            assert_eq!(spares(is_placed, &[None, Some(Full), None]), [false, is_placed, false]);
             assert_eq!(spares(is_placed, &[Some(Silent), Some(Silent), None]), [false; 3]);
             assert_eq!(spares(is_placed, &[None, Some(Empty), None, None, None]), [true; 3]);
         }

@@ -40,10 +40,7 @@ impl<'a> Cluster<'a> {
         let members = node.member_replicas().into_iter().map(|replica| replica.member);
         let others = members.chain(self.reporting_nodes()).filter(|it| node.is_other(it));
         let others: BTreeMap<_, _> = others.map(|it| (it.node_id, it)).collect();
-        let asked = others.iter().map(async |(id, member)| {
-            let from = self.ask_member(member).await?;
-            (from.node_id == *id && *from.cluster_id == node.cluster_id()).then_some(from)
-        });
+        let asked = others.values().map(|member| self.ask_member(member));
         let nodes =
             join_all(asked).await.into_iter().flatten().chain([self.introduction()]).collect();
         Survey { cluster: self, nodes }

@@ -36,7 +36,10 @@ async fn ask_others<Q: Copy, R, F>(
 where
     F: Future<Output = Result<Response<R>, Status>>,
 {
-    let others = if context.part.is_none() { context.node.other_nodes() } else { Vec::new() };
+    let mut others = if context.part.is_none() { context.node.other_nodes() } else { Vec::new() };
+    // Another node would respond at the address of a displaced member.
+    let displaced = context.node.cluster().displaced();
+    others.retain(|other| displaced.iter().all(|(member, _)| member.node_id != other.node_id));
     let (mut context, now) = (context.clone(), Instant::now());
     context.deadline =
         now + (context.deadline.saturating_duration_since(now) / 2).min(ANSWER_TIME_MAX);

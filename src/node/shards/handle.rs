@@ -19,7 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Finding, stalls::Stalls};
+use super::{Finding, blocked::Blockage, stalls::Stalls};
 use crate::{
     Node,
     append_notifier::{AppendNotifier, Subscriber},
@@ -59,6 +59,7 @@ pub struct ShardHandle {
     pub(crate) clock_skew_ms: Arc<AtomicI64>,
     /// Whether this node has known no leader for longer than an election takes.
     pub(super) is_leaderless: AtomicBool,
+    pub(super) is_blocked: AtomicBool,
     /// The id of a leader whose replica has been gone for a while; else 0. Without a majority, no election replaces it.
     pub(crate) vanished_leader: AtomicU64,
     /// The term and the target node of the last handover that was logged.
@@ -137,7 +138,7 @@ impl ShardHandle {
     /// node's budget, and checks the progress of its voters. Runs until the shard stops.
     pub(super) async fn watch_leader(self: Arc<Self>, node: Arc<Node>) {
         let (mut last_seen, mut last_there) = (Instant::now(), Instant::now());
-        let mut was_full = false;
+        let (mut was_full, mut blockage) = (false, Blockage::default());
         while self.stop.run_until_cancelled(sleep(LEADER_CHECK_INTERVAL)).await.is_some() {
             self.shard.fit_into_budget();
             // The storage cannot wake the task that gives the leaderships away.
@@ -148,6 +149,8 @@ impl ShardHandle {
             let mut followers = if self.leads_group() { self.replicas() } else { Vec::new() };
             followers.retain(|it| node.is_other(&it.member));
             let applied = self.shard.revision();
+            let is_blocked = blockage.check(is_full, applied, self.group.last_index());
+            self.is_blocked.store(is_blocked && !self.shard.lacks_files(), Ordering::Relaxed);
             lock(&self.stalls).check(&followers, applied);
             // A report may be older than the replica.
             let vanished = node.cluster().vanished_leader(&self);
@@ -247,6 +250,11 @@ impl ShardHandle {
     /// Returns whether this replica leads without a majority.
     pub fn lacks_quorum(&self) -> bool {
         self.group.lacks_quorum()
+    }
+
+    /// Returns whether this replica has had no disk space for its next entry for some seconds.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
     }
 
     /// Returns whether this replica is drained.

@@ -6,6 +6,7 @@
 //! A *second* replica takes part in consensus and serves no request. It is a new one until it votes, and at the end of a
 //! repair the old one.
 
+mod blocked;
 mod cleaning;
 pub(crate) mod files;
 mod finding;

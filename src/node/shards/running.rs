@@ -202,6 +202,7 @@ impl Running {
             log_time,
             clock_skew_ms,
             is_leaderless: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
             vanished_leader: AtomicU64::new(0),
             last_handover: Mutex::default(),
             stalls: Mutex::default(),

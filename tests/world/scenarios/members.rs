@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use prkdb_client::{Client, Get, Put};
+use prkdb::storage::disk::Disk as _;
+use prkdb_client::{Client, ErrorCode, Get, Put, latest::wire};
 use tokio::time::sleep;
 
 use super::start_with_shards;
-use crate::{hosts, log, network, run::Run};
+use crate::{hosts, log, network, operator, run::Run};
 
 /// Connects to one node. The client does not retry, so that it cannot hide a timeout between nodes.
 async fn client_without_retries(host: u8) -> Client {
@@ -39,4 +40,131 @@ pub(super) async fn slow_links(run: &Run) {
     client.put(Put::new("default", "key", "next")).await.unwrap();
     let shards = client.latest().list_shards().await.unwrap().shards;
     assert!(shards.iter().all(|shard| shard.leader != leader), "{shards:?}");
+}
+
+async fn member_ids(client: &Client) -> Vec<u64> {
+    client.list_members().await.unwrap().iter().map(|member| member.node).collect()
+}
+
+/// A node that was started with `--join` alone gets an empty disk. It must not become a fourth member at the same address.
+pub(super) async fn new_disk_without_an_id(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    client.put(Put::new("default", "key", "value")).await.unwrap();
+    let start_with_id = |node_id| {
+        run.hosts.configure(|host, config| {
+            if host == 3 {
+                (config.node_id, config.peers) = (node_id, Vec::new());
+                config.join = Some(hosts::address(1));
+            }
+        });
+        run.hosts.wipe(3);
+    };
+    start_with_id(4);
+    sleep(Duration::from_secs(3)).await;
+    let refusal = run.hosts.end_of(3).expect("a node with another ID is refused");
+    assert!(refusal.contains("node 3 is a member with that address"), "{refusal}");
+
+    start_with_id(0);
+    operator::await_healthy(run).await;
+    assert_eq!(member_ids(&client).await, [1, 2, 3]);
+    run.hosts.kill(1, None);
+    let client = run.hosts.client(None).await;
+    client.put(Put::new("default", "other", "value")).await.unwrap();
+    assert!(client.get(Get::new("default", "key")).await.unwrap().value.is_some());
+}
+
+/// A standby without `--node-id` gets an empty disk, and is added again as its hint says.
+pub(super) async fn standby_with_a_new_disk(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    let standby = run.hosts.add_standby();
+    run.hosts.configure(|host, config| config.node_id = if host == standby { 0 } else { 1 });
+    let address = hosts::address(standby);
+    for _ in 0..2 {
+        run.hosts.wipe(standby);
+        sleep(Duration::from_secs(1)).await;
+        let added = client.start_replication(&address, false).await.unwrap();
+        assert_eq!((added.node, added.is_changed), (2, true));
+        operator::await_healthy(run).await;
+    }
+    let members = client.list_members().await.unwrap();
+    let roles: Vec<_> = members.iter().map(|it| (it.node, it.is_voter, it.is_standby)).collect();
+    assert_eq!(roles, [(1, true, false), (2, false, true)]);
+}
+
+/// A node notices the missing replicas of its new disk one by one. Together they count once towards `--repairs-per-day`.
+pub(super) async fn new_disk_with_many_shards(run: &Run) {
+    run.hosts.configure(|_, config| config.repairs_per_day = 1);
+    let client = start_with_shards(run, 2).await;
+    let request = wire::RebalanceRequest { dry_run: false, replicas: 3, shards: 2 };
+    client.latest().rebalance(request).await.unwrap();
+    operator::await_healthy(run).await;
+    let shards = client.latest().list_shards().await.unwrap().shards;
+    run.hosts.renew(shards[1].replicas[0].node.try_into().unwrap());
+    operator::await_healthy(run).await;
+}
+
+async fn await_reason(host: u8, code: &str) {
+    while !operator::reasons_of(host).await.unwrap_or_default().iter().any(|it| it.code == code) {
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// The disk of a follower fills before the others. It cannot write the entries that precede the drop which frees the space.
+pub(super) async fn full_follower(run: &Run) {
+    run.hosts.configure(|_, config| {
+        (config.catch_up_bytes, config.segment_bytes) = (None, 1 << 20);
+        config.checkpoint_bytes = 8 << 20;
+    });
+    let client = start_with_shards(run, 1).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    client.ensure_collection("large", 1).await.unwrap();
+    let disk = run.hosts.disk(3);
+    let space = disk.space(&hosts::data_dir()).unwrap();
+    disk.set_capacity(Some(space.total - space.free + (24 << 20)));
+    // The node also uses up its reserve of 64 MiB.
+    let value = vec![7; 1_000_000];
+    for key in 0..100 {
+        client.put(Put::new("large", key.to_string(), value.clone())).await.unwrap();
+    }
+    await_reason(3, "disk_full").await;
+
+    let refused = client.transfer_leader(Some(3)).await.unwrap_err();
+    assert!(refused.to_string().contains("node 3 cannot lead: its disk is full"), "{refused}");
+    let refused = client_without_retries(2).await.drain(false).await.unwrap_err();
+    assert!(refused.to_string().contains("node 3 has a full disk"), "{refused}");
+    run.hosts.kill(2, None);
+    await_reason(1, "no_quorum").await;
+    run.hosts.start(2, false);
+    client.put(Put::new("default", "key", "first")).await.unwrap();
+
+    client.drop_collection("large").await.unwrap();
+    operator::await_healthy(run).await;
+    run.hosts.kill(2, None);
+    run.hosts.client(None).await.put(Put::new("default", "key", "value")).await.unwrap();
+}
+
+/// Only one of three nodes can be drained, and a refused drain does not cost an election.
+pub(super) async fn second_drain(run: &Run) {
+    let client = start_with_shards(run, 1).await;
+    client.transfer_leader(Some(1)).await.unwrap();
+    let terms = async || {
+        let shards = client.latest().list_shards().await.unwrap().shards;
+        shards.iter().map(|shard| (shard.leader, shard.term)).collect::<Vec<_>>()
+    };
+    let drain = async |host, undo| client_without_retries(host).await.drain(undo).await;
+    let before = terms().await;
+    let (second, third) = tokio::join!(drain(2, false), drain(3, false));
+    assert!(second.is_err() || third.is_err(), "two drains at the same time have succeeded");
+    drain(3, true).await.unwrap();
+    drain(2, false).await.unwrap();
+    for host in [3, 1] {
+        assert_eq!(drain(host, false).await.unwrap_err().code(), ErrorCode::MemberRefused);
+    }
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(terms().await, before);
+
+    // The leader learns of an undone drain at once, and never chooses the drained node.
+    drain(2, true).await.unwrap();
+    drain(3, false).await.unwrap();
+    assert_eq!(client.transfer_leader(None).await.unwrap(), 2);
 }

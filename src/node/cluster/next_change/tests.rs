@@ -42,6 +42,19 @@ fn a_join_gives_no_vote_beyond_the_limit_and_none_to_a_second_replica() {
 }
 
 #[test]
+fn a_joining_node_is_not_added_at_the_address_of_a_member() {
+    let joins = Joins {
+        running: [(30, Member { node_id: 3, ..member(2) })].into(),
+        own: (10, member(1)),
+        is_metadata: true,
+        admitted: [3].into(),
+        ..Joins::default()
+    };
+    assert_eq!(for_joins(&replicas(&[10], &[20]), &joins, |all| all), None);
+    assert!(for_joins(&replicas(&[10], &[]), &joins, |all| all).is_some());
+}
+
+#[test]
 fn the_next_leader_gets_a_replica_and_then_a_vote() {
     let next = |voters, learners| for_next_leader(&replicas(voters, learners), 20, &member(2));
     assert_eq!(next(&[10], &[]), Some(Change::AddLearners([(20, member(2))].into())));

@@ -170,8 +170,8 @@ fn look(node: &Node) -> State {
 
 async fn answering(node: &Node, members: Vec<v1::Member>) -> Vec<u64> {
     let asked = members.into_iter().map(async |v1::Member { address, node_id, .. }| {
-        let from =
-            node.cluster().ask_member(&Member { address, node_id, is_standby: false }).await?;
+        let address = node.connections().address(&Member { address, node_id, is_standby: false });
+        let from = node.cluster().node_at(&address).await?;
         let is_own = from.cluster_id.is_empty() || *from.cluster_id == node.cluster_id();
         (is_own && from.node_id == node_id).then_some(node_id)
     });

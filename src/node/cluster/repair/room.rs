@@ -43,11 +43,22 @@ impl Cluster<'_> {
         }
     }
 
-    /// Returns the snapshot that a replica has refused, if it still does not fit.
+    /// Returns the copy that a replica needs, if it does not fit beside the replica's files.
     fn unfit_snapshot(self, handle: &ShardHandle) -> Option<Offered> {
-        let offered = handle.group.refused_snapshot()?;
+        let offered = handle.group.refused_snapshot().or_else(|| self.copy_for_blocked(handle))?;
         (offered.needed_bytes(self.node.config().segment_bytes) > self.free_bytes())
             .then_some(offered)
+    }
+
+    /// Returns the leader's copy for a follower without space for its next entry, if that fits in place of its files. The
+    /// leader offers no snapshot while it still has the entries that the follower lacks.
+    fn copy_for_blocked(self, handle: &ShardHandle) -> Option<Offered> {
+        if !handle.is_blocked() || handle.leads_group() {
+            return None;
+        }
+        let copy = Offered { bytes: self.reported_log_bytes(handle.number)?, held: 0 };
+        let room = self.free_bytes().saturating_add(handle.shard.stats().log_bytes);
+        (copy.needed_bytes(self.node.config().segment_bytes) <= room).then_some(copy)
     }
 
     fn free_bytes(self) -> u64 {
@@ -66,7 +77,7 @@ impl Cluster<'_> {
         let sizes = files::sizes(self.node.disk(), &config.data_dir, shard, new.map(|it| &it.dir));
         let offered = refused.unwrap_or_else(|| {
             let to_old = self.node.shards().get(shard).and_then(|it| it.group.refused_snapshot());
-            let reported = || self.reported_shard(shard, |_, led| led.log_bytes);
+            let reported = || self.reported_log_bytes(shard);
             let bytes = to_old.map(|it| it.bytes).or_else(reported).unwrap_or(sizes.largest_old);
             Offered { bytes, held: sizes.new }
         });

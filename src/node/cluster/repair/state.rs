@@ -32,6 +32,8 @@ struct Known {
     ended: BTreeMap<(u32, Cause), u64>,
     /// When those that have ended began. Shards that one start has found lost have one time, and count once.
     history: BTreeSet<i64>,
+    /// The time under which all missing replicas count, whenever they are noticed.
+    missing_since_ms: Option<i64>,
 }
 
 /// A repair that has not ended.
@@ -43,6 +45,14 @@ pub(crate) struct Repair {
     /// The id of the new replica, once there is one.
     new: Option<u64>,
     began_ms: i64,
+}
+
+impl Known {
+    /// Returns the time under which a repair counts towards the daily limit.
+    fn counted_ms(&self, repair: &Repair) -> i64 {
+        let missing = self.missing_since_ms.filter(|_| repair.finding.cause == Cause::Missing);
+        missing.unwrap_or(repair.began_ms)
+    }
 }
 
 fn write_history(disk: &dyn Disk, data_dir: &Path, text: &str) -> io::Result<()> {
@@ -110,13 +120,15 @@ impl Repairs {
     /// Ends a repair, and stores its time. Blocks.
     pub(super) fn finish(&self, node: &Node, shard: u32) {
         let (mut known, now_ms) = (lock(&self.0), node.clock().wall_ms());
-        let Some(Repair { finding, began_ms, .. }) = known.open.remove(&shard) else { return };
+        let Some(repair) = known.open.remove(&shard) else { return };
+        let counted_ms = known.counted_ms(&repair);
+        let Repair { finding, began_ms, .. } = repair;
         if finding.cause == Cause::Moved {
             return info!(shard, ms = now_ms - began_ms, "a replica has moved here");
         }
         *known.ended.entry((shard, finding.cause)).or_default() += 1;
         known.history.retain(|at| at.abs_diff(now_ms) < DAY_MS);
-        known.history.extend((finding.cause != Cause::NoRoom).then_some(began_ms));
+        known.history.extend((finding.cause != Cause::NoRoom).then_some(counted_ms));
         let lines: Vec<String> = known.history.iter().map(i64::to_string).collect();
         drop(known);
         info!(shard, cause = finding.cause.name(), ms = now_ms - began_ms, "a replica is repaired");
@@ -134,10 +146,17 @@ impl Repairs {
         lock(&self.0).history = text.lines().filter_map(|line| line.parse().ok()).collect();
     }
 
+    /// Records the start of the node, and when its data directory was created. A node notices its missing replicas one by
+    /// one, and perhaps across restarts, but a new disk is a single repair.
+    pub(super) fn note_start(&self, now_ms: i64, created_ms: Option<i64>) {
+        let of_new_disk = created_ms.filter(|at| at.abs_diff(now_ms) < DAY_MS);
+        lock(&self.0).missing_since_ms = Some(of_new_disk.unwrap_or(now_ms));
+    }
+
     /// Returns the number of repairs in the last 24 hours, without the one that a shard has now.
     pub(super) fn earlier_today(&self, shard: u32, now_ms: i64) -> u32 {
         let known = lock(&self.0);
-        let own = known.open.get(&shard).map(|repair| repair.began_ms);
+        let own = known.open.get(&shard).map(|repair| known.counted_ms(repair));
         let earlier =
             known.history.iter().filter(|at| at.abs_diff(now_ms) < DAY_MS && Some(**at) != own);
         u32::try_from(earlier.count()).unwrap_or(u32::MAX)
@@ -187,6 +206,17 @@ impl Repairs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_missing_replicas_of_a_new_disk_count_once_across_restarts() {
+        let (repairs, dir) = (Repairs::default(), tempfile::tempdir().unwrap());
+        std::fs::write(dir.path().join(HISTORY), "1000\n").unwrap();
+        repairs.load_history(&prkdb_storage::disk::RealDisk, dir.path());
+        repairs.note_start(4000, Some(1000));
+        repairs.begin(1, &Finding::new(Cause::Missing, &""), 5000);
+        repairs.begin(2, &Finding::new(Cause::DamagedRecord, &""), 5000);
+        assert_eq!([1, 2].map(|shard| repairs.earlier_today(shard, 6000)), [0, 1]);
+    }
 
     #[test]
     fn the_shards_of_one_start_count_once_and_for_a_day() {

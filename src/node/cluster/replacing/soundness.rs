@@ -42,6 +42,7 @@ fn objection(others: &[Witness]) -> Option<String> {
             None => "does not answer",
             Some(None) => "has lost its replica",
             Some(Some(own)) if own.is_damaged => "has a damaged replica",
+            Some(Some(own)) if own.is_full => "has a full disk",
             Some(Some(_)) if !one.has_all => "is behind",
             Some(Some(_)) => return None,
         };
@@ -90,9 +91,7 @@ impl Cluster<'_> {
             (true, Some(self.own_reports()))
         } else {
             let has_all = replica.is_voter && handle.group.catches_up(replica).await;
-            let said = self.ask_member(&replica.member).await.filter(|said| {
-                said.node_id == node && said.cluster_id == self.node.cluster_id().as_slice()
-            });
+            let said = self.ask_member(&replica.member).await;
             (has_all, said.map(|said| said.replicas))
         };
         let running =
@@ -131,6 +130,7 @@ mod tests {
             (Witness { has_all: false, ..sound(4) }, "is behind"),
             (runs(&[]), "has lost its replica"),
             (runs(&[v1::ReplicaReport { is_damaged: true, ..report(4) }]), "has a damaged replica"),
+            (runs(&[v1::ReplicaReport { is_full: true, ..report(4) }]), "has a full disk"),
             (runs(&[report(4), filling]), "rebuilds its replica too"),
             (Witness { is_voter: false, ..runs(&[filling]) }, "rebuilds its replica too"),
         ] {

@@ -143,6 +143,10 @@ impl Group {
             Some(Transfer::Done(index)) => index.max(matched),
             None => matched,
         };
+        // The replica has no disk space for these entries, but it may have space for a copy of the cleaned log.
+        if self.links.connections.peers.is_blocked(replica.member.node_id, self.options.shard) {
+            return None;
+        }
         // A full disk is no reason to send a snapshot to a replica that follows closely.
         let follows = self.options.catch_up_bytes.is_none()
             && replica.silence.is_some_and(|time| time <= self.options.silence_max())

@@ -1,0 +1,44 @@
+//! Keeps one member at each address, and finds the members whose address another member has taken.
+
+use prkdb_proto::v1;
+
+use super::Cluster;
+
+/// Returns the member that has an address, unless that is the node `id` itself.
+pub(super) fn holder<'a>(
+    members: &'a [v1::Member],
+    address: &str,
+    id: u64,
+) -> Option<&'a v1::Member> {
+    // A replica that was registered alone has no address yet.
+    members.iter().find(|it| !address.is_empty() && it.address == address && it.node_id != id)
+}
+
+/// Returns the command that removes a member.
+pub(crate) fn removal_command(member: &v1::Member) -> String {
+    let subject = if member.is_standby { "replication" } else { "member" };
+    format!("prkdb {subject} remove {}", member.node_id)
+}
+
+/// Returns why a node cannot join at the address of a member, and the hint.
+pub(super) fn taken_address(member: &v1::Member) -> (String, String) {
+    let (id, address) = (member.node_id, &member.address);
+    let hint = format!(
+        "to replace the disk of node {id}, start this node with --node-id {id} and an empty data directory; otherwise \
+         use another address, or first run: {}",
+        removal_command(member)
+    );
+    (format!("cannot join at {address}: node {id} is a member with that address"), hint)
+}
+
+impl Cluster<'_> {
+    /// Returns each member that is down while another member has the same address, with the ID of that other member.
+    pub fn displaced(self) -> Vec<(v1::Member, u64)> {
+        let members = self.members();
+        let down = members.iter().filter(|member| !self.is_up(member.node_id));
+        let displaced = down.filter_map(|member| {
+            Some((member.clone(), holder(&members, &member.address, member.node_id)?.node_id))
+        });
+        displaced.collect()
+    }
+}
