@@ -1,12 +1,16 @@
 name: CI
-on: [push, pull_request]
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 permissions:
   contents: read
 
 jobs:
   check:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 240
     # The checks install Debian packages, and mount small disks as root.
     container:
       image: rust:1.95-bookworm
@@ -20,7 +24,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: scripts/lib/debian-install.sh python3-venv default-jdk-headless maven
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
+      # Every night and for a release, all steps run.
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--all' || '' }}
       - if: github.ref_type == 'tag'
         run: packaging/release.sh
       - if: github.ref_type == 'tag'

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks the HTTP API and the console: types, lints, requests, schemathesis, and the pages in Chromium.
+# Checks the HTTP API and the console: requests, schemathesis, and the pages in Chromium.
 # Needs Node.js 20 and Python 3; install.sh installs the rest.
 # usage: http-check.sh PRKDB-BINARY
 set -euo pipefail
@@ -8,8 +8,6 @@ cd "$(dirname "$0")/../.."
 source scripts/checks/install.sh
 need http
 CHROMIUM=$(command -v chromium)
-export PRKDB_BIN CHROMIUM PATH="$PWD/tests/console/node_modules/.bin:$PATH"
+export PRKDB_BIN CHROMIUM
 
-tsc --project tests/console
-eslint --config tests/console/eslint.config.js src/http/console
 node --test --test-concurrency 1 --test-timeout 600000 --test-reporter spec tests/http/api.test.mjs tests/console/*.test.js

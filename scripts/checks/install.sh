@@ -6,7 +6,7 @@
 
 project=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/prkdb-ci
-PARTS=(crates python root resume http batches servers kafka monitoring backups packages bucket chart guides)
+PARTS=(crates python root resume console http batches servers kafka monitoring backups packages bucket chart guides)
 
 debian() { "$project/scripts/lib/debian-install.sh" "$@"; }
 
@@ -50,10 +50,15 @@ need_batches() {
 }
 
 need_http() {
-  local console=$project/tests/console
   command -v chromium > /dev/null || debian chromium fonts-dejavu-core
   debian curl zstd
   pip_packages 'schemathesis==4.32.*'
+  need_console
+}
+
+need_console() {
+  local console=$project/tests/console
+  PATH=$console/node_modules/.bin:$PATH
   [ "$console/node_modules/.package-lock.json" -nt "$console/package-lock.json" ] ||
     npm ci --prefix "$console" --no-audit --no-fund --loglevel error
 }

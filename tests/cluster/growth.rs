@@ -70,7 +70,8 @@ fn move_and_kill(cluster: &mut Cluster, round: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_grow_to_five_and_shrink_to_three_through_kills() {
-    let rounds = env::var("PRKDB_GROWTH_KILLS").map_or(4, |count| count.parse().unwrap());
+    let rounds = env::var("PRKDB_GROWTH_KILLS")
+        .map_or(prkdb_testkit::sweep(4).max(1), |count| count.parse().unwrap());
     let mut cluster = three_of_five(&[]);
     cluster.must(0, "collection create registers --movable");
     let (first, ledger) = (cluster.addresses[..3].to_vec(), Arc::new(Ledger::new()));

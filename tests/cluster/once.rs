@@ -119,7 +119,8 @@ async fn transfers_take_effect_once_through_kills_of_workers_and_leaders() {
     if let Ok(servers) = std::env::var(WORKER) {
         return work(&servers).await;
     }
-    let kills: usize = std::env::var("PRKDB_KILLS").map_or(4, |text| text.parse().unwrap());
+    let kills: usize = std::env::var("PRKDB_KILLS")
+        .map_or(prkdb_testkit::sweep(4).max(2), |text| text.parse().unwrap());
     let (mut cluster, mut rng) = (Cluster::start_for_failovers(3), Rng::from_env());
     cluster.must(0, &format!("collection create transfers --partitions {PARTITIONS}"));
     cluster.must(0, "collection create accounts --partitions 2");

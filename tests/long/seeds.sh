@@ -14,5 +14,6 @@ for seed in $(seq "$PRKDB_SEED" $((PRKDB_SEED + rounds - 1))); do
   export PRKDB_SEED=$seed PROPTEST_RNG_SEED=$seed
   echo "== PRKDB_SEED=$seed"
   cargo test --locked --workspace
+  cargo test --locked --workspace --tests -- --ignored
   cargo test --locked --workspace --test cluster
 done

@@ -15,13 +15,14 @@ mod world;
 use std::{collections::BTreeMap, io::Write as _, thread};
 
 use prkdb::storage::bug::Bug;
+use prkdb_testkit::sweep;
 use run::{
     Defect,
     damage::{self, Met},
     run,
 };
 
-/// Seeds that every change is checked with.
+/// Seeds of a full run; see [`sweep`].
 const SEEDS: u64 = 100;
 /// As `SEEDS`, for damaged files; `PRKDB_SIM_SEEDS` sets another number.
 const DAMAGE_SEEDS: u64 = 180;
@@ -36,7 +37,7 @@ fn seeds_keep_every_promise() {
     let calls: usize = thread::scope(|scope| {
         let halves = [0, 1].map(|half| {
             scope.spawn(move || {
-                let seeds = (half..SEEDS).step_by(2);
+                let seeds = (half..sweep(SEEDS)).step_by(2);
                 seeds
                     .map(|seed| {
                         run(seed, None).unwrap_or_else(|error| panic!("seed {seed}: {error}")).calls
@@ -46,8 +47,10 @@ fn seeds_keep_every_promise() {
         });
         halves.map(|half| half.join().unwrap()).into_iter().sum()
     });
-    std::io::stdout().write_all(format!("{SEEDS} seeds, {calls} calls\n").as_bytes()).unwrap();
-    assert!(calls > 20_000, "{calls} calls");
+    std::io::stdout()
+        .write_all(format!("{} seeds, {calls} calls\n", sweep(SEEDS)).as_bytes())
+        .unwrap();
+    assert!(calls > sweep(20_000), "{calls} calls");
 }
 
 #[test]
@@ -55,7 +58,7 @@ fn damage_to_any_file_of_one_replica_loses_nothing() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = match number("PRKDB_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("PRKDB_SIM_SEEDS").unwrap_or(DAMAGE_SEEDS),
+        None => 0..number("PRKDB_SIM_SEEDS").unwrap_or(sweep(DAMAGE_SEEDS)),
     };
     let met: Vec<_> = thread::scope(|scope| {
         let halves = [0, 1].map(|half| {

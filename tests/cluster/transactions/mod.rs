@@ -112,7 +112,8 @@ enum After {
 
 #[test]
 fn a_kill_after_any_write_tears_no_transaction_and_leaves_none_open() {
-    let kills = std::env::var("PRKDB_KILLS").map_or(3, |text| text.parse().unwrap());
+    let kills = std::env::var("PRKDB_KILLS")
+        .map_or(prkdb_testkit::sweep(3).max(1), |text| text.parse().unwrap());
     let mut scene = Scene::start_for_failovers(3, "--no-index");
     let (mut producer, mut expected) =
         (Producer::start(&scene.kafka, "id", HOUR_MS), BTreeMap::new());
