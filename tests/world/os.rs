@@ -88,7 +88,11 @@ replace! {
     // Members of groups send it.
     fn getpid() -> libc::pid_t, |_| 4242;
     // The machine's files, such as its name, would make a run depend on it.
-    fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> RawFd, |_| fail(libc::ENOENT);
+    fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> RawFd, |real| {
+        // A node accepts writes after a full disk only when it has its spare file descriptors again.
+        let is_spare = unsafe { std::ffi::CStr::from_ptr(path) } == c"/dev/null";
+        if is_spare { unsafe { real(path, flags, mode) } } else { fail(libc::ENOENT) }
+    };
     fn sched_yield() -> c_int, |_| {
         scheduler::wait(Awaited::Nothing, None);
         0

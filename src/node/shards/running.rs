@@ -9,11 +9,12 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use futures_util::{FutureExt as _, future::FusedFuture as _};
 use prkdb_driver::{
     Ballast, Cleaner, CleanerParts, Driver, DriverParts, FlushMode, Observer, Purge,
 };
 use prkdb_storage::{dir::DataDir, sequencer::SequencerLimits};
-use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -33,6 +34,9 @@ use crate::{
     threads::off_runtime,
     wake::Wake,
 };
+
+/// Interval at which a stopping shard checks whether a full disk blocks it.
+const BLOCKED_STOP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Maximum bytes of pending entries in a shard; every new write waits for them. Enough for one
 /// group to gather while another is synced.
@@ -220,19 +224,38 @@ impl Running {
         handle.stop.cancel();
         // Readers that wait for records find that the shard has stopped.
         handle.append_notifier().changed();
-        for janitor in janitors {
-            // The proposer ends later, and answers the janitor's pending batch.
-            let _ended = janitor.await;
-        }
-        // The cleaner's work in progress is abandoned; a purge that it waits for ends with consensus, or in time.
-        let _stopped = off_runtime("stop", move || cleaner.stop()).await;
-        // A panic of the task has ended the process already.
-        let _ended = proposer.await;
-        if let Ok(Err(error)) = consensus.spawn(async move { handle.group.shutdown().await }).await
-        {
-            warn!(%error, "consensus did not stop cleanly");
+        let shard = Arc::clone(&handle.shard);
+        let stop_writers = async move {
+            for janitor in janitors {
+                // The proposer ends later, and answers the janitor's pending batch.
+                let _ended = janitor.await;
+            }
+            // The cleaner's work in progress is abandoned; a purge that it waits for ends with consensus, or in time.
+            let _stopped = off_runtime("stop", move || cleaner.stop()).await;
+            // A panic of the task has ended the process already.
+            let _ended = proposer.await;
+            let shutdown = consensus.spawn(async move { handle.group.shutdown().await });
+            if let Ok(Err(error)) = shutdown.await {
+                warn!(%error, "consensus did not stop cleanly");
+            }
+        };
+        // On a full disk, consensus may wait for a vote or an entry that is never written. Stopping the driver fails that wait.
+        let is_blocked = async {
+            sleep(BLOCKED_STOP_PAUSE).await;
+            while !(shard.disk_is_full() && shard.has_unflushed()) {
+                sleep(BLOCKED_STOP_PAUSE).await;
+            }
+        };
+        let mut stop_writers = Box::pin(stop_writers.fuse());
+        tokio::select! {
+            biased;
+            () = &mut stop_writers => {}
+            () = is_blocked => {}
         }
         // Joining blocks until a group is written. Do it on another thread, so that a second signal is still handled.
         let _joined = off_runtime("stop", move || driver.stop()).await;
+        if !stop_writers.is_terminated() {
+            stop_writers.await;
+        }
     }
 }
