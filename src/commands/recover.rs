@@ -1,4 +1,4 @@
-//! `prkdb recover`: lets a cluster go on that has lost a majority for good.
+//! `prkdb recover`: recovers a cluster that has permanently lost a majority.
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use prkdb_client::{Client, ClientError, ClientOptions, ErrorCode};
@@ -26,14 +26,14 @@ const PLAN: Listing = Listing {
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  prkdb recover --lost 2,3 --dry-run\n  prkdb recover --lost 2,3 --confirm CLUSTER_ID\n\n\
-Each shard without a majority goes on from its best replica. Writes that only the lost nodes have are lost, so start those \
+Each shard without a majority continues from its best replica. Writes that only the lost nodes have are lost, so start those \
 nodes instead if you can. If the command is interrupted, run it again."
 )]
 pub struct Args {
-    /// Ids of the nodes that are gone for good; one that runs with an empty disk need not be named
+    /// Ids of the nodes that are permanently lost; one that runs with an empty disk need not be named
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
     lost: Vec<u64>,
-    /// Let these shards begin empty if no replica of them is left
+    /// Let these shards begin empty if no replica of them is left, and serve their incomplete partitions
     #[arg(long, value_name = "SHARD,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     give_up: Vec<u32>,
     /// Print the plan, and change nothing
@@ -47,7 +47,7 @@ pub struct Args {
 /// Runs `recover`.
 ///
 /// # Errors
-/// 7 if a lost node answers, another member does not, or a shard has no replica left; 9 without `--confirm`.
+/// 7 if a lost node answers, another member does not, a shard has no replica left, or a partition is incomplete; 9 without `--confirm`.
 pub async fn run(session: &mut Session, args: Args) -> Result {
     session.output.refuse_special_formats()?;
     session.output.begin(PLAN)?;
@@ -61,8 +61,9 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     }
     let id = hex::encode(&plan.cluster_id);
     if !plan.shards.is_empty() {
-        session.stderr.warning("writes that only the lost nodes have are lost, and other writes get their offsets and versions");
+        session.stderr.warning("writes that only the lost nodes have are lost, and the offsets of these partitions continue after a gap");
     }
+    plan.changes.iter().for_each(|change| session.stderr.warning(change));
     if plan.shards.iter().any(|shard| shard.shard == 0) {
         session.stderr.warning("the last changes of collections, users and tokens may be undone: revoke again what you have revoked");
     }
@@ -81,7 +82,8 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
     let client = client.with_deadline(session.deadline());
     let done =
         session.writing(client.latest().recover(asks)).await.map_err(|error| unfinished(&error))?;
-    done.changes.iter().for_each(|change| session.stderr.warning(change));
+    let unplanned = done.changes.iter().filter(|change| !plan.changes.contains(change));
+    unplanned.for_each(|change| session.stderr.warning(change));
     session.stderr.notice(&format!("the cluster goes on with {}", listed(&done.survivors)));
     if done.survivors.len() < 3 {
         session.stderr.hint("to survive the next loss, add nodes with an empty directory and: prkdb serve --join HOST:PORT");

@@ -24,6 +24,7 @@ use prkdb_storage::{bug::bug, kv::catalog::Catalog, sequencer::WriteRequest};
 use prkdb_types::{ErrorCode, crc::crc32c};
 use prost::Message as _;
 use tokio_util::sync::CancellationToken;
+use tracing::error;
 
 pub(crate) use self::wire::{Channel, Visit, refusal};
 use crate::{Node, NodeError, outcome::Failure, rows::cluster_property, threads::off_runtime};
@@ -105,16 +106,30 @@ impl Fencing {
         }
     }
 
-    /// Returns the error that ends this node, once a survivor has refused it.
-    pub(crate) async fn shut_out(&self, node: &Node) -> NodeError {
+    /// Waits until a survivor refuses this node, stores that, and returns the error that stops the node.
+    pub(crate) async fn shut_out(&self, node: &Arc<Node>) -> NodeError {
         self.shut_out.cancelled().await;
-        NodeError::Cluster {
-            code: ErrorCode::IdentityMismatch,
-            reason: format!("node {} was declared lost: its cluster has gone on without it", node.node_id()),
-            hint: "keep a copy of the data directory, which may have writes that the cluster lacks; to join again, start with an \
-                   empty one"
-                .to_owned(),
+        let owner = Arc::clone(node);
+        let mark = move || file::mark_fenced(owner.disk(), &owner.config().data_dir);
+        if let Err(error) = off_runtime("fence", mark).await.flatten() {
+            error!(%error, "cannot record that this node was declared lost: do not start it again with this data directory");
         }
+        declared_lost(node)
+    }
+}
+
+fn declared_lost(node: &Node) -> NodeError {
+    NodeError::Cluster {
+        code: ErrorCode::IdentityMismatch,
+        reason: format!(
+            "node {} was declared lost: its cluster was recovered without it",
+            node.node_id()
+        ),
+        hint: format!(
+            "to use this machine again, move {} away, and run prkdb serve --join HOST:PORT with a node of the recovered \
+             cluster. Keep the old directory, which may have writes that the cluster lacks",
+            node.config().data_dir.display()
+        ),
     }
 }
 
@@ -129,10 +144,19 @@ impl Node {
     }
 
     /// Reads the fence of the data directory, or stores a later one that the peers have named.
+    ///
+    /// # Errors
+    /// [`ErrorCode::IdentityMismatch`] if the node was declared lost. Together with other lost nodes, it could otherwise
+    /// acknowledge writes whenever it cannot reach a survivor.
     pub(crate) async fn open_fence(self: &Arc<Self>) -> Result<(), NodeError> {
         let node = Arc::clone(self);
-        let stored =
-            off_runtime("open", move || file::read(node.disk(), &node.config().data_dir)).await??;
+        let read = move || {
+            if file::is_fenced(node.disk(), &node.config().data_dir)? {
+                return Err(declared_lost(&node));
+            }
+            file::read(node.disk(), &node.config().data_dir)
+        };
+        let stored = off_runtime("open", read).await??;
         let offered = lock(&self.fencing().offered).remove(self.cluster_id().as_slice());
         match offered.filter(|offered| offered.number > stored.number) {
             Some(later) => self.set_fence(later).await,
@@ -182,10 +206,14 @@ impl Node {
         fence.forced.iter().filter(|it| it.number > settled).map(|it| it.shard).collect()
     }
 
-    /// Returns whether a write has to wait for the end of a recovery. A new record would take the offset of a lost one,
-    /// which a group may have committed.
+    /// Returns whether an unfinished recovery has forced a shard. Readers may then be beyond the ends of its partitions.
+    pub fn is_recovering_shard(&self, shard: u32) -> bool {
+        self.is_recovering() && self.forced_shards().contains(&shard)
+    }
+
+    /// Returns whether a write has to wait for the end of a recovery. A new record would take the offset of a lost one.
     pub(crate) fn waits_for_recovery(&self, shard: u32, request: &WriteRequest) -> bool {
-        self.is_recovering() && self.forced_shards().contains(&shard) && {
+        self.is_recovering_shard(shard) && {
             let catalog = self.catalog();
             let is_internal =
                 |id: &u32| catalog.collections.get(id).is_some_and(|row| row.name.is_system());

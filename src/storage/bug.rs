@@ -17,6 +17,8 @@ pub enum Bug {
     NoFence,
     /// A recovery goes on from the replica with the oldest log.
     OldestLogWins,
+    /// After a recovery, new records get the offsets of lost ones.
+    LostOffsetsReused,
     /// A point of the archive has what each shard has applied, without a hold.
     PointWithoutHold,
     /// A leader sweeps the archive although it is deposed, and its page was refused.

@@ -36,6 +36,7 @@ pub use kv::{
     snapshot::ShardSnapshot,
 };
 pub use read_ahead::ReadAhead;
+pub use shard::Projection;
 pub use shard::{
     CHECKPOINT_BYTES, CleanDone, CleanJob, CleanStep, CopyPart, Fetch, Fetched, Found, Inheritance,
     Install, Installed, JudgedShard, LogRead, Marked, NotCleaned, PASS_KEYS_MAX, PastRetention,

@@ -24,6 +24,7 @@ mod copy;
 mod damage;
 mod install;
 mod jobs;
+mod projection;
 mod read;
 mod renewal;
 mod reshape;
@@ -52,6 +53,7 @@ pub use self::{
     copy::{CopyPart, ShardCopy, adopt},
     damage::LogRead,
     install::{Install, Installed, PreparedSnapshot, room_for_copy},
+    projection::Projection,
     read::{Found, Snapshot},
     reshape::{Piece, PieceCursor},
     retention::{PastRetention, TrimPoint},

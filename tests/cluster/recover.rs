@@ -67,6 +67,76 @@ fn the_last_node_goes_on_alone_and_the_old_majority_cannot_come_back() {
     assert_eq!([0, 1].map(|lost| cluster.ended(lost)), [Some(7); 2]);
     assert!(cluster.has_logged(0, "node 1 was declared lost"));
     assert_eq!(cluster.keys(2, "default"), "after,v k,kept");
+
+    // Without the survivor, the two would be a majority of the old cluster.
+    cluster.kill(&[2]);
+    [0, 1].into_iter().for_each(|lost| cluster.spawn(lost, &[]));
+    assert_eq!([0, 1].map(|lost| cluster.ended(lost)), [Some(7); 2]);
+    assert!(cluster.has_logged(0, "prkdb serve --join"));
+}
+
+#[test]
+fn positions_and_versions_of_lost_writes_match_no_new_write() {
+    let mut cluster = Cluster::start(3);
+    cluster.insist(0, "collection create events --no-index --partitions 1 --if-not-exists");
+    cluster.append(0, "events", "old\n");
+    cluster.insist(0, "put k old");
+    cluster.catch_up(2);
+    cluster.kill(&[2]);
+    cluster.append(0, "events", "lost\nlost\n");
+    cluster.insist(0, "put k lost");
+    let version = cluster.rows(0, "get k")[0]["version"].clone();
+    cluster.kill(&[0, 1]);
+    cluster.spawn(2, &[]);
+    cluster.must(2, &cluster.planned(2, "--lost 1,2"));
+    cluster.await_ready(2);
+
+    assert_eq!(cluster.consumed(2, "events"), "old,");
+    // A retention that removes the old records must leave the offsets of the gap valid.
+    cluster.must(2, "collection alter events --retention 1s --yes");
+    wait_until("the old record is removed", || {
+        cluster.rows(2, "collection describe events")[0]["log_start"] != 0
+    });
+    cluster.must(2, "collection alter events --retention 1d --yes");
+    cluster.append(2, "events", "a\nb\nc\n");
+    assert_eq!(cluster.consumed(2, "events --from 3"), "a,b,c,");
+    cluster.must(2, "put k new");
+    let stale = cluster.line(2, &format!("put k stale --if-version {version}")).output().unwrap();
+    assert!(!stale.status.success());
+    assert_eq!(cluster.keys(2, "default"), "k,new");
+}
+
+#[test]
+fn a_damaged_last_replica_is_named_and_its_files_are_kept_if_it_is_given_up() {
+    let mut cluster = Cluster::start(3);
+    for value in ["first-value", "second-value", "third-value"] {
+        cluster.insist(0, &format!("put k {value}"));
+        cluster.catch_up(2);
+    }
+    cluster.kill(&ALL);
+    let replica = cluster.data(2).join("shard-0000000001");
+    let mut damaged = Vec::new();
+    for entry in fs::read_dir(&replica).unwrap().map(Result::unwrap) {
+        let mut bytes = fs::read(entry.path()).unwrap();
+        if let Some(at) = bytes.windows(11).position(|it| it == b"first-value") {
+            bytes[at] ^= 1;
+            fs::write(entry.path(), bytes).unwrap();
+            damaged.push(entry.file_name());
+        }
+    }
+    cluster.spawn(2, &[]);
+
+    let line = cluster.planned(2, "--lost 1,2 --give-up 1");
+    let refusal = cluster.says(2, 7, "recover --lost 1,2 --dry-run");
+    assert!(
+        refusal.contains("damaged one on node 3") && refusal.contains("wal repair"),
+        "{refusal}"
+    );
+    cluster.must(2, &line);
+    cluster.await_ready(2);
+    cluster.must(2, "put k new");
+    assert!(!replica.exists());
+    assert!(cluster.data(2).join("given-up-0000000001").join(&damaged[0]).exists());
 }
 
 #[test]
@@ -142,12 +212,11 @@ fn a_shard_without_a_replica_begins_empty_only_if_it_is_given_up_and_no_reader_s
     let options = format!("--lost {}", lost + 1);
     let line = cluster.planned(left, &format!("{options} --give-up 2"));
     assert!(cluster.says(left, 7, &format!("recover {options} --dry-run")).contains("--give-up 2"));
-    let said = cluster.says(left, 0, &line);
-    assert!(said.contains(&format!("partition events:{partition} begins empty")), "{said}");
-    assert!(
-        said.contains(&format!("group 'g' goes back from offset 2 to 0 in events:{partition}")),
-        "{said}"
-    );
+    for line in [format!("recover {options} --give-up 2 --dry-run"), line] {
+        let said = cluster.says(left, 0, &line);
+        let warning = format!("partition events:{partition} begins empty");
+        assert_eq!(said.matches(&warning).count(), 1, "{said}");
+    }
     cluster.append(left, &format!("events --partition {partition}"), "new\nnew\nnew\n");
     assert_eq!(cluster.consumed(left, "events --group g"), "new,".repeat(3));
     assert_eq!(cluster.consumed(left, "events").matches("old").count(), 4);

@@ -84,6 +84,7 @@ planted! {
     planted_watch_that_follows_too_late_is_caught: WIDE, "WatchFollowsAfterInitial", "table", ["a watch has a gap", "the watch has every change"];
     planted_shards_that_never_get_their_voters_are_caught: FAULTS, "LearnersGetNoVote", "", ["until the cluster is healthy"];
     planted_recovery_from_the_oldest_log_is_caught: RECOVERY, "OldestLogWins", "", ["which a survivor had", "the recovery ends"];
+    planted_reuse_of_lost_offsets_is_caught: RECOVERY, "LostOffsetsReused", "", ["two writes were acknowledged at"];
     planted_point_without_a_hold_is_caught: ARCHIVE, "PointWithoutHold", "", ["a state that the cluster never had"];
     planted_sweep_by_a_deposed_leader_is_caught: ARCHIVE, "SweepByDeposed", "", ["a sweep has deleted a kept point"];
 }

@@ -7,6 +7,7 @@
 //!
 //! No write, election or start waits for anything here, except for a hold, which ends by itself.
 
+mod advice;
 mod backlog;
 mod bases;
 mod compare;
@@ -28,6 +29,7 @@ use prkdb_types::ErrorCode;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::{
+    advice::advice_for_recovery,
     backlog::keep_backlog,
     report::{hold_time, lag, oldest_point, reasons, traffic},
     steps::answer,

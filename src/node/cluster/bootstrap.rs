@@ -64,13 +64,18 @@ fn replies(peers: &[Met]) -> impl Iterator<Item = &v1::IntroduceReply> {
     peers.iter().filter_map(|(_, _, reply)| reply.as_ref().ok())
 }
 
-/// Asks all peers for their identity, and compares their clocks with the local one.
+/// As [`ask`], for all peers and members.
 async fn ask_all(node: &Node) -> Vec<Met> {
     let mut peers: Vec<(u64, String)> = node.config().other_peers().cloned().collect();
     // Those that joined later.
     let mut members = node.other_replicas();
     members.retain(|it| peers.iter().all(|(id, _)| *id != it.member.node_id));
     peers.extend(members.into_iter().map(|it| (it.member.node_id, it.member.address)));
+    ask(node, peers).await
+}
+
+/// Asks nodes for their identity, and compares their clocks with the local one.
+async fn ask(node: &Node, peers: Vec<(u64, String)>) -> Vec<Met> {
     let asked = peers.iter().map(async |(id, address)| {
         // Both are kept for messages.
         (*id, address.clone(), node.cluster().introduce(address).await.map_err(|it| it.to_string()))
@@ -95,9 +100,23 @@ pub(super) async fn ask_peers_for_time(node: &Node) {
     }
     ask_all(node).await;
     if let Some(ahead_ms) = node.clock_ahead_ms() {
-        for handle in node.shards().local() {
-            handle.log_time.set_clock_ahead(ahead_ms);
-        }
+        set_log_times(node, ahead_ms);
+    }
+}
+
+/// Sets the time of the logs during a recovery: from the other survivors, or else from this node's own clock.
+pub(super) async fn settle_time(node: &Node, survivors: &[v1::fence::Survivor]) {
+    if node.clock_ahead_ms().is_some() {
+        return;
+    }
+    let others = survivors.iter().filter(|it| it.node != node.node_id());
+    ask(node, others.map(|it| (it.node, it.address.clone())).collect()).await;
+    set_log_times(node, *node.clock_ahead_ms.get_or_init(|| 0));
+}
+
+fn set_log_times(node: &Node, ahead_ms: i64) {
+    for handle in node.shards().numbers().flat_map(|shard| node.shards().both(shard)) {
+        handle.log_time.set_clock_ahead(ahead_ms);
     }
 }
 

@@ -6,11 +6,17 @@
 //! 1. Every survivor stores a [fence](crate::fence).
 //! 2. Each shard without a majority gets a membership in which its best replica votes alone. Shard 0 is the first.
 //! 3. The leaders remove the lost nodes.
-//! 4. The leader of shard 0 makes catalogue, shards and groups agree (`settle`, `rows`), and stores that the recovery has ended.
+//! 4. The leader of shard 0 makes catalogue, shards and groups agree (`settle`, `rows`), skips the offsets of lost records
+//!    (`offsets`), and stores that the recovery has ended.
+//!
+//! Before the first step, and in a dry run, it computes the result of step 4 from the logs that will survive (`preview`).
 //!
 //! Joins, repairs and moves then restore the votes and the copies, as at any other time.
 
+mod contents;
+mod offsets;
 mod plan;
+mod preview;
 mod rows;
 mod settle;
 mod steps;
@@ -24,7 +30,7 @@ use std::{
 use futures_util::future::{join_all, try_join_all};
 use prkdb_proto::v1::{
     self, log_entry,
-    recovery_step_request::{Look, Plain, Probe, Step},
+    recovery_step_request::{Look, Plain, Preview, Probe, Step},
 };
 use prkdb_types::ErrorCode;
 use prost::Message as _;
@@ -115,7 +121,11 @@ impl Recovery<'_> {
         }
         let plan = Plan::of(&survivors, &silent, &self.lost, &self.asks.give_up)?;
         let (node, fence) = (self.node, survivors.fence().number);
-        let reply = self.reply.get_or_insert_with(|| describe(node, &survivors, &plan));
+        if self.reply.is_none() {
+            let preview = self.preview(&survivors, &plan).await?;
+            self.reply = Some(describe(node, &survivors, &plan, preview));
+        }
+        let reply = self.reply.get_or_insert_default();
         if self.asks.dry_run || plan.is_done {
             return Ok(Some(std::mem::take(reply)));
         }
@@ -134,8 +144,10 @@ impl Recovery<'_> {
             ask(node, survivors.leader(shard)?, (fence, shard), Step::Tidy(tidy)).await?;
         } else {
             (1..survivors.shards()).try_for_each(|shard| survivors.leader(shard).map(drop))?;
-            reply.changes =
-                ask(node, survivors.leader(0)?, (fence, 0), Step::Settle(Plain {})).await?.changes;
+            let settled =
+                ask(node, survivors.leader(0)?, (fence, 0), Step::Settle(Plain {})).await?;
+            let planned = BTreeSet::from_iter(reply.changes.clone());
+            reply.changes.extend(settled.changes.into_iter().filter(|it| !planned.contains(it)));
             return Ok(Some(std::mem::take(reply)));
         }
         Ok(None)
@@ -171,18 +183,39 @@ impl Recovery<'_> {
         }
     }
 
+    /// Returns what the recovery will lose and change. Refuses to serve an incomplete partition without `--give-up`.
+    async fn preview(
+        &self,
+        survivors: &Survivors,
+        plan: &Plan,
+    ) -> Result<v1::RecoveryStepReply, Failure> {
+        let forced: Vec<u32> = plan.actions.keys().copied().chain(survivors.forced()).collect();
+        let Some((newest, _)) = survivors.best(0).filter(|_| !forced.is_empty()) else {
+            return Ok(v1::RecoveryStepReply::default());
+        };
+        let source = |shard| Some((shard, to_wire(survivors.best(shard)?.0.member.clone())));
+        let sources = (1..survivors.shards()).filter_map(source).collect();
+        let step = Step::Preview(Preview { sources, forced });
+        let preview = ask(self.node, &newest.member, (0, 0), step).await?;
+        match preview.incomplete.iter().find(|it| !self.asks.give_up.contains(&it.shard)) {
+            None => Ok(preview),
+            Some(v1::recovery_step_reply::Placed { name, shard }) => {
+                let message =
+                    format!("only the unfinished copy of a move is left of partition {name}");
+                Err(refused(message).with_hint(format!(
+                    "start a node that has shard {shard}; or serve the copy, which may lack records of any age: --give-up {shard}"
+                )))
+            }
+        }
+    }
+
     /// Refuses to declare a node lost that some survivor reaches, unless a fence has done so already.
     async fn probe(&self, survivors: &Survivors) -> Result<(), Failure> {
         let (fence, mut named) = (survivors.fence(), survivors.members());
         let is_fenced =
             |id: u64| survivors.is_unsettled() && fence.lost.iter().any(|it| it.node == id);
         named.retain(|id, _| self.lost.contains(id) && !is_fenced(*id));
-        let member = |Member { address, node_id, .. }| v1::Member {
-            address,
-            node_id,
-            ..v1::Member::default()
-        };
-        let step = Step::Probe(Probe { members: named.into_values().map(member).collect() });
+        let step = Step::Probe(Probe { members: named.into_values().map(to_wire).collect() });
         let replies = try_join_all(
             survivors.all().map(|it| ask(self.node, &it.member, (0, 0), step.clone())),
         )
@@ -192,6 +225,10 @@ impl Recovery<'_> {
             .find_map(|reply| reply.nodes.first())
             .map_or(Ok(()), |id| Err(answers_still(*id)))
     }
+}
+
+fn to_wire(Member { address, node_id, .. }: Member) -> v1::Member {
+    v1::Member { address, node_id, ..v1::Member::default() }
 }
 
 fn answers_still(id: u64) -> Failure {
@@ -245,22 +282,23 @@ async fn force(
 }
 
 /// Returns a plan for the operator.
-fn describe(node: &Node, survivors: &Survivors, plan: &Plan) -> v1::RecoverReply {
-    let catalog = node.catalog();
+fn describe(
+    node: &Node,
+    survivors: &Survivors,
+    plan: &Plan,
+    preview: v1::RecoveryStepReply,
+) -> v1::RecoverReply {
+    let (placed, mut changes) = (preview.placed, preview.changes);
+    for shard in plan.actions.keys() {
+        changes.extend(survivors.damaged(*shard).map(|(node, damage)| {
+            format!(
+                "node {node} has a damaged replica of shard {shard}, which prkdb wal repair may save in part: {damage}"
+            )
+        }));
+    }
     let shard = |(shard, action): (&u32, &Action)| {
         let best = survivors.best(*shard).filter(|(_, replica)| replica.state.last.is_some());
-        let partitions = catalog.live().filter(|_| *shard != 0).flat_map(|row| {
-            let here = row.partitions.iter().filter(|place| place.shard == *shard);
-            here.map(|place| {
-                if row.name.is_hidden() {
-                    row.name.to_string()
-                } else {
-                    format!("{}:{}", row.name, place.number)
-                }
-            })
-        });
-        let mut partitions: Vec<String> = partitions.collect();
-        partitions.dedup();
+        let here = placed.iter().filter(|it| it.shard == *shard);
         v1::recover_reply::Shard {
             shard: *shard,
             is_given_up: !matches!(action, Action::Force { is_given_up: false }),
@@ -268,7 +306,7 @@ fn describe(node: &Node, survivors: &Survivors, plan: &Plan) -> v1::RecoverReply
             last_write_ms: best
                 .map(|(_, replica)| replica.state.last_write_ms)
                 .filter(|ms| *ms > 0),
-            partitions,
+            partitions: here.map(|it| it.name.clone()).collect(),
         }
     };
     v1::RecoverReply {
@@ -281,6 +319,6 @@ fn describe(node: &Node, survivors: &Survivors, plan: &Plan) -> v1::RecoverReply
             .filter(|id| !plan.removed.contains(id))
             .collect(),
         is_unchanged: plan.is_done,
-        changes: Vec::new(),
+        changes,
     }
 }

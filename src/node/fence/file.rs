@@ -1,4 +1,5 @@
-//! The file `FENCE` in a data directory: the message, and then its checksum.
+//! The files of the fence in a data directory. `FENCE` has the message, and then its checksum. The empty file `FENCED` says
+//! that a recovery has declared this node lost.
 
 use std::{
     io::{self, IoSlice},
@@ -13,6 +14,7 @@ use prost::Message as _;
 use crate::NodeError;
 
 const NAME: &str = "FENCE";
+const FENCED_NAME: &str = "FENCED";
 const TEMPORARY_NAME: &str = "FENCE.tmp";
 /// So much of the file is read: enough for thousands of nodes.
 const BYTES_MAX: u64 = 1 << 20;
@@ -56,11 +58,32 @@ pub(super) fn write(disk: &dyn Disk, data_dir: &Path, fence: &Fence) -> Result<(
     written.map_err(|source| NodeError::Io { action: "write", path, source })
 }
 
+/// Returns whether the directory is that of a node which was declared lost.
+pub(super) fn is_fenced(disk: &dyn Disk, data_dir: &Path) -> Result<bool, NodeError> {
+    let path = data_dir.join(FENCED_NAME);
+    disk.exists(&path).map_err(NodeError::io("look for", &path))
+}
+
+/// Makes [`is_fenced`] true, durably. The file is empty, so a full disk has room for it.
+pub(super) fn mark_fenced(disk: &dyn Disk, data_dir: &Path) -> Result<(), NodeError> {
+    let path = data_dir.join(FENCED_NAME);
+    let created = disk.create(&path).and_then(|file| file.sync_all());
+    created.and_then(|()| disk.sync_dir(data_dir)).map_err(NodeError::io("write", &path))
+}
+
 #[cfg(test)]
 mod tests {
     use prkdb_storage::disk::sim::{Loss, SimDisk};
 
     use super::*;
+
+    #[test]
+    fn a_directory_stays_fenced_after_a_power_cut() {
+        let (disk, root) = (SimDisk::new(), Path::new("/"));
+        assert!(!is_fenced(&disk, root).unwrap());
+        mark_fenced(&disk, root).unwrap();
+        assert!(is_fenced(&disk.crash_image(Loss::All), root).unwrap());
+    }
 
     #[test]
     fn a_fence_survives_a_power_cut_and_damage_is_not_taken_for_none() {

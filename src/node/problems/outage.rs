@@ -44,7 +44,7 @@ pub(super) fn of_recovery(node: &Node) -> Option<v1::Reason> {
 
 fn remedy_of(node: &Node, shard: u32) -> String {
     let voters = node.cluster().reported_voters(shard);
-    if node.is_recovering() && node.forced_shards().contains(&shard) {
+    if node.is_recovering_shard(shard) {
         return format!(
             "a recovery has not ended; if it does not run any more, repeat it: {}",
             command(node, &[])

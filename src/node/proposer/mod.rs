@@ -387,6 +387,7 @@ fn goes_on_when_full(write: &Submission, has_spare_room: impl FnOnce() -> bool) 
                 Reshape::Host { .. }
                     | Reshape::Forget { .. }
                     | Reshape::Disown { .. }
+                    | Reshape::Skip { .. }
                     | Reshape::Lineage { .. }
             )
         }

@@ -43,7 +43,8 @@ pub(crate) async fn start(
         );
     }
     // Initialise a shard that a crash or a repair left empty, unless another replica has it.
-    let is_alone = is_alone(node, metadata)? && !node.config().has_other_peers();
+    let is_only_member = is_alone(node, metadata)?;
+    let is_alone = is_only_member && !node.config().has_other_peers();
     if node.config().pauses_retention && !is_alone {
         return Err(NodeError::Cluster {
             code: prkdb_types::ErrorCode::InvalidArgument,
@@ -54,6 +55,10 @@ pub(crate) async fn start(
     if let Some(offset_ms) = directory.clock_offset_ms(node.disk()) {
         // Reports of other nodes take precedence.
         let _known = node.clock_ahead_ms.set(offset_ms);
+    }
+    if is_only_member && node.fencing().number() > 0 {
+        // The nodes in --peers were declared lost, so none of them will report its time.
+        let _known = node.clock_ahead_ms.set(0);
     }
     let election_timeout = if is_alone {
         // No other replica votes before the next start.

@@ -77,9 +77,7 @@ fn check_history(
             return Ok(());
         }
         Some(_) => (
-            format!(
-                "a recovery may have lost records of '{name}' that were read, and others get their offsets"
-            ),
+            format!("a recovery may have lost records of '{name}' that were read"),
             "start the reader again: a group goes on at its committed offsets",
         ),
         None => (

@@ -17,6 +17,8 @@ use crate::{Config, Node, NodeError, threads::off_runtime};
 
 /// The prefix of a replica's directory while it is deleted, so that no start finds a part of it.
 const REMOVED: &str = "removed-";
+/// The prefix of a replica's directory that a recovery has given up. Only the operator deletes it.
+const GIVEN_UP: &str = "given-up-";
 
 /// Works on the logs of a data directory, on a thread that may block.
 pub(crate) async fn on_site<T: Send + 'static>(
@@ -191,6 +193,22 @@ pub(crate) fn remove_other_replicas(
     disk.sync_dir(data_dir).map_err(NodeError::io("sync", data_dir))?;
     remove_leftovers(disk, data_dir);
     Ok(())
+}
+
+/// Renames the replicas of a shard that do not run, so that the node neither opens nor deletes them.
+pub(crate) fn set_aside(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    shard: u32,
+    running: &[ReplicaDir],
+) -> Result<(), NodeError> {
+    let dirs = ReplicaDir::list(disk, data_dir)?;
+    for old in dirs.iter().filter(|dir| dir.shard() == shard && !running.contains(dir)) {
+        let aside = old.sibling(GIVEN_UP);
+        disk.rename(old.path(), &aside).map_err(NodeError::io("set aside", old.path()))?;
+        warn!(shard, path = %aside.display(), "recovery: the files of a replica that cannot run are set aside");
+    }
+    disk.sync_dir(data_dir).map_err(NodeError::io("sync", data_dir))
 }
 
 /// Deletes the files of replicas that were replaced.

@@ -25,6 +25,9 @@ use crate::{
 /// The most bytes of a step. It may exceed the limit of an entry, since its batch may have filled one by itself.
 const STEP_BYTES_MAX: u64 = (64 << 20) - 1024;
 
+/// A recovery [skips](Reshape::Skip) at least this many offsets: a million records per second for more than a day.
+pub const RECOVERY_GAP: u64 = 100_000_000_000;
+
 /// A step of a split or a move. Partitions are named by their number in frames.
 #[derive(Clone, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a request holds it in an Arc")]
@@ -63,6 +66,13 @@ pub enum Reshape {
         after: Bytes,
         /// The last of them.
         last: Bytes,
+    },
+    /// Leaves offsets without records, so that those of lost records are not used again. Readers pass them like aborted ones.
+    Skip {
+        /// The partition.
+        partition: u32,
+        /// The offset of its next record, unless that is higher already.
+        to: u64,
     },
 }
 
@@ -180,6 +190,15 @@ impl Sequencer {
                 let mut frames =
                     self.frames_in(state, *partition, state.catalog().phase(*partition))?;
                 frames.note(&Note { forgets: Some(keys), ..Note::default() }, 0)?;
+                self.check_step_room(frames.bytes())?;
+                Ok(self.place_frames(frames))
+            }
+            Reshape::Skip { partition, to } => {
+                let mut frames =
+                    self.frames_in(state, *partition, state.catalog().phase(*partition))?;
+                // An accepted step has at least one frame.
+                frames.note(&Note::default(), 0)?;
+                frames.skip_to(frames.next_offset.max(*to), true)?;
                 self.check_step_room(frames.bytes())?;
                 Ok(self.place_frames(frames))
             }

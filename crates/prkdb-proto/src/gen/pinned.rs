@@ -6098,6 +6098,18 @@ pub mod recovery_step_request {
         #[prost(bytes = "bytes", tag = "3")]
         pub to: ::prost::bytes::Bytes,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Skip {
+        #[prost(uint32, repeated, tag = "1")]
+        pub partitions: ::prost::alloc::vec::Vec<u32>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Preview {
+        #[prost(map = "uint32, message", tag = "1")]
+        pub sources: ::std::collections::HashMap<u32, super::Member>,
+        #[prost(uint32, repeated, tag = "2")]
+        pub forced: ::prost::alloc::vec::Vec<u32>,
+    }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Plain {}
     #[derive(Clone, PartialEq, ::prost::Oneof)]
@@ -6193,6 +6205,13 @@ pub mod recovery_step_reply {
         pub version: u64,
         #[prost(uint64, tag = "4")]
         pub log_end: u64,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Placed {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        #[prost(uint32, tag = "2")]
+        pub shard: u32,
     }
 }
 /// Generated client implementations.

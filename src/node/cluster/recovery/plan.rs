@@ -236,6 +236,20 @@ impl Survivors {
         }
     }
 
+    /// Returns a node whose replica of a shard does not open, and the damage.
+    pub(super) fn damaged(&self, shard: u32) -> Option<(u64, &str)> {
+        let mut replicas = self.replicas(shard).into_iter();
+        let (node, replica) = replicas
+            .find(|(_, it)| it.state.is_filling && !it.state.replaces_damaged.is_empty())?;
+        Some((node.member.node_id, &replica.state.replaces_damaged))
+    }
+
+    /// Returns the shards that an unfinished recovery has forced already.
+    pub(super) fn forced(&self) -> Vec<u32> {
+        let (fence, settled) = (self.fence(), self.settled());
+        fence.forced.iter().filter(|it| it.number > settled).map(|it| it.shard).collect()
+    }
+
     /// Returns what a shard needs; `None` if it has a majority.
     fn action(&self, shard: u32, give_up: &[u32]) -> Result<Option<Action>, Failure> {
         let replicas = self.replicas(shard);
@@ -253,6 +267,15 @@ impl Survivors {
         }
         let is_new = self.best(0).is_some_and(|(node, _)| node.state.new_shards.contains(&shard));
         if !is_new && !give_up.contains(&shard) {
+            if let Some((node, damage)) = self.damaged(shard) {
+                let message = format!(
+                    "no replica of shard {shard} is left, apart from a damaged one on node {node}: {damage}"
+                );
+                return Err(refused(message).with_hint(format!(
+                    "to keep the records before the damage, stop node {node}, run prkdb wal repair --in-place on its data \
+                     directory, and start it again; or let the partitions of the shard begin empty: --give-up {shard}"
+                )));
+            }
             return Err(refused(format!("no replica of shard {shard} is left")).with_hint(
                 format!(
                     "start a node that has it; or let its partitions begin empty: --give-up {shard}"

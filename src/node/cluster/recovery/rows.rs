@@ -17,6 +17,8 @@ use prkdb_types::{
     command::{PartitionPlace, PartitionPut},
 };
 
+use crate::groups;
+
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +34,8 @@ pub(super) struct Hosted {
     /// The version of its collection's row that the shard has applied.
     pub(super) version: u64,
     pub(super) log_end: u64,
+    /// Its keys are those of the committed offsets of consumer groups.
+    pub(super) has_offsets: bool,
 }
 
 /// What has to be written.
@@ -40,6 +44,10 @@ pub(super) struct Agreement {
     pub(super) rows: Vec<CollectionEntry>,
     /// By shard, keys that a partition has from before a split. They go before the rows are written.
     pub(super) strays: Vec<(u32, Disown)>,
+    /// Copies that are served instead of a newer one, which is lost.
+    pub(super) outdated: Vec<PartitionPlace>,
+    /// The partitions of which only an unfinished copy is left, each with the shard that has lost the rest.
+    pub(super) incomplete: Vec<(String, u32)>,
     /// For the operator.
     pub(super) changes: Vec<String>,
 }
@@ -55,7 +63,7 @@ struct Follower<'a> {
 }
 
 impl Hosted {
-    fn place(&self) -> PartitionPlace {
+    pub(super) fn place(&self) -> PartitionPlace {
         PartitionPlace { partition: self.put.partition, number: self.put.number, shard: self.shard }
     }
 }
@@ -133,6 +141,10 @@ impl Follower<'_> {
                 self.now_ms,
                 row.is_dropped,
             );
+        }
+        let offsets = new_row(id, groups::COLLECTION, self.now_ms, row.is_dropped);
+        if catalog.by_name(&offsets.name).is_none() && copies.iter().any(|it| it.has_offsets) {
+            return CollectionEntry { settings: groups::settings(), ..offsets };
         }
         if !row.is_dropped {
             let count = copies.iter().map(|it| it.put.number + 1).fold(1, u32::max);
@@ -285,6 +297,16 @@ impl Follower<'_> {
             },
             Hosted::place,
         );
+        if copies.iter().all(|it| it.role.phase() == Phase::Arriving) && best.is_some() {
+            let shard = if self.forced.contains(&known.shard) { known.shard } else { place.shard };
+            self.agreement.changes.push(format!(
+                "partition {name} may lack records of any age: only the unfinished copy of a move is left"
+            ));
+            self.agreement.incomplete.push((name.clone(), shard));
+        }
+        if best.is_none_or(|it| place != known || !it.role.phase().is_served()) {
+            self.agreement.outdated.push(place);
+        }
         if row.target(number).is_some_and(|target| target != place) {
             self.agreement.changes.push(format!("the move of partition {name} is cancelled"));
         }

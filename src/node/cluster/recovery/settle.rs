@@ -1,19 +1,23 @@
 //! The last step of a recovery, at the leader of shard 0. Each shard has gone back to another moment, so catalogue, shards
 //! and groups are made to agree before the forced shards take records again.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures_util::future::try_join_all;
 use prkdb_proto::v1::{
     RecoveryStepReply,
-    recovery_step_request::{Plain, Step},
+    recovery_step_request::{Plain, Skip, Step},
 };
-use prkdb_types::ErrorCode;
-use prost::Message as _;
+use prkdb_types::command::PartitionPlace;
 use tracing::{debug, info, warn};
 
 use super::{
-    rows::{self, Hosted},
+    contents::Contents,
+    offsets,
+    rows::{Agreement, Hosted},
     steps::ask,
     waiting,
 };
@@ -46,24 +50,19 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
     let lists =
         try_join_all(shards.clone().map(|shard| at_leader(node, shard, Step::List(Plain {}))))
             .await?;
-    let last_partition = lists.iter().map(|list| list.last_partition).fold(0, u32::max);
-    let mut hosted = Vec::new();
-    for (shard, list) in shards.clone().zip(lists) {
-        for one in list.partitions {
-            let unreadable = |error| {
-                Failure::new(ErrorCode::Internal, format!("a partition of shard {shard}: {error}"))
-            };
-            let (put, role) =
-                (prost::Message::decode(one.put), prkdb_storage::kv::role::Role::decode(one.role));
-            let (put, role) = (put.map_err(unreadable)?, role.map_err(unreadable)?);
-            hosted.push(Hosted { shard, put, role, version: one.version, log_end: one.log_end });
-        }
-    }
+    let mut contents = Contents::default();
+    shards.clone().zip(lists).try_for_each(|(shard, list)| contents.add(shard, list))?;
     if survey.nodes().any(|it| it.is_placed) {
-        cluster.settle_layout(&turn, shards.end, &forced, &hosted).await?;
+        cluster.settle_layout(&turn, shards.end, &forced, &contents.hosted).await?;
     }
-    let rows::Agreement { rows, strays, mut changes } =
-        rows::agree(&node.catalog(), &hosted, &forced, (last_partition, node.clock().wall_ms()));
+    let Agreement { rows, strays, mut outdated, mut changes, .. } =
+        contents.agree(node, &node.catalog(), &forced);
+    // A shard that was not forced takes records for such a copy as soon as its row is written.
+    outdated.retain(|place| !forced.contains(&place.shard));
+    let (hosted, new): (Vec<_>, Vec<_>) = outdated
+        .into_iter()
+        .partition(|place| contents.hosted.iter().any(|it| it.place() == *place));
+    skip_offsets(node, hosted).await?;
     for (shard, keys) in strays {
         at_leader(node, shard, Step::Disown(keys)).await?;
     }
@@ -77,12 +76,27 @@ pub(super) async fn settle(node: &Arc<Node>) -> Result<Vec<String>, Failure> {
         turn.update_shards(row).await?;
     }
     turn.finish_changes().await?;
+    let catalog = node.catalog();
+    // A partition that inherits its keys again is in the shard of its parent.
+    let is_placed =
+        |place: &PartitionPlace| catalog.live().any(|row| row.partitions.contains(place));
+    let new = new.into_iter().filter(is_placed);
+    skip_offsets(node, offsets::at_risk(&catalog, &forced).chain(new).collect()).await?;
     for shard in node.route(groups::COLLECTION).map(|route| route.shards()).unwrap_or_default() {
         changes.extend(at_leader(node, shard, Step::LowerOffsets(Plain {})).await?.changes);
     }
     turn.write(vec![cluster_record(&node.catalog(), fence::SETTLED, number.to_string())]).await?;
     warn!(number, "recovery: it has ended");
     Ok(changes)
+}
+
+async fn skip_offsets(node: &Arc<Node>, places: Vec<PartitionPlace>) -> Result<(), Failure> {
+    let mut by_shard = BTreeMap::<u32, Skip>::new();
+    for place in places {
+        by_shard.entry(place.shard).or_default().partitions.push(place.partition);
+    }
+    let steps = by_shard.into_iter().map(|(shard, skip)| at_leader(node, shard, Step::Skip(skip)));
+    try_join_all(steps).await.map(drop)
 }
 
 async fn at_leader(node: &Arc<Node>, shard: u32, step: Step) -> Result<RecoveryStepReply, Failure> {

@@ -6,25 +6,25 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use prkdb_proto::v1::{
     self, RecoveryStepReply as Reply, RecoveryStepRequest as Request,
-    recovery_step_reply::{Partition, Replica as ReplicaState, State},
+    recovery_step_reply::{Replica as ReplicaState, State},
     recovery_step_request::{Disown, Step, Tidy},
 };
 use prkdb_storage::sequencer::{Reshape, WriteRequest};
 use prkdb_types::ErrorCode;
-use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Code;
 use tracing::{info, warn};
 
-use super::{settle, waiting};
+use super::{contents, offsets, preview, settle, waiting};
 use crate::{
     Node, VERSION,
-    cluster::admission::node_of,
+    cluster::{admission::node_of, bootstrap::settle_time},
     config::SHARDS_MAX,
     fence, groups,
     outcome::Failure,
     raft::{Change, Member, Purpose},
-    shards::{Cause, Finding, ShardHandle},
+    shards::{Cause, Finding, ShardHandle, files},
+    threads::off_runtime,
     timeouts::PeerTimeout,
 };
 
@@ -94,7 +94,10 @@ async fn take(node: Arc<Node>, request: Request) -> Result<Reply, Failure> {
     let step = step.ok_or_else(|| {
         waiting(format!("it does not know a step: run version {VERSION} everywhere"))
     })?;
-    let needs_fence = !matches!(step, Step::Look(_) | Step::Probe(_) | Step::SetFence(_));
+    let needs_fence = !matches!(
+        step,
+        Step::Look(_) | Step::Probe(_) | Step::Inspect(_) | Step::Preview(_) | Step::SetFence(_)
+    );
     let forces = matches!(step, Step::Begin(_) | Step::Vote(_) | Step::Append(_));
     let _alone = if forces || matches!(step, Step::SetFence(_)) {
         Some(node.fencing().changing.lock().await)
@@ -104,6 +107,10 @@ async fn take(node: Arc<Node>, request: Request) -> Result<Reply, Failure> {
     let is_current = fence == node.fencing().number() && node.is_recovering();
     if (needs_fence && !is_current) || (forces && !node.forced_shards().contains(&shard)) {
         return Err(waiting("it is at another step of a recovery".to_owned()));
+    }
+    if needs_fence {
+        // Before any shard appends an entry: a node that was restarted alone knows only the time of its last one.
+        settle_time(&node, &node.fencing().get().survivors).await;
     }
     let mut reply = Reply::default();
     match step {
@@ -117,10 +124,14 @@ async fn take(node: Arc<Node>, request: Request) -> Result<Reply, Failure> {
         }
         Step::Append(append) => {
             let handle = replica(&node, shard, append.to.as_ref())?;
+            set_aside_others(&node, &handle).await?;
             handle.group.append_for_recovery(append).await.map_err(waiting)?;
         }
         Step::Tidy(changes) => tidy(&node, shard, &changes).await.map_err(waiting)?,
-        Step::List(_) => reply = list(&node, shard).await?,
+        Step::List(_) => reply = contents::list(&node, shard).await?,
+        Step::Inspect(_) => reply = contents::inspect(&node, shard).await?,
+        Step::Preview(request) => reply = Box::pin(preview::preview(&node, request)).await?,
+        Step::Skip(skip) => offsets::skip(&node, shard, skip.partitions).await?,
         Step::Disown(keys) => disown(&node, shard, keys).await?,
         Step::LowerOffsets(_) => {
             reply.changes = Box::pin(groups::restored::lower_offsets_in(&node, shard)).await?;
@@ -150,6 +161,10 @@ fn look(node: &Node) -> State {
         is_damaged: handle.is_damaged(),
         is_filling: node.cluster().repairs.is_filling(&handle),
         last_write_ms: handle.shard.log_time_ms(),
+        replaces_damaged: (handle.begun_for.iter())
+            .find(|finding| finding.cause == Cause::DamagedLog)
+            .map(|finding| finding.detail.clone())
+            .unwrap_or_default(),
     });
     let layout = node.shards().layout().unwrap_or_default();
     State {
@@ -202,6 +217,16 @@ fn replica(
     found.ok_or_else(|| waiting(format!("it has another replica of shard {shard} by now")))
 }
 
+/// Keeps the files of a shard's replicas that do not run, when the shard continues from another one. The end of the repair
+/// would delete them, and they may have the last copy of its records.
+async fn set_aside_others(node: &Arc<Node>, winner: &ShardHandle) -> Result<(), Failure> {
+    let (owner, shard) = (Arc::clone(node), winner.number);
+    let running: Vec<_> = node.shards().both(shard).map(|handle| handle.dir.clone()).collect();
+    let set_aside =
+        move || files::set_aside(owner.disk(), &owner.config().data_dir, shard, &running);
+    Ok(off_runtime("recovery", set_aside).await??)
+}
+
 async fn begin(node: &Arc<Node>, shard: u32) -> Result<(), Failure> {
     if node.shards().both(shard).next().is_none() {
         let finding = Finding::new(Cause::Moved, &"no replica of it was left");
@@ -237,29 +262,6 @@ async fn tidy(node: &Node, shard: u32, Tidy { lost, promoted }: &Tidy) -> Result
     timeout(node.timeouts().of(LOOK_TIME_MAX), changing)
         .await
         .unwrap_or_else(|_| Err(format!("no majority of shard {shard} answers")))
-}
-
-/// Returns the partitions of a shard that this node leads.
-async fn list(node: &Node, shard: u32) -> Result<Reply, Failure> {
-    node.check_leads(shard)?;
-    let handle = node.shard(shard)?;
-    handle.read_barrier().await?;
-    let hosted = handle.shard.catalog();
-    let partitions = hosted.partitions.values().map(|put| Partition {
-        put: put.encode_to_vec().into(),
-        role: hosted
-            .role(put.partition)
-            .map(prost::Message::encode_to_vec)
-            .unwrap_or_default()
-            .into(),
-        version: hosted.partition_version(put.partition),
-        log_end: handle.shard.log_end(put.partition),
-    });
-    Ok(Reply {
-        partitions: partitions.collect(),
-        last_partition: hosted.last_hosted(),
-        ..Reply::default()
-    })
 }
 
 async fn disown(

@@ -43,7 +43,8 @@ fn hosted(
         key_index: true,
         ..PartitionPut::default()
     };
-    Hosted { shard, put, role: Role { phase: phase.into(), ..Role::default() }, version, log_end }
+    let role = Role { phase: phase.into(), ..Role::default() };
+    Hosted { shard, put, role, version, log_end, has_offsets: false }
 }
 
 fn agreed(row: &CollectionEntry, hosted: &[Hosted], forced: &[u32]) -> Agreement {
@@ -120,4 +121,31 @@ fn a_dropped_collection_does_not_come_back_with_an_old_shard() {
     let dropped = CollectionEntry { is_dropped: true, ..row(&[1]) };
     let row = agreed(&dropped, &[hosted((2, 9, 0), Phase::Serving, 2, 30)], &[2]).rows.remove(0);
     assert_eq!((row.is_dropped, places(&row.layout.leftovers)), (true, vec![(2, 9)]));
+}
+
+#[test]
+fn a_partition_is_incomplete_if_only_the_unfinished_copy_of_a_move_is_left() {
+    let arriving = hosted((2, 1, 0), Phase::Arriving, 3, 20);
+    let alone = agreed(&row(&[2]), std::slice::from_ref(&arriving), &[2]);
+    assert_eq!(alone.incomplete, [("c:0".to_owned(), 2)]);
+    assert_eq!(places(&alone.outdated), [(2, 1)]);
+    assert!(alone.changes[0].contains("partition c:0 may lack records"), "{:?}", alone.changes);
+
+    let source = hosted((1, 9, 0), Phase::Sealed, 4, 30);
+    let with_source = agreed(&row(&[2]), &[source, arriving], &[2]);
+    assert!(with_source.incomplete.is_empty());
+    assert_eq!(places(&with_source.outdated), [(1, 9)]);
+}
+
+#[test]
+fn the_offsets_of_groups_keep_their_name_if_the_catalogue_has_lost_it() {
+    let partitions = (0..groups::settings().partitions).map(|number| {
+        let mut one = hosted((1, number + 1, number), Phase::Serving, 1, 10);
+        (one.put.compact, one.has_offsets) = (true, number == 3);
+        one
+    });
+    let agreement = agree(&Catalog::default(), &Vec::from_iter(partitions), &[0].into(), (20, 0));
+    let row = &agreement.rows[0];
+    assert_eq!((row.name.as_str(), row.settings), (groups::COLLECTION, groups::settings()));
+    assert_eq!(agreement.changes, [""; 0]);
 }

@@ -1,0 +1,64 @@
+//! Keeps the offsets of lost records from being used again, and with them the versions of lost values.
+//!
+//! Nobody knows how many records are lost. So each partition that may have lost some continues after a gap that is larger than
+//! any loss. A position from before the loss then lies in the gap, and its reader gets every new record.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use prkdb_storage::{
+    bug::bug,
+    kv::catalog::Catalog,
+    sequencer::{RECOVERY_GAP, Reshape, WriteRequest},
+};
+use prkdb_types::command::PartitionPlace;
+
+use crate::{Node, outcome::Failure};
+
+/// The gaps of this many partitions are written at once.
+const PARTITIONS_AT_ONCE: usize = 256;
+
+/// Returns the offset at which a partition continues under a fence. The gap grows with the number of the fence, since the
+/// surviving replica may lack the gap of an earlier recovery.
+fn next_offset(log_end: u64, fence: u64) -> u64 {
+    (log_end / RECOVERY_GAP + 1 + fence) * RECOVERY_GAP
+}
+
+/// Returns the partitions of users' collections in the forced shards.
+pub(super) fn at_risk<'a>(
+    catalog: &'a Catalog,
+    forced: &'a BTreeSet<u32>,
+) -> impl Iterator<Item = PartitionPlace> + 'a {
+    let rows = catalog.live().filter(|row| !row.name.is_system());
+    rows.flat_map(|row| &row.partitions).filter(|place| forced.contains(&place.shard)).copied()
+}
+
+/// Writes the gaps of some partitions in a shard that this node leads. A repeated step only makes them larger.
+pub(super) async fn skip(node: &Node, shard: u32, partitions: Vec<u32>) -> Result<(), Failure> {
+    node.check_leads(shard)?;
+    let handle = node.shard(shard)?;
+    handle.read_barrier().await?;
+    if bug!(LostOffsetsReused) {
+        return Ok(());
+    }
+    let write = |partition| {
+        let to = next_offset(handle.shard.log_end(partition), node.fencing().number());
+        let request = WriteRequest::Reshape(Arc::new(Reshape::Skip { partition, to }));
+        async move { node.write(shard, request, None).await.map(drop) }
+    };
+    stream::iter(partitions).map(Ok).try_for_each_concurrent(PARTITIONS_AT_ONCE, write).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_continues_a_whole_gap_after_its_end_and_after_a_gap_that_it_has_lost() {
+        for log_end in [0, 50, RECOVERY_GAP - 1, RECOVERY_GAP, 7 * RECOVERY_GAP + 1] {
+            let first = next_offset(log_end, 1);
+            assert!(first > log_end + RECOVERY_GAP);
+            assert!(next_offset(log_end, 2) >= first + RECOVERY_GAP);
+        }
+    }
+}
