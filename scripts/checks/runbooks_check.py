@@ -3,10 +3,11 @@
 
 usage: runbooks_check.py PRKDB-BINARY [SITUATION...]
 
-The full disk needs root, and is in full-disk.sh.
+The situation `full` needs root, since it mounts a small disk. full-disk.sh checks a single node with a full disk.
 """
 
 import json
+import random
 import shlex
 import shutil
 import subprocess
@@ -87,6 +88,47 @@ def disk() -> None:
         cluster.env["PRKDB_SERVER"] = third.server
         ends(cluster)
         assert cluster.run("get k --consistency stale").strip() == "kept"
+
+
+def replaced() -> None:
+    """A node that was started with --join and without an ID gets a new disk, and starts with its old command line."""
+    with Cluster(BINARY, 1, *SMALL) as cluster:
+        joined = []
+        for number, address in enumerate(free_addresses(2), 2):
+            one = Node(BINARY, cluster.home, *SMALL, "--join", cluster.addresses[0], name=f"new{number}", listen=address)
+            joined.append(cluster.enter_context(one))
+        cluster.run("put k kept")
+        ends(cluster)
+        members = cluster.run("member list -o csv --columns node,address")
+        joined[1].kill()
+        begins(cluster, "node_down")
+        shutil.rmtree(joined[1].dir)
+        joined[1].start()
+        cluster.run(f"health --ready --node {joined[1].server} --wait 2m")
+        ends(cluster)
+        assert cluster.run("member list -o csv --columns node,address") == members
+        joined[0].kill()
+        cluster.run("put without second")
+        assert cluster.run(f"-s {joined[1].server} get k --consistency stale").strip() == "kept"
+
+
+def full() -> None:
+    """The disk of a follower fills before the others, and the operator drops the largest collection."""
+    cluster = Cluster(BINARY, 3, *SMALL, "--election-timeout", "2s..3s")
+    small = cluster.nodes[2]
+    small.dir.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=120m", "small", small.dir], check=True)
+    cluster.callback(subprocess.run, ["umount", "--lazy", small.dir])
+    with cluster:
+        lines = "".join(random.Random(line).randbytes(5000).hex() + "\n" for line in range(1000))
+        for _ in range(15):
+            cluster.run("produce clicks --create=1 --compression none", lines)
+        begins(cluster, "disk_full")
+        assert attempt(cluster, "drain 2").returncode == 7
+        cluster.run("collection drop clicks --yes")
+        ends(cluster)
+        cluster.nodes[1].kill()
+        cluster.run("put without second")
 
 
 def rack() -> None:
@@ -190,7 +232,7 @@ def lag() -> None:
             assert behind() == 0
 
 
-SITUATIONS = {situation.__name__: situation for situation in (node, disk, rack, majority, site, move, lag)}
+SITUATIONS = {situation.__name__: situation for situation in (node, disk, replaced, full, rack, majority, site, move, lag)}
 for name in sys.argv[2:] or SITUATIONS:
     SITUATIONS[name]()
     print(f"{name}: ended", flush=True)

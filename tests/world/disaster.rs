@@ -9,16 +9,17 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use prkdb::storage::disk::sim::Loss;
+use prkdb::storage::disk::{Disk as _, sim::Loss};
 use prkdb_client::{Client, ErrorCode, latest::wire};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     chance, faults,
     hosts::{self, Hosts},
+    kafka_transactions::{self, KafkaTransactions},
     keys,
     ledger::{self, Ledger, Place},
-    log, network, operator,
+    log, network, operator, readers,
     run::{Run, refuse_internal},
     streams,
 };
@@ -47,22 +48,31 @@ struct Fates {
     /// They run again with an empty disk.
     emptied: Vec<u8>,
     are_lost_running: bool,
+    /// Every survivor has every write.
+    are_up_to_date: bool,
 }
 
 struct Disaster<'a> {
     run: &'a Run,
     ledger: Ledger,
+    transactions: KafkaTransactions,
+    readers: readers::Running,
     /// By collection and partition, the shard from which it may have moved.
     sources: RefCell<BTreeMap<(&'static str, u32), u32>>,
     awaited: Cell<&'static str>,
+    /// What the dry runs have reported.
+    plans: RefCell<Vec<wire::RecoverReply>>,
 }
 
 pub(crate) async fn live(run: &Run) {
     let disaster = Disaster {
         run,
         ledger: Ledger::default(),
+        transactions: KafkaTransactions::default(),
+        readers: readers::Running::default(),
         sources: RefCell::default(),
         awaited: Cell::new("the cluster is set up"),
+        plans: RefCell::default(),
     };
     let ended = timeout(TIME_MAX, Box::pin(disaster.happen())).await;
     assert!(ended.is_ok(), "waited in vain until {}", disaster.awaited.get());
@@ -85,11 +95,24 @@ async fn await_step(words: &str, mut seen: usize) -> u8 {
     }
 }
 
+/// Returns whether a warning of a recovery reports the loss of records that are older than the last write of their shard.
+fn is_loss(change: &str) -> bool {
+    change.contains("begins empty") || change.contains("may lack")
+}
+
 impl Disaster<'_> {
     async fn happen(&self) {
-        let (run, hosts) = (self.run, &self.run.hosts);
         let replicas = self.set_up().await;
-        let fates = self.work_and_lose().await;
+        let client = self.run.hosts.client(None).await;
+        tokio::select! {
+            () = Box::pin(self.readers.follow(&client)) => {}
+            () = Box::pin(self.lose_and_recover(replicas)) => {}
+        }
+    }
+
+    async fn lose_and_recover(&self, replicas: u32) {
+        let (run, hosts) = (self.run, &self.run.hosts);
+        let fates = self.work_and_lose(replicas).await;
         let kept = self.what_survivors_have(&fates);
         let first_of_the_lost = self.ledger.next();
         self.strike(&fates).await;
@@ -120,13 +143,16 @@ impl Disaster<'_> {
         let (first_after, client) = (self.ledger.next(), hosts.client(None).await);
         let found = self.ledger.check(&client, &kept).await;
         run.count_up("kept", kept.len());
-        run.count_up(
-            "lost",
-            self.ledger.acknowledged.borrow().keys().filter(|it| !found.contains(it)).count(),
-        );
+        self.check_losses(&fates, &found, &self.transactions.lost_partitions(&client).await);
+        let positions = readers::positions(&self.ledger);
         self.write_some(&client).await;
         come_back();
         self.await_ends(&fates.lost).await;
+        self.awaited.set("each reader has the later writes, or an error");
+        readers::check_stored_offsets(run, &self.ledger, &positions, first_after).await;
+        while !self.readers.have_skipped_nothing(&self.ledger, first_after) {
+            sleep(Duration::from_millis(100)).await;
+        }
         for host in fates.survivors.iter().filter(|_| is_fenced_first.get()) {
             let mut writes =
                 ledger::writes_on(&hosts.synced(*host), &hosts::data_dir()).into_iter();
@@ -151,12 +177,47 @@ impl Disaster<'_> {
         }
     }
 
+    /// Checks that a dry run has reported the partition of each acknowledged write and Kafka transaction that is lost.
+    fn check_losses(&self, fates: &Fates, found: &BTreeSet<u64>, torn: &BTreeSet<i32>) {
+        let (acknowledged, plans) = (self.ledger.acknowledged.borrow(), self.plans.borrow());
+        let lost =
+            acknowledged.iter().filter(|(it, _)| !found.contains(it)).map(
+                |(_, place)| match place {
+                    Place::Event { partition, .. } => {
+                        format!("{}:{partition}", streams::COLLECTION)
+                    }
+                    // A lost split may have changed the partition of a key.
+                    Place::Key(_) => format!("{}:", keys::COLLECTION),
+                },
+            );
+        let torn =
+            torn.iter().map(|partition| format!("{}:{partition}", kafka_transactions::TOPIC));
+        for name in lost.chain(torn) {
+            let mut reported = plans.iter().flat_map(|plan| {
+                plan.shards.iter().flat_map(|shard| &shard.partitions).chain(&plan.changes)
+            });
+            assert!(
+                reported.any(|text| text.contains(&name)),
+                "a write to {name} is lost, and no dry run has reported that: {plans:?}"
+            );
+            assert!(!fates.are_up_to_date, "a write to {name} is lost, which the survivors had");
+            self.run.count("lost");
+        }
+        let mut losses = plans.iter().flat_map(|plan| &plan.changes).filter(|it| is_loss(it));
+        if fates.are_up_to_date {
+            assert_eq!(losses.next(), None, "the survivors were up to date");
+            self.run.count("up_to_date");
+        }
+    }
+
     /// Starts the cluster, perhaps with a standby; returns its number of replicas, or 0 if every node has every shard.
     async fn set_up(&self) -> u32 {
         let (run, hosts) = (self.run, &self.run.hosts);
+        hosts.configure(|host, config| config.kafka.listen = vec![hosts::kafka_address(host)]);
         hosts.all().into_iter().for_each(|host| hosts.start(host, false));
         operator::create_collections(run).await;
         let client = hosts.client(None).await;
+        KafkaTransactions::create(&client).await;
         operator::await_healthy(run).await;
         let replicas = chance::one_of(&[0, 0, 0, 1, 2, 3, 3]);
         if replicas > 0 {
@@ -187,8 +248,8 @@ impl Disaster<'_> {
         }
     }
 
-    /// Writes, splits and moves, while one of the later survivors may fall behind. Returns who is to survive.
-    async fn work_and_lose(&self) -> Fates {
+    /// Writes, splits and moves, while the later survivors may fall behind. Returns who is to survive.
+    async fn work_and_lose(&self, replicas: u32) -> Fates {
         let (hosts, mut fates) = (&self.run.hosts, Fates::default());
         let mut all = hosts.all();
         let left = chance::one_of(&[1, 1, 2, 2, all.len() - 2]).min(all.len() - 2);
@@ -199,27 +260,49 @@ impl Disaster<'_> {
             fates.survivors.push(all.remove(chance::below(all.len() as u64).try_into().unwrap()));
         }
         (fates.emptied, fates.lost) = all.into_iter().partition(|_| chance::one_in(6));
-        fates.are_lost_running = !fates.lost.is_empty() && chance::one_in(3);
-        let falls_behind = async {
-            sleep(chance::millis(0..3000)).await;
-            let host = chance::one_of(&fates.survivors);
-            log::note(&format!("node {host} falls behind"));
-            network::cut(
-                hosts.all().into_iter().chain([0]).flat_map(|other| [(host, other), (other, host)]),
-            );
-        };
+        fates.are_up_to_date = replicas == 0 && chance::one_in(3);
+        fates.are_lost_running =
+            !fates.lost.is_empty() && !fates.are_up_to_date && chance::one_in(3);
         let all = hosts.all();
         let working = async {
             tokio::join!(
                 self.ledger.work(self.run, &all),
                 self.ledger.work(self.run, &all),
+                self.transactions.work(self.run),
                 self.reshape(),
                 self.run.write_chains(0),
-                falls_behind
+                self.fall_behind(if fates.are_up_to_date { &[] } else { &fates.survivors })
             )
         };
         let _over = timeout(chance::millis(500..4000), working).await;
+        all.iter().for_each(|host| hosts.disk(*host).set_capacity(None));
+        if fates.are_up_to_date {
+            sleep(Duration::from_secs(3)).await;
+        }
         fates
+    }
+
+    /// Stops the logs of some hosts at different moments, by a network partition or a full disk.
+    async fn fall_behind(&self, survivors: &[u8]) {
+        let (hosts, mut links) = (&self.run.hosts, Vec::new());
+        for host in survivors.iter().copied() {
+            sleep(chance::millis(0..2000)).await;
+            if chance::one_in(4) {
+                log::note(&format!("the operator fills the disk of node {host}"));
+                self.run.count("full_disks");
+                // The second time takes the reserve that the node has released.
+                for _ in 0..2 {
+                    let space = hosts.disk(host).space(&hosts::data_dir()).unwrap();
+                    hosts.disk(host).set_capacity(Some(space.total - space.free));
+                    sleep(chance::millis(0..600)).await;
+                }
+            } else {
+                log::note(&format!("node {host} falls behind"));
+                let others = hosts.all().into_iter().chain([0]);
+                links.extend(others.flat_map(|other| [(host, other), (other, host)]));
+                network::cut(links.iter().copied());
+            }
+        }
     }
 
     /// Splits the first range, and moves each other partition at most once.
@@ -358,22 +441,30 @@ impl Disaster<'_> {
             };
             match client.latest().recover(asks.clone()).await {
                 Ok(plan) if asks.dry_run => {
-                    (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id);
+                    (asks.dry_run, asks.cluster_id) = (false, plan.cluster_id.clone());
+                    self.plans.borrow_mut().push(plan);
                 }
                 Ok(done) => {
                     self.run.count_up("changes", done.changes.len());
+                    let plans = self.plans.borrow();
+                    for loss in done.changes.iter().filter(|it| is_loss(it)) {
+                        assert!(
+                            plans.iter().any(|plan| plan.changes.contains(loss)),
+                            "no dry run has reported this loss: {loss}"
+                        );
+                    }
                     return log::note(&format!("the recovery has ended: {done:?}"));
                 }
                 Err(error) => {
                     let said = error.to_string();
                     log::note(&format!("the operator is told: {said}"));
                     refuse_internal(&error);
-                    let shard = said
-                        .split_once("no replica of shard ")
-                        .filter(|_| error.code() == ErrorCode::MemberRefused);
-                    asks.give_up.extend(
-                        shard.and_then(|(_, rest)| rest.split(' ').next()?.parse::<u32>().ok()),
-                    );
+                    let shard = error.hint().and_then(|hint| hint.rsplit_once("--give-up "));
+                    if let Some((_, shard)) = shard {
+                        assert_eq!(error.code(), ErrorCode::MemberRefused);
+                        asks.give_up.push(shard.parse().unwrap());
+                        asks.dry_run = true;
+                    }
                     self.renew_strays(fates);
                     sleep(Duration::from_millis(200)).await;
                 }

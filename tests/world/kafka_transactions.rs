@@ -115,6 +115,17 @@ impl Producer<'_> {
 
 /// Waits until no transaction is open, and returns those that readers get. Each must be whole, and `wanted` among them.
 pub(crate) async fn read_all(client: &Client, wanted: &Numbers) -> Numbers {
+    let found = read_partitions(client).await;
+    for (number, partitions) in &found {
+        assert_eq!(*partitions, PARTITIONS, "transaction {number} is not there once and whole");
+    }
+    let found: Numbers = found.into_keys().collect();
+    assert_eq!(wanted.difference(&found).next(), None, "a committed transaction is lost");
+    found
+}
+
+/// Waits until no transaction is open, and returns the partitions in which readers get each transaction, in order.
+async fn read_partitions(client: &Client) -> BTreeMap<u64, Vec<i32>> {
     let producer =
         prkdb_client::Producer::open(client, TOPIC, ProducerOptions::default()).await.unwrap();
     for partition in PARTITIONS {
@@ -135,12 +146,7 @@ pub(crate) async fn read_all(client: &Client, wanted: &Numbers) -> Numbers {
             }
         }
     }
-    for (number, partitions) in &mut found {
-        partitions.sort_unstable();
-        assert_eq!(*partitions, PARTITIONS, "transaction {number} is not there once and whole");
-    }
-    let found: Numbers = found.into_keys().collect();
-    assert_eq!(wanted.difference(&found).next(), None, "a committed transaction is lost");
+    found.values_mut().for_each(|partitions| partitions.sort_unstable());
     found
 }
 
@@ -194,6 +200,18 @@ impl KafkaTransactions {
             }
             sleep(chance::millis(0..200)).await;
         }
+    }
+
+    /// Returns the partitions in which a recovery has lost a committed transaction. No transaction may stay open.
+    pub(crate) async fn lost_partitions(&self, client: &Client) -> BTreeSet<i32> {
+        let (found, mut lost) = (read_partitions(client).await, BTreeSet::new());
+        for number in found.keys().chain(&self.committed()) {
+            assert!(self.asked.borrow().contains(number), "a transaction without a commit is read");
+            let present = found.get(number).cloned().unwrap_or_default();
+            assert!(present.is_sorted_by(|a, b| a < b), "transaction {number} is there twice");
+            lost.extend(PARTITIONS.into_iter().filter(|it| !present.contains(it)));
+        }
+        lost
     }
 
     pub(crate) async fn check(&self, client: &Client) {

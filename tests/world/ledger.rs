@@ -44,6 +44,11 @@ fn number_in(bytes: &[u8]) -> Option<u64> {
     number_after(MARK, bytes)
 }
 
+/// Returns the numbers of all writes in some bytes.
+pub(crate) fn numbers_in(bytes: &[u8]) -> BTreeSet<u64> {
+    (0..bytes.len()).filter_map(|at| number_in(&bytes[at..])).collect()
+}
+
 pub(crate) fn number_after(mark: &str, bytes: &[u8]) -> Option<u64> {
     str::from_utf8(bytes.strip_prefix(mark.as_bytes())?.get(..6)?).ok()?.parse().ok()
 }
@@ -105,6 +110,8 @@ impl Ledger {
                 producer.send(Record::new(value.as_bytes()).partition(partition)).await?.await?;
             Place::Event { partition, offset: at.offset }
         };
+        let earlier = self.acknowledged.borrow().values().any(|it| *it == place);
+        assert!(!earlier, "two writes were acknowledged at {place:?}");
         self.acknowledged.borrow_mut().insert(number, place.clone());
         if let Place::Event { partition, offset } = place
             && chance::one_in(2)
@@ -158,19 +165,18 @@ impl Ledger {
         let described = client.describe_collection(streams::COLLECTION).await.unwrap();
         let ends: Vec<u64> =
             described.partitions.iter().map(|partition| partition.log_end).collect();
-        let options = ConsumerOptions { start: StartAt::Earliest, ..Default::default() };
-        let (mut reader, mut left) = (
-            Consumer::open(client, streams::COLLECTION, options).await.unwrap(),
-            ends.iter().sum::<u64>(),
-        );
-        while left > 0 {
-            let batch = reader.next_batch().await.unwrap().unwrap();
+        let options = ConsumerOptions {
+            start: StartAt::Earliest,
+            until: (0..).zip(ends.iter().copied()).collect(),
+            ..Default::default()
+        };
+        let mut reader = Consumer::open(client, streams::COLLECTION, options).await.unwrap();
+        while let Some(batch) = reader.next_batch().await.unwrap() {
             for record in batch.records().map(Result::unwrap) {
                 add(
                     record.value.unwrap(),
                     Place::Event { partition: batch.partition, offset: record.offset },
                 );
-                left -= 1;
             }
         }
         for commit in client.fetch_offsets(GROUP, streams::COLLECTION).await.unwrap().offsets {

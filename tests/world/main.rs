@@ -33,6 +33,7 @@ mod operator;
 mod os;
 mod outage;
 mod planted;
+mod readers;
 mod run;
 mod scenarios;
 mod scheduler;
