@@ -189,6 +189,22 @@ fn nodes_that_are_back_with_empty_disks_need_not_be_named() {
 }
 
 #[test]
+fn an_empty_node_without_an_id_counts_as_the_member_at_its_address() {
+    let mut cluster = Cluster::new(3);
+    let first = cluster.addresses[0].to_string();
+    cluster.start_alone(0, &[]);
+    [1, 2].into_iter().for_each(|node| cluster.start_alone(node, &["--join", &first]));
+    cluster.await_healthy(0);
+    cluster.kill(&[1, 2]);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.spawn_alone(1, &["--join", &first]);
+    cluster.must(0, &cluster.planned(0, "--lost 3"));
+    cluster.await_ready(1);
+    let members = cluster.rows(0, "member list");
+    assert_eq!(members.iter().map(|row| row["node"].clone()).collect::<Vec<_>>(), [1, 2]);
+}
+
+#[test]
 fn a_shard_without_a_replica_begins_empty_only_if_it_is_given_up_and_no_reader_skips_its_records() {
     let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB", "--shards", "3"]);
     cluster.start_again(&ALL);

@@ -77,8 +77,15 @@ async fn ask_all(node: &Node) -> Vec<Met> {
 /// Asks nodes for their identity, and compares their clocks with the local one.
 async fn ask(node: &Node, peers: Vec<(u64, String)>) -> Vec<Met> {
     let asked = peers.iter().map(async |(id, address)| {
+        let reply = match node.cluster().introduce(address).await {
+            // It may be this peer with a new disk, which gets its ID when it joins.
+            Ok(v1::IntroduceReply { from: Some(v1::Introduction { node_id: 0, .. }), .. }) => {
+                Err("the node there has not joined a cluster yet".to_owned())
+            }
+            reply => reply.map_err(|it| it.to_string()),
+        };
         // Both are kept for messages.
-        (*id, address.clone(), node.cluster().introduce(address).await.map_err(|it| it.to_string()))
+        (*id, address.clone(), reply)
     });
     let met: Vec<Met> = futures_util::future::join_all(asked).await;
     let said = replies(&met).filter_map(|reply| reply.from.as_ref());

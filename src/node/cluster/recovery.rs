@@ -295,6 +295,20 @@ fn describe(
                 "node {node} has a damaged replica of shard {shard}, which prkdb wal repair may save in part: {damage}"
             )
         }));
+        let unreadable = survivors.best(*shard).filter(|(_, best)| best.state.is_damaged);
+        changes.extend(unreadable.map(|(node, _)| {
+            format!(
+                "the best replica of shard {shard} has damaged records, and cannot be copied to new nodes: read the log of \
+                 node {}, and run prkdb wal repair there",
+                node.member.node_id
+            )
+        }));
+    }
+    for full in survivors.all().filter(|it| it.has_full_disk() && !plan.is_done) {
+        let id = full.member.node_id;
+        changes.push(format!(
+            "node {id} has a full disk: free space first, because the recovery writes to its logs"
+        ));
     }
     let shard = |(shard, action): (&u32, &Action)| {
         let best = survivors.best(*shard).filter(|(_, replica)| replica.state.last.is_some());

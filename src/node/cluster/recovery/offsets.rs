@@ -18,10 +18,11 @@ use crate::{Node, outcome::Failure};
 /// The gaps of this many partitions are written at once.
 const PARTITIONS_AT_ONCE: usize = 256;
 
-/// Returns the offset at which a partition continues under a fence. The gap grows with the number of the fence, since the
-/// surviving replica may lack the gap of an earlier recovery.
+/// Returns the offset at which a partition continues under a fence. It follows from the number of the fence, because the
+/// surviving replica may be empty, or may lack the gap of an earlier recovery. Only a very long partition continues later.
 fn next_offset(log_end: u64, fence: u64) -> u64 {
-    (log_end / RECOVERY_GAP + 1 + fence) * RECOVERY_GAP
+    let usual = 2 * fence * RECOVERY_GAP;
+    if log_end == usual { usual } else { usual.max((log_end / RECOVERY_GAP + 2) * RECOVERY_GAP) }
 }
 
 /// Returns the partitions of users' collections in the forced shards.
@@ -33,7 +34,7 @@ pub(super) fn at_risk<'a>(
     rows.flat_map(|row| &row.partitions).filter(|place| forced.contains(&place.shard)).copied()
 }
 
-/// Writes the gaps of some partitions in a shard that this node leads. A repeated step only makes them larger.
+/// Writes the gaps of some partitions in a shard that this node leads. The step can be repeated.
 pub(super) async fn skip(node: &Node, shard: u32, partitions: Vec<u32>) -> Result<(), Failure> {
     node.check_leads(shard)?;
     let handle = node.shard(shard)?;
@@ -54,11 +55,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partition_continues_a_whole_gap_after_its_end_and_after_a_gap_that_it_has_lost() {
+    fn a_partition_continues_a_whole_gap_after_its_end() {
         for log_end in [0, 50, RECOVERY_GAP - 1, RECOVERY_GAP, 7 * RECOVERY_GAP + 1] {
-            let first = next_offset(log_end, 1);
-            assert!(first > log_end + RECOVERY_GAP);
-            assert!(next_offset(log_end, 2) >= first + RECOVERY_GAP);
+            assert!(next_offset(log_end, 1) > log_end + RECOVERY_GAP);
+        }
+    }
+
+    #[test]
+    fn an_empty_partition_continues_after_the_offsets_of_all_earlier_recoveries() {
+        let mut log_end = 50;
+        for fence in 1..10 {
+            assert!(next_offset(0, fence) > log_end + RECOVERY_GAP);
+            let repeated = next_offset(next_offset(log_end, fence), fence);
+            log_end = repeated + 1000;
         }
     }
 }

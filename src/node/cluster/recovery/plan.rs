@@ -16,7 +16,7 @@ use prkdb_types::ErrorCode;
 use prost::Message as _;
 
 use super::{refused, waiting};
-use crate::{outcome::Failure, raft::Member};
+use crate::{cluster::eligibility, outcome::Failure, raft::Member};
 
 #[cfg(test)]
 mod tests;
@@ -68,7 +68,9 @@ impl Survivor {
     /// Reads the answer of a member.
     pub(super) fn new(member: Member, mut state: State) -> Result<Self, Failure> {
         let said = state.from.take().unwrap_or_default();
-        if said.node_id != member.node_id {
+        // An empty node without an ID takes the place of the member at its address.
+        let is_new_disk = said.node_id == 0 && !state.has_directory;
+        if said.node_id != member.node_id && !is_new_disk {
             return Err(waiting(format!("node {} has its address", said.node_id)));
         }
         let replicas = std::mem::take(&mut state.replicas).into_iter().map(|state| {
@@ -82,6 +84,10 @@ impl Survivor {
         });
         let replicas = replicas.collect();
         Ok(Self { member, state, said, replicas })
+    }
+
+    pub(super) fn has_full_disk(&self) -> bool {
+        eligibility::is_full(&self.said)
     }
 
     fn fence_number(&self) -> u64 {
