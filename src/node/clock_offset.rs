@@ -38,6 +38,11 @@ impl Node {
     }
 }
 
+/// Returns the time by which values expire: the earliest time of the logs on this node.
+pub fn log_time_ms(node: &Node) -> Option<i64> {
+    node.shards().local().map(|handle| handle.now_ms()).min()
+}
+
 /// Saves the difference whenever it has changed.
 pub(super) fn keep(tasks: &mut Tasks, directory: Arc<DataDir>) {
     let saved_ms = directory.clock_offset_ms(tasks.owner.disk()).unwrap_or(0);

@@ -68,6 +68,7 @@ pub mod transactions;
 mod wake;
 pub mod watch;
 
+pub use clock_offset::log_time_ms;
 pub use cluster::{
     Added, Best, Cluster, Quorum, QuorumMember, Removal, Retirement, Survey, Voters, recover,
 };

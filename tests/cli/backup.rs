@@ -324,6 +324,37 @@ fn a_restored_collection_has_the_latest_value_of_keys_that_changed_partitions() 
     assert!(node.done("collection describe copy -o json").contains("\"partitioner\": \"client\""));
 }
 
+/// A copy gave every key the last default time to live of its collection, counted from the restore.
+#[test]
+fn restored_collection_keeps_the_expiry_of_each_key() {
+    let node = Node::start();
+    for line in [
+        "collection create a",
+        "put -c a forever 1",
+        "collection alter a --ttl 1h --yes",
+        "put -c a hour 1",
+        "put -c a day 1 --ttl 1d",
+        "put -c a gone 1 --ttl 0s",
+        "collection alter a --ttl 30d --yes",
+        "backup create b.backup",
+        "backup restore b.backup --collection a --as copy",
+        "put -c copy later 1",
+    ] {
+        node.done(line);
+    }
+    let expiry = |collection: &str, key: &str| {
+        let text = node.done(&format!("ttl -c {collection} {key} -o json"));
+        serde_json::from_str::<Value>(&text).unwrap()["ttl_ms"].as_u64()
+    };
+    assert_eq!(expiry("copy", "forever"), None);
+    for key in ["hour", "day"] {
+        let [original, copy] = ["a", "copy"].map(|collection| expiry(collection, key).unwrap());
+        assert!(original.abs_diff(copy) < 60_000, "{key}: {original}, {copy}");
+    }
+    assert_eq!(node.run("get -c copy gone").code, 3);
+    assert!(expiry("copy", "later") > expiry("copy", "day"), "the default is restored");
+}
+
 #[test]
 fn a_rotation_that_fails_removes_nothing_and_one_runs_at_a_time() {
     let node = Node::start();

@@ -211,7 +211,9 @@ impl Run {
 
     /// The copy must be the collection as it was at the time of the backup.
     pub(crate) async fn restore_collection(&mut self) {
-        let Expected { name, model, .. } = self.last_backup().await;
+        let Expected { name, mut model, .. } = self.last_backup().await;
+        // A key of the copy expires when its original does.
+        model.pass_to(self.node.now);
         let copy = format!("copy{}", self.node.stamps.next());
         self.node.must(&format!("backup restore backup --collection {name} --as {copy}")).await;
         self.check_copy(&copy, &model).await;

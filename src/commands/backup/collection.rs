@@ -3,21 +3,16 @@
 //! A backup only contains whole shards. It is restored to a temporary directory, a node serves that, and the command
 //! reads the records there and writes them to the cluster.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use prkdb_client::{
-    Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Listing, Producer,
-    ProducerOptions, Put, Record, Scan, latest::wire as latest,
-};
+use prkdb_client::{ClientError, ErrorCode, Listing, Ttl, latest::wire as latest};
 use prkdb_documents::failure::{Failure, Result};
 
+use super::copy::{Place, copy};
 use crate::support::{
     child_node::Node,
     session::{self, Session},
 };
-
-/// A collection, and a client of its cluster.
-type Place<'a> = (&'a Client, &'a str);
 
 /// Copies a collection to the cluster of the session, and returns the number of its records. `fill` restores the source
 /// to a directory.
@@ -74,6 +69,8 @@ pub(crate) async fn restore(
         name: target.to_owned(),
         // The copy is encoded anew, and may be larger: the limit follows when it is complete.
         settings: Some(latest::CollectionSettings {
+            // Each record gets its own expiry: the default may have changed since it was written.
+            ttl_ms: 0,
             retention_bytes: if settings.retention_bytes > 0 { u64::MAX >> 1 } else { 0 },
             ..settings
         }),
@@ -83,114 +80,43 @@ pub(crate) async fn restore(
     };
     session.writing(cluster.latest().create(request)).await.map_err(failed)?;
     let unlimited = cluster.with_deadline(None);
-    let records = Box::pin(copy((&backup, name), (&unlimited, target))).await.map_err(|error| {
+    let copying = copy((&backup, name), (&unlimited, target), &*session.options.clock);
+    let copied = Box::pin(copying).await.map_err(|error| {
         failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
     })?;
-    if settings.retention_bytes > 0 {
-        let limit = settings.retention_bytes;
-        limit_size(session, (&cluster.with_deadline(session.deadline()), target), limit).await.map_err(|error| {
-            failed(error).hint(format!("the copy is complete, and lacks its limit: prkdb collection alter {target} --retention {limit}B"))
-        })?;
-    }
-    Ok(records)
-}
-
-/// Gives the copy its retention by size, or as much more as it needs to stay whole.
-async fn limit_size(
-    session: &Session,
-    (cluster, target): Place<'_>,
-    limit: u64,
-) -> std::result::Result<(), ClientError> {
-    let partitions = cluster.describe_collection(target).await?.partitions;
-    let needed = partitions.iter().map(|partition| partition.size_bytes).fold(limit, u64::max);
-    if needed > limit {
+    let cluster = cluster.with_deadline(session.deadline());
+    set_limits(session, (&cluster, target), settings).await.map_err(|error| {
+        failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
+    })?;
+    if copied.expired > 0 {
         session.stderr.warning(&format!(
-            "the retention of {target} is {needed} bytes, and not {limit} as in the backup: a partition of the copy is that large"
+            "{} values have expired since the time of the {source}, and are expired in the copy too. To read them, \
+             restore with --data-dir, and start that node with: prkdb serve --pause-retention",
+            copied.expired
         ));
     }
-    let changes =
-        prkdb_types::CollectionChanges { retention_bytes: Some(needed), ..Default::default() };
-    cluster.alter_collection(target, changes).await.map(drop)
+    Ok(copied.records)
 }
 
-/// Fills a new collection; returns the number of records.
-async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, ClientError> {
-    let ((backup, name), (cluster, target)) = (from, to);
-    let partitions = backup.partitions(name).await?;
-    if partitions.has_client_partitioner() {
-        cluster.use_client_partitioner(target).await?;
-    }
-    // The node ends the Kafka transactions of the backup by itself. Until then, partitions end at their first records.
-    while !backup.latest().list_transactions().await?.is_empty() {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let bounds = backup.list_offsets(name, Vec::new()).await?;
-    let until = bounds.iter().map(|bound| (bound.partition, bound.log_end)).collect();
-    let options = ConsumerOptions { until, ..ConsumerOptions::default() };
-    let first = Consumer::open(backup, name, options.clone()).await?.next_batch().await?;
-    let codec = first.and_then(|first| first.batch.header().compression().ok());
-    let compression = codec.unwrap_or(prkdb_types::Compression::None);
-    let mut consumer = Consumer::open(backup, name, options).await?;
-    let producer = Producer::open(
-        cluster,
-        target,
-        ProducerOptions { compression, ..ProducerOptions::default() },
-    )
-    .await?;
-    while let Some(record) = consumer.next().await.transpose()? {
-        let headers: Vec<_> =
-            record.headers().map(|(name, value)| (name, value.unwrap_or_default())).collect();
-        let copied = Record {
-            key: record.key.as_deref(),
-            value: record.value.as_deref(),
-            headers: &headers,
-            timestamp_ms: Some(record.timestamp_ms),
-            // The copy's ranges are numbered in the order of their keys, and a parent has old records of its children.
-            partition: Some(record.partition)
-                .filter(|_| !partitions.has_ranges() || record.key.is_none()),
-        };
-        producer.send(copied).await?;
-    }
-    producer.close().await?;
-    if let Some(failure) = (0..partitions.count()).find_map(|number| producer.failure(number)) {
-        return Err(failure);
-    }
-    if partitions.has_client_partitioner() || partitions.has_ranges() {
-        Box::pin(correct_keys(from, to)).await?;
-    }
-    Ok(producer.counts().records)
-}
-
-/// Gives each key of the copy the value that it has in the backup. With the partitioner `client` a key can have records
-/// in several partitions, and copying does not keep the order between partitions. The parent of a range may have
-/// the value of a key whose tombstone the child has lost by a trim.
-async fn correct_keys(
-    (backup, name): Place<'_>,
+/// Sets the default time to live of the copy, and its retention by size or as much more as the copy needs.
+async fn set_limits(
+    session: &Session,
     (cluster, target): Place<'_>,
+    settings: latest::CollectionSettings,
 ) -> std::result::Result<(), ClientError> {
-    let mut originals = backup.scan(Scan::new(name)).await?;
-    let mut copies = cluster.scan(Scan::new(target)).await?;
-    let mut copied = copies.next_row().await?;
-    loop {
-        let original = originals.next_row().await?;
-        let end = original.as_ref().map(|row| &row.key);
-        while let Some(deleted) = copied.take_if(|row| end.is_none_or(|end| row.key < *end)) {
-            cluster.delete(Delete::new(target, deleted.key)).await?;
-            copied = copies.next_row().await?;
+    let ttl = (settings.ttl_ms > 0).then_some(Ttl::Ms(settings.ttl_ms));
+    let mut changes = prkdb_types::CollectionChanges { ttl, ..Default::default() };
+    if let limit @ 1.. = settings.retention_bytes {
+        let partitions = cluster.describe_collection(target).await?.partitions;
+        let needed = partitions.iter().map(|partition| partition.size_bytes).fold(limit, u64::max);
+        if needed > limit {
+            session.stderr.warning(&format!(
+                "the retention of {target} is {needed} bytes, and not {limit} as in the backup: a partition of the copy is that large"
+            ));
         }
-        let Some(original) = original else { return Ok(()) };
-        if let Some(row) = copied.take_if(|row| row.key == original.key) {
-            copied = copies.next_row().await?;
-            if row.value == original.value {
-                continue;
-            }
-        }
-        let put =
-            Put::new(target, original.key, original.value).timestamp_ms(original.timestamp_ms);
-        let put = match original.ttl_ms {
-            Some(ms) => put.ttl(Duration::from_millis(ms.max(1))),
-            None => put,
-        };
-        cluster.put(put).await?;
+        changes.retention_bytes = Some(needed);
+    } else if ttl.is_none() {
+        return Ok(());
     }
+    cluster.alter_collection(target, changes).await.map(drop)
 }

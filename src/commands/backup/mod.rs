@@ -5,6 +5,7 @@ mod archive;
 mod archive_tests;
 pub(crate) mod collection;
 pub(crate) mod contents;
+mod copy;
 mod create;
 pub(crate) mod directory;
 #[doc(hidden)]

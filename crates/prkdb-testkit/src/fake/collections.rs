@@ -83,7 +83,7 @@ fn with_partitions(collection: v1::Collection) -> v1::CollectionState {
         ..v1::PartitionState::default()
     };
     let partitions = collection.partitions.iter().map(partition).collect();
-    v1::CollectionState { collection: Some(collection), partitions, keys: 0 }
+    v1::CollectionState { collection: Some(collection), partitions, ..Default::default() }
 }
 
 #[tonic::async_trait]
