@@ -3208,6 +3208,26 @@ pub struct StatusReply {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncArchiveRequest {
+    #[prost(uint64, tag = "1")]
+    pub wait_ms: u64,
+    #[prost(bool, tag = "2")]
+    pub base: bool,
+    #[prost(uint64, tag = "3")]
+    pub bases_from_page: u64,
+    #[prost(string, tag = "4")]
+    pub before_change_of: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SyncArchiveReply {
+    #[prost(int64, optional, tag = "1")]
+    pub time_ms: ::core::option::Option<i64>,
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub bases_from_page: u64,
+}
 /// Generated client implementations.
 pub mod admin_client {
     #![allow(
