@@ -21,7 +21,10 @@ pub(super) async fn sync(
     request: &v1::SyncArchiveRequest,
     stop: &CancellationToken,
 ) -> Result<v1::SyncArchiveReply, Failure> {
-    if request.before_change_of.is_empty() || request.base {
+    if request.accept_folder {
+        context.authorise(Action::Administer, Resource::Cluster)?;
+        Box::pin(archive::accept(&context.node)).await?;
+    } else if request.before_change_of.is_empty() || request.base {
         context.authorise(Action::BackUp, Resource::Cluster)?;
     } else {
         context.authorise(Action::Observe, Resource::Cluster)?;

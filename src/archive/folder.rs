@@ -34,23 +34,25 @@ impl Folder {
     }
 
     /// Begins the folder unless it exists, and returns its id.
+    pub async fn begin(&self) -> Result<String> {
+        if let Some(id) = self.id().await? {
+            return Ok(id);
+        }
+        self.create(names::MARKER, names::random()?.into_bytes()).await?;
+        Ok(String::from_utf8_lossy(&self.read(names::MARKER).await?).into_owned())
+    }
+
+    /// Writes the marker of a folder again, which the store must refuse.
     ///
     /// # Errors
     /// [`ErrorCode::Unsupported`] if the store replaces an object: two writers could then both continue the journal.
-    pub async fn begin(&self) -> Result<String> {
-        let id = match self.id().await? {
-            Some(id) => id,
-            None => {
-                self.create(names::MARKER, names::random()?.into_bytes()).await?;
-                String::from_utf8_lossy(&self.read(names::MARKER).await?).into_owned()
-            }
-        };
-        if self.create(names::MARKER, id.clone().into_bytes()).await? {
+    pub async fn check_conditional_writes(&self, id: &str) -> Result<()> {
+        if self.create(names::MARKER, id.as_bytes().to_vec()).await? {
             let message = format!("the store of {} ignores If-None-Match", self.url());
             return Err(Error::new(ErrorCode::Unsupported, message)
                 .with_hint("use a store that supports conditional writes"));
         }
-        Ok(id)
+        Ok(())
     }
 
     /// Returns why two clusters were found to use this folder, if they were.

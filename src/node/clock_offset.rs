@@ -27,14 +27,14 @@ impl Node {
     }
 
     /// Returns whether the logs' time can jump to the clock: this node alone keeps them, and
-    /// nothing in them can expire.
+    /// nothing in them can expire. The restore points of an archive expire too.
     fn can_set_log_time(&self) -> bool {
         let is_free = |handle: &super::shards::ShardHandle| {
             let catalog = handle.shard.catalog();
             handle.shard.next_expiry_ms().is_none()
                 && catalog.partitions.values().all(|partition| partition.retention_ms == 0)
         };
-        self.is_alone() && self.shards().are_all(is_free)
+        self.is_alone() && !crate::archive::is_used(self) && self.shards().are_all(is_free)
     }
 }
 

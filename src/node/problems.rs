@@ -80,7 +80,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("task_failing", "A [background task](../guide/runbooks.md#a-background-task-fails) has failed for 30 seconds: mend the cause that `prkdb status` names."),
     degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new points: mend the cause that `prkdb status` names."),
     degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
-    degraded("archive_damaged", "An object of the archive is [missing or damaged](../guide/archive.md#damage): run `prkdb archive sync --base`."),
+    degraded("archive_damaged", "The archive's [folder](../guide/archive.md#the-archive-is-missing) or [one of its objects](../guide/archive.md#damage) is missing or damaged: follow the hint of `prkdb status`."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Keys take 80 % of their memory: delete keys, or raise `serve --index-memory`."),
     degraded("memory", "Keys, producers and streams take 80 % of their memory: delete keys, move shards away, or raise `serve --memory`."),

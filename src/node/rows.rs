@@ -38,8 +38,16 @@ pub(crate) fn cluster_property<'a>(catalog: &'a Catalog, name: &str) -> Option<&
 
 /// Returns the record of shard 0 that sets a property of the cluster, and keeps the others.
 pub(crate) fn cluster_record(catalog: &Catalog, name: &str, value: String) -> Bytes {
+    cluster_record_of(catalog, [(name, value)])
+}
+
+/// As [`cluster_record`], for several properties that change together.
+pub(crate) fn cluster_record_of<'a>(
+    catalog: &Catalog,
+    changes: impl IntoIterator<Item = (&'a str, String)>,
+) -> Bytes {
     let mut properties = catalog.properties.get(&CLUSTER_ROW).cloned().unwrap_or_default();
-    properties.insert(name.to_owned(), value);
+    properties.extend(changes.into_iter().map(|(name, value)| (name.to_owned(), value)));
     CollectionProperties { collection: CLUSTER_ROW, properties }.into_record()
 }
 

@@ -18,34 +18,34 @@ use crate::{
 const SMALL: [&str; 4] = ["--segment-bytes", "64KiB", "--checkpoint-bytes", "64KiB"];
 
 /// A directory for an archive, and for the commands that read it.
-struct Vault(Home);
+pub(crate) struct Vault(pub(crate) Home);
 
 impl Vault {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Home::new())
     }
 
-    fn dir(&self) -> PathBuf {
+    pub(crate) fn dir(&self) -> PathBuf {
         self.0.dir.path().join("archive")
     }
 
-    fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("file://{}", self.dir().display())
     }
 
-    fn start(&self, home: Home, more: &[&str]) -> Node {
+    pub(crate) fn start(&self, home: Home, more: &[&str]) -> Node {
         Node::start_with(home, &[&["--archive", &self.url()], more].concat())
     }
 
     /// Returns the files below a folder such as `log`, with their sizes.
-    fn objects(&self, kind: &str) -> Vec<(u64, PathBuf)> {
+    pub(crate) fn objects(&self, kind: &str) -> Vec<(u64, PathBuf)> {
         let mut found = files(&self.dir());
         found.retain(|(_, path)| path.iter().any(|step| step == kind));
         found
     }
 
     /// Starts a node on a restored point.
-    fn restored(&self, options: &str) -> Node {
+    pub(crate) fn restored(&self, options: &str) -> Node {
         let home = Home::new();
         let said = home.run(&format!("archive restore {} --data-dir d {options}", self.url()));
         assert_eq!(said.code, 0, "{}", said.stderr);
@@ -53,7 +53,7 @@ impl Vault {
     }
 
     /// Checks that a restore fails and leaves nothing, and returns its message.
-    fn refused(&self, code: i32, options: &str) -> String {
+    pub(crate) fn refused(&self, code: i32, options: &str) -> String {
         let home = Home::new();
         let said = home.run(&format!("archive restore {} --data-dir d {options}", self.url()));
         assert_eq!(said.code, code, "{}", said.stderr);
@@ -71,31 +71,31 @@ fn files(dir: &Path) -> Vec<(u64, PathBuf)> {
     entries.flat_map(of).collect()
 }
 
-fn ok(node: &Node, line: &str) -> String {
+pub(crate) fn ok(node: &Node, line: &str) -> String {
     let said = node.run(line);
     assert_eq!(said.code, 0, "{line}: {}", said.stderr);
     said.text()
 }
 
-fn json(node: &Node, line: &str) -> Value {
+pub(crate) fn json(node: &Node, line: &str) -> Value {
     serde_json::from_str(&ok(node, &format!("{line} -o json"))).unwrap()
 }
 
-fn sync(node: &Node) -> String {
+pub(crate) fn sync(node: &Node) -> String {
     json(node, "archive sync --timeout 60s")["time"].as_str().unwrap().to_owned()
 }
 
-fn keys(node: &Node, collection: &str) -> String {
+pub(crate) fn keys(node: &Node, collection: &str) -> String {
     ok(node, &format!("scan -c {collection} -o plain --columns key,value,version"))
 }
 
-fn has_reason(node: &Node, code: &str) -> bool {
+pub(crate) fn has_reason(node: &Node, code: &str) -> bool {
     let status = json(node, "status --fail-on never");
     status["reasons"].as_array().unwrap().iter().any(|reason| reason["code"] == code)
 }
 
 /// Overwrites 300 keys with values of a kilobyte.
-fn load(node: &Node, collection: &str, round: u32) {
+pub(crate) fn load(node: &Node, collection: &str, round: u32) {
     let rows = lines(300, |n| format!("k{n},{round:01000}"));
     fs::write(node.home.dir.path().join("rows"), rows).unwrap();
     ok(
@@ -104,7 +104,7 @@ fn load(node: &Node, collection: &str, round: u32) {
     );
 }
 
-fn stopped(mut node: Node) -> Home {
+pub(crate) fn stopped(mut node: Node) -> Home {
     node.signal("TERM");
     assert_eq!(node.ended(), Some(0));
     node.home
@@ -211,11 +211,7 @@ fn a_store_that_is_away_stops_no_write_and_costs_a_base_beyond_the_backlog() {
     let before = sync(&node);
     let away = vault.dir().with_extension("away");
     fs::rename(vault.dir(), &away).unwrap();
-    // The node may find the place empty in between, and begin a folder there.
-    wait_until("a file is in the way", || {
-        let _absent = fs::remove_dir_all(vault.dir());
-        fs::write(vault.dir(), "no directory").is_ok()
-    });
+    fs::write(vault.dir(), "no directory").unwrap();
     (0..4).for_each(|round| load(&node, "prices", round));
     let said = node.run("archive sync --timeout 2s");
     assert!(said.code == 4 && said.stderr.contains("archive has no new point"), "{}", said.stderr);

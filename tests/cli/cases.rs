@@ -38,6 +38,7 @@ const CASES: &[Case] = &[
     case("backup restore", "b", "nofile --data-dir x", 13),
     case("archive", "", "--help", 0),
     case("archive sync", "--nope", "", 4),
+    case("archive accept", "--nope", "", 4),
     case("archive list", "nourl", "file:///nonexistent", 3),
     case("archive verify", "", "file:///nonexistent", 3),
     case("archive restore", "file:///nonexistent", "file:///nonexistent --data-dir x", 3),

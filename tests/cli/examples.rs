@@ -143,6 +143,7 @@ fn expected(example: &str) -> i32 {
         example if example.ends_with("--resume") => 13,
         // The node has no archive.
         example if example.starts_with("prkdb archive sync") => 7,
+        example if example.starts_with("prkdb archive accept") => 7,
         example if example.starts_with("prkdb archive") => 3,
         _ => 0,
     }

@@ -6,6 +6,7 @@
 mod added;
 mod apply;
 mod archive;
+mod archive_faults;
 mod backup;
 mod batch;
 mod broken;

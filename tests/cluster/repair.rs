@@ -19,7 +19,7 @@ fn three(options: &[&'static str]) -> Cluster {
     cluster.start_again(&[0, 1, 2]);
     cluster.write_marker();
     // Repairs need the level, and it is not raised while a node is down.
-    let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":7"#);
+    let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":8"#);
     wait_until("the cluster has its level", || (0..3).any(is_raised));
     cluster
 }

@@ -129,7 +129,7 @@ impl Archived {
         let config = ArchiveConfig {
             destination: Destination::At(bucket.archive()),
             interval: chance::millis(200..800),
-            window: Duration::from_secs(chance::one_of(&[4, 8, 1000])),
+            window: Some(Duration::from_secs(chance::one_of(&[4, 8, 1000]))),
             backlog_bytes: chance::one_of(&[Some(64 << 10), Some(1 << 30)]),
         };
         log::note(&format!("an archive every {:?}, for {:?}", config.interval, config.window));

@@ -29,6 +29,9 @@ pub struct Args {
 enum Command {
     /// Wait until every acknowledged write can be restored, and print the time of that point
     Sync(sync::Args),
+    /// Accept a new or different archive at the cluster's URL, after the earlier restore points were lost
+    #[command(after_help = "Examples:\n  prkdb archive accept\n  prkdb archive accept --timeout 1h")]
+    Accept,
     /// List the clusters in an archive, and the times that can be restored
     List(inspect::ListArgs),
     /// Read and check every object that a point needs
@@ -45,6 +48,7 @@ enum Command {
 pub fn run(session: &mut Session, args: &Args) -> Result {
     block_on(session, async |session| match &args.command {
         Command::Sync(args) => sync::run(session, args).await,
+        Command::Accept => sync::accept(session).await,
         Command::List(args) => inspect::list(session, args).await,
         Command::Verify(args) => inspect::verify(session, args).await,
         Command::Restore(args) => Box::pin(restore::run(session, args)).await,

@@ -1,4 +1,4 @@
-//! `archive sync`, and the point that `collection drop` and `collection truncate` take first.
+//! `archive sync`, `archive accept`, and the point that `collection drop` and `collection truncate` take first.
 
 use std::time::Duration;
 
@@ -30,11 +30,20 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
+    let request = wire::SyncArchiveRequest { base: args.base, ..Default::default() };
+    wait_for_point(session, request).await
+}
+
+pub(super) async fn accept(session: &mut Session) -> Result {
+    let request = wire::SyncArchiveRequest { accept_folder: true, ..Default::default() };
+    wait_for_point(session, request).await
+}
+
+async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest) -> Result {
     session.output.refuse_special_formats()?;
     let deadline = session.deadline();
     let client = session.client().await?.with_deadline(deadline);
-    let mut request =
-        wire::SyncArchiveRequest { wait_ms: WAIT_MS, base: args.base, ..Default::default() };
+    let mut request = wire::SyncArchiveRequest { wait_ms: WAIT_MS, ..request };
     let time_ms = loop {
         let reply = match client.latest().sync_archive(request.clone()).await {
             Err(error) if error.code() == ErrorCode::Deadline => wire::SyncArchiveReply {

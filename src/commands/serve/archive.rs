@@ -18,7 +18,7 @@ pub struct ArchiveArgs {
     /// Time between two points of the archive [default: 5s]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub archive_interval: Option<Duration>,
-    /// How far back a restore from the archive reaches [default: 7d]
+    /// How far back a restore from the archive reaches [default: the window that the cluster has stored, or 7d]
     #[arg(long, value_name = "DUR", value_parser = values::duration)]
     pub archive_window: Option<Duration>,
     /// Log that the node keeps from cleaning while the archive is behind [default: 10 % of the disk]

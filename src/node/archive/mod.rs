@@ -5,11 +5,15 @@
 //! (`bases`), stops proposing for a moment (`raft/hold`), and uploads (`upload`). Every replica keeps the entries that are not
 //! archived (`backlog`).
 //!
+//! Shard 0 stores the settings (`settings`) and which folder the cluster writes (`record`, `identity`).
+//!
 //! No write, election or start waits for anything here, except for a hold, which ends by itself.
 
 mod backlog;
 mod bases;
 mod compare;
+mod identity;
+mod record;
 mod report;
 mod round;
 mod settings;
@@ -35,6 +39,7 @@ pub(crate) use self::{
     writer::keep,
 };
 pub use self::{
+    identity::accept,
     report::status,
     sync::{is_used, sync},
 };

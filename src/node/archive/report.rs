@@ -60,6 +60,7 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
     // New options need a moment until the leader has stored them.
     let has_settled = own == Settings::Unnamed || node.uptime() > BEHIND_TIME_MIN;
     let refusal = view.cause.as_ref().filter(|cause| cause.code == ErrorCode::ArchiveRefused);
+    let refusal = refusal.filter(|_| view.lost.is_none());
     if let Some(failure) = view.conflict.as_deref().map(copy_conflict).as_ref().or(refusal) {
         report("archive_conflict", failure.to_string(), &failure.hint);
     } else if node.phase() == Phase::Serving && has_settled && !own.are_met_by(&stored) {
@@ -73,7 +74,9 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
             format!("the archive may lack the writes of the last {} s: {cause}", lag.as_secs());
         report("archive_behind", message, "mend that cause; the archive then catches up by itself");
     }
-    if let Some(message) = view.damage {
+    if let Some(lost) = view.lost {
+        report("archive_damaged", lost.to_string(), &lost.hint);
+    } else if let Some(message) = view.damage {
         let hint =
             "take new bases with prkdb archive sync --base; prkdb archive verify names all damage";
         report("archive_damaged", message, hint);

@@ -9,15 +9,16 @@ use tracing::info;
 
 use super::{
     conflict,
+    record::{self, Record},
     steps::{self, Step},
     unavailable,
 };
 use crate::{
     Node,
     catalog::{Turn, levels::LEVEL_OF_ARCHIVES},
-    config::Destination,
+    config::{ArchiveConfig, Destination},
     outcome::Failure,
-    rows::{cluster_property, cluster_record},
+    rows::{cluster_property, cluster_record_of},
 };
 
 const PROPERTY: &str = "archive";
@@ -32,13 +33,18 @@ pub(super) enum Settings {
 }
 
 impl Settings {
-    /// Returns the options of this node.
+    /// Returns the options of this node. Without `--archive-window`, it has the stored window: a forgotten option must not
+    /// delete restore points.
     pub(super) fn own(node: &Node) -> Self {
         let config = &node.config().archive;
         match &config.destination {
             Destination::Unnamed => Self::Unnamed,
             Destination::None => Self::None,
-            Destination::At(at) => Self::At { url: at.url().to_owned(), window: config.window },
+            Destination::At(at) => {
+                let stored = || Self::stored(node).window().or_else(|| Record::stored(node).window);
+                let window = config.window.or_else(stored).unwrap_or(ArchiveConfig::WINDOW_DEFAULT);
+                Self::At { url: at.url().to_owned(), window }
+            }
         }
     }
 
@@ -56,6 +62,13 @@ impl Settings {
     pub(super) fn url(&self) -> Option<&str> {
         match self {
             Self::At { url, .. } => Some(url),
+            Self::Unnamed | Self::None => None,
+        }
+    }
+
+    pub(super) fn window(&self) -> Option<Duration> {
+        match self {
+            Self::At { window, .. } => Some(*window),
             Self::Unnamed | Self::None => None,
         }
     }
@@ -109,9 +122,13 @@ pub(super) async fn agree(node: &std::sync::Arc<Node>) -> Result<(), Failure> {
     }
     let turn = Turn::take(node).await?;
     Box::pin(node.cluster().require_level(&turn, LEVEL_OF_ARCHIVES, "an archive")).await?;
+    if own != Settings::own(node) {
+        return Err(unavailable("the stored window has changed meanwhile".to_owned()));
+    }
     let text = serde_json::to_string(&(node.cluster_id(), &own))
         .expect("texts and numbers can be written");
-    turn.write(vec![cluster_record(&node.catalog(), PROPERTY, text)]).await?;
+    let changes = [(PROPERTY, text), (record::PROPERTY, Record::for_settings(node, &own).text())];
+    turn.write(vec![cluster_record_of(&node.catalog(), changes)]).await?;
     info!(settings = %own, "the settings of the archive are stored");
     Ok(())
 }

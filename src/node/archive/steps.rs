@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{
     compare, conflict,
     settings::{AGREE_HINT, Settings},
-    unavailable, upload,
+    sync, unavailable, upload,
 };
 use crate::{
     Leader, Node,
@@ -34,6 +34,8 @@ pub(super) enum Step {
     Settings,
     /// Answered by the writer, with the mark of each shard.
     Marks,
+    /// Answered by the writer, with the time of a new restore point. Needs feature level 8.
+    LastPoint,
     /// Answered with [`Asked`].
     Ask(Box<Ask>),
     /// Answered with a [`Cut`].
@@ -166,6 +168,7 @@ async fn take(node: &Arc<Node>, step: Step) -> Result<bytes::Bytes, Failure> {
     Ok(match step {
         Step::Settings => encode(&Settings::own(node)),
         Step::Marks => encode(&node.archive.view.borrow().marks),
+        Step::LastPoint => encode(&Box::pin(sync::last_point(node)).await?),
         Step::Ask(ask) => encode(&Box::pin(compare::ask(node, *ask)).await?),
         Step::Hold { shard, time } => encode(&node.shard(shard)?.group.hold.begin(time)),
         Step::Upload(upload) => encode(&Box::pin(upload::run(node, upload)).await?),
@@ -182,6 +185,7 @@ pub(super) async fn call<T: DeserializeOwned>(
         Step::Settings | Step::Marks | Step::Hold { .. } => QUESTION_TIME_MAX,
         Step::Ask(_) => ASK_TIME_MAX,
         Step::Upload(_) => UPLOAD_TIME_MAX,
+        Step::LastPoint => sync::STOP_TIME_MAX * 2,
     };
     let answered = async {
         let Some(other) = at else { return take(node, step).await };

@@ -19,12 +19,14 @@ use tracing::{info, warn};
 use super::{
     conflict,
     settings::{self, Settings},
+    steps::{Step, call_leader},
+    unavailable,
     writer::{View, copy_conflict},
 };
-use crate::{Node, outcome::Failure};
+use crate::{Node, catalog::levels::LEVEL_OF_LAST_POINTS, outcome::Failure};
 
 /// How long a stop waits for its point.
-const STOP_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a request checks that this node still leads.
 const LEAD_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -78,6 +80,14 @@ pub fn is_used(node: &Node) -> bool {
     node.config().archive.archive().is_some() || Settings::stored(node).url().is_some()
 }
 
+pub(super) fn require_archive(node: &Node) -> Result<(), Failure> {
+    if is_used(node) {
+        return Ok(());
+    }
+    let hint = "start every node with: prkdb serve --archive URL";
+    Err(conflict("the cluster has no archive".to_owned(), hint))
+}
+
 /// Waits until every acknowledged write can be restored, or until `deadline`: the reply then says why not.
 ///
 /// # Errors
@@ -88,10 +98,7 @@ pub async fn sync(
     deadline: Instant,
 ) -> Result<v1::SyncArchiveReply, Failure> {
     node.check_leads(0)?;
-    if !is_used(node) {
-        let hint = "start every node with: prkdb serve --archive URL";
-        return Err(conflict("the cluster has no archive".to_owned(), hint));
-    }
+    require_archive(node)?;
     let (state, mut bases_from_page) = (&node.archive, 0);
     if request.base {
         bases_from_page = request.bases_from_page;
@@ -116,6 +123,7 @@ pub async fn sync(
         time_ms: Some(newest.time_ms),
         cause: String::new(),
         bases_from_page,
+        ..Default::default()
     })
 }
 
@@ -125,7 +133,7 @@ fn unserved(view: &Result<View, Option<Failure>>, bases_from_page: u64) -> v1::S
         _ if bases_from_page > 0 => "the new bases are not complete".to_owned(),
         _ => "the store has not answered yet".to_owned(),
     };
-    v1::SyncArchiveReply { time_ms: None, cause, bases_from_page }
+    v1::SyncArchiveReply { cause, bases_from_page, ..Default::default() }
 }
 
 /// Asks for a round, and waits until the view is as wanted. At the deadline it returns the cause of the last miss.
@@ -168,15 +176,40 @@ pub(crate) async fn prepare_last_point(node: &Arc<Node>) {
     }
 }
 
-/// Takes a point before the writer stops. A node that is not the writer returns at once.
-pub(crate) async fn take_last_point(node: &Node) {
-    if node.config().archive.archive().is_none() || node.check_leads(0).is_err() {
+/// Takes a restore point on the writer, for a node that stops. Returns the time of the point.
+pub(super) async fn last_point(node: &Node) -> Result<i64, Failure> {
+    let deadline = Instant::now() + STOP_TIME_MAX;
+    let reply = sync(node, &v1::SyncArchiveRequest::default(), deadline).await?;
+    reply.time_ms.ok_or_else(|| unavailable(reply.cause))
+}
+
+/// Requests a restore point before this node stops. Every node does, because its stop may take the quorum from the writer.
+pub(crate) async fn take_last_point(node: &Arc<Node>) {
+    if node.config().archive.archive().is_none() {
         return;
     }
-    let synced =
-        sync(node, &v1::SyncArchiveRequest::default(), Instant::now() + STOP_TIME_MAX).await;
-    match synced.map_err(|failure| failure.to_string()).and_then(|it| it.time_ms.ok_or(it.cause)) {
-        Ok(time_ms) => info!(time_ms, "the archive has all writes"),
-        Err(cause) => warn!(cause, "stopping without a last point in the archive"),
+    let deadline = Instant::now() + STOP_TIME_MAX;
+    let (mut asked, mut cause) = (None, crate::proposer::no_leader());
+    // A writer that stops at the same time transfers its leadership.
+    while let Some(id) = node.leader_of_shard(0).filter(|id| asked != Some(*id)) {
+        asked = Some(id);
+        let writer = node.leader_elsewhere(0);
+        let taken = match &writer {
+            None => last_point(node).await,
+            Some(_) if node.peers().level(id) < LEVEL_OF_LAST_POINTS => return,
+            Some(writer) => {
+                let call = call_leader(node, (0, Some(writer)), Step::LastPoint);
+                let late = |_| Err(unavailable(format!("node {id} has not taken one in time")));
+                timeout_at(deadline, Box::pin(call)).await.unwrap_or_else(late)
+            }
+        };
+        match taken {
+            Ok(time_ms) => return info!(time_ms, "the archive has all writes"),
+            Err(failure) => cause = failure,
+        }
+        if Instant::now() >= deadline {
+            break;
+        }
     }
+    warn!(%cause, "stopping without a last point in the archive");
 }

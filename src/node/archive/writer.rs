@@ -7,10 +7,11 @@ use prkdb_driver::signal::lock;
 use prkdb_storage::dir::ClusterId;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::{
-    conflict,
+    conflict, identity, millis,
+    record::{Behind, FolderId, Record},
     round::{Outcome, Round, stamp},
     settings::{self, Settings},
     sweep::Sweeper,
@@ -28,6 +29,9 @@ const SPARED_INTERVALS_MAX: u32 = 4;
 const MISSES_PER_CHECK: u32 = 8;
 /// Shortest time between two checks whether a node has become the writer.
 const LEAD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Shard 0 stores the beginning of a lag that exceeds both so many intervals and this time.
+const STORED_LAG_INTERVALS: u32 = 2;
+const STORED_LAG_MIN: Duration = Duration::from_secs(2);
 
 pub(super) const COPY_HINT: &str =
     "stop the copy, if there is one. Then start all nodes with a new URL for --archive";
@@ -40,7 +44,7 @@ pub(super) struct View {
     pub(super) marks: Option<Vec<Option<Mark>>>,
     /// The oldest and the newest point.
     pub(super) span: Option<(Point, Point)>,
-    /// Every write before this time is in a point, or the term has begun then.
+    /// Every write before this time is in a point. Before the first point of a term, it is the stored time or the term's beginning.
     pub(super) covered_at: Option<Instant>,
     /// Whether writes after that time are likely.
     pub(super) is_behind: bool,
@@ -49,6 +53,8 @@ pub(super) struct View {
     pub(super) cause: Option<Failure>,
     /// Why two clusters were found to use the folder.
     pub(super) conflict: Option<String>,
+    /// Set while the store does not have the folder that the cluster has written.
+    pub(super) lost: Option<Failure>,
     /// The last object that was found missing or damaged.
     pub(super) damage: Option<String>,
     /// The last request before a round that has ended, and before one that has ended with a point.
@@ -127,6 +133,7 @@ async fn write(node: &Arc<Node>) {
         let (began, request) = (Instant::now(), state.requests.last());
         let outcome = writer.turn(node, request).await;
         let pause = writer.publish(node, outcome, request);
+        Box::pin(store_lag(node)).await;
         let pause = if state.requests.waits(&state.view.borrow()) {
             (PAUSE_MIN * (1 << writer.misses.min(8))).min(PAUSE_OF_COMMANDS_MAX).min(pause)
         } else {
@@ -141,9 +148,54 @@ async fn write(node: &Arc<Node>) {
     }
 }
 
+/// Stores since when the archive is behind, so that an election or a restart does not reset the lag.
+async fn store_lag(node: &Node) {
+    let (has_failed, span) = {
+        let view = node.archive.view.borrow();
+        (view.cause.is_some(), view.span)
+    };
+    let lag_min = (node.config().archive.interval * STORED_LAG_INTERVALS).max(STORED_LAG_MIN);
+    let lag = super::lag(node).unwrap_or_default();
+    let behind = match (Record::stored(node).behind, has_failed) {
+        (Some(_), false) => None,
+        (None, true) if lag > lag_min => {
+            Some(Behind { since_ms: now_ms(node).saturating_sub(millis(lag)), span })
+        }
+        _ => return,
+    };
+    if let Err(failure) = Record::change(node, |record| record.behind = behind).await {
+        debug!(%failure, "cannot store the lag of the archive; will retry");
+    }
+}
+
+fn now_ms(node: &Node) -> i64 {
+    node.shards().get(0).map_or(0, |metadata| metadata.log_time.now().ms)
+}
+
+/// Runs a step of the writer, unless its term ends first.
+async fn in_term<T>(
+    node: &Node,
+    term: u64,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut leading = node.shard(0)?.leading();
+    tokio::select! {
+        result = step => result,
+        _ = leading.wait_for(|now| *now != term) => Err(crate::proposer::no_leader()),
+    }
+}
+
 impl Writer {
     fn new(node: &Node, term: u64) -> Self {
-        let view = View { covered_at: Some(Instant::now()), is_behind: true, ..View::default() };
+        let (now, behind) = (Instant::now(), Record::stored(node).behind);
+        let lag_ms = behind.map_or(0, |behind| now_ms(node).saturating_sub(behind.since_ms));
+        let lag = Duration::from_millis(lag_ms.try_into().unwrap_or(0));
+        let view = View {
+            covered_at: Some(now.checked_sub(lag).unwrap_or(now)),
+            span: behind.and_then(|behind| behind.span),
+            is_behind: true,
+            ..View::default()
+        };
         node.archive.view.send_replace(view);
         Self {
             term,
@@ -164,11 +216,19 @@ impl Writer {
             _ => return agreed.and_then(|()| Err(unavailable("the archive has ended".to_owned()))),
         };
         let folder = archive.folder(ClusterId(node.cluster_id()));
-        let (term, mut leading) = (self.term, node.shard(0)?.leading());
-        let outcome = tokio::select! {
-            outcome = Box::pin(self.round(node, (folder, window), request)) => outcome,
-            _ = leading.wait_for(|now| *now != term) => Err(crate::proposer::no_leader()),
-        };
+        let term = self.term;
+        let mut expected = Record::stored(node).folder;
+        if !matches!(expected, FolderId::Known(_)) {
+            let found = in_term(node, term, Box::pin(identity::check(node, &folder, &expected)));
+            expected = FolderId::Known(found.await?);
+            // A node that stops or has a full disk refuses this write, and must still take restore points.
+            let stored = Record::change(node, |record| record.folder = expected.clone());
+            if let Err(failure) = Box::pin(stored).await {
+                debug!(%failure, "cannot store the ID of the archive's folder; will retry");
+            }
+        }
+        let round = Box::pin(self.round(node, (folder, &expected), window, request));
+        let outcome = in_term(node, term, round).await;
         let has_failed = matches!(outcome, Err(_) | Ok(Outcome::Missed(_)));
         if let Some(journal) = &self.journal {
             show(node, &journal.newest);
@@ -185,7 +245,8 @@ impl Writer {
     async fn round(
         &mut self,
         node: &Arc<Node>,
-        (folder, window): (Folder, Duration),
+        (folder, expected): (Folder, &FolderId),
+        window: Duration,
         request: u64,
     ) -> Result<Outcome, Failure> {
         if node.is_recovering() {
@@ -206,7 +267,7 @@ impl Writer {
         let is_fresh = known.is_none();
         let journal = match known {
             Some(journal) => journal,
-            None => self.open(node, folder).await?,
+            None => self.open(node, folder, expected).await?,
         };
         let journal = self.journal.insert(journal);
         let bases_from_page = node.archive.requests.bases_from(journal.newest.number + 1);
@@ -226,11 +287,17 @@ impl Writer {
     }
 
     /// Reads the newest page, and checks that the store still has its bases.
-    async fn open(&mut self, node: &Node, folder: Folder) -> Result<Journal, Failure> {
-        let id = match folder.id().await? {
-            Some(id) if self.tested.as_ref() == Some(&id) => id,
-            _ => self.tested.insert(folder.begin().await?).clone(),
-        };
+    async fn open(
+        &mut self,
+        node: &Node,
+        folder: Folder,
+        expected: &FolderId,
+    ) -> Result<Journal, Failure> {
+        let id = identity::check(node, &folder, expected).await?;
+        if self.tested.as_ref() != Some(&id) {
+            folder.check_conditional_writes(&id).await?;
+            self.tested = Some(id.clone());
+        }
         let (found, number) = (folder.conflict().await?, folder.newest_number().await?);
         node.archive.view.send_modify(|view| view.conflict = found);
         let (newest, is_damaged) = match folder.page(number).await {

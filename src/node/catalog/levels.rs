@@ -3,7 +3,7 @@
 use prkdb_storage::kv::catalog::Catalog;
 
 /// The level of this release.
-pub(crate) const LEVEL: u32 = 7;
+pub(crate) const LEVEL: u32 = 8;
 /// The level that adds the properties of collections.
 pub(crate) const LEVEL_OF_PROPERTIES: u32 = 1;
 /// The level that adds preferred leaders.
@@ -32,6 +32,8 @@ pub(crate) const LEVEL_OF_FENCES: u32 = 6;
 pub(crate) const LEVEL_OF_FORGETTING: u32 = 6;
 /// The level whose nodes write an archive, and keep the log for it.
 pub(crate) const LEVEL_OF_ARCHIVES: u32 = 7;
+/// The level whose leader of shard 0 takes a restore point for another node that stops.
+pub(crate) const LEVEL_OF_LAST_POINTS: u32 = 8;
 
 /// The property of the cluster that has the level.
 pub(crate) const PROPERTY: &str = "level";

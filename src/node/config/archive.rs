@@ -24,8 +24,8 @@ pub struct ArchiveConfig {
     pub destination: Destination,
     /// The time between two points. Default 5 s.
     pub interval: Duration,
-    /// How far back a restore reaches. Default 7 days.
-    pub window: Duration,
+    /// How far back a restore reaches; `None`: the window that the cluster has stored, or else [`Self::WINDOW_DEFAULT`].
+    pub window: Option<Duration>,
     /// The log that is kept from cleaning while the archive is behind; `None`: a tenth of the disk.
     pub backlog_bytes: Option<u64>,
 }
@@ -35,13 +35,16 @@ impl Default for ArchiveConfig {
         Self {
             destination: Destination::Unnamed,
             interval: Duration::from_secs(5),
-            window: Duration::from_hours(7 * 24),
+            window: None,
             backlog_bytes: None,
         }
     }
 }
 
 impl ArchiveConfig {
+    /// The window of a cluster that was never given one.
+    pub const WINDOW_DEFAULT: Duration = Duration::from_hours(7 * 24);
+
     pub fn archive(&self) -> Option<&Archive> {
         match &self.destination {
             Destination::At(archive) => Some(archive),
@@ -55,7 +58,7 @@ impl ArchiveConfig {
         if !(INTERVAL_BOUNDS.0..=INTERVAL_BOUNDS.1).contains(&self.interval) {
             problems.push("archive-interval must be from 100ms to 1h".to_owned());
         }
-        if !(WINDOW_BOUNDS.0..=WINDOW_BOUNDS.1).contains(&self.window) {
+        if self.window.is_some_and(|it| !(WINDOW_BOUNDS.0..=WINDOW_BOUNDS.1).contains(&it)) {
             problems.push("archive-window must be from 1s to 3650d".to_owned());
         }
         problems

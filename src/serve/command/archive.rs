@@ -25,7 +25,7 @@ pub(super) fn config(args: &ArchiveArgs, data_dir: &Path) -> Result<ArchiveConfi
     Ok(ArchiveConfig {
         destination,
         interval: args.archive_interval.unwrap_or(defaults.interval),
-        window: args.archive_window.unwrap_or(defaults.window),
+        window: args.archive_window,
         backlog_bytes: args.archive_backlog,
     })
 }

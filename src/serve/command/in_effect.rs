@@ -142,7 +142,7 @@ fn others(args: &Args, config: &Config) -> Keys {
         ("data_dir", path(Some(&config.data_dir))),
         ("archive", archive),
         ("archive_interval", text(time(config.archive.interval))),
-        ("archive_window", text(time(config.archive.window))),
+        ("archive_window", config.archive.window.map(time).and_then(text)),
         ("archive_backlog", config.archive.backlog_bytes.and_then(number)),
         ("cluster_key", path(security.cluster_key.as_ref())),
         ("tls_cert", path(security.certificate.as_ref().map(|(certificate, _)| certificate))),

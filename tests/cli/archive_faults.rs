@@ -1,0 +1,80 @@
+//! The archive of one node when options are forgotten, the store fails, or a restore is interrupted.
+
+use std::fs;
+
+use prkdb_testkit::wait_until;
+
+use crate::{
+    archive::{Vault, has_reason, json, ok, stopped, sync},
+    serve::Node,
+    support::Home,
+};
+
+/// A node started a new archive in a directory that was not mounted, and reported nothing.
+#[test]
+fn missing_folder_is_reported_until_it_returns_or_is_accepted() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &[]);
+    ok(&node, "put price first");
+    let first = sync(&node);
+    let home = node.killed();
+    let unmounted = vault.dir().with_extension("unmounted");
+    fs::rename(vault.dir(), &unmounted).unwrap();
+    let node = vault.start(home, &[]);
+    let said = node.run("archive sync --timeout 60s");
+    assert!(said.code == 7 && said.stderr.contains("prkdb archive accept"), "{}", said.stderr);
+    assert!(has_reason(&node, "archive_damaged") && !has_reason(&node, "archive_conflict"));
+    assert!(!vault.dir().exists());
+
+    fs::rename(&unmounted, vault.dir()).unwrap();
+    sync(&node);
+    assert!(!has_reason(&node, "archive_damaged"));
+    ok(&node, &format!("archive restore {} --data-dir r --dry-run --at {first}", vault.url()));
+
+    fs::rename(vault.dir(), &unmounted).unwrap();
+    ok(&node, "put price second");
+    ok(&node, "archive accept --timeout 60s");
+    assert!(!has_reason(&node, "archive_damaged"));
+    assert_eq!(ok(&vault.restored(""), "get price").trim(), "second");
+}
+
+/// A start without `--archive-window` stored the default of seven days, and deleted the older restore points.
+#[test]
+fn stored_window_applies_when_the_option_is_missing() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-window", "30d"]);
+    sync(&node);
+    let node = Node::start_with(node.killed(), &["--archive", "none"]);
+    wait_until("the archive has ended", || {
+        node.run("archive sync").stderr.contains("has no archive")
+    });
+    let mut home = node.killed();
+    for _ in 0..2 {
+        let node = vault.start(home, &[]);
+        sync(&node);
+        home = node.killed();
+    }
+    // The conflict of a node without the option shows the stored settings.
+    let status = json(&Node::start_in(home), "status --fail-on never").to_string();
+    assert!(status.contains("--archive-window 2592000s"), "{status}");
+}
+
+/// Each restart or election set the lag to 0 while the store was still unavailable.
+#[test]
+fn lag_and_last_restore_point_survive_a_restart_during_an_outage() {
+    let vault = Vault::new();
+    let options = ["--archive-interval", "100ms"];
+    let node = vault.start(Home::new(), &options);
+    let last = sync(&node);
+    fs::rename(vault.dir(), vault.dir().with_extension("away")).unwrap();
+    ok(&node, "put unarchived 1");
+    let archive = |node: &Node| json(node, "status --fail-on never")["archive"].clone();
+    wait_until("the lag grows", || archive(&node)["lag_ms"].as_u64() > Some(3000));
+    // The second round begins after the first one has stored the lag.
+    (0..2).for_each(|_| assert_eq!(node.run("archive sync").code, 7));
+    let node = vault.start(stopped(node), &options);
+    wait_until("the node reports its archive", || !archive(&node).is_null());
+    let shown = archive(&node);
+    assert!(shown["lag_ms"].as_u64() >= Some(3000), "{shown}");
+    assert!(shown["to"].as_str() >= Some(last.as_str()), "{shown}");
+}
