@@ -78,18 +78,8 @@ impl Folder {
         )
     }
 
-    /// Returns the newest kept point at or before a time.
-    ///
-    /// # Errors
-    /// [`ErrorCode::ArchiveNotFound`] if there is none. Damage, if it may hide that point.
-    pub async fn point_at(&self, newest: &Page, time_ms: i64) -> Result<Point> {
-        match self.search_point(newest, time_ms).await? {
-            (point, None) => Ok(point),
-            (_, Some(damage)) => Err(damage),
-        }
-    }
-
-    /// As [`Folder::point_at`]. If damage may hide that point, returns an older one and the damage.
+    /// Returns the newest kept point whose page has a time at or before `time_ms`, or else the oldest point. If damage may hide
+    /// that point, returns an older one and the damage.
     pub async fn search_point(
         &self,
         newest: &Page,
@@ -97,25 +87,13 @@ impl Folder {
     ) -> Result<(Point, Option<Error>)> {
         let (oldest, last) = self.span(newest)?;
         if time_ms < oldest.time_ms {
-            let message =
-                format!("the time is before the oldest point of cluster {}", self.cluster);
-            return Err(Error::new(ErrorCode::ArchiveNotFound, message)
-                .with_hint(format!("prkdb archive list {}", self.url())));
+            return Ok((oldest, None));
         }
         if time_ms >= last.time_ms {
             return Ok((last, None));
         }
         let found = self.bisect((oldest, last), &|point| point.time_ms <= time_ms).await?;
         Ok((found.before, found.damage))
-    }
-
-    /// Returns the point after one; `None` if there is none, or damage hides it.
-    pub async fn point_after(&self, newest: &Page, point: Point) -> Result<Option<Point>> {
-        let Some(last) = newest.newest.filter(|last| last.page > point.page) else {
-            return Ok(None);
-        };
-        let found = self.bisect((point, last), &|other| other.page <= point.page).await?;
-        Ok(found.damage.is_none().then_some(found.after))
     }
 
     /// Returns the oldest and the newest point.
@@ -130,7 +108,7 @@ impl Folder {
     }
 
     /// Finds the two neighbouring points between which `is_before` changes.
-    async fn bisect(
+    pub(crate) async fn bisect(
         &self,
         (before, after): (Point, Point),
         is_before: &(dyn Fn(Point) -> bool + Sync),
@@ -162,9 +140,9 @@ impl Folder {
     }
 }
 
-struct Neighbours {
-    before: Point,
-    after: Point,
+pub(crate) struct Neighbours {
+    pub(crate) before: Point,
+    pub(crate) after: Point,
     /// Set if pages between the two cannot be read.
-    damage: Option<Error>,
+    pub(crate) damage: Option<Error>,
 }

@@ -17,6 +17,7 @@ mod error;
 mod folder;
 mod journal;
 mod location;
+pub mod moment;
 mod names;
 mod object;
 mod page;
@@ -32,7 +33,7 @@ pub use error::{Error, Result};
 pub use folder::Folder;
 pub use location::Location;
 pub use object::OBJECT_BYTES;
-pub use page::{Base, LogObject, Mark, Page, Point, Row};
+pub use page::{Base, Gap, LogObject, Mark, Page, Point, Row};
 pub use store::Archive;
 
 /// Runs work that uses the disk or much processor time.

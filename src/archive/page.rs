@@ -2,12 +2,37 @@
 
 use serde::{Deserialize, Serialize};
 
+/// A step of the clock by this much or more is recorded. Times of a clock that differs this much from the logs are doubtful.
+pub const CLOCK_STEP_MS: i64 = 1000;
+/// A page lists so many gaps, and so many steps of the clock. Older ones are left out.
+const LISTED_MAX: usize = 24;
+
 /// A state that can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
     /// The number of its page.
     pub page: u64,
+    /// The time of its page, which does not jump. The window is measured by it.
     pub time_ms: i64,
+    /// How far the writer's clock was ahead of that time. Version 0.1.5 stores none, and shows the time of the page.
+    #[serde(default)]
+    pub clock_offset_ms: i64,
+}
+
+/// A period whose writes were not archived in time, so that none of its moments can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// The earliest time of a write that the restore point before the gap does not have, by the clock of that point.
+    pub from_ms: i64,
+    /// The restore point after the gap.
+    pub end: Point,
+}
+
+impl Point {
+    /// Returns its time by the clock, which is the time that operators see and specify.
+    pub fn clock_ms(&self) -> i64 {
+        self.time_ms.saturating_add(self.clock_offset_ms)
+    }
 }
 
 /// One page. The default is the state of an empty journal.
@@ -15,7 +40,7 @@ pub struct Point {
 pub struct Page {
     /// From 1, without holes.
     pub number: u64,
-    /// The time of the logs. It rises with each page.
+    /// The time of the logs, as if retention were never paused. It rises with each page.
     pub time_ms: i64,
     /// How far the writer's clock was ahead of that time.
     pub clock_offset_ms: i64,
@@ -27,6 +52,12 @@ pub struct Page {
     pub ends_at_point: bool,
     /// By number; `None` for a new shard that has no partitions yet.
     pub shards: Vec<Option<Row>>,
+    /// The latest gaps between kept points, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
+    /// The latest pairs of kept points between which the clock was set, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clock_steps: Vec<(Point, Point)>,
 }
 
 /// What the archive has of one shard.
@@ -46,6 +77,9 @@ pub struct Row {
     pub log_bytes: u64,
     /// The objects that are new in this page.
     pub logs: Vec<LogObject>,
+    /// The log's time of the first write after the newest point; 0 if that entry is not archived.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_write_ms: Option<i64>,
 }
 
 /// The end of a shard's archived log.
@@ -91,6 +125,9 @@ impl Page {
     pub fn next(&self) -> Self {
         let mut next = Self { number: self.number + 1, time_ms: self.time_ms + 1, ..self.clone() };
         next.ends_at_point = false;
+        let oldest = self.oldest.map_or(0, |point| point.page);
+        next.gaps.retain(|gap| gap.end.page > oldest);
+        next.clock_steps.retain(|(_, after)| after.page > oldest);
         for row in next.shards.iter_mut().flatten() {
             row.logs.clear();
             if row.needed_log().is_none() && row.base.is_some() {
@@ -101,10 +138,29 @@ impl Page {
         next
     }
 
-    /// Makes this page the newest point.
-    pub fn make_point(&mut self) {
+    /// Makes this page the newest point. The point before it has every write before `covered_ms`. If a later write has waited
+    /// longer than `delay_max_ms` for this point, the page records a gap.
+    pub fn make_point(&mut self, covered_ms: Option<i64>, delay_max_ms: i64) {
         assert!(self.rows().all(|(_, row)| row.base.is_some()), "a point has a base of each shard");
-        self.newest = Some(Point { page: self.number, time_ms: self.time_ms });
+        let Self { number: page, time_ms, clock_offset_ms, .. } = *self;
+        let mut point = Point { page, time_ms, clock_offset_ms };
+        let rows = self.shards.iter_mut().flatten();
+        let first_write_ms = rows.filter_map(|row| row.first_write_ms.take()).min();
+        if let Some(before) = self.newest {
+            if (point.clock_offset_ms - before.clock_offset_ms).abs() >= CLOCK_STEP_MS {
+                push_listed(&mut self.clock_steps, (before, point));
+            } else {
+                // Between two steps, times must rise although the clocks of the leaders differ a little.
+                point.clock_offset_ms = clock_offset_ms.max(before.clock_ms() + 1 - time_ms);
+            }
+            let covered_ms = covered_ms.map_or(before.time_ms, |ms| ms.max(before.time_ms));
+            let waits_since_ms = first_write_ms.map(|ms| ms.max(covered_ms));
+            if let Some(since_ms) = waits_since_ms.filter(|ms| time_ms - ms > delay_max_ms) {
+                let from_ms = since_ms + before.clock_offset_ms;
+                push_listed(&mut self.gaps, Gap { from_ms, end: point });
+            }
+        }
+        self.newest = Some(point);
         (self.oldest, self.ends_at_point) = (self.oldest.or(self.newest), true);
     }
 
@@ -128,7 +184,8 @@ impl Row {
     /// Begins the log again after an entry. The base is useless from then on.
     pub fn restart(&mut self, page: u64, after: Mark) {
         let (mark, base_page_min) = (Some(after), self.base_page_min);
-        *self = Self { mark, start: after.index, base_page_min, ..Self::new(page) };
+        let (start, first_write_ms) = (after.index, self.first_write_ms.or(Some(0)));
+        *self = Self { mark, start, base_page_min, first_write_ms, ..Self::new(page) };
     }
 
     /// Adds the objects that continue the log up to a mark.
@@ -169,4 +226,9 @@ impl Mark {
     pub fn purge_limit(&self) -> u64 {
         self.witness.map_or(self.index, |(index, _)| index.saturating_sub(1))
     }
+}
+
+fn push_listed<T>(list: &mut Vec<T>, item: T) {
+    list.push(item);
+    list.drain(..list.len().saturating_sub(LISTED_MAX));
 }

@@ -10,8 +10,6 @@ use crate::{Base, Error, Folder, LogObject, Page, Point, Result, names};
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub point: Point,
-    /// How far the writer's clock was ahead of the point's time.
-    pub clock_offset_ms: i64,
     /// By number; `None` for a shard that begins empty.
     pub shards: Vec<Option<ShardPlan>>,
 }
@@ -92,6 +90,6 @@ impl Folder {
         }
         missing.check(self, page.first_needed())?;
         shards.iter_mut().flatten().for_each(|plan| plan.logs.reverse());
-        Ok(Plan { point, clock_offset_ms: page.clock_offset_ms, shards })
+        Ok(Plan { point, shards })
     }
 }

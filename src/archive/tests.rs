@@ -10,7 +10,7 @@ use prkdb_storage::{
 use prkdb_types::ErrorCode;
 use tempfile::TempDir;
 
-use crate::{Archive, Base, Folder, Mark, Page, Point, Row, entries, names};
+use crate::{Archive, Base, Folder, Mark, Page, Point, Row, entries, moment::Doubt, names};
 
 async fn folder() -> (TempDir, Folder) {
     let dir = tempfile::tempdir().unwrap();
@@ -64,7 +64,7 @@ async fn history(folder: &Folder, seed: u64) -> (Page, Vec<Point>) {
             live(folder, (shard, page.number), (row, taken), &mut rng).await;
         }
         if page.rows().all(|(_, row)| row.base.is_some()) && !rng.next_u64().is_multiple_of(3) {
-            page.make_point();
+            page.make_point(None, i64::MAX);
             points.extend(page.newest);
         }
         folder.add_page(&page).await.unwrap();
@@ -96,14 +96,14 @@ async fn each_time_finds_its_point_and_the_next() {
     let (_dir, folder) = folder().await;
     let (newest, points) = history(&folder, 1).await;
     assert_eq!(folder.newest_page().await.unwrap(), newest);
-    let early = folder.point_at(&newest, points[0].time_ms - 1).await.unwrap_err();
+    let early = folder.point_at(&newest, points[0].time_ms - 1, 0).await.unwrap_err();
     assert_eq!(early.code, ErrorCode::ArchiveNotFound);
     for (at, point) in points.iter().enumerate() {
         let next = points.get(at + 1).copied();
         for time_ms in [point.time_ms, next.map_or(i64::MAX, |next| next.time_ms - 1)] {
-            assert_eq!(folder.point_at(&newest, time_ms).await.unwrap(), *point);
+            let found = folder.point_at(&newest, time_ms, 0).await.unwrap();
+            assert_eq!((found.point, found.next), (*point, next));
         }
-        assert_eq!(folder.point_after(&newest, *point).await.unwrap(), next);
     }
 }
 
@@ -115,8 +115,8 @@ async fn a_missing_page_never_gives_an_older_point() {
     fs::remove_file(dir.path().join("a").join(folder.path(&names::page(lost.page)))).unwrap();
     let mut found = 0;
     for point in &points {
-        match folder.point_at(&newest, point.time_ms).await {
-            Ok(at) => assert_eq!(at, *point),
+        match folder.point_at(&newest, point.time_ms, 0).await {
+            Ok(at) => assert_eq!(at.point, *point),
             Err(error) => {
                 assert!(error.message.contains(&names::page(lost.page)), "{error}");
                 continue;
@@ -170,4 +170,56 @@ async fn a_folder_that_has_vanished_takes_no_page() {
     fs::remove_dir_all(dir.path().join("a")).unwrap();
     folder.add_page(&Page::default().next()).await.unwrap_err();
     assert_ne!(folder.begin().await.unwrap(), id);
+}
+
+/// Writes one point for each time of the logs, offset of the clock, and time of the first write since the point before.
+async fn timeline(folder: &Folder, times: &[(i64, i64, i64)]) -> Page {
+    let name = String::new();
+    let base = Base { name, index: 0, page: 1, time_ms: 0, generation: 0, parts: 0, bytes: 0 };
+    let mut page = Page::default();
+    for &(time_ms, clock_offset_ms, first_write_ms) in times {
+        let row = Row { base: Some(base.clone()), first_write_ms: Some(first_write_ms), ..Row::new(1) };
+        page = Page { time_ms, clock_offset_ms, shards: vec![Some(row)], ..page.next() };
+        page.make_point(None, 6000);
+        folder.add_page(&page).await.unwrap();
+    }
+    page
+}
+
+#[tokio::test]
+async fn search_reports_a_gap_but_not_an_idle_period() {
+    let (_dir, folder) = folder().await;
+    let newest = timeline(&folder, &[(0, 0, 0), (60_000, 0, 58_000), (120_000, 0, 70_000)]).await;
+    let [gap] = newest.gaps[..] else { panic!("{:?}", newest.gaps) };
+    assert_eq!((gap.from_ms, gap.end.clock_ms()), (70_000, 120_000));
+    for (at, page, doubts) in [
+        (59_000, 1, vec![]),
+        (65_000, 2, vec![]),
+        (80_000, 2, vec![Doubt::Gap(gap)]),
+        (120_000, 3, vec![]),
+    ] {
+        let found = folder.point_at(&newest, at, 200_000).await.unwrap();
+        assert_eq!((found.point.page, found.doubts), (page, doubts), "at {at}");
+    }
+}
+
+#[tokio::test]
+async fn search_follows_a_clock_that_was_set_and_reports_it() {
+    let (_dir, folder) = folder().await;
+    // The clock is a day ahead for one point, then right again, and then 22 s behind.
+    let offsets = [0, 0, 86_400_000, 0, 0, 0, -22_000, -22_000];
+    let times: Vec<_> = (1..).zip(offsets).map(|(n, ms)| (n * 10_000, ms, n * 10_000)).collect();
+    let newest = timeline(&folder, &times).await;
+    for (at, page, is_doubtful) in [
+        (15_000, 1, false),
+        (45_000, 4, false),
+        (86_430_000, 3, true),
+        (35_000, 2, true),
+        (50_000, 5, false),
+        (55_000, 7, true),
+        (59_000, 8, true),
+    ] {
+        let found = folder.point_at(&newest, at, 59_500).await.unwrap();
+        assert_eq!((found.point.page, !found.doubts.is_empty()), (page, is_doubtful), "at {at}");
+    }
 }

@@ -1,8 +1,9 @@
 //! The archive of one node when options are forgotten, the store fails, or a restore is interrupted.
 
-use std::fs;
+use std::{fs, time::{SystemTime, UNIX_EPOCH}};
 
 use prkdb_testkit::wait_until;
+use serde_json::Value;
 
 use crate::{
     archive::{Vault, has_reason, json, ok, stopped, sync},
@@ -61,7 +62,7 @@ fn stored_window_applies_when_the_option_is_missing() {
 
 /// Each restart or election set the lag to 0 while the store was still unavailable.
 #[test]
-fn lag_and_last_restore_point_survive_a_restart_during_an_outage() {
+fn outage_keeps_its_lag_across_a_restart_and_leaves_a_gap() {
     let vault = Vault::new();
     let options = ["--archive-interval", "100ms"];
     let node = vault.start(Home::new(), &options);
@@ -77,4 +78,32 @@ fn lag_and_last_restore_point_survive_a_restart_during_an_outage() {
     let shown = archive(&node);
     assert!(shown["lag_ms"].as_u64() >= Some(3000), "{shown}");
     assert!(shown["to"].as_str() >= Some(last.as_str()), "{shown}");
+
+    // A restore to a moment of the outage does not have the write, and warns.
+    let moment = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+    fs::rename(vault.dir().with_extension("away"), vault.dir()).unwrap();
+    let (end, url) = (sync(&node), vault.url());
+    let said = node.run(&format!("archive restore {url} --data-dir r --dry-run --at {moment}"));
+    assert!(said.code == 0 && said.stderr.contains("has a gap from"), "{}", said.stderr);
+    let gaps = json(&node, &format!("archive list {url}"))["items"][0]["gaps"].clone();
+    let ends_in_time = |gap: &Value| gap.as_str().unwrap().split('/').nth(1) <= Some(end.as_str());
+    assert!(gaps.as_array().unwrap().iter().any(ends_in_time), "{gaps}");
+}
+
+/// With `--pause-retention`, all restore points had the time of the last earlier write.
+#[test]
+fn restore_gives_the_requested_moment_when_retention_is_paused() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &[]);
+    ok(&node, "put price old");
+    let node = vault.start(node.killed(), &["--pause-retention"]);
+    ok(&node, "put price good");
+    sync(&node);
+    let moment = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
+    ok(&node, "put price mistake");
+    sync(&node);
+    assert_eq!(ok(&vault.restored(&format!("--at {moment}")), "get price").trim(), "good");
+    assert!(vault.refused(2, &format!("--at {}", moment + 7_200_000)).contains("--time local"));
+    let slightly_ahead = format!("--at {}", moment + 30_000);
+    ok(&node, &format!("archive restore {} --data-dir r --dry-run {slightly_ahead}", vault.url()));
 }

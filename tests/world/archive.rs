@@ -269,8 +269,11 @@ impl Archived {
         while self.sync(&client, false).await.unwrap().is_none() {}
         self.check_points(run).await;
         for Synced { time_ms, acknowledged_before, acknowledged_after } in self.synced.take() {
+            // The point of a sync may have left the window before it was restored. Clocks jump, so times do not order points.
+            let own = self.restored.borrow().iter().map(|it| it.0).find(|it| it.clock_ms() == time_ms);
+            let Some(first) = own.map(|point| point.page) else { continue };
             for (point, era, lengths) in
-                self.restored.borrow().iter().filter(|it| it.0.time_ms >= time_ms)
+                self.restored.borrow().iter().filter(|it| it.0.page >= first)
             {
                 for chain in era * CHAINS..(era + 1) * CHAINS {
                     assert!(
@@ -279,7 +282,7 @@ impl Archived {
                     );
                     // One more write may be under way.
                     let is_early =
-                        point.time_ms > time_ms || lengths[chain] <= acknowledged_after[chain] + 1;
+                        point.page > first || lengths[chain] <= acknowledged_after[chain] + 1;
                     assert!(is_early, "{point:?} has a later write");
                 }
             }

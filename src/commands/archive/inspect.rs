@@ -1,12 +1,13 @@
 //! `archive list` and `archive verify`: read an archive without a cluster.
 
-use prkdb_archive::{Folder, Location, verify::Verified};
+use prkdb_archive::{Folder, Gap, Location, verify::Verified};
 use prkdb_documents::failure::Result;
 use prkdb_types::ErrorCode;
 
 use super::{Source, failure};
 use crate::support::{
     load::progress::Progress,
+    moment::time_text,
     output::{Cell, Column, Kind, Listing},
     session::Session,
 };
@@ -20,6 +21,7 @@ const SPANS: Listing = Listing {
         Column::new("CLUSTER-ID", "cluster_id", Kind::Text),
         Column::new("FROM", "from", Kind::Time),
         Column::new("TO", "to", Kind::Time),
+        Column::new("GAPS", "gaps", Kind::Text),
     ],
     empty: "(no points)",
 };
@@ -59,10 +61,17 @@ pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
     session.output.begin(SPANS)?;
     let (mut rows, mut damage) = (Vec::new(), None);
     for folder in prkdb_s3::open(&args.location).folders().await.map_err(failure)? {
-        match folder.newest_page().await.and_then(|newest| folder.span(&newest)) {
-            Ok((oldest, newest)) => {
-                let id = Cell::Text(folder.cluster.to_string());
-                rows.push(vec![id, Cell::Time(oldest.time_ms), Cell::Time(newest.time_ms)]);
+        match folder.newest_page().await.and_then(|page| Ok((folder.span(&page)?, page.gaps))) {
+            Ok(((oldest, newest), gaps)) => {
+                let kept = gaps.iter().filter(|gap| gap.end.page > oldest.page);
+                let time = |ms| time_text(session, ms);
+                let text = |gap: &Gap| format!("{}/{}", time(gap.from_ms), time(gap.end.clock_ms()));
+                rows.push(vec![
+                    Cell::Text(folder.cluster.to_string()),
+                    Cell::Time(oldest.clock_ms()),
+                    Cell::Time(newest.clock_ms()),
+                    Cell::List(kept.map(text).collect()),
+                ]);
             }
             Err(error) if error.code == ErrorCode::ArchiveNotFound => {
                 session.stderr.notice(&error.message);

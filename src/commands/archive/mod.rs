@@ -1,5 +1,6 @@
 //! `prkdb archive`: waits for a point of the continuous backup, lists and verifies its points, and restores one.
 
+mod choice;
 mod inspect;
 mod restore;
 mod sync;
@@ -43,7 +44,7 @@ enum Command {
 /// Runs `archive`.
 ///
 /// # Errors
-/// 3 if there is no archive or no such point, 4 if the store does not work, 6 if it refuses the credentials, 7 for a
+/// 2 for a time in the future, 3 if there is no archive or no such point, 4 if the store does not work, 6 if it refuses the credentials, 7 for a
 /// conflict or several clusters, 12 for a missing or damaged object, 14 for a newer format.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     block_on(session, async |session| match &args.command {

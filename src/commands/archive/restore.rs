@@ -13,7 +13,7 @@ use prkdb_storage::{
 };
 use prkdb_types::ErrorCode;
 
-use super::{Source, failure};
+use super::{Source, choice::{self, Wanted}, failure};
 use crate::{
     backup::{
         collection,
@@ -22,14 +22,11 @@ use crate::{
     },
     support::{
         load::progress::Progress,
-        moment::{FORMS, Moment, time_text, understood, zone_of},
-        output::{Object, readable_duration, readable_size},
+        moment::{FORMS, Moment, time_text},
+        output::{Object, readable_size},
         session::Session,
     },
 };
-
-/// A restore warns if the clock and the time of the logs differed by this much.
-const CLOCK_OFFSET_MS_MAX: u64 = 1000;
 
 /// Arguments of `archive restore`.
 #[derive(Debug, clap::Args)]
@@ -80,19 +77,19 @@ struct Chosen {
 
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
-    let at_ms = args.at.map(|at| understood(at, session, "--at", zone_of(session))).transpose()?;
+    let wanted = Wanted::of(session, args.at)?;
     if let Some(name) = &args.collection {
-        let chosen = choose(session, &args.source, at_ms).await?;
+        let chosen = choose(session, &args.source, wanted).await?;
         return copy_collection(session, &chosen, (name, args.new_name.as_deref().unwrap_or(name)))
             .await;
     }
     let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
     directory::refuse_used(dir)?;
-    let chosen = choose(session, &args.source, at_ms).await?;
+    let chosen = choose(session, &args.source, wanted).await?;
     let mut new = None;
     if !args.dry_run {
         let (id, contents) = chosen.restore(session, dir, args.node_id).await?;
-        directory::announce(session, ("point", chosen.plan.point.time_ms), &contents);
+        directory::announce(session, ("point", chosen.plan.point.clock_ms()), &contents);
         new = Some(id);
     } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
         session.stderr.warning(&failure.message());
@@ -129,24 +126,15 @@ async fn copy_collection(
         .done(&document, &format!("restored collection {target}, {records} records, {point}"))
 }
 
-async fn choose(session: &Session, source: &Source, at_ms: Option<i64>) -> Result<Chosen> {
+async fn choose(session: &Session, source: &Source, wanted: Wanted) -> Result<Chosen> {
     let folder = source.folder().await?;
     let newest: Page = folder.newest_page().await.map_err(failure)?;
-    let point = folder.point_at(&newest, at_ms.unwrap_or(i64::MAX)).await.map_err(failure)?;
-    let plan = match folder.plan(point).await {
+    let found = choice::point(session, &folder, &newest, wanted).await?;
+    let plan = match folder.plan(found.point).await {
         Ok(plan) => plan,
-        Err(error) => return Err(explained(&folder, point.page, error).await),
+        Err(error) => return Err(explained(&folder, found.point.page, error).await),
     };
-    let next_ms =
-        folder.point_after(&newest, point).await.map_err(failure)?.map(|next| next.time_ms);
-    if plan.clock_offset_ms.unsigned_abs() >= CLOCK_OFFSET_MS_MAX {
-        let (offset, side) =
-            (plan.clock_offset_ms, if plan.clock_offset_ms > 0 { "behind" } else { "ahead of" });
-        session.stderr.warning(&format!(
-            "the times of the archive were {} {side} the node's clock, which had been set",
-            readable_duration(offset.unsigned_abs())
-        ));
-    }
+    let next_ms = found.next.map(|next| next.clock_ms());
     if let Ok(Some(how)) = folder.conflict().await {
         session.stderr.warning(&format!("two copies of this cluster have used the archive: {how}"));
     }
@@ -223,7 +211,7 @@ impl Chosen {
 
     /// Returns the beginning of the result, as a document and as text.
     fn describe(&self, session: &Session, schema: &str) -> (Object, String) {
-        let time = time_text(session, self.plan.point.time_ms);
+        let time = time_text(session, self.plan.point.clock_ms());
         let next = self.next_ms.map(|ms| time_text(session, ms));
         let text = match &next {
             Some(next) => format!("as of {time}; the next point is at {next}"),

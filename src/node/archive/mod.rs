@@ -11,6 +11,7 @@
 
 mod backlog;
 mod bases;
+mod clock;
 mod compare;
 mod identity;
 mod record;
@@ -28,6 +29,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use prkdb_storage::sequencer::LogClock;
 use prkdb_types::ErrorCode;
 use tokio::sync::{Semaphore, watch};
 
@@ -60,6 +62,8 @@ pub(crate) struct State {
     folder_id: Mutex<String>,
     /// By shard: the entry from which the backlog counts.
     backlog_from: Mutex<BTreeMap<u32, u64>>,
+    /// The time of pages while retention is paused.
+    unpaused: Mutex<LogClock>,
     log_room: Arc<Semaphore>,
     base_room: Arc<Semaphore>,
 }
@@ -72,6 +76,7 @@ impl Default for State {
             led: Mutex::default(),
             folder_id: Mutex::default(),
             backlog_from: Mutex::default(),
+            unpaused: Mutex::default(),
             log_room: Arc::new(Semaphore::new(LOGS_IN_MEMORY)),
             base_room: Arc::new(Semaphore::new(BASE_PARTS_IN_MEMORY)),
         }

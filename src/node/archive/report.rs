@@ -34,7 +34,7 @@ pub(crate) fn hold_time(node: &Node) -> Option<Duration> {
 /// Returns the time of the oldest point, since 1970.
 pub(crate) fn oldest_point(node: &Node) -> Option<Duration> {
     let (oldest, _) = node.archive.view.borrow().span?;
-    Some(Duration::from_millis(oldest.time_ms.try_into().ok()?))
+    Some(Duration::from_millis(oldest.clock_ms().try_into().ok()?))
 }
 
 pub(crate) fn traffic(node: &Node) -> Option<Traffic> {
@@ -46,7 +46,7 @@ pub fn status(node: &Node) -> Option<v1::ArchiveStatus> {
     let lag_ms = super::millis(lag(node)?).unsigned_abs();
     let (stored, own) = (Settings::stored(node), Settings::own(node));
     let span = node.archive.view.borrow().span;
-    let (from_ms, to_ms) = span.map(|(oldest, newest)| (oldest.time_ms, newest.time_ms)).unzip();
+    let (from_ms, to_ms) = span.map(|(oldest, newest)| (oldest.clock_ms(), newest.clock_ms())).unzip();
     Some(v1::ArchiveStatus { url: stored.url().or(own.url())?.to_owned(), from_ms, to_ms, lag_ms })
 }
 

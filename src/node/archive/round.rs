@@ -8,6 +8,8 @@ use prkdb_storage::bug::bug;
 use tokio::time::Instant;
 
 use super::{
+    clock::stamp,
+    millis,
     steps::{Ask, Asked, End, Leads, Step, Target, Upload, Uploaded, call_leader},
     unavailable,
     writer::Journal,
@@ -21,6 +23,8 @@ use crate::{
 /// A hold ends by itself after this many times the slowest answer of the round, but not before its shortest time.
 const HOLD_PER_ANSWER: u32 = 4;
 const HOLD_TIME_MIN: Duration = Duration::from_millis(20);
+/// A write that waits this much longer than the interval for its restore point begins a gap.
+const GAP_DELAY: Duration = Duration::from_secs(1);
 
 /// What a round begins with.
 pub(super) struct Round<'a> {
@@ -29,6 +33,8 @@ pub(super) struct Round<'a> {
     pub(super) bases_from_page: u64,
     /// Rounds without a point since the last one. Each doubles the shortest time of a hold.
     pub(super) misses: u32,
+    /// Every write before this time is in the newest point; `None` before the first point of a term.
+    pub(super) covered_at: Option<Instant>,
 }
 
 pub(super) enum Outcome {
@@ -63,13 +69,6 @@ fn row_of(page: &mut Page, shard: u32) -> &mut Row {
     page.shards.get_mut(shard as usize).and_then(Option::as_mut).expect("an asked shard has a row")
 }
 
-/// Sets the time of a page to that of the logs. Clocks may be set, and that time does not jump.
-pub(super) fn stamp(node: &Node, page: &mut Page) -> Result<(), Failure> {
-    let time = node.shard(0)?.log_time.now();
-    (page.time_ms, page.clock_offset_ms) = (page.time_ms.max(time.ms), time.clock_offset_ms);
-    Ok(())
-}
-
 impl Round<'_> {
     /// # Errors
     /// The page may or may not be added.
@@ -80,7 +79,7 @@ impl Round<'_> {
         for (row, has_begun) in page.shards.iter_mut().zip(&shards) {
             *row = has_begun.then(|| row.take().unwrap_or_else(|| Row::new(page.number)));
         }
-        stamp(node, &mut page)?;
+        stamp(node, &mut page);
         let (url, folder_id) = (journal.folder.url().to_owned(), journal.id.clone());
         let target = Target { url, folder_id, page: page.number };
         let (mut answers, mut causes) = (BTreeMap::new(), Vec::new());
@@ -119,7 +118,8 @@ impl Round<'_> {
         node.archive.view.send_modify(|view| view.is_behind = true);
         let held = Instant::now();
         let cuts = if causes.is_empty() { self.hold(&answers, ask_time).await } else { None };
-        stamp(node, &mut page)?;
+        stamp(node, &mut page);
+        let stamped = Instant::now();
         let ends = self.upload((&mut page, &target), answers, cuts.as_ref()).await;
         let is_whole = |(_, end): &(u32, End)| {
             *end == End::Cut || bug!(PointWithoutHold) && *end == End::Applied
@@ -132,7 +132,9 @@ impl Round<'_> {
             return Err(crate::fence::recovering());
         }
         if is_point {
-            page.make_point();
+            let covered_ms =
+                self.covered_at.map(|at| page.time_ms - millis(stamped.duration_since(at)));
+            page.make_point(covered_ms, millis(node.config().archive.interval + GAP_DELAY));
         }
         if is_point || page.shards != unchanged {
             journal.add(page).await?;
@@ -212,11 +214,14 @@ impl Round<'_> {
             });
         }
         let add = |(shard, base, uploaded): (u32, Option<_>, Result<Uploaded, Failure>)| {
-            let Uploaded { logs, mark, end } = match uploaded {
+            let Uploaded { logs, mark, end, first_write_ms } = match uploaded {
                 Ok(uploaded) => uploaded,
                 Err(failure) => return (shard, End::Failed(failure.to_string())),
             };
             let row = row_of(page, shard);
+            if !logs.is_empty() {
+                row.first_write_ms = row.first_write_ms.or(first_write_ms);
+            }
             row.extend(logs, mark);
             base.into_iter().for_each(|base| row.adopt(base));
             (shard, end)

@@ -99,6 +99,9 @@ pub(super) struct Uploaded {
     pub(super) logs: Vec<LogObject>,
     pub(super) mark: Mark,
     pub(super) end: End,
+    /// The log's time of the first write that was read. Nodes of version 0.1.5 do not report it.
+    #[serde(default)]
+    pub(super) first_write_ms: Option<i64>,
 }
 
 /// Where an upload has ended.

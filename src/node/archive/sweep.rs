@@ -15,9 +15,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{
+    clock::stamp,
     compare::confirm,
     millis,
-    round::stamp,
     unavailable,
     writer::{Journal, note_damage},
 };
@@ -38,7 +38,7 @@ pub(super) struct Sweeper {
     deleted_before: Arc<AtomicU64>,
 }
 
-/// Returns the time at which the window begins.
+/// Returns the time at which the window begins. It stands still while retention is paused.
 fn cutoff_ms(node: &Node, window: Duration) -> i64 {
     let now_ms = node.shards().get(0).map_or(0, |metadata| metadata.log_time.now().ms);
     now_ms.saturating_sub(millis(window))
@@ -83,8 +83,7 @@ impl Sweeper {
         if node.archive.view.borrow().conflict.is_some() {
             return Ok(());
         }
-        let (folder, (oldest, _)) = (journal.folder.clone(), journal.folder.span(&journal.newest)?);
-        let cutoff_ms = cutoff_ms(node, window).max(oldest.time_ms);
+        let (folder, cutoff_ms) = (journal.folder.clone(), cutoff_ms(node, window));
         let (point, damage) = folder.search_point(&journal.newest, cutoff_ms).await?;
         damage.iter().for_each(|damage| note_damage(node, damage));
         self.checked_page = journal.newest.number;
@@ -130,7 +129,7 @@ async fn move_oldest(
     if journal.newest.oldest != kept.newest {
         let ends_at_point = journal.newest.ends_at_point;
         let mut page = Page { oldest: kept.newest, ends_at_point, ..journal.newest.next() };
-        stamp(node, &mut page)?;
+        stamp(node, &mut page);
         journal.add(page).await?;
     }
     // A writer that was frozen can add a page whose number a sweep has freed. No reader finds that page.

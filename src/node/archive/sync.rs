@@ -120,7 +120,7 @@ pub async fn sync(
         state.view.send_modify(|view| view.damage = None);
     }
     Ok(v1::SyncArchiveReply {
-        time_ms: Some(newest.time_ms),
+        time_ms: Some(newest.clock_ms()),
         cause: String::new(),
         bases_from_page,
         ..Default::default()

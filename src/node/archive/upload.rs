@@ -34,6 +34,8 @@ struct Stretch {
     after: Mark,
     last: u64,
     cut: Option<Cut>,
+    /// The time of the first write that was packed.
+    first_write_ms: Option<i64>,
 }
 
 impl Stretch {
@@ -64,6 +66,9 @@ impl Stretch {
                     self.last = self.after.index;
                     break;
                 }
+                if let (Payload::Normal(write), false) = (&entry.payload, entry.is_void) {
+                    self.first_write_ms.get_or_insert(write.append_time_ms);
+                }
                 entries::encode(&entry, &mut content);
                 let (term, index) = (entry.id.term, entry.id.index);
                 let witness = entries::checksum(&entry).map(|checksum| (index, checksum));
@@ -84,7 +89,7 @@ pub(super) async fn run(node: &Arc<Node>, upload: Upload) -> Result<Uploaded, Fa
         // No other leader has taken a write while all shards were held.
         confirm(&handle, term).await?;
     }
-    let stretch = Stretch { after, last: applied(&handle.shard).index, cut };
+    let stretch = Stretch { after, last: applied(&handle.shard).index, cut, first_write_ms: None };
     if handle.term() != term
         || cut.is_some_and(|it| it.sequencer != handle.group.hold.last().sequencer)
     {
@@ -92,7 +97,7 @@ pub(super) async fn run(node: &Arc<Node>, upload: Upload) -> Result<Uploaded, Fa
     }
     let folder = target.folder(node).await?;
     let end = if cut.is_some() { End::Cut } else { End::Applied };
-    let mut done = Uploaded { logs: Vec::new(), mark: after, end };
+    let mut done = Uploaded { logs: Vec::new(), mark: after, end, first_write_ms: None };
     let sent = send(node, (&handle, &folder, target.page), stretch, &mut done).await;
     Led::with(node, (shard, term), &target.folder_id, |led| {
         led.verified = Some(done.mark);
@@ -155,6 +160,7 @@ async fn send(
             }
         };
         bytes += content.len() as u64;
+        done.first_write_ms = stretch.first_write_ms;
         let (folder, place, last) = (folder.clone(), (handle.number, page), stretch.after.index);
         let put = tokio::spawn(async move {
             let _permit = permit;

@@ -10,9 +10,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::{
+    clock::{now_ms, stamp},
     conflict, identity, millis,
     record::{Behind, FolderId, Record},
-    round::{Outcome, Round, stamp},
+    round::{Outcome, Round},
     settings::{self, Settings},
     sweep::Sweeper,
     unavailable,
@@ -84,7 +85,7 @@ impl Journal {
     async fn begin_again(&mut self, node: &Node) -> Result<(), Failure> {
         let mut page = Page { recovery: node.fencing().number(), ..self.newest.next() };
         page.shards.iter_mut().flatten().for_each(|row| *row = Row::new(page.number));
-        stamp(node, &mut page)?;
+        stamp(node, &mut page);
         self.add(page).await
     }
 }
@@ -99,6 +100,8 @@ struct Writer {
     /// Set if the archive has entries that this cluster never had.
     differs: Option<String>,
     misses: u32,
+    /// Every write before this time is in a point; `None` before the first point of the term.
+    covered_at: Option<Instant>,
     sweeper: Sweeper,
 }
 
@@ -168,10 +171,6 @@ async fn store_lag(node: &Node) {
     }
 }
 
-fn now_ms(node: &Node) -> i64 {
-    node.shards().get(0).map_or(0, |metadata| metadata.log_time.now().ms)
-}
-
 /// Runs a step of the writer, unless its term ends first.
 async fn in_term<T>(
     node: &Node,
@@ -203,6 +202,7 @@ impl Writer {
             tested: None,
             differs: None,
             misses: 0,
+            covered_at: None,
             sweeper: Sweeper::new(),
         }
     }
@@ -271,8 +271,8 @@ impl Writer {
         };
         let journal = self.journal.insert(journal);
         let bases_from_page = node.archive.requests.bases_from(journal.newest.number + 1);
-        let outcome =
-            Round { node, window, bases_from_page, misses: self.misses }.run(journal).await?;
+        let (misses, covered_at) = (self.misses, self.covered_at);
+        let outcome = Round { node, window, bases_from_page, misses, covered_at }.run(journal).await?;
         match &outcome {
             Outcome::Differs(_) if node.fencing().number() != recovery => {
                 return Err(crate::fence::recovering());
@@ -372,6 +372,7 @@ impl Writer {
         (covered_at, is_new): (Instant, bool),
         request: u64,
     ) -> Duration {
+        self.covered_at = Some(covered_at);
         if std::mem::take(&mut self.misses) >= 8 {
             info!("the archive gets points again");
         }
