@@ -21,6 +21,10 @@ const ATTEMPTS_MAX: u32 = 3;
 /// The names and lengths of the files, in order.
 type Files = Vec<(String, u64)>;
 
+fn object_names(base: &str, parts: u32) -> Vec<String> {
+    (0..parts).map(|number| names::part(base, number)).chain([names::files(base)]).collect()
+}
+
 /// Cuts the files of a copy into parts, and verifies them.
 struct Cutter {
     copy: ShardCopy,
@@ -61,6 +65,9 @@ impl Cutter {
 
 impl Folder {
     /// Uploads a copy of a shard, which was begun at a page and a time. Each part in memory has a permit of `room`.
+    ///
+    /// # Errors
+    /// The objects of a failed upload are deleted. If that fails too, a sweep deletes them after the next base.
     pub async fn put_base(
         &self,
         shard: u32,
@@ -70,35 +77,55 @@ impl Folder {
     ) -> Result<Base> {
         let (index, generation) = (copy.version.applied.index, copy.version.generation);
         let name = names::of_shard(names::BASE, shard, index, page)?;
+        let bytes = copy.parts.iter().map(|file| file.len).sum();
+        let mut parts = 0;
+        if let Err(error) = self.put_parts(&name, copy, room, &mut parts).await {
+            let _left_to_a_sweep = self.delete(&object_names(&name, parts)).await;
+            return Err(error);
+        }
+        Ok(Base { name, index, page, time_ms, generation, parts, bytes })
+    }
+
+    /// Uploads the objects of a base. `parts` counts the parts whose upload has begun.
+    async fn put_parts(
+        &self,
+        name: &str,
+        copy: ShardCopy,
+        room: Arc<Semaphore>,
+        parts: &mut u32,
+    ) -> Result<()> {
         let files: Files = copy.parts.iter().map(|file| (file.name.clone(), file.len)).collect();
         let mut cutter = Cutter { copy, scan: CopyScan::default(), file: 0, position: 0 };
-        let (mut parts, mut puts) = (0, std::collections::VecDeque::new());
-        loop {
+        let (mut puts, mut result) = (std::collections::VecDeque::new(), Ok(()));
+        while result.is_ok() {
             let permit = Arc::clone(&room).acquire_owned().await;
             let content;
             (content, cutter) = blocking(move || (cutter.next(), cutter)).await?;
-            let content = content?;
-            if content.is_empty() {
-                break;
-            }
-            let (folder, part) = (self.clone(), names::part(&name, parts));
+            let content = match content {
+                Ok(content) if !content.is_empty() => content,
+                end => {
+                    result = end.map(drop);
+                    break;
+                }
+            };
+            let (folder, part) = (self.clone(), names::part(name, *parts));
             puts.push_back(AbortOnDropHandle::new(tokio::spawn(async move {
                 let _permit = permit;
                 folder.put_patiently(&part, content).await
             })));
-            parts += 1;
+            *parts += 1;
             if puts.len() >= PUTS_AT_ONCE
                 && let Some(put) = puts.pop_front()
             {
-                put.await??;
+                result = put.await?;
             }
         }
+        // Also after a failure, so that no part arrives after its deletion.
         for put in puts {
-            put.await??;
+            result = result.and(put.await?);
         }
-        self.put_patiently(&names::files(&name), json(&files)).await?;
-        let bytes = files.iter().map(|(_, len)| len).sum();
-        Ok(Base { name, index, page, time_ms, generation, parts, bytes })
+        result?;
+        self.put_patiently(&names::files(name), json(&files)).await
     }
 
     async fn put_patiently(&self, name: &str, content: Vec<u8>) -> Result<()> {
@@ -113,8 +140,7 @@ impl Folder {
     /// Checks that the store lists every object of a base.
     pub async fn check_base(&self, base: &Base) -> Result<()> {
         let listed = self.list(&base.name, usize::MAX).await?;
-        let parts = (0..base.parts).map(|number| names::part(&base.name, number));
-        let mut all = parts.chain([names::files(&base.name)]);
+        let mut all = object_names(&base.name, base.parts).into_iter();
         match all.find(|name| listed.binary_search(name).is_err()) {
             Some(name) => Err(Error::damaged(&self.path(&name), "is missing")),
             None => Ok(()),

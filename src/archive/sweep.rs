@@ -19,7 +19,7 @@ fn is_needed(oldest: &Page, name: &str) -> bool {
 
 impl Folder {
     /// Deletes the objects before a point, which the newest page must name as the oldest. Returns their number.
-    pub async fn sweep_before(&self, oldest: &Page) -> Result<usize> {
+    pub async fn sweep_before(&self, oldest: &Page, _newest: &Page) -> Result<usize> {
         assert!(oldest.is_point(), "a sweep ends at a point");
         let mut count = 0;
         for kind in [names::BASE, names::LOG, names::JOURNAL] {

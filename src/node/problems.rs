@@ -81,6 +81,7 @@ pub const PROBLEMS: &[Problem] = &[
     degraded("archive_behind", "The [archive](../guide/archive.md#when-the-archive-is-behind) gets no new points: mend the cause that `prkdb status` names."),
     degraded("archive_conflict", "Nodes differ in `serve --archive`, or [a copy of the cluster](../guide/archive.md#conflicts) uses the archive."),
     degraded("archive_damaged", "The archive's [folder](../guide/archive.md#the-archive-is-missing) or [one of its objects](../guide/archive.md#damage) is missing or damaged: follow the hint of `prkdb status`."),
+    degraded("archive_failing", "A [base backup or the deletion of old objects](../guide/archive.md#background-work-fails) keeps failing: fix the cause that `prkdb status` reports."),
     degraded("drained", "Run `prkdb drain NODE --undo` after the maintenance."),
     degraded("index_memory", "Keys take 80 % of their memory: delete keys, or raise `serve --index-memory`."),
     degraded("memory", "Keys, producers and streams take 80 % of their memory: delete keys, move shards away, or raise `serve --memory`."),

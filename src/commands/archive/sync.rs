@@ -58,7 +58,10 @@ async fn wait_for_point(session: &mut Session, request: wire::SyncArchiveRequest
         if deadline.is_some_and(|deadline| Instant::now() + CALL_TIME_MIN >= deadline) {
             let timeout = humantime::format_duration(session.timeout.unwrap_or_default());
             let message = format!("the archive has no new point after {timeout}: {}", reply.cause);
-            let hint = "the cluster keeps trying; wait longer with --timeout";
+            let hint = match reply.hint.as_str() {
+                "" => "the cluster keeps trying; wait longer with --timeout",
+                hint => hint,
+            };
             return Err(Failure::of(ErrorCode::ArchiveUnavailable, message).hint(hint).into());
         }
         request.bases_from_page = reply.bases_from_page.max(request.bases_from_page);

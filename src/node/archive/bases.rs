@@ -1,9 +1,6 @@
 //! A shard's leader takes a base when one is due, beside the rounds, and offers it until a page names it.
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock};
 
 use prkdb_archive::{Base, Folder, blocking};
 use prkdb_storage::log::entry::LogId;
@@ -14,6 +11,7 @@ use tracing::{info, warn};
 
 use super::{
     compare::{applied, purged},
+    failing::Failing,
     millis,
     steps::Ask,
 };
@@ -21,9 +19,9 @@ use crate::{Node, outcome::Failure, proposer::no_leader, shards::ShardHandle};
 
 /// A base is due when the log since the last one is this many times its size.
 const LOG_PER_BASE: u64 = 4;
-/// The pause after a base that has failed. After damage it is longer, since the next one reads as far again.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const PAUSES_PER_DAMAGED_BASE: u32 = 10;
+/// The pause after a failed base grows up to this many times its duration, because the next attempt reads and uploads as much
+/// again. After damage it is that long at once.
+const PAUSE_PER_ATTEMPT_MAX: u32 = 10;
 
 /// A base that is being taken, or that has ended. Dropping it releases its files.
 #[derive(Debug)]
@@ -32,9 +30,9 @@ pub(super) struct Job {
     from: LogId,
     page: u64,
     /// The base; or why there is none, and when to try again.
-    result: Arc<OnceLock<Result<Base, (String, Instant)>>>,
+    result: Arc<OnceLock<Result<Base, (Failing, Instant)>>>,
     /// Why the attempt before this one has failed.
-    earlier_failure: Option<String>,
+    earlier_failure: Option<Failing>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -43,7 +41,7 @@ pub(super) struct Offer {
     /// The beginning of the job, if there is one.
     pub(super) from: Option<LogId>,
     pub(super) base: Option<Base>,
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<Failing>,
 }
 
 /// Ends a job that is of no use, and begins one that is due. `continues` says whether the archived log goes on.
@@ -58,10 +56,11 @@ pub(super) fn tend(
         let result = Arc::<OnceLock<_>>::default();
         let (from, page) = (applied(&handle.shard), ask.target.page);
         let room = Arc::clone(&node.archive.base_room);
-        let work = run(Arc::clone(handle), folder.clone(), (page, ask.time_ms), room);
+        let earlier_failure = ended.and_then(|job| job.failure());
+        let begun = (page, ask.time_ms);
+        let work = run(Arc::clone(handle), folder.clone(), begun, room, earlier_failure.clone());
         let slot = Arc::clone(&result);
         let task = tokio::spawn(async move { drop(slot.set(work.await)) });
-        let earlier_failure = ended.and_then(|job| job.failure());
         *job =
             Some(Job { from, page, result, earlier_failure, _task: AbortOnDropHandle::new(task) });
     }
@@ -91,7 +90,7 @@ impl Job {
         !is_over && fits && (ask.bases_from_page..=ask.target.page).contains(&self.page)
     }
 
-    fn failure(&self) -> Option<String> {
+    fn failure(&self) -> Option<Failing> {
         match self.result.get() {
             Some(result) => result.as_ref().err().map(|(failure, _)| failure.clone()),
             None => self.earlier_failure.clone(),
@@ -115,7 +114,8 @@ async fn run(
     folder: Folder,
     begun: (u64, i64),
     room: Arc<Semaphore>,
-) -> Result<Base, (String, Instant)> {
+    earlier_failure: Option<Failing>,
+) -> Result<Base, (Failing, Instant)> {
     let (shard, began, term) = (handle.number, Instant::now(), handle.term());
     let mut leading = handle.leading();
     let taken = tokio::select! {
@@ -129,9 +129,13 @@ async fn run(
         }
         Err(failure) => {
             warn!(shard, %failure, "cannot archive a base; will retry");
-            let pauses =
-                if failure.code == ErrorCode::Corrupt { PAUSES_PER_DAMAGED_BASE } else { 0 };
-            Err((failure.to_string(), Instant::now() + RETRY_PAUSE + began.elapsed() * pauses))
+            let failing = Failing::after(earlier_failure.as_ref(), &failure);
+            let factor = match failure.code {
+                ErrorCode::Corrupt => PAUSE_PER_ATTEMPT_MAX,
+                _ => (failing.attempts - 1).min(PAUSE_PER_ATTEMPT_MAX),
+            };
+            let retry_at = Instant::now() + failing.pause() + began.elapsed() * factor;
+            Err((failing, retry_at))
         }
     }
 }

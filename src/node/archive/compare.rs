@@ -114,7 +114,8 @@ pub(super) async fn ask(node: &Arc<Node>, ask: Ask) -> Result<Asked, Failure> {
         applied,
         restart,
         base: offer.base,
-        base_failure: offer.failure,
+        base_failure: offer.failure.as_ref().map(|failing| failing.cause.clone()),
+        base_failing: offer.failure,
     }))
 }
 

@@ -13,6 +13,7 @@ mod backlog;
 mod bases;
 mod clock;
 mod compare;
+mod failing;
 mod identity;
 mod record;
 mod report;
@@ -35,7 +36,7 @@ use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::{
     backlog::keep_backlog,
-    report::{hold_time, lag, oldest_point, reasons, traffic},
+    report::{failed_attempts, hold_time, lag, oldest_point, reasons, traffic},
     steps::answer,
     sync::{prepare_last_point, take_last_point},
     writer::keep,

@@ -7,10 +7,11 @@ use prkdb_proto::v1;
 use prkdb_types::ErrorCode;
 
 use super::{
+    failing::Failing,
     settings::{AGREE_HINT, Settings},
     writer::copy_conflict,
 };
-use crate::{Node, core::Phase};
+use crate::{Node, core::Phase, outcome::Failure};
 
 /// The archive is behind when its lag exceeds both so many intervals and this time.
 const BEHIND_INTERVALS: u32 = 6;
@@ -35,6 +36,15 @@ pub(crate) fn hold_time(node: &Node) -> Option<Duration> {
 pub(crate) fn oldest_point(node: &Node) -> Option<Duration> {
     let (oldest, _) = node.archive.view.borrow().span?;
     Some(Duration::from_millis(oldest.clock_ms().try_into().ok()?))
+}
+
+/// Returns how many times in a row each kind of work has failed; nothing unless this node is the writer.
+pub(crate) fn failed_attempts(node: &Node) -> Vec<([&'static str; 1], u64)> {
+    let view = node.archive.view.borrow();
+    let base = view.failing_bases.values().map(|failing| failing.attempts).max().unwrap_or(0);
+    let sweep = view.failing_sweep.as_ref().map_or(0, |failing| failing.attempts);
+    let all = [("point", view.misses), ("base", base), ("sweep", sweep)].into_iter();
+    all.filter(|_| view.covered_at.is_some()).map(|(work, count)| ([work], count.into())).collect()
 }
 
 pub(crate) fn traffic(node: &Node) -> Option<Traffic> {
@@ -69,10 +79,21 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
     }
     let lag_max = (node.config().archive.interval * BEHIND_INTERVALS).max(BEHIND_TIME_MIN);
     if let Some(lag) = lag(node).filter(|lag| *lag > lag_max) {
-        let cause = view.cause.map_or("the store is slow".to_owned(), |cause| cause.to_string());
+        let cause = view.cause.as_ref().map_or("the store is slow".to_owned(), Failure::to_string);
         let message =
             format!("the archive may lack the writes of the last {} s: {cause}", lag.as_secs());
-        report("archive_behind", message, "mend that cause; the archive then catches up by itself");
+        let hint = view.cause.as_ref().map_or("", |cause| &cause.hint);
+        report("archive_behind", message, &or_fix(hint, "the archive then catches up"));
+    }
+    for (shard, failing) in view.failing_bases.iter().filter(|(_, it)| it.is_reported()) {
+        let Failing { cause, hint, attempts } = failing;
+        let message = format!("the base backup of shard {shard} has failed {attempts} times: {cause}");
+        report("archive_failing", message, &or_fix(hint, "the node retries"));
+    }
+    if let Some(Failing { cause, hint, attempts }) = view.failing_sweep.filter(Failing::is_reported) {
+        let message =
+            format!("deleting old objects of the archive has failed {attempts} times: {cause}");
+        report("archive_failing", message, &or_fix(&hint, "the node retries"));
     }
     if let Some(lost) = view.lost {
         report("archive_damaged", lost.to_string(), &lost.hint);
@@ -82,4 +103,9 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
         report("archive_damaged", message, hint);
     }
     reasons
+}
+
+/// Returns the hint of a cause, or a general one, and what happens afterwards.
+fn or_fix(hint: &str, afterwards: &str) -> String {
+    format!("{}; {afterwards} automatically", if hint.is_empty() { "fix that cause" } else { hint })
 }

@@ -95,6 +95,7 @@ impl Round<'_> {
             }
         }
         let ask_time = began.elapsed();
+        self.note_failing_bases(&page, &answers);
         let mut has_news = false;
         for (shard, Answered { leads, .. }) in &answers {
             let row = row_of(&mut page, *shard);
@@ -104,7 +105,9 @@ impl Round<'_> {
             has_news |= leads.base.is_some() || row.mark.is_some_and(|it| it.index < leads.applied);
             if row.base.is_none() && leads.base.is_none() {
                 let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
-                causes.push(unavailable(format!("shard {shard} has no base: {why}")));
+                let hint = leads.base_failing.as_ref().map(|failing| failing.hint.clone());
+                let cause = unavailable(format!("shard {shard} has no base: {why}"));
+                causes.push(cause.with_hint(hint.unwrap_or_default()));
             }
         }
         let unchanged = journal.newest.next().shards;
@@ -120,7 +123,7 @@ impl Round<'_> {
         let cuts = if causes.is_empty() { self.hold(&answers, ask_time).await } else { None };
         stamp(node, &mut page);
         let stamped = Instant::now();
-        let ends = self.upload((&mut page, &target), answers, cuts.as_ref()).await;
+        let ends = self.upload((&mut page, &target), answers, cuts.as_ref(), &mut causes).await;
         let is_whole = |(_, end): &(u32, End)| {
             *end == End::Cut || bug!(PointWithoutHold) && *end == End::Applied
         };
@@ -144,6 +147,17 @@ impl Round<'_> {
         } else {
             missed(causes, &ends)
         })
+    }
+
+    /// Updates the shards whose bases fail. A shard that has not answered keeps its state.
+    fn note_failing_bases(&self, page: &Page, answers: &BTreeMap<u32, Answered>) {
+        self.node.archive.view.send_modify(|view| {
+            view.failing_bases.retain(|shard, _| {
+                !answers.contains_key(shard) && page.rows().any(|(asked, _)| asked == *shard)
+            });
+            let failing = |(shard, it): (&u32, &Answered)| Some((*shard, it.leads.base_failing.clone()?));
+            view.failing_bases.extend(answers.iter().filter_map(failing));
+        });
     }
 
     async fn ask(
@@ -191,12 +205,13 @@ impl Round<'_> {
         cuts.ok()?.into_iter().collect()
     }
 
-    /// Lets the leaders upload, and adds their objects and bases to the page.
+    /// Lets the leaders upload, and adds their objects and bases to the page, and their failures to `causes`.
     async fn upload(
         &self,
         (page, target): (&mut Page, &Target),
         answers: BTreeMap<u32, Answered>,
         cuts: Option<&BTreeMap<u32, Cut>>,
+        causes: &mut Vec<Failure>,
     ) -> Vec<(u32, End)> {
         let mut uploads = Vec::new();
         for (shard, Answered { leader, leads }) in answers {
@@ -214,10 +229,17 @@ impl Round<'_> {
             });
         }
         let add = |(shard, base, uploaded): (u32, Option<_>, Result<Uploaded, Failure>)| {
-            let Uploaded { logs, mark, end, first_write_ms } = match uploaded {
+            let Uploaded { logs, mark, end, first_write_ms, hint } = match uploaded {
                 Ok(uploaded) => uploaded,
-                Err(failure) => return (shard, End::Failed(failure.to_string())),
+                Err(failure) => {
+                    let end = End::Failed(failure.to_string());
+                    causes.push(of_shard(shard, unavailable(failure.to_string()).with_hint(failure.hint)));
+                    return (shard, end);
+                }
             };
+            if let End::Failed(why) = &end {
+                causes.push(of_shard(shard, unavailable(why.clone()).with_hint(hint)));
+            }
             let row = row_of(page, shard);
             if !logs.is_empty() {
                 row.first_write_ms = row.first_write_ms.or(first_write_ms);
@@ -234,14 +256,10 @@ fn missed(causes: Vec<Failure>, ends: &[(u32, End)]) -> Outcome {
     if ends.iter().any(|(_, end)| *end == End::Limit) {
         return Outcome::More;
     }
-    let failed = ends.iter().find_map(|(shard, end)| match end {
-        End::Failed(why) => Some(unavailable(format!("shard {shard}: {why}"))),
-        _ => None,
-    });
     let late = || {
         unavailable(
             "the leaders of the shards did not all hold their writes at one time".to_owned(),
         )
     };
-    Outcome::Missed(causes.into_iter().next().or(failed).unwrap_or_else(late))
+    Outcome::Missed(causes.into_iter().next().unwrap_or_else(late))
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     compare, conflict,
+    failing::Failing,
     settings::{AGREE_HINT, Settings},
     sync, unavailable, upload,
 };
@@ -82,6 +83,9 @@ pub(super) struct Leads {
     pub(super) base: Option<Base>,
     /// Why its last base has failed.
     pub(super) base_failure: Option<String>,
+    /// The same with a hint and a count. Nodes of version 0.1.5 neither send nor read it.
+    #[serde(default)]
+    pub(super) base_failing: Option<Failing>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -102,6 +106,9 @@ pub(super) struct Uploaded {
     /// The log's time of the first write that was read. Nodes of version 0.1.5 do not report it.
     #[serde(default)]
     pub(super) first_write_ms: Option<i64>,
+    /// What to do about [`End::Failed`]; may be empty.
+    #[serde(default)]
+    pub(super) hint: String,
 }
 
 /// Where an upload has ended.

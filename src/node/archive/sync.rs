@@ -105,7 +105,7 @@ pub async fn sync(
         if bases_from_page == 0 {
             let has_page = |view: &View, number| view.attempted >= number && view.page.is_some();
             let view = wait(node, deadline, &has_page).await?;
-            let Ok(View { page: Some(page), .. }) = view else { return Ok(unserved(&view, 0)) };
+            let Ok(View { page: Some(page), .. }) = view else { return Ok(unserved(node, &view, 0)) };
             bases_from_page = page + 1;
         }
         state.requests.bases_from_page.fetch_max(bases_from_page, Ordering::SeqCst);
@@ -114,7 +114,7 @@ pub async fn sync(
         |view: &View, number| view.served >= number && view.bases_page >= bases_from_page;
     let view = wait(node, deadline, &is_served).await?;
     let Ok(View { span: Some((_, newest)), .. }) = view else {
-        return Ok(unserved(&view, bases_from_page));
+        return Ok(unserved(node, &view, bases_from_page));
     };
     if request.base {
         state.view.send_modify(|view| view.damage = None);
@@ -127,13 +127,21 @@ pub async fn sync(
     })
 }
 
-fn unserved(view: &Result<View, Option<Failure>>, bases_from_page: u64) -> v1::SyncArchiveReply {
-    let cause = match view {
-        Err(Some(cause)) => cause.to_string(),
-        _ if bases_from_page > 0 => "the new bases are not complete".to_owned(),
-        _ => "the store has not answered yet".to_owned(),
+fn unserved(
+    node: &Node,
+    view: &Result<View, Option<Failure>>,
+    bases_from_page: u64,
+) -> v1::SyncArchiveReply {
+    let failing_base = node.archive.view.borrow().failing_bases.clone().pop_first();
+    let (cause, hint) = match (view, failing_base) {
+        (Err(Some(cause)), _) => (cause.to_string(), cause.hint.to_string()),
+        (_, Some((shard, failing))) if bases_from_page > 0 => {
+            (format!("the base backup of shard {shard} has failed: {}", failing.cause), failing.hint)
+        }
+        _ if bases_from_page > 0 => ("the new bases are not complete".to_owned(), String::new()),
+        _ => ("the store has not answered yet".to_owned(), String::new()),
     };
-    v1::SyncArchiveReply { cause, bases_from_page, ..Default::default() }
+    v1::SyncArchiveReply { cause, hint, bases_from_page, ..Default::default() }
 }
 
 /// Asks for a round, and waits until the view is as wanted. At the deadline it returns the cause of the last miss.

@@ -97,7 +97,7 @@ pub(super) async fn run(node: &Arc<Node>, upload: Upload) -> Result<Uploaded, Fa
     }
     let folder = target.folder(node).await?;
     let end = if cut.is_some() { End::Cut } else { End::Applied };
-    let mut done = Uploaded { logs: Vec::new(), mark: after, end, first_write_ms: None };
+    let mut done = Uploaded { logs: Vec::new(), mark: after, end, first_write_ms: None, hint: String::new() };
     let sent = send(node, (&handle, &folder, target.page), stretch, &mut done).await;
     Led::with(node, (shard, term), &target.folder_id, |led| {
         led.verified = Some(done.mark);
@@ -105,7 +105,7 @@ pub(super) async fn run(node: &Arc<Node>, upload: Upload) -> Result<Uploaded, Fa
         led.unreadable = is_unreadable.then_some(done.mark);
     });
     if let Err(failure) = sent {
-        done.end = End::Failed(failure.to_string());
+        (done.end, done.hint) = (End::Failed(failure.to_string()), failure.hint.into_owned());
     }
     Ok(done)
 }

@@ -1,6 +1,6 @@
 //! The task of the writer: it opens the journal in each term of shard 0, and decides when a round is due.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prkdb_archive::{Folder, Mark, Page, Point, Row};
 use prkdb_driver::signal::lock;
@@ -11,7 +11,9 @@ use tracing::{debug, info, warn};
 
 use super::{
     clock::{now_ms, stamp},
-    conflict, identity, millis,
+    conflict,
+    failing::Failing,
+    identity, millis,
     record::{Behind, FolderId, Record},
     round::{Outcome, Round},
     settings::{self, Settings},
@@ -52,6 +54,11 @@ pub(super) struct View {
     pub(super) hold_time: Duration,
     /// Why the last round has no point.
     pub(super) cause: Option<Failure>,
+    /// Rounds without a point since the last one.
+    pub(super) misses: u32,
+    /// By shard.
+    pub(super) failing_bases: BTreeMap<u32, Failing>,
+    pub(super) failing_sweep: Option<Failing>,
     /// Why two clusters were found to use the folder.
     pub(super) conflict: Option<String>,
     /// Set while the store does not have the folder that the cluster has written.
@@ -70,14 +77,19 @@ pub(super) struct Journal {
     pub(super) folder: Folder,
     pub(super) id: String,
     pub(super) newest: Page,
+    /// The next page, if adding it has failed. It is sent again, so that its objects are not uploaded again under new names.
+    unconfirmed: Option<Page>,
 }
 
 impl Journal {
     pub(super) async fn add(&mut self, page: Page) -> Result<(), Failure> {
         assert_eq!(page.number, self.newest.number + 1, "pages have no holes");
         assert!(page.time_ms > self.newest.time_ms, "pages can be searched by time");
-        self.folder.add_page(&page).await?;
-        self.newest = page;
+        if let Err(error) = self.folder.add_page(&page).await {
+            self.unconfirmed.get_or_insert(page);
+            return Err(error.into());
+        }
+        (self.newest, self.unconfirmed) = (page, None);
         Ok(())
     }
 
@@ -95,6 +107,8 @@ struct Writer {
     term: u64,
     /// `None` until the newest page is read, and after a failure, which leaves it unknown.
     journal: Option<Journal>,
+    /// The journal before a failure, for its unconfirmed page.
+    failed: Option<Journal>,
     /// The id of the folder whose store was tested.
     tested: Option<String>,
     /// Set if the archive has entries that this cluster never had.
@@ -199,6 +213,7 @@ impl Writer {
         Self {
             term,
             journal: None,
+            failed: None,
             tested: None,
             differs: None,
             misses: 0,
@@ -237,7 +252,7 @@ impl Writer {
         if outcome.is_err()
             || (has_failed && self.misses % MISSES_PER_CHECK == MISSES_PER_CHECK - 1)
         {
-            self.journal = None;
+            self.failed = self.journal.take().or(self.failed.take());
         }
         outcome
     }
@@ -264,6 +279,8 @@ impl Writer {
         let is_asked = request > node.archive.view.borrow().attempted;
         let known = self.journal.take().filter(|it| !is_asked && it.newest.recovery == recovery);
         let known = known.filter(|it| !self.sweeper.is_due(node, window, &it.newest));
+        // After a sweep has failed to add its page, the store may or may not have that page.
+        let known = known.filter(|it| it.unconfirmed.is_none());
         let is_fresh = known.is_none();
         let journal = match known {
             Some(journal) => journal,
@@ -272,6 +289,9 @@ impl Writer {
         let journal = self.journal.insert(journal);
         let bases_from_page = node.archive.requests.bases_from(journal.newest.number + 1);
         let (misses, covered_at) = (self.misses, self.covered_at);
+        if let Some(page) = journal.unconfirmed.take() {
+            journal.add(page).await?;
+        }
         let outcome = Round { node, window, bases_from_page, misses, covered_at }.run(journal).await?;
         match &outcome {
             Outcome::Differs(_) if node.fencing().number() != recovery => {
@@ -279,7 +299,7 @@ impl Writer {
             }
             Outcome::Differs(how) => self.differs = Some(how.clone()),
             _ if is_fresh && self.sweeper.is_due(node, window, &journal.newest) => {
-                self.sweeper.sweep(node, (self.term, window), journal).await?;
+                self.sweeper.sweep(node, (self.term, window), journal).await;
             }
             _ => {}
         }
@@ -307,7 +327,9 @@ impl Writer {
             }
             page => (page?, false),
         };
-        let mut journal = Journal { folder, id, newest };
+        let failed = self.failed.take().filter(|it| it.id == id && it.newest == newest);
+        let unconfirmed = failed.and_then(|failed| failed.unconfirmed);
+        let mut journal = Journal { folder, id, newest, unconfirmed };
         let recovery = node.fencing().number();
         if journal.newest.recovery > recovery {
             let message = "the archive is of nodes that have recovered without this one".to_owned();
@@ -362,6 +384,7 @@ impl Writer {
         }
         node.archive.view.send_modify(|view| {
             (view.cause, view.is_behind, view.attempted) = (Some(cause), true, request);
+            view.misses = self.misses;
         });
         pause
     }
@@ -390,7 +413,7 @@ impl Writer {
                     .clamp(interval, interval * SPARED_INTERVALS_MAX);
             }
             (view.cause, view.covered_at, view.bases_page) = (None, Some(covered_at), bases_page);
-            (view.attempted, view.served) = (request, request);
+            (view.attempted, view.served, view.misses) = (request, request, 0);
         });
         pause
     }

@@ -63,6 +63,8 @@ const TABLE: &[Metric] = &[
         |it| single(archive::oldest_point(it.node))),
     gauge("prkdb_archive_hold_seconds", &[], "Time that the leader of shard 0 needed to hold all shards for the last point",
         |it| single(archive::hold_time(it.node))),
+    gauge("prkdb_archive_failed_attempts", &["work"], "Consecutive failures to take a restore point, to upload a base backup, or to delete old objects, at the leader of shard 0",
+        |it| labelled(archive::failed_attempts(it.node))),
     counter("prkdb_archive_requests", &["method", "code"], "Requests of this node to the store of the archive",
         |it| labelled(archive::traffic(it.node).into_iter().flat_map(|traffic| traffic.requests))),
     counter("prkdb_archive_bytes", &["direction"], "Bytes of objects that this node has written to the archive, or read",
