@@ -139,7 +139,7 @@ impl Folder {
 
     /// Checks that the store lists every object of a base.
     pub async fn check_base(&self, base: &Base) -> Result<()> {
-        let listed = self.list(&base.name, usize::MAX).await?;
+        let listed = self.list(&base.name, None, usize::MAX).await?;
         let mut all = object_names(&base.name, base.parts).into_iter();
         match all.find(|name| listed.binary_search(name).is_err()) {
             Some(name) => Err(Error::damaged(&self.path(&name), "is missing")),

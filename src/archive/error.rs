@@ -31,6 +31,12 @@ impl Error {
         Self::new(ErrorCode::ArchiveUnavailable, message)
     }
 
+    /// Returns the error of a store that refuses an object because it has no space.
+    pub fn full(message: impl Into<String>) -> Self {
+        Self::new(ErrorCode::DiskFull, message)
+            .with_hint("give the store more space, or restart the nodes with a shorter --archive-window")
+    }
+
     /// Returns the error of an object that is missing or damaged.
     pub(crate) fn damaged(name: &str, problem: impl Display) -> Self {
         Self::new(ErrorCode::Corrupt, format!("object {name} {problem}")).with_hint(

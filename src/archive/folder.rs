@@ -9,6 +9,8 @@ use crate::{Archive, Error, Result, blocking, names, object};
 
 /// Objects in one request to delete.
 const DELETED_AT_ONCE: usize = 1000;
+/// Names in one batch of a long listing.
+pub(crate) const LISTED_AT_ONCE: usize = 4000;
 
 /// The objects of one cluster. No name that passes through it leads elsewhere.
 #[derive(Clone, Debug)]
@@ -102,10 +104,21 @@ impl Folder {
             .map_err(|error| Error::damaged(&self.path(name), format_args!("is damaged: {error}")))
     }
 
-    /// Returns the first names below a subfolder, in order.
-    pub(crate) async fn list(&self, subfolder: &str, count_max: usize) -> Result<Vec<String>> {
-        let (paths, own) =
-            (self.archive.list(self.path(subfolder), count_max).await?, self.path(""));
+    /// Returns the first names below a subfolder that come after the name `after`, in order.
+    pub(crate) async fn list(
+        &self,
+        subfolder: &str,
+        after: Option<&str>,
+        count_max: usize,
+    ) -> Result<Vec<String>> {
+        let (after, own) = (after.map(|name| self.path(name)), self.path(""));
+        let paths = self.archive.list(self.path(subfolder), after.clone(), count_max).await?;
+        // A caller that lists in batches would never end.
+        if paths.first().is_some_and(|first| Some(first) <= after.as_ref()) {
+            let message = format!("the store of {} ignores start-after in a listing", self.url());
+            return Err(Error::new(ErrorCode::Unsupported, message)
+                .with_hint("use a store that supports ListObjectsV2"));
+        }
         Ok(paths.iter().filter_map(|path| path.strip_prefix(&own)).map(str::to_owned).collect())
     }
 

@@ -1,11 +1,11 @@
 //! Reads and continues the journal of a folder. Every search begins at the newest page: an older one may be left over.
 
-use std::{ops::RangeInclusive, pin::Pin};
+use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt as _, stream};
 use prkdb_types::ErrorCode;
 
-use crate::{Error, Folder, Page, Point, Result, folder::json, names};
+use crate::{Error, Folder, Page, Point, Result, folder::{LISTED_AT_ONCE, json}, names};
 
 /// Names that are listed to find the newest page. Files that are being written may come first.
 const FIRST_NAMES: usize = 16;
@@ -17,14 +17,15 @@ const PAGES_AT_ONCE: usize = 32;
 impl Folder {
     /// Returns the number of the newest page; 0 if there is none.
     pub async fn newest_number(&self) -> Result<u64> {
-        for count_max in [FIRST_NAMES, usize::MAX] {
-            let names = self.list(names::JOURNAL, count_max).await?;
+        let (mut after, mut count_max) = (None, FIRST_NAMES);
+        loop {
+            let mut names = self.list(names::JOURNAL, after.as_deref(), count_max).await?;
             let number = names.iter().find_map(|name| names::number_of_page(name));
             if number.is_some() || names.len() < count_max {
                 return Ok(number.unwrap_or(0));
             }
+            (after, count_max) = (names.pop(), LISTED_AT_ONCE);
         }
-        Ok(0)
     }
 
     pub async fn newest_page(&self) -> Result<Page> {
@@ -48,7 +49,9 @@ impl Folder {
 
     /// Returns the newest page before a damaged one that can be read, or else the empty journal.
     pub async fn page_before_damage(&self, damaged: u64) -> Result<Page> {
-        for number in (1..damaged).rev().take(DAMAGED_PAGES_MAX) {
+        // A listing passes any number of missing pages at once.
+        let names = self.list(names::JOURNAL, Some(&names::page(damaged)), DAMAGED_PAGES_MAX).await?;
+        for number in names.iter().filter_map(|name| names::number_of_page(name)) {
             match self.page(number).await {
                 Err(error) if error.is_damage() => {}
                 read => return read,
@@ -68,14 +71,12 @@ impl Folder {
         Err(Error::unavailable(format!("page {} of the journal exists already", page.number)))
     }
 
-    /// Returns pages from the last to the first.
-    pub(crate) fn pages_back(
-        &self,
-        numbers: RangeInclusive<u64>,
-    ) -> Pin<Box<dyn Stream<Item = Result<Page>> + Send + '_>> {
-        Box::pin(
-            stream::iter(numbers.rev()).map(|number| self.page(number)).buffered(PAGES_AT_ONCE),
-        )
+    /// Returns pages in the order of some numbers.
+    pub(crate) fn pages<'a>(
+        &'a self,
+        numbers: impl Iterator<Item = u64> + Send + 'a,
+    ) -> Pin<Box<dyn Stream<Item = Result<Page>> + Send + 'a>> {
+        Box::pin(stream::iter(numbers).map(|number| self.page(number)).buffered(PAGES_AT_ONCE))
     }
 
     /// Returns the newest kept point whose page has a time at or before `time_ms`, or else the oldest point. If damage may hide
@@ -114,28 +115,24 @@ impl Folder {
         is_before: &(dyn Fn(Point) -> bool + Sync),
     ) -> Result<Neighbours> {
         let mut found = Neighbours { before, after, damage: None };
-        // No point lies between `before` and this page.
-        let mut passed = before.page;
+        // No readable point lies between `before` and the page `passed`, and no point at all up to the page `known`.
+        let (mut passed, mut known) = (before.page, before.page);
         while passed + 1 < found.after.page {
             let middle = passed + (found.after.page - passed) / 2;
-            let near = (middle..found.after.page).take(DAMAGED_PAGES_MAX);
-            let near = near.chain((passed + 1..middle).rev().take(DAMAGED_PAGES_MAX));
-            let (mut read, mut damage) = (None, None);
-            for number in near {
-                match self.page(number).await {
-                    Err(error) if error.is_damage() => damage = Some(error),
-                    page => {
-                        read = Some(page?);
-                        break;
-                    }
+            let (page, damage) = match self.page(middle).await {
+                Err(error) if error.is_damage() => (self.page_before_damage(middle).await?, Some(error)),
+                page => (page?, None),
+            };
+            match page.newest.filter(|point| point.page > found.before.page) {
+                Some(point) if !is_before(point) => found.after = point,
+                point => {
+                    found.before = point.unwrap_or(found.before);
+                    (passed, known) = (middle, known.max(page.number));
+                    found.damage = damage.or(found.damage);
                 }
             }
-            let Some(page) = read else { return Ok(Neighbours { damage, ..found }) };
-            match page.newest.filter(|point| point.page > passed) {
-                Some(point) if !is_before(point) => found.after = point,
-                point => (found.before, passed) = (point.unwrap_or(found.before), page.number),
-            }
         }
+        found.damage = found.damage.filter(|_| known + 1 < found.after.page);
         Ok(found)
     }
 }

@@ -34,6 +34,11 @@ pub(crate) fn of_shard(kind: &str, shard: u32, index: u64, page: u64) -> Result<
     Ok(format!("{kind}/{shard}/{index:020}-{page}-{}", random()?))
 }
 
+/// Returns a name that follows those of all log objects of a shard that end with the entry `index` or earlier.
+pub(crate) fn after_log(shard: u32, index: u64) -> String {
+    format!("{LOG}/{shard}/{:020}", index.saturating_add(1))
+}
+
 /// Returns the shard and the page in the name of a log object, or of a part of a base.
 pub(crate) fn shard_and_page(name: &str) -> Option<(usize, u64)> {
     let mut steps = name.split('/').skip(1);

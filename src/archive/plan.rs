@@ -31,16 +31,16 @@ impl Plan {
 
 /// The entries that are still to be found: for each shard, the end of its base and the last missing entry.
 #[derive(Debug, Default)]
-pub(crate) struct Missing(BTreeMap<u32, (u64, u64)>);
+struct Missing(BTreeMap<u32, (u64, u64)>);
 
 impl Missing {
-    /// Adds what a point needs. An older point needs the rest of what a newer one does, and perhaps more.
-    pub(crate) fn add(&mut self, point: &Page) {
+    /// Adds what a point needs.
+    fn add(&mut self, point: &Page) {
         self.0.extend(point.rows().filter_map(|(shard, row)| Some((shard, row.needed_log()?))));
     }
 
     /// Returns the needed objects that a page names, the last one first.
-    pub(crate) fn take(&mut self, page: &Page) -> Vec<(u32, LogObject)> {
+    fn take(&mut self, page: &Page) -> Vec<(u32, LogObject)> {
         let mut found = Vec::new();
         for (shard, row) in page.rows() {
             for object in row.logs.iter().rev() {
@@ -58,7 +58,7 @@ impl Missing {
     }
 
     /// Fails if entries are still missing after the page with this number.
-    pub(crate) fn check(&self, folder: &Folder, number: u64) -> Result<()> {
+    fn check(&self, folder: &Folder, number: u64) -> Result<()> {
         let Some((shard, (_, last))) = self.0.first_key_value() else { return Ok(()) };
         let problem = format!("and the pages after it lack entry {last} of shard {shard}");
         Err(Error::damaged(&folder.path(&names::page(number)), problem))
@@ -78,7 +78,7 @@ impl Folder {
         let mut shards: Vec<_> = page.shards.iter().map(begin).collect();
         let mut missing = Missing::default();
         missing.add(&page);
-        let mut pages = self.pages_back(page.first_needed()..=page.number);
+        let mut pages = self.pages((page.first_needed()..=page.number).rev());
         while !missing.0.is_empty()
             && let Some(earlier) = pages.try_next().await?
         {

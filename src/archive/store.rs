@@ -27,8 +27,13 @@ pub trait Store: Send + Sync + Debug {
 
     fn get(&self, name: String) -> BoxFuture<'_, Result<Option<Bytes>>>;
 
-    /// Returns the first names below a folder, at any depth and in order.
-    fn list(&self, folder: String, count_max: usize) -> BoxFuture<'_, Result<Vec<String>>>;
+    /// Returns the first names below a folder that come after the name `after`, at any depth and in order.
+    fn list(
+        &self,
+        folder: String,
+        after: Option<String>,
+        count_max: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>>>;
 
     /// Returns the folders at the top.
     fn folders(&self) -> BoxFuture<'_, Result<Vec<String>>>;
@@ -80,17 +85,19 @@ impl Archive {
         Folder { archive: self.clone(), cluster }
     }
 
+    /// Returns the folder with a name; `None` if the name is not the ID of a cluster.
+    pub fn folder_named(&self, name: &str) -> Option<Folder> {
+        let id = ClusterId(u128::from_str_radix(name, 16).ok()?.to_be_bytes());
+        (id.to_string() == name).then(|| self.folder(id))
+    }
+
     /// Returns the folders of all clusters.
     ///
     /// # Errors
     /// [`ErrorCode::ArchiveNotFound`] if there is none.
     pub async fn folders(&self) -> Result<Vec<Folder>> {
         let names = self.request("list", self.0.store.folders(), |_| "ok").await?;
-        let ids = names.iter().filter_map(|name| {
-            let id = ClusterId(u128::from_str_radix(name, 16).ok()?.to_be_bytes());
-            (id.to_string() == *name).then_some(id)
-        });
-        let folders: Vec<Folder> = ids.map(|id| self.folder(id)).collect();
+        let folders: Vec<Folder> = names.iter().filter_map(|name| self.folder_named(name)).collect();
         if folders.is_empty() {
             let message = format!("there is no archive at {}", self.url());
             return Err(Error::new(ErrorCode::ArchiveNotFound, message)
@@ -113,8 +120,13 @@ impl Archive {
         Ok(found)
     }
 
-    pub(crate) async fn list(&self, folder: String, count_max: usize) -> Result<Vec<String>> {
-        self.request("list", self.0.store.list(folder, count_max), |_| "ok").await
+    pub(crate) async fn list(
+        &self,
+        folder: String,
+        after: Option<String>,
+        count_max: usize,
+    ) -> Result<Vec<String>> {
+        self.request("list", self.0.store.list(folder, after, count_max), |_| "ok").await
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {

@@ -132,12 +132,12 @@ async fn a_missing_page_never_gives_an_older_point() {
 async fn a_sweep_keeps_what_later_points_need() {
     for seed in 3..7 {
         let (_dir, folder) = folder().await;
-        let (_, points) = history(&folder, seed).await;
+        let (newest, points) = history(&folder, seed).await;
         let first = read(&folder, points[0]).await;
         let mut deleted = 0;
         for at in (0..points.len()).step_by(3).chain([points.len() - 1]) {
             deleted +=
-                folder.sweep_before(&folder.page(points[at].page).await.unwrap()).await.unwrap();
+                folder.sweep_before(&folder.page(points[at].page).await.unwrap(), &newest).await.unwrap();
             for point in &points[at..] {
                 read(&folder, *point).await;
             }
@@ -159,7 +159,7 @@ async fn one_of_many_writers_adds_a_page() {
     let winners: Vec<_> = pages.iter().zip(added).filter(|(_, added)| added.is_ok()).collect();
     assert_eq!(winners.len(), 1);
     assert_eq!(folder.newest_page().await.unwrap(), *winners[0].0);
-    assert_eq!(folder.list(names::JOURNAL, 9).await.unwrap().len(), 1, "no file is left over");
+    assert_eq!(folder.list(names::JOURNAL, None, 9).await.unwrap().len(), 1, "no file is left over");
 }
 
 #[tokio::test]
@@ -222,4 +222,40 @@ async fn search_follows_a_clock_that_was_set_and_reports_it() {
         let found = folder.point_at(&newest, at, 59_500).await.unwrap();
         assert_eq!((found.point.page, !found.doubts.is_empty()), (page, is_doubtful), "at {at}");
     }
+}
+
+/// A search gave up in the middle of more than 32 missing pages, and hid the intact points around them.
+#[tokio::test]
+async fn search_finds_the_points_around_a_large_hole() {
+    let (dir, folder) = folder().await;
+    let times: Vec<_> = (1..=100).map(|page| (page * 10, 0, page * 10)).collect();
+    let newest = timeline(&folder, &times).await;
+    for page in 8..=90 {
+        fs::remove_file(dir.path().join("a").join(folder.path(&names::page(page)))).unwrap();
+    }
+    for page in 1..=100_u64 {
+        let found = folder.point_at(&newest, page.cast_signed() * 10 + 5, 2000).await;
+        match found {
+            Ok(found) => assert_eq!(found.point.page, page),
+            Err(error) => assert!(error.is_damage() && (7..=90).contains(&page), "{page}: {error}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn sweep_deletes_more_objects_than_one_listing_has() {
+    let (dir, folder) = folder().await;
+    let (newest, points) = history(&folder, 3).await;
+    let log = dir.path().join("a").join(folder.path("log/0"));
+    // The second kind is left by a log that a recovery has shortened.
+    for (index, count) in [(0, crate::folder::LISTED_AT_ONCE + 10), (9999, 10)] {
+        for number in 0..count {
+            fs::write(log.join(format!("{index:020}-0-{number:016x}")), "").unwrap();
+        }
+    }
+    let last = points[points.len() - 1];
+    folder.sweep_before(&folder.page(last.page).await.unwrap(), &newest).await.unwrap();
+    let left = folder.list("log/0", None, usize::MAX).await.unwrap();
+    assert!(!left.iter().any(|name| name.contains("-0-")), "{} objects are left", left.len());
+    read(&folder, last).await;
 }

@@ -106,6 +106,7 @@ impl Bucket {
     async fn names(
         &self,
         folder: &str,
+        after: Option<String>,
         delimiter: Option<&'static str>,
         count_max: usize,
     ) -> Result<Vec<String>> {
@@ -114,6 +115,7 @@ impl Bucket {
             let options = PaginatedListOptions {
                 delimiter: delimiter.map(Into::into),
                 max_keys: Some((count_max - names.len()).min(LISTED_AT_ONCE)),
+                offset: after.as_ref().filter(|_| page_token.is_none()).map(|name| format!("{}{name}", self.prefix)),
                 page_token,
                 ..PaginatedListOptions::default()
             };
@@ -189,12 +191,17 @@ impl Store for Bucket {
         })
     }
 
-    fn list(&self, folder: String, count_max: usize) -> BoxFuture<'_, Result<Vec<String>>> {
-        Box::pin(async move { self.names(&format!("{folder}/"), None, count_max).await })
+    fn list(
+        &self,
+        folder: String,
+        after: Option<String>,
+        count_max: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>>> {
+        Box::pin(async move { self.names(&format!("{folder}/"), after, None, count_max).await })
     }
 
     fn folders(&self) -> BoxFuture<'_, Result<Vec<String>>> {
-        Box::pin(self.names("", Some("/"), usize::MAX))
+        Box::pin(self.names("", None, Some("/"), usize::MAX))
     }
 
     fn delete(&self, names: Vec<String>) -> BoxFuture<'_, Result<()>> {

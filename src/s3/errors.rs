@@ -10,8 +10,16 @@ const SHOWN_CHARS_MAX: usize = 200;
 const RIGHTS_HINT: &str = "check the AWS_* variables; an archive needs s3:ListBucket, s3:GetObject, s3:PutObject and s3:DeleteObject";
 const REGION_HINT: &str = "set AWS_REGION to the region of the bucket";
 
+/// Words with which stores refuse an object for lack of space.
+const FULL: [&str; 3] = ["Insufficient Storage", "StorageFull", "QuotaExceeded"];
+
 /// Words in a failure, with its code and its hint.
-const KNOWN: [(&str, ErrorCode, &str); 8] = [
+const KNOWN: [(&str, ErrorCode, &str); 9] = [
+    (
+        "empty path segment",
+        ErrorCode::ArchiveUnavailable,
+        "delete that foreign object, or specify the cluster with --cluster ID",
+    ),
     ("NoSuchBucket", ErrorCode::ArchiveNotFound, "create the bucket, or check AWS_ENDPOINT_URL"),
     ("RequestTimeTooSkewed", ErrorCode::ArchiveUnavailable, "set the clock of this machine"),
     ("ExpiredToken", ErrorCode::PermissionDenied, "renew AWS_SESSION_TOKEN"),
@@ -56,6 +64,9 @@ pub(crate) fn is_missing_object(error: &object_store::Error) -> bool {
 pub(crate) fn failed(action: &str, error: &object_store::Error) -> Error {
     use object_store::Error::{PermissionDenied, Unauthenticated};
     let cause = deepest(error);
+    if FULL.iter().any(|words| cause.contains(words)) {
+        return Error::full(format!("cannot {action}: {cause}"));
+    }
     let (code, hint) = match KNOWN.iter().find(|(words, ..)| cause.contains(words)) {
         Some((_, code, hint)) => (*code, *hint),
         None if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) => {

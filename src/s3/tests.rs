@@ -119,7 +119,7 @@ async fn a_refusal_has_its_code_and_shows_no_token() {
         (403, "SignatureDoesNotMatch", ErrorCode::PermissionDenied),
         (400, "ExpiredToken", ErrorCode::PermissionDenied),
         (403, "RequestTimeTooSkewed", ErrorCode::ArchiveUnavailable),
-        (400, "QuotaExceeded", ErrorCode::ArchiveUnavailable),
+        (400, "QuotaExceeded", ErrorCode::DiskFull),
         (501, "NotImplemented", ErrorCode::Unsupported),
     ] {
         let error = failure(&Server::start(&[(status, &refusal(name))]).bucket(&KEYS)).await;
@@ -134,11 +134,11 @@ async fn a_list_follows_its_pages_and_needs_their_order() {
     let shuffled = listing(&["f/2", "f/1"], "more");
     let server = Server::start(&[(200, &first), (200, &last), (200, &first), (200, &shuffled)]);
     let bucket = server.bucket(&KEYS);
-    assert_eq!(bucket.list("f".to_owned(), usize::MAX).await.unwrap(), ["f/1", "f/2", "f/3"]);
+    assert_eq!(bucket.list("f".to_owned(), None, usize::MAX).await.unwrap(), ["f/1", "f/2", "f/3"]);
     assert!(server.request(1).contains("continuation-token=more"));
-    assert_eq!(bucket.list("f".to_owned(), 2).await.unwrap(), ["f/1", "f/2"]);
-    assert!(server.request(2).contains("max-keys=2"));
-    assert_eq!(bucket.list("f".to_owned(), 2).await.unwrap_err().code, ErrorCode::Unsupported);
+    assert_eq!(bucket.list("f".to_owned(), Some("f/0".to_owned()), 2).await.unwrap(), ["f/1", "f/2"]);
+    assert!(server.request(2).contains("max-keys=2") && server.request(2).contains("start-after="));
+    assert_eq!(bucket.list("f".to_owned(), None, 2).await.unwrap_err().code, ErrorCode::Unsupported);
 }
 
 #[tokio::test]

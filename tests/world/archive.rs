@@ -288,7 +288,7 @@ impl Archived {
             }
         }
         let (folder, newest) = opened(self.bucket.objects()).await.unwrap();
-        assert_eq!(folder.verify(&newest, &|_| ()).await.unwrap().damaged, []);
+        assert_eq!(folder.verify(folder.span(&newest).unwrap(), &|_| ()).await.unwrap().damaged, []);
         let disk = restore(&folder, newest.newest.unwrap()).await;
         let last = (disk, usize::from(newest.recovery > 0), self.acknowledged.get());
         for (disk, era, wanted) in [Some(last), self.drawn.take()].into_iter().flatten() {

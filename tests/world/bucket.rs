@@ -132,10 +132,16 @@ impl Store for Bucket {
         Box::pin(self.request(None, move |objects, _| objects.get(&name).cloned()))
     }
 
-    fn list(&self, folder: String, count_max: usize) -> BoxFuture<'_, Result<Vec<String>>> {
+    fn list(
+        &self,
+        folder: String,
+        after: Option<String>,
+        count_max: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(self.request(None, move |objects, _| {
             let below = objects.range(format!("{folder}/")..format!("{folder}0"));
-            below.map(|(name, _)| name.clone()).take(count_max).collect()
+            let later = below.map(|(name, _)| name).filter(|name| Some(*name) > after.as_ref());
+            later.take(count_max).cloned().collect()
         }))
     }
 

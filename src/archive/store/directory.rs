@@ -1,6 +1,7 @@
 //! A store in a directory. An object is written under another name, synced, and linked: a link never replaces a file.
 
 use std::{
+    collections::BinaryHeap,
     fs::{self, DirBuilder, File},
     io::{self, ErrorKind, Read as _, Write as _},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
@@ -42,7 +43,11 @@ impl Directory {
             crate::blocking(move || {
                 let _permit = permit;
                 work(&path).map_err(|error| {
-                    Error::new(ErrorCode::Io, format!("{action} {}: {error}", path.display()))
+                    let message = format!("{action} {}: {error}", path.display());
+                    match error.kind() {
+                        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Error::full(message),
+                        _ => Error::new(ErrorCode::Io, message),
+                    }
                 })
             })
             .await?
@@ -72,14 +77,24 @@ impl Store for Directory {
         })
     }
 
-    fn list(&self, folder: String, count_max: usize) -> BoxFuture<'_, Result<Vec<String>>> {
+    fn list(
+        &self,
+        folder: String,
+        after: Option<String>,
+        count_max: usize,
+    ) -> BoxFuture<'_, Result<Vec<String>>> {
         let prefix = folder.clone();
         self.call(("list", &folder), move |path| {
-            let mut names = Vec::new();
-            add_files(path, &prefix, &mut names)?;
-            names.sort_unstable();
-            names.truncate(count_max);
-            Ok(names)
+            let mut first = BinaryHeap::new();
+            visit_files(path, &prefix, &mut |name| {
+                if after.as_ref().is_none_or(|after| name > *after) {
+                    first.push(name);
+                    if first.len() > count_max {
+                        first.pop();
+                    }
+                }
+            })?;
+            Ok(first.into_sorted_vec())
         })
     }
 
@@ -144,13 +159,13 @@ fn create_dirs(dir: &Path) -> io::Result<()> {
     }
 }
 
-fn add_files(dir: &Path, prefix: &str, names: &mut Vec<String>) -> io::Result<()> {
+fn visit_files(dir: &Path, prefix: &str, visit: &mut dyn FnMut(String)) -> io::Result<()> {
     for entry in if_there(fs::read_dir(dir))?.into_iter().flatten() {
         let entry = entry?;
         let name = format!("{prefix}/{}", entry.file_name().to_string_lossy());
         match if_there(entry.file_type())? {
-            Some(kind) if kind.is_dir() => add_files(&entry.path(), &name, names)?,
-            Some(_) => names.push(name),
+            Some(kind) if kind.is_dir() => visit_files(&entry.path(), &name, visit)?,
+            Some(_) => visit(name),
             None => {}
         }
     }

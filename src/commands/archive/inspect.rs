@@ -119,7 +119,7 @@ async fn verified(session: &Session, folder: &Folder) -> prkdb_archive::Result<V
     let (mut newest, mut sweeps) = (folder.newest_page().await?, 0);
     loop {
         let progress = Progress::new(session.stderr.has_progress, None);
-        let found = folder.verify(&newest, &progress.counter()).await?;
+        let found = folder.verify(folder.span(&newest)?, &progress.counter()).await?;
         if found.damaged.is_empty() || sweeps == SWEEPS_MAX {
             return Ok(found);
         }

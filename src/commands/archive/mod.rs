@@ -71,8 +71,15 @@ struct Source {
 impl Source {
     /// Returns the folder that `--cluster` names, or else all.
     async fn folders(&self) -> Result<Vec<Folder>> {
-        let mut folders = prkdb_s3::open(&self.location).folders().await.map_err(failure)?;
-        let Some(id) = &self.cluster else { return Ok(folders) };
+        let archive = prkdb_s3::open(&self.location);
+        let Some(id) = &self.cluster else { return archive.folders().await.map_err(failure) };
+        // A listing fails if the store has one foreign name that is not a valid path.
+        if let Some(folder) = archive.folder_named(&id.to_ascii_lowercase())
+            && folder.newest_number().await.map_err(failure)? > 0
+        {
+            return Ok(vec![folder]);
+        }
+        let mut folders = archive.folders().await.map_err(failure)?;
         let all = ids(&folders);
         folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));
         if folders.is_empty() {

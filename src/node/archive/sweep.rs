@@ -8,6 +8,7 @@ use std::{
 use prkdb_archive::Page;
 use prkdb_driver::signal::lock;
 use prkdb_storage::bug::bug;
+use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
@@ -127,7 +128,8 @@ impl Sweeper {
         let (point, damage) = folder.search_point(&journal.newest, cutoff_ms).await?;
         damage.iter().for_each(|damage| note_damage(node, damage));
         self.checked_page = journal.newest.number;
-        if lock(&self.progress).deleted_before == point.page {
+        let is_oldest = journal.newest.oldest.is_some_and(|oldest| oldest.page == point.page);
+        if is_oldest && lock(&self.progress).deleted_before == point.page {
             return Ok(None);
         }
         let kept = match folder.page(point.page).await {
@@ -155,11 +157,15 @@ async fn move_oldest(
     kept: &Page,
 ) -> Result<(), Failure> {
     confirm(&*node.shard(0)?, term).await?;
-    if journal.newest.oldest != kept.newest {
+    if journal.newest.oldest.is_none_or(|oldest| oldest.page != kept.number) {
         let ends_at_point = journal.newest.ends_at_point;
         let mut page = Page { oldest: kept.newest, ends_at_point, ..journal.newest.next() };
         stamp(node, &mut page);
-        journal.add(page).await?;
+        match journal.add(page).await {
+            // A full store accepts the page only after the deletions. Until then it lists points that have left the window.
+            Err(failure) if failure.code == ErrorCode::DiskFull => {}
+            added => added?,
+        }
     }
     // A writer that was frozen can add a page whose number a sweep has freed. No reader finds that page.
     if journal.folder.newest_number().await? == journal.newest.number {

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use prkdb_archive::{Folder, Mark, Page, Point, Row};
 use prkdb_driver::signal::lock;
 use prkdb_storage::dir::ClusterId;
+use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -289,21 +290,27 @@ impl Writer {
         let journal = self.journal.insert(journal);
         let bases_from_page = node.archive.requests.bases_from(journal.newest.number + 1);
         let (misses, covered_at) = (self.misses, self.covered_at);
-        if let Some(page) = journal.unconfirmed.take() {
-            journal.add(page).await?;
-        }
-        let outcome = Round { node, window, bases_from_page, misses, covered_at }.run(journal).await?;
+        let round = Round { node, window, bases_from_page, misses, covered_at };
+        let resent = match journal.unconfirmed.take() {
+            Some(page) => journal.add(page).await,
+            None => Ok(()),
+        };
+        let outcome = match resent {
+            Ok(()) => round.run(journal).await,
+            Err(failure) => Err(failure),
+        };
         match &outcome {
-            Outcome::Differs(_) if node.fencing().number() != recovery => {
+            Ok(Outcome::Differs(_)) if node.fencing().number() != recovery => {
                 return Err(crate::fence::recovering());
             }
-            Outcome::Differs(how) => self.differs = Some(how.clone()),
+            Ok(Outcome::Differs(how)) => self.differs = Some(how.clone()),
+            Err(failure) if failure.code != ErrorCode::DiskFull => {}
             _ if is_fresh && self.sweeper.is_due(node, window, &journal.newest) => {
                 self.sweeper.sweep(node, (self.term, window), journal).await;
             }
             _ => {}
         }
-        Ok(outcome)
+        outcome
     }
 
     /// Reads the newest page, and checks that the store still has its bases.
@@ -315,8 +322,11 @@ impl Writer {
     ) -> Result<Journal, Failure> {
         let id = identity::check(node, &folder, expected).await?;
         if self.tested.as_ref() != Some(&id) {
-            folder.check_conditional_writes(&id).await?;
-            self.tested = Some(id.clone());
+            match folder.check_conditional_writes(&id).await {
+                // A full store must still be swept. It passed this test before its first page.
+                Err(error) if error.code == ErrorCode::DiskFull => {}
+                tested => self.tested = Some(tested.map(|()| id.clone())?),
+            }
         }
         let (found, number) = (folder.conflict().await?, folder.newest_number().await?);
         node.archive.view.send_modify(|view| view.conflict = found);
