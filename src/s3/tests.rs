@@ -174,3 +174,40 @@ async fn a_wrong_variable_is_named_without_its_value() {
     assert_eq!(server.bucket(&from_a_file).get("a".to_owned()).await, Ok(Some("1".into())));
     assert!(server.request(0).contains("Credential=key/"));
 }
+
+#[tokio::test]
+async fn put_has_a_checksum_and_the_encryption_that_a_key_implies() {
+    let key = "bWFkZS11cC1tYWRlLXVwLW1hZGUtdXAtbWFkZS11cC0=";
+    for (variable, header, has_checksum) in [
+        (("AWS_SSE_CUSTOMER_KEY_BASE64", key), "x-amz-server-side-encryption-customer-key: ", true),
+        (("AWS_SSE_KMS_KEY_ID", "made-up"), "x-amz-server-side-encryption: aws:kms", true),
+        (("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required"), "if-none-match", false),
+    ] {
+        let server = Server::start(&[(200, "")]);
+        let bucket = server.bucket(&[&[variable][..], &KEYS].concat());
+        assert_eq!(bucket.create("a".to_owned(), "x".into()).await, Ok(true));
+        let request = server.request(0);
+        assert!(request.contains(header), "{request}");
+        assert_eq!(request.contains("x-amz-checksum-sha256: "), has_checksum, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn setting_that_would_be_ignored_is_refused_without_a_request() {
+    let server = Server::start(&[(200, "")]);
+    let kms = ("AWS_SSE_KMS_KEY_ID", "made-up");
+    for variables in [
+        vec![kms, ("AWS_SERVER_SIDE_ENCRYPTION", "AES256"), KEYS[0], KEYS[1]],
+        vec![kms, ("AWS_SSE_CUSTOMER_KEY_BASE64", SECRET), KEYS[0], KEYS[1]],
+        vec![("AWS_SSE_BUCKET_KEY_ENABLED", "true"), KEYS[0], KEYS[1]],
+        vec![
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &server.url),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", SECRET),
+        ],
+    ] {
+        let error = failure(&server.bucket(&variables)).await;
+        assert_eq!(error.code, ErrorCode::InvalidArgument, "{error}");
+        assert!(error.message.contains(variables[0].0), "{error}");
+    }
+    assert_eq!(server.request(0), "");
+}
