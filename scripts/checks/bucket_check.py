@@ -76,7 +76,7 @@ class Site(Cluster):
     def refuses_reads(self, code: int, words: str = "") -> None:
         """Checks that neither `list` nor `restore` reads the archive."""
         self.refuses(f"archive list '{self.url}'", code, words)
-        self.refuses(f"archive restore '{self.url}' --data-dir restored", code, words)
+        self.refuses(f"archive restore '{self.url}' --data-dir restored --timeout 1s", code, words)
 
     def status(self) -> dict[str, Any]:
         """Returns the document of `status`."""

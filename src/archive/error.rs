@@ -14,11 +14,13 @@ pub struct Error {
     pub message: String,
     /// What helps; empty if that is not known.
     pub hint: String,
+    /// Whether the same request may succeed later, without a change of any setting.
+    pub is_transient: bool,
 }
 
 impl Error {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), hint: String::new() }
+        Self { code, message: message.into(), hint: String::new(), is_transient: false }
     }
 
     #[must_use]
@@ -28,7 +30,7 @@ impl Error {
 
     /// Returns the error of a store that does not work at present.
     pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::ArchiveUnavailable, message)
+        Self { is_transient: true, ..Self::new(ErrorCode::ArchiveUnavailable, message) }
     }
 
     /// Returns the error of a store that refuses an object because it has no space.

@@ -25,6 +25,7 @@ use prkdb_storage::{
 };
 use prkdb_types::ErrorCode;
 use tokio::runtime::Handle;
+pub use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -48,8 +49,10 @@ pub struct Restore<'a> {
     pub data_dir: &'a Path,
     /// The cluster of the directory.
     pub cluster: ClusterId,
-    /// Gets the bytes of each step, which add up to [`Plan::bytes`]. An error ends the restore.
-    pub progress: &'a dyn Fn(u64) -> Result<()>,
+    /// Gets the bytes of each step, which add up to [`Plan::bytes`].
+    pub progress: &'a dyn Fn(u64),
+    /// Ends the restore, also while the runtime no longer runs its requests.
+    pub stop: CancellationToken,
 }
 
 impl std::fmt::Debug for Restore<'_> {
@@ -78,20 +81,25 @@ impl Restore<'_> {
         Ok(catalog)
     }
 
+    fn wait<T>(&self, request: impl Future<Output = T>) -> Result<T> {
+        let answer = self.runtime.block_on(self.stop.run_until_cancelled(request));
+        answer.ok_or_else(|| Error::new(ErrorCode::Io, "the restore was interrupted"))
+    }
+
     fn unpack(&self, number: u32, dir: &Path, base: &Base) -> Result<()> {
-        let mut reader = self.runtime.block_on(Reader::open(self.folder, base))?;
-        let mut next = self.runtime.block_on(reader.next())?;
+        let mut reader = self.wait(Reader::open(self.folder, base))??;
+        let mut next = self.wait(reader.next())??;
         while let Some(Piece::File(name)) = next {
             let path = dir.join(name);
             let file = self.disk.create(&path).map_err(StorageError::io("create", &path))?;
             let mut position = 0;
             next = loop {
-                match self.runtime.block_on(reader.next())? {
+                match self.wait(reader.next())?? {
                     Some(Piece::Data(data)) => {
                         let written = file.write_at(position, &[IoSlice::new(&data)]);
                         written.map_err(StorageError::io("write", &path))?;
                         position += data.len() as u64;
-                        (self.progress)(data.len() as u64)?;
+                        (self.progress)(data.len() as u64);
                     }
                     other => break other,
                 }
@@ -135,7 +143,7 @@ impl Restore<'_> {
         let mut reads = reads.buffered(usize::try_from(at_once).unwrap_or(1));
         let (mut group, mut bytes) = (Vec::new(), 0);
         for object in &part.logs {
-            let entries = self.runtime.block_on(reads.next()).expect("each object is read")??;
+            let entries = self.wait(reads.next())?.expect("each object is read")??;
             group.extend(entries.into_iter().filter(|entry| entry.id.index > part.base.index));
             bytes += object.bytes;
             if bytes >= GROUP_BYTES_MAX {
@@ -143,7 +151,7 @@ impl Restore<'_> {
                 checkpoint(shard, dir, shard.next_checkpoint())?;
                 bytes = 0;
             }
-            (self.progress)(object.bytes)?;
+            (self.progress)(object.bytes);
         }
         apply(shard, dir, group)?;
         // Consensus expects a vote of the last term. Every replica in the log is of another cluster.

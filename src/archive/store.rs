@@ -1,12 +1,13 @@
 //! The places that hold objects, and the handle through which all requests pass.
 
 mod directory;
+mod patience;
 
 use std::{
     collections::BTreeMap,
     fmt::Debug,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -15,6 +16,7 @@ use futures_util::future::BoxFuture;
 use prkdb_storage::dir::ClusterId;
 use prkdb_types::ErrorCode;
 
+pub use self::patience::Patience;
 use crate::{Error, Folder, Location, Result};
 
 /// The longest that a request may take, with its repeats.
@@ -60,6 +62,7 @@ struct Shared {
     url: String,
     store: Box<dyn Store>,
     traffic: Mutex<Traffic>,
+    patience: OnceLock<Patience>,
 }
 
 impl Archive {
@@ -70,7 +73,14 @@ impl Archive {
     }
 
     pub fn of_store(url: String, store: Box<dyn Store>) -> Self {
-        Self(Arc::new(Shared { url, store, traffic: Mutex::default() }))
+        Self(Arc::new(Shared { url, store, traffic: Mutex::default(), patience: OnceLock::new() }))
+    }
+
+    /// Makes all handles of this archive retry their requests while the store is unavailable. Only the first call counts.
+    #[must_use]
+    pub fn with_patience(self, patience: Patience) -> Self {
+        let _first = self.0.patience.set(patience);
+        self
     }
 
     pub fn url(&self) -> &str {
@@ -96,7 +106,7 @@ impl Archive {
     /// # Errors
     /// [`ErrorCode::ArchiveNotFound`] if there is none.
     pub async fn folders(&self) -> Result<Vec<Folder>> {
-        let names = self.request("list", self.0.store.folders(), |_| "ok").await?;
+        let names = self.request("list", &|| self.0.store.folders(), |_| "ok").await?;
         let folders: Vec<Folder> = names.iter().filter_map(|name| self.folder_named(name)).collect();
         if folders.is_empty() {
             let message = format!("there is no archive at {}", self.url());
@@ -107,15 +117,15 @@ impl Archive {
     }
 
     pub(crate) async fn create(&self, name: String, bytes: Bytes) -> Result<bool> {
-        let (len, request) = (bytes.len() as u64, self.0.store.create(name, bytes));
-        let is_new = self.request("put", request, |it| if *it { "ok" } else { "exists" }).await?;
+        let (len, request) = (bytes.len() as u64, || self.0.store.create(name.clone(), bytes.clone()));
+        let is_new = self.request("put", &request, |it| if *it { "ok" } else { "exists" }).await?;
         self.counts().written_bytes += len;
         Ok(is_new)
     }
 
     pub(crate) async fn get(&self, name: String) -> Result<Option<Bytes>> {
         let code = |found: &Option<Bytes>| if found.is_some() { "ok" } else { "missing" };
-        let found = self.request("get", self.0.store.get(name), code).await?;
+        let found = self.request("get", &|| self.0.store.get(name.clone()), code).await?;
         self.counts().read_bytes += found.as_ref().map_or(0, |bytes| bytes.len() as u64);
         Ok(found)
     }
@@ -126,14 +136,32 @@ impl Archive {
         after: Option<String>,
         count_max: usize,
     ) -> Result<Vec<String>> {
-        self.request("list", self.0.store.list(folder, after, count_max), |_| "ok").await
+        let request = || self.0.store.list(folder.clone(), after.clone(), count_max);
+        self.request("list", &request, |_| "ok").await
     }
 
     pub(crate) async fn delete(&self, names: Vec<String>) -> Result<()> {
-        self.request("delete", self.0.store.delete(names), |()| "ok").await
+        self.request("delete", &|| self.0.store.delete(names.clone()), |()| "ok").await
     }
 
-    async fn request<T>(
+    async fn request<'a, T>(
+        &'a self,
+        method: &'static str,
+        request: &(dyn Fn() -> BoxFuture<'a, Result<T>> + Sync),
+        code_of: fn(&T) -> &'static str,
+    ) -> Result<T> {
+        let began = tokio::time::Instant::now();
+        loop {
+            let error = match self.attempt(method, request(), code_of).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            let Some(patience) = self.0.patience.get() else { return Err(error) };
+            patience.wait(began, error).await?;
+        }
+    }
+
+    async fn attempt<T>(
         &self,
         method: &'static str,
         request: BoxFuture<'_, Result<T>>,

@@ -72,7 +72,10 @@ pub(crate) fn failed(action: &str, error: &object_store::Error) -> Error {
         None if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) => {
             (ErrorCode::PermissionDenied, RIGHTS_HINT)
         }
-        None => (ErrorCode::ArchiveUnavailable, "check the store, and AWS_ENDPOINT_URL"),
+        None => {
+            return Error::unavailable(format!("cannot {action}: {cause}"))
+                .with_hint("check the store, and AWS_ENDPOINT_URL");
+        }
     };
     Error::new(code, format!("cannot {action}: {cause}")).with_hint(hint)
 }

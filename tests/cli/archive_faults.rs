@@ -107,3 +107,39 @@ fn restore_gives_the_requested_moment_when_retention_is_paused() {
     let slightly_ahead = format!("--at {}", moment + 30_000);
     ok(&node, &format!("archive restore {} --data-dir r --dry-run {slightly_ahead}", vault.url()));
 }
+
+/// The hidden directory of a killed restore made the same command refuse the volume, and a partial copy had the final name.
+#[test]
+fn restore_removes_what_a_killed_restore_has_left() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &[]);
+    ok(&node, "put k v");
+    sync(&node);
+    let (url, volume) = (vault.url(), node.home.dir.path().join("volume"));
+    let left = volume.join(".prkdb-restore-a1b2c3/data");
+    fs::create_dir_all(&left).unwrap();
+    ok(&node, &format!("archive restore {url} --data-dir volume --dry-run"));
+    assert!(left.exists());
+    ok(&node, &format!("archive restore {url} --data-dir volume"));
+    assert!(!left.parent().unwrap().exists());
+
+    ok(&node, "collection create copy.restoring-0123abcd");
+    let line = format!("archive restore {url} --collection default --as copy");
+    assert_eq!(node.run(&format!("{line} --data-dir drill")).code, 2);
+    ok(&node, &line);
+    assert_eq!(ok(&node, "collection list --no-headers --columns name"), "copy\ndefault\n");
+}
+
+#[test]
+fn restore_waits_for_an_unavailable_store_until_its_timeout() {
+    let home = Home::new();
+    let mut restore = home.command("archive restore s3://b/p --data-dir d --timeout 1s".split(' '));
+    restore.envs([
+        ("AWS_ACCESS_KEY_ID", "made-up"),
+        ("AWS_SECRET_ACCESS_KEY", "made-up"),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
+    ]);
+    let said = crate::support::said(&mut restore);
+    assert!(said.code == 4 && said.stderr.contains("the store is unavailable"), "{}", said.stderr);
+}

@@ -19,7 +19,7 @@ use prkdb::{
         disk::sim::{Loss, SimDisk},
     },
 };
-use prkdb_archive::{Folder, Page, Point, restore::Restore};
+use prkdb_archive::{Folder, Page, Point, restore::{CancellationToken, Restore}};
 use prkdb_client::{Client, ErrorCode, Put, Scan, latest::wire};
 use tokio::time::sleep;
 
@@ -81,7 +81,8 @@ async fn restore(folder: &Folder, point: Point) -> SimDisk {
         let dir =
             DataDir::open(&*shared, data_dir, &wanted, &SystemClock::new(), &mut rng).unwrap();
         let cluster = dir.identity().cluster_id;
-        Restore { runtime, folder: &folder, disk: shared, data_dir, cluster, progress: &|_| Ok(()) }
+        let (progress, stop) = (&|_| (), CancellationToken::new());
+        Restore { runtime, folder: &folder, disk: shared, data_dir, cluster, progress, stop }
             .run(&plan)
     };
     if let Err(error) = prkdb_archive::blocking(work).await.unwrap() {

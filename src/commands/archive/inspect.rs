@@ -88,7 +88,7 @@ pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
 pub(super) async fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
     session.output.begin(VERIFIED)?;
     let (mut rows, mut damaged, mut pointless) = (Vec::new(), Vec::new(), None);
-    for folder in args.source.folders().await? {
+    for folder in args.source.folders(session).await? {
         match verified(session, &folder).await {
             Ok(found) if found.damaged.is_empty() => rows.push(vec![
                 Cell::Text(folder.cluster.to_string()),

@@ -5,12 +5,17 @@ mod inspect;
 mod restore;
 mod sync;
 
-use prkdb_archive::{Folder, Location};
+use std::time::Duration;
+
+use prkdb_archive::{Folder, Location, store::Patience};
 use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
 pub(crate) use self::sync::point_before;
 use crate::support::{runtime::block_on, session::Session};
+
+/// How long `restore` and `verify` wait for a store that is unavailable, unless `--timeout` is given.
+const STORE_WAIT_DEFAULT: Duration = Duration::from_mins(10);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -70,8 +75,8 @@ struct Source {
 
 impl Source {
     /// Returns the folder that `--cluster` names, or else all.
-    async fn folders(&self) -> Result<Vec<Folder>> {
-        let archive = prkdb_s3::open(&self.location);
+    async fn folders(&self, session: &Session) -> Result<Vec<Folder>> {
+        let archive = prkdb_s3::open(&self.location).with_patience(patience(session));
         let Some(id) = &self.cluster else { return archive.folders().await.map_err(failure) };
         // A listing fails if the store has one foreign name that is not a valid path.
         if let Some(folder) = archive.folder_named(&id.to_ascii_lowercase())
@@ -91,8 +96,8 @@ impl Source {
         Ok(folders)
     }
 
-    async fn folder(&self) -> Result<Folder> {
-        <[Folder; 1]>::try_from(self.folders().await?).map(|[one]| one).map_err(|several| {
+    async fn folder(&self, session: &Session) -> Result<Folder> {
+        <[Folder; 1]>::try_from(self.folders(session).await?).map(|[one]| one).map_err(|several| {
             let message = format!("{} has several clusters: {}", self.location, ids(&several));
             let hint = format!(
                 "name one with --cluster ID; their times: prkdb archive list {}",
@@ -103,12 +108,23 @@ impl Source {
     }
 }
 
+fn patience(session: &Session) -> Patience {
+    let limit = if session.is_timeout_given { session.timeout } else { Some(STORE_WAIT_DEFAULT) };
+    let how_long = limit.map_or("without a time limit".to_owned(), |limit| {
+        format!("for up to {}", humantime::format_duration(limit))
+    });
+    let stderr = session.stderr;
+    Patience::new(limit, move |error| {
+        stderr.notice(&format!("the store is unavailable; waiting {how_long}: {error}"));
+    })
+}
+
 fn ids(folders: &[Folder]) -> String {
     folders.iter().map(|folder| folder.cluster.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 fn failure(error: prkdb_archive::Error) -> Stop {
-    let prkdb_archive::Error { code, message, hint } = error;
+    let prkdb_archive::Error { code, message, hint, .. } = error;
     let failure = Failure::of(code, without_numbers(&message));
     if hint.is_empty() { failure } else { failure.hint(hint) }.into()
 }

@@ -2,10 +2,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
-use prkdb_archive::{Error, Folder, Page, plan::Plan, restore::Restore};
+use prkdb_archive::{Error, Folder, Page, plan::Plan, restore::{CancellationToken, Restore}};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_storage::{
     dir::ClusterId,
@@ -79,12 +79,13 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     let wanted = Wanted::of(session, args.at)?;
     if let Some(name) = &args.collection {
+        collection::refuse_directory(args.data_dir.as_deref())?;
         let chosen = choose(session, &args.source, wanted).await?;
         return copy_collection(session, &chosen, (name, args.new_name.as_deref().unwrap_or(name)))
             .await;
     }
     let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
-    directory::refuse_used(dir)?;
+    directory::check_unused(dir, args.dry_run)?;
     let chosen = choose(session, &args.source, wanted).await?;
     let mut new = None;
     if !args.dry_run {
@@ -127,7 +128,7 @@ async fn copy_collection(
 }
 
 async fn choose(session: &Session, source: &Source, wanted: Wanted) -> Result<Chosen> {
-    let folder = source.folder().await?;
+    let folder = source.folder(session).await?;
     let newest: Page = folder.newest_page().await.map_err(failure)?;
     let found = choice::point(session, &folder, &newest, wanted).await?;
     let plan = match folder.plan(found.point).await {
@@ -178,13 +179,9 @@ impl Chosen {
             (Guard::default(), Progress::new(session.stderr.has_progress, Some(self.plan.bytes())));
         let (folder, plan, dir) = (self.folder.clone(), self.plan.clone(), dir.to_path_buf());
         let (is_stopped, count) = (Arc::clone(&guard.0), progress.counter());
-        let runtime = tokio::runtime::Handle::current();
+        let (runtime, stop) = (tokio::runtime::Handle::current(), CancellationToken::new());
+        let _stops_when_dropped = stop.clone().drop_guard();
         let work = move || {
-            let progress = &|bytes| {
-                count(bytes);
-                let stopped = || Error::new(ErrorCode::Io, "the restore was interrupted");
-                if is_stopped.load(Ordering::Relaxed) { Err(stopped()) } else { Ok(()) }
-            };
             let mut built = Ok(Contents::default());
             let new = directory::create(&dir, node_id, &is_stopped, |data_dir, cluster| {
                 let restore = Restore {
@@ -193,7 +190,8 @@ impl Chosen {
                     disk: Arc::new(RealDisk),
                     data_dir,
                     cluster,
-                    progress,
+                    progress: &count,
+                    stop,
                 };
                 built = restore.run(&plan).map(|catalog| Contents {
                     catalogs: [(0, catalog)].into(),

@@ -2,17 +2,37 @@
 //!
 //! A backup only contains whole shards. It is restored to a temporary directory, a node serves that, and the command
 //! reads the records there and writes them to the cluster.
+//!
+//! The copy is written under a temporary name, and gets its final name when it is complete.
 
 use std::path::Path;
 
-use prkdb_client::{ClientError, ErrorCode, Listing, Ttl, latest::wire as latest};
+use prkdb_client::{Client, ClientError, ErrorCode, Listing, Ttl, latest::wire as latest};
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_types::limits::MAX_COLLECTION_NAME;
 
-use super::copy::{Place, copy};
+use super::{
+    copy::{Place, copy},
+    scratch::Scratch,
+};
 use crate::support::{
     child_node::Node,
     session::{self, Session},
 };
+
+/// A temporary name is the final name, this text, and eight random hexadecimal digits.
+const PARTIAL: &str = ".restoring-";
+const RANDOM_DIGITS: usize = 8;
+
+/// Refuses `--data-dir` beside `--collection`, unless the directory comes from the environment.
+pub(crate) fn refuse_directory(data_dir: Option<&Path>) -> Result {
+    let from_environment = std::env::var_os("PRKDB_DATA_DIR");
+    if data_dir.is_none_or(|dir| Some(dir.as_os_str()) == from_environment.as_deref()) {
+        return Ok(());
+    }
+    let message = "--data-dir cannot be used with --collection, which copies into a running cluster";
+    Err(Failure::usage(message).hint("omit one of the two; TMPDIR sets the place of temporary files").into())
+}
 
 /// Copies a collection to the cluster of the session, and returns the number of its records. `fill` restores the source
 /// to a directory.
@@ -36,15 +56,13 @@ pub(crate) async fn restore(
         Err(error) if error.code() == ErrorCode::CollectionNotFound => {}
         Err(error) => return Err(failed(error).into()),
     }
-    let dir = tempfile::Builder::new()
-        .prefix("prkdb-restore-")
-        .tempdir()
+    let scratch = Scratch::create(&std::env::temp_dir())
         .map_err(|error| Failure::io("create a temporary directory", &error))?;
-    fill(session, &dir.path().join("data")).await?;
-    let node = Node::start_for_backup(dir.path())?;
+    fill(session, &scratch.data()).await?;
+    let node = Node::start_for_backup(scratch.path())?;
     let backup = node.connect(session).await?;
-    let partitions = match backup.partitions(name).await {
-        Ok(partitions) => partitions,
+    let (request, settings) = match creation((&backup, name)).await {
+        Ok(found) => found,
         Err(error) => {
             let all = backup.list_collections(Listing::Named).await.map_err(failed)?;
             let mut names: Vec<_> =
@@ -54,40 +72,24 @@ pub(crate) async fn restore(
             return Err(failed(error).context(format_args!("the {source}")).hint(hint).into());
         }
     };
-    let settings = partitions.collection().settings.unwrap_or_default();
-    // Copying a large backup took a while.
-    let cluster = cluster.with_deadline(session.deadline());
-    let described = backup.latest().describe_collection(name).await.map_err(failed)?;
-    let latest::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
-    let keys = partitions.range_starts().skip(1).map(|(key, _)| key.to_vec().into()).collect();
-    let ranges = partitions.has_ranges().then_some(latest::SplitKeys { keys });
-    // Others are movable without the mark, which older nodes lack.
-    let movable = movable
-        && (settings.placement() == latest::Placement::Colocated
-            || (ranges.is_none() && settings.key_index() == latest::KeyIndex::On));
-    let request = latest::CreateCollectionRequest {
-        name: target.to_owned(),
-        // The copy is encoded anew, and may be larger: the limit follows when it is complete.
-        settings: Some(latest::CollectionSettings {
-            // Each record gets its own expiry: the default may have changed since it was written.
-            ttl_ms: 0,
-            retention_bytes: if settings.retention_bytes > 0 { u64::MAX >> 1 } else { 0 },
-            ..settings
-        }),
-        compaction,
-        ranges,
-        movable,
+    // Each step gets the whole timeout, because restoring and copying a large backup take a while.
+    let timely = || cluster.with_deadline(session.deadline());
+    let partial = create_partial(session, &timely(), target, request).await?;
+    let incomplete = |error| {
+        let again = if partial == target { "" } else { "run the command again, or " };
+        failed(error).hint(format!("the copy is incomplete; {again}remove it with: prkdb collection drop {partial}"))
     };
-    session.writing(cluster.latest().create(request)).await.map_err(failed)?;
-    let unlimited = cluster.with_deadline(None);
-    let copying = copy((&backup, name), (&unlimited, target), &*session.options.clock);
-    let copied = Box::pin(copying).await.map_err(|error| {
-        failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
-    })?;
-    let cluster = cluster.with_deadline(session.deadline());
-    set_limits(session, (&cluster, target), settings).await.map_err(|error| {
-        failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
-    })?;
+    let (reading, writing) = (backup.with_deadline(None), cluster.with_deadline(None));
+    let copying = copy((&reading, name), (&writing, &partial), &*session.options.clock);
+    let copied = Box::pin(copying).await.map_err(incomplete)?;
+    set_limits(session, (&timely(), &partial), settings).await.map_err(incomplete)?;
+    if partial != target {
+        session.writing(timely().rename_collection(&partial, target)).await.map_err(|error| {
+            failed(error).hint(format!(
+                "the records were restored, but not renamed; run: prkdb collection rename {partial} {target}"
+            ))
+        })?;
+    }
     if copied.expired > 0 {
         session.stderr.warning(&format!(
             "{} values have expired since the time of the {source}, and are expired in the copy too. To read them, \
@@ -96,6 +98,81 @@ pub(crate) async fn restore(
         ));
     }
     Ok(copied.records)
+}
+
+/// Returns the request that creates the copy, still without a name, and the settings of the original.
+async fn creation(
+    (backup, name): Place<'_>,
+) -> std::result::Result<(latest::CreateCollectionRequest, latest::CollectionSettings), ClientError> {
+    let partitions = backup.partitions(name).await?;
+    let settings = partitions.collection().settings.unwrap_or_default();
+    let described = backup.latest().describe_collection(name).await?;
+    let latest::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
+    let keys = partitions.range_starts().skip(1).map(|(key, _)| key.to_vec().into()).collect();
+    let ranges = partitions.has_ranges().then_some(latest::SplitKeys { keys });
+    // Others are movable without the mark, which older nodes lack.
+    let movable = movable
+        && (settings.placement() == latest::Placement::Colocated
+            || (ranges.is_none() && settings.key_index() == latest::KeyIndex::On));
+    let request = latest::CreateCollectionRequest {
+        name: String::new(),
+        settings: Some(latest::CollectionSettings {
+            // Each record gets its own expiry: the default may have changed since it was written.
+            ttl_ms: 0,
+            // The copy is encoded anew, and may be larger: the limit follows when it is complete.
+            retention_bytes: if settings.retention_bytes > 0 { u64::MAX >> 1 } else { 0 },
+            ..settings
+        }),
+        compaction,
+        ranges,
+        movable,
+    };
+    Ok((request, settings))
+}
+
+/// Drops the partial copies of earlier attempts, creates the collection for this attempt, and returns its name.
+async fn create_partial(
+    session: &Session,
+    cluster: &Client,
+    target: &str,
+    request: latest::CreateCollectionRequest,
+) -> Result<String> {
+    let failed = |error| session::failure(&error);
+    let stem = target.get(..MAX_COLLECTION_NAME - PARTIAL.len() - RANDOM_DIGITS).unwrap_or(target);
+    let prefix = format!("{stem}{PARTIAL}");
+    let is_partial = |name: &String| {
+        let digits = name.strip_prefix(&prefix).unwrap_or_default();
+        digits.len() == RANDOM_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
+    let all = cluster.list_collections(Listing::Named).await.map_err(failed)?;
+    for name in all.into_iter().filter_map(|it| Some(it.collection?.name)).filter(is_partial) {
+        session.stderr.notice(&format!("dropping {name}, the partial copy of an earlier restore"));
+        cluster.drop_collection(&name).await.map_err(failed)?;
+    }
+    let random = getrandom::u32().map_err(|error| {
+        Failure::of(ErrorCode::Io, format!("draw a random number: {error}"))
+    })?;
+    let create = |name: &str| {
+        let named = latest::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
+        session.writing(cluster.latest().create(named))
+    };
+    let partial = format!("{prefix}{random:0RANDOM_DIGITS$x}");
+    match create(&partial).await {
+        // The user's role may cover only the final name.
+        Err(error) if error.code() == ErrorCode::PermissionDenied => {
+            create(target).await.map_err(failed)?;
+            session.stderr.warning(&format!(
+                "this user may not create {partial}, so {target} is incomplete until the command ends. If the command is \
+                 interrupted, run: prkdb collection drop {target}"
+            ));
+            Ok(target.to_owned())
+        }
+        created => {
+            created.map_err(failed)?;
+            session.stderr.notice(&format!("copying to {partial}, which is renamed when it is complete"));
+            Ok(partial)
+        }
+    }
 }
 
 /// Sets the default time to live of the copy, and its retention by size or as much more as the copy needs.
@@ -111,7 +188,7 @@ async fn set_limits(
         let needed = partitions.iter().map(|partition| partition.size_bytes).fold(limit, u64::max);
         if needed > limit {
             session.stderr.warning(&format!(
-                "the retention of {target} is {needed} bytes, and not {limit} as in the backup: a partition of the copy is that large"
+                "the retention of the copy is {needed} bytes, and not {limit} as in the backup: one of its partitions is that large"
             ));
         }
         changes.retention_bytes = Some(needed);

@@ -4,8 +4,9 @@
 //! already, which may be a mount point or belong to another user, the files are written into it, and the identity file last.
 
 use std::{
+    ffi::OsString,
     fs, io,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,7 +20,7 @@ use prkdb_storage::{
     disk::{Disk as _, RealDisk},
 };
 
-use super::contents::Contents;
+use super::{contents::Contents, scratch::{self, Scratch}};
 use crate::support::session::Session;
 
 /// Dropping this tells the worker thread that the command has ended.
@@ -41,11 +42,15 @@ pub(crate) fn nearest(dir: &Path) -> &Path {
     }
 }
 
-/// Refuses a directory that is not empty.
-pub(crate) fn refuse_used(dir: &Path) -> Result {
+/// Refuses a directory that is not empty. The files of a killed restore do not count: they are removed, except by a dry run.
+pub(crate) fn check_unused(dir: &Path, is_dry_run: bool) -> Result {
+    if !is_dry_run {
+        scratch::remove_abandoned(dir);
+    }
     let found = DataDir::first_name(&RealDisk, dir)
         .map_err(|error| Failure::of(error.code(), error.to_string()))?;
-    let Some(name) = found else { return Ok(()) };
+    let is_scratch = |name: &OsString| name.to_string_lossy().starts_with(scratch::PREFIX);
+    let Some(name) = found.filter(|name| !is_dry_run || !is_scratch(name)) else { return Ok(()) };
     let (dir, name) = (dir.display(), name.display());
     let message = format!("refusing to restore into {dir}: it is not empty, it holds {name}");
     let hint = "name a directory that does not exist";
@@ -68,14 +73,12 @@ pub(crate) fn create(
     let _reserved = reserved.map_err(|error| Failure::of(error.code(), error.to_string()))?;
     if is_there {
         // The directory may have changed while the source was being checked.
-        refuse_used(dir)?;
+        check_unused(dir, false)?;
     }
     let parent = nearest(dir);
-    let making = tempfile::Builder::new()
-        .prefix(".prkdb-restore-")
-        .tempdir_in(parent)
-        .map_err(|error| failed("create a directory in", parent, &error))?;
-    let place = making.path().join("data");
+    let scratch =
+        Scratch::create(parent).map_err(|error| failed("create a directory in", parent, &error))?;
+    let place = scratch.data();
     let wanted = Wanted { kind: Kind::Node, node_id, cluster_id: None };
     let mut rng = OsRng::new().map_err(|error| Failure::io("draw random numbers", &error))?;
     let opened = DataDir::open(&RealDisk, &place, &wanted, &SystemClock::default(), &mut rng);
@@ -87,7 +90,7 @@ pub(crate) fn create(
         return Err(Failure::io("restore", &io::Error::other("interrupted")).into());
     }
     if is_there {
-        move_into(&place, dir)?;
+        move_into(&scratch, dir)?;
     } else {
         RealDisk.rename(&place, dir).map_err(|error| failed("rename to", dir, &error))?;
     }
@@ -96,29 +99,20 @@ pub(crate) fn create(
 }
 
 /// Moves all files to their place, and the identity file last: without it, no node uses the directory. If a step
-/// fails, moves the files back.
-fn move_into(place: &Path, dir: &Path) -> Result {
-    let mut names = RealDisk.list(place).map_err(|error| failed("read", place, &error))?;
+/// fails, the scratch directory takes the files back when it is removed.
+fn move_into(scratch: &Scratch, dir: &Path) -> Result {
+    let place = scratch.data();
+    let listed = RealDisk.list(&place).map_err(|error| failed("read", &place, &error))?;
+    let mut names: Vec<_> = listed.iter().map(|name| name.to_string_lossy().into_owned()).collect();
     names.retain(|name| name != IDENTITY && name != LOCK);
-    names.push(IDENTITY.into());
-    let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
-    for name in names {
-        let (from, to) = (place.join(&name), dir.join(&name));
-        let synced = if name == IDENTITY { RealDisk.sync_dir(dir) } else { Ok(()) };
-        let done = synced.map_err(|error| failed("sync", dir, &error)).and_then(|()| {
-            RealDisk.rename(&from, &to).map_err(|error| failed("rename to", &to, &error))
-        });
-        if let Err(failure) = done {
-            for (from, to) in moved.iter().rev() {
-                if let Err(error) = RealDisk.rename(to, from) {
-                    return Err(failed("after a failure: move back", to, &error).into());
-                }
-            }
-            return Err(failure.into());
-        }
-        moved.push((from, to));
-    }
-    Ok(())
+    scratch.note_moving(&names).map_err(|error| failed("write in", scratch.path(), &error))?;
+    let move_one = |name: &str| {
+        let to = dir.join(name);
+        RealDisk.rename(&place.join(name), &to).map_err(|error| failed("rename to", &to, &error))
+    };
+    names.iter().try_for_each(|name| move_one(name))?;
+    RealDisk.sync_dir(dir).map_err(|error| failed("sync", dir, &error))?;
+    Ok(move_one(IDENTITY)?)
 }
 
 /// Says which rights return, what the restored node will remove by itself, and how the cluster gets its shape back.
@@ -141,10 +135,13 @@ pub(crate) fn announce(session: &Session, (source, time_ms): (&str, i64), conten
         )),
     }
     if let Some(replicas) = contents.replicas() {
+        let joining = match replicas {
+            0 | 1 => String::new(),
+            _ => format!("start {} more nodes with --join, ", replicas - 1),
+        };
         session.stderr.notice(&format!(
-            "each shard had {replicas} replicas, and this node has all shards. To spread them again, start {} more nodes \
-             with --join, run: prkdb rebalance --replicas {replicas} --wait; then join the others, and run: prkdb rebalance --wait",
-            replicas.saturating_sub(1)
+            "each shard had {replicas} replicas, and this node has all shards. To spread them again, {joining}\
+             run: prkdb rebalance --replicas {replicas} --wait; then join the others, and run: prkdb rebalance --wait"
         ));
     }
 }

@@ -14,6 +14,7 @@ mod inspect;
 mod records;
 mod restore;
 mod rotate;
+mod scratch;
 
 use prkdb_documents::failure::Result;
 

@@ -17,7 +17,7 @@ use super::{
     archive::{self, Archive, Fault},
     collection,
     contents::Contents,
-    directory::{self, Guard, announce, failed, nearest, refuse_used},
+    directory::{self, Guard, announce, check_unused, failed, nearest},
     inspect::{checked_in, failure, open},
     records::Records,
 };
@@ -103,6 +103,7 @@ pub(super) async fn run(session: &mut Session, args: &RestoreArgs) -> Result {
         return Err(failure.hint("name a FILE, or send one to it").into());
     }
     if let Some(name) = &args.collection {
+        collection::refuse_directory(args.data_dir.as_deref())?;
         let target = args.new_name.as_deref().unwrap_or(name);
         let fill =
             async |session: &Session, dir: &Path| restored(session, args, dir).await.map(drop);
@@ -132,7 +133,7 @@ async fn restored(
     let work =
         tokio::task::spawn_blocking(move || -> Result<(Archive, Contents, Option<ClusterId>)> {
             let dir = &dir;
-            refuse_used(dir)?;
+            check_unused(dir, arguments.dry_run)?;
             let file = open_seekable(&arguments.file, dir, &is_stopped)?;
             let passes = if arguments.dry_run { 1 } else { 2 };
             let progress =

@@ -34,7 +34,7 @@ impl Node {
     /// # Errors
     /// The errors of starting a process; the last line of the log if the node does not become ready.
     pub(crate) fn start(dir: &Path) -> Result<Self> {
-        Self::start_with(dir, &[])
+        Self::start_with(dir, &[], Stdio::null())
     }
 
     /// Starts a node that keeps a backup as it is, and that only this process can call.
@@ -44,13 +44,14 @@ impl Node {
     pub(crate) fn start_for_backup(dir: &Path) -> Result<Self> {
         let key = dir.join("cluster.key");
         auth::write_key(&key, false)?;
-        let options = ["--pause-retention", "--private", "--cluster-key"].map(OsStr::new);
-        let mut node = Self::start_with(dir, &[&options[..], &[key.as_os_str()]].concat())?;
+        let options = ["--pause-retention", "--private", "--exit-with-stdin", "--cluster-key"].map(OsStr::new);
+        // The pipe closes however this process ends.
+        let mut node = Self::start_with(dir, &[&options[..], &[key.as_os_str()]].concat(), Stdio::piped())?;
         node.credentials = Source::ClusterKey(key).read()?;
         Ok(node)
     }
 
-    fn start_with(dir: &Path, options: &[&OsStr]) -> Result<Self> {
+    fn start_with(dir: &Path, options: &[&OsStr], stdin: Stdio) -> Result<Self> {
         let failed = |error: std::io::Error| Failure::io("start the node", &error);
         let log: PathBuf = dir.join("node.log");
         let log_file = File::options().create(true).append(true).open(&log).map_err(failed)?;
@@ -66,7 +67,7 @@ impl Node {
             .args(["serve", "--listen", "127.0.0.1:0", "--http", "none", "--data-dir"])
             .arg(dir.join("data"))
             .args(options)
-            .stdin(Stdio::null())
+            .stdin(stdin)
             .stdout(Stdio::piped())
             .stderr(log_file)
             .spawn()

@@ -38,6 +38,8 @@ pub struct Session {
     pub credentials: Source,
     /// Time limit of the whole command.
     pub timeout: Option<Duration>,
+    /// Whether `--timeout` or its environment variable is set.
+    pub is_timeout_given: bool,
     /// Set while a write is in progress, so that an interrupt can report it.
     pub is_writing: Rc<Cell<bool>>,
     /// Whether an option names a server.
@@ -79,6 +81,7 @@ impl Session {
             options: client_options(global, &config, timeout)?,
             credentials: Source::of(global, &config),
             timeout,
+            is_timeout_given: global.timeout.is_some(),
             is_writing: Rc::default(),
             is_server_named,
             configured_collection: config.get(|layer| layer.collection.clone()),

@@ -39,6 +39,9 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
     if args.check {
         return check::run(&config, global);
     }
+    if args.exit_with_stdin {
+        exit_with_stdin()?;
+    }
     let _signs = supervisor::SignsOfLife::begin()
         .map_err(|error| Failure::io("start a thread for the supervisor", &error))?;
     let in_effect = InEffect::new(args.clone(), config.clone(), refilter.clone());
@@ -66,6 +69,17 @@ pub(super) fn run(global: &Global, flags: &Args, file: Option<&Path>) -> Result 
     // These files say that the node is ready, so remove them before the process ends.
     drop(announced);
     stopped.map(|_| ()).map_err(|error| config::failure(&error).into())
+}
+
+/// Ends the process when the command that has started this temporary node is gone.
+fn exit_with_stdin() -> Result {
+    let watch = || {
+        let _ended = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        #[expect(clippy::exit, reason = "nobody needs the data of this node any more")]
+        std::process::exit(1);
+    };
+    let started = std::thread::Builder::new().name("prkdb-stdin".to_owned()).spawn(watch);
+    Ok(started.map(drop).map_err(|error| Failure::io("start a thread", &error))?)
 }
 
 fn with_file(flags: &Args, file: Option<&Path>) -> Result<Args> {
