@@ -21,6 +21,10 @@ pub(super) async fn sync(
     request: &v1::SyncArchiveRequest,
     stop: &CancellationToken,
 ) -> Result<v1::SyncArchiveReply, Failure> {
+    if request.report_only {
+        context.authorise(Action::Observe, Resource::Cluster)?;
+        return archive::report(&context.node);
+    }
     if request.accept_folder {
         context.authorise(Action::Administer, Resource::Cluster)?;
         Box::pin(archive::accept(&context.node)).await?;

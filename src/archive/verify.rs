@@ -21,7 +21,7 @@ pub struct Verified {
     pub bytes: u64,
     /// One error for each of the first damaged pages, bases and log objects.
     pub damaged: Vec<Error>,
-    /// The first and the last point of each run of points that can be restored.
+    /// The first and the last point of each run of points that can be restored. A gap ends a run.
     pub restorable: Vec<(Point, Point)>,
 }
 
@@ -132,8 +132,9 @@ impl Folder {
                     let Some(point) = page.newest.filter(|_| is_kept) else { continue };
                     found.points += 1;
                     let is_intact = self.verify_point(&page, &mut chains, &mut found, progress).await?;
+                    let follows_gap = page.gaps.iter().any(|gap| gap.end.page == page.number);
                     match found.restorable.last_mut() {
-                        Some((_, end)) if is_intact && continues_run => *end = point,
+                        Some((_, end)) if is_intact && continues_run && !follows_gap => *end = point,
                         _ => found.restorable.extend(is_intact.then_some((point, point))),
                     }
                     continues_run = is_intact;

@@ -59,6 +59,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 4,
         value_parser = clap::value_parser!(u16).range(1..=16))]
     concurrency: u16,
+    #[command(flatten)]
+    restore_point: crate::archive::RestorePointArg,
     /// Options of the run.
     #[command(flatten)]
     run: RunArgs,
@@ -124,6 +126,7 @@ impl Args {
                 compression: Compression::None,
                 linger: None,
             },
+            restore_point: Some(self.restore_point),
             kind: Kind::Puts { if_absent: self.if_absent },
         })
     }

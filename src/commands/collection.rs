@@ -189,6 +189,8 @@ struct AlterArgs {
     cleanup: Option<CleanupArg>,
     #[command(flatten)]
     compaction: CompactionArgs,
+    #[command(flatten)]
+    restore_point: crate::archive::RestorePointArg,
 }
 
 /// Runs `collection`.
@@ -264,6 +266,10 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             RetentionArg::Size(bytes) => changes.retention_bytes = Some(bytes),
         }
     }
+    if args.restore_point.is_set() || shortens_retention(&client, &args.name, &changes).await {
+        args.restore_point.announce(session, &client, &args.name).await;
+    }
+    let client = client.with_deadline(session.deadline());
     let altered = if args.colocate {
         session.writing(client.latest().colocate(&args.name)).await
     } else if args.partitioner.is_some() {
@@ -296,6 +302,18 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     let (name, partitions) = (&args.name, settings.partitions);
     let noun = if partitions == 1 { "partition" } else { "partitions" };
     session.output.confirmation(&format!("{said} collection {name}, {partitions} {noun}{ttl}"))
+}
+
+/// Returns whether a change sets a retention, or lowers one. The change itself reports a collection that cannot be read.
+async fn shortens_retention(client: &prkdb_client::Client, name: &str, changes: &CollectionChanges) -> bool {
+    let wanted = [changes.retention_ms, changes.retention_bytes].map(|limit| limit.unwrap_or(0));
+    if wanted == [0, 0] {
+        return false;
+    }
+    let Ok(partitions) = client.partitions(name).await else { return false };
+    let now = partitions.collection().settings.unwrap_or_default();
+    let mut pairs = wanted.into_iter().zip([now.retention_ms, now.retention_bytes]);
+    pairs.any(|(new, old)| new > 0 && (old == 0 || new < old))
 }
 
 async fn rename(session: &mut Session, args: &RenameArgs) -> Result {

@@ -9,6 +9,7 @@ use prkdb_documents::{
 };
 use prkdb_types::ErrorCode;
 
+use crate::archive::RestorePointArg;
 use crate::support::{
     collection_arg::CollectionArg,
     input::{self, Encoding},
@@ -53,6 +54,8 @@ pub struct Args {
     /// Print the keys that would be deleted, and delete nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    restore_point: RestorePointArg,
     /// Fail with exit code 3 if a key has no value
     #[arg(long, conflicts_with = "prefix")]
     must_exist: bool,
@@ -70,6 +73,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
     if args.if_version.is_some() && args.keys.len() > 1 {
         return Err(Failure::usage("delete --if-version: takes one KEY").into());
+    }
+    if args.restore_point.is_set() && args.prefix.is_none() {
+        return Err(Failure::usage("delete --restore-point: needs --prefix").into());
     }
     let encoding = args.key_encoding.unwrap_or_default();
     if let Some(prefix) = &args.prefix {
@@ -186,7 +192,9 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
         session.confirmation.destructive(&format!(
             "delete {count} {keys} of collection '{collection}' that begin with '{}'",
             escape_bytes(prefix)
-        ))
+        ))?;
+        args.restore_point.announce(session, &client, &collection).await;
+        Ok(())
     })?;
     if args.dry_run {
         return Ok(());

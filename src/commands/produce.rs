@@ -173,6 +173,7 @@ impl Args {
     fn job(&self) -> Result<Job<'_>> {
         self.input.check(&self.run, "produce")?;
         Ok(Job {
+            restore_point: None,
             input: &self.input,
             run: &self.run,
             parsing: self.parsing()?,

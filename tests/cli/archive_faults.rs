@@ -143,3 +143,55 @@ fn restore_waits_for_an_unavailable_store_until_its_timeout() {
     let said = crate::support::said(&mut restore);
     assert!(said.code == 4 && said.stderr.contains("the store is unavailable"), "{}", said.stderr);
 }
+
+/// The procedure of the guide's section "Undo a wrong load".
+#[test]
+fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "1h"]);
+    node.write("right.csv", "a,1\nb,2\n");
+    node.write("wrong.csv", "b,wrong\nc,wrong\n");
+    ok(&node, "collection create prices");
+    let first = sync(&node);
+    let said = node.run("batch-put -c prices right.csv --format delimited");
+    assert!(said.stderr.contains(&format!("before this change is {first}")), "{}", said.stderr);
+    let said = node.run("batch-put -c prices wrong.csv --format delimited --restore-point");
+    let at = said.stderr.lines().find_map(|line| line.split("--at ").nth(1)).unwrap();
+
+    ok(&node, &format!("archive restore --collection prices --as prices-before --at {at}"));
+    ok(&node, "collection rename prices prices-wrong");
+    ok(&node, "collection rename prices-before prices");
+    assert_eq!(ok(&node, "scan -c prices --no-headers --columns key,value"), "a\t1\nb\t2\n");
+
+    for (line, is_reported) in [
+        ("delete -c prices-wrong --prefix b --yes", true),
+        ("collection alter prices-wrong --retention 2d", true),
+        ("collection alter prices-wrong --retention 3d", false),
+    ] {
+        let said = node.run(line);
+        assert_eq!((said.code, said.stderr.contains("newest restore point")), (0, is_reported));
+    }
+}
+
+#[test]
+fn verify_since_lists_the_periods_that_damage_has_left() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "1h"]);
+    let before = sync(&node);
+    let known = vault.objects("log");
+    ok(&node, "put k lost");
+    let lost = sync(&node);
+    for (_, path) in vault.objects("log").iter().filter(|object| !known.contains(object)) {
+        fs::remove_file(path).unwrap();
+    }
+    let after = json(&node, "archive sync --base --timeout 60s")["time"].as_str().unwrap().to_owned();
+    let said = node.run("archive verify --since 2020-01-01 -o json");
+    assert_eq!(said.code, 12, "{}", said.stderr);
+    let periods: Value = serde_json::from_str(&said.text()).unwrap();
+    let is_listed = |time: &str| {
+        let mut all = periods["items"].as_array().unwrap().iter();
+        all.any(|it| (it["from"].as_str()..=it["to"].as_str()).contains(&Some(time)))
+    };
+    assert_eq!([&before, &lost, &after].map(|time| is_listed(time)), [true, false, true]);
+    ok(&node, &format!("archive verify --since {after}"));
+}

@@ -40,7 +40,7 @@ const CASES: &[Case] = &[
     case("archive sync", "--nope", "", 4),
     case("archive accept", "--nope", "", 4),
     case("archive list", "nourl", "file:///nonexistent", 3),
-    case("archive verify", "", "file:///nonexistent", 3),
+    case("archive verify", "nourl", "file:///nonexistent", 3),
     case("archive restore", "file:///nonexistent", "file:///nonexistent --data-dir x", 3),
     case("snapshot", "", "--help", 0),
     case("snapshot create", "--node x", "", 4),

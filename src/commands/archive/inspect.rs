@@ -1,13 +1,13 @@
-//! `archive list` and `archive verify`: read an archive without a cluster.
+//! `archive list` and `archive verify`: read an archive, which needs no cluster if its URL is given.
 
-use prkdb_archive::{Folder, Gap, Location, verify::Verified};
+use prkdb_archive::{Folder, Gap, Location, Point, verify::Verified};
 use prkdb_documents::failure::Result;
 use prkdb_types::ErrorCode;
 
-use super::{Source, failure};
+use super::{Source, failure, folders, moment, of_server};
 use crate::support::{
     load::progress::Progress,
-    moment::time_text,
+    moment::{Moment, time_text, understood, zone_of},
     output::{Cell, Column, Kind, Listing},
     session::Session,
 };
@@ -37,30 +37,47 @@ const VERIFIED: Listing = Listing {
     empty: "(no points)",
 };
 
+const RESTORABLE: Listing = Listing {
+    schema: "prkdb.archive-verify-since/1",
+    columns: &[
+        Column::new("CLUSTER-ID", "cluster_id", Kind::Text),
+        Column::new("FROM", "from", Kind::Time),
+        Column::new("TO", "to", Kind::Time),
+    ],
+    empty: "(no restore point is intact)",
+};
+
 /// Arguments of `archive list`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb archive list file:///var/lib/prkdb-archive\n  \
     prkdb archive list file:///var/lib/prkdb-archive -o json")]
 #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 pub(super) struct ListArgs {
-    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR
+    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR [default: the archive of the cluster at --server]
     #[arg(value_name = "URL")]
-    location: Location,
+    location: Option<Location>,
 }
 
 /// Arguments of `archive verify`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  prkdb archive verify file:///var/lib/prkdb-archive\n  \
-    prkdb archive verify file:///var/lib/prkdb-archive -o json")]
+    prkdb archive verify file:///var/lib/prkdb-archive --since -2h -o json")]
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     source: Source,
+    /// Check only the restore points from this time on, and list the periods that can be restored
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
+    since: Option<Moment>,
 }
 
 pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
     session.output.begin(SPANS)?;
     let (mut rows, mut damage) = (Vec::new(), None);
-    for folder in prkdb_s3::open(&args.location).folders().await.map_err(failure)? {
+    let (location, cluster) = match &args.location {
+        Some(location) => (location.clone(), None),
+        None => of_server(session).await.map(|(location, id)| (location, Some(id)))?,
+    };
+    for folder in folders(&prkdb_s3::open(&location), cluster.as_deref()).await? {
         match folder.newest_page().await.and_then(|page| Ok((folder.span(&page)?, page.gaps))) {
             Ok(((oldest, newest), gaps)) => {
                 let kept = gaps.iter().filter(|gap| gap.end.page > oldest.page);
@@ -86,12 +103,21 @@ pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
 }
 
 pub(super) async fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
-    session.output.begin(VERIFIED)?;
+    let listing = if args.since.is_some() { RESTORABLE } else { VERIFIED };
+    session.output.begin(listing)?;
+    let since = args.since.map(|since| understood(since, session, "--since", zone_of(session)));
+    let since_ms = since.transpose()?;
     let (mut rows, mut damaged, mut pointless) = (Vec::new(), Vec::new(), None);
     for folder in args.source.folders(session).await? {
-        match verified(session, &folder).await {
+        let id = || Cell::Text(folder.cluster.to_string());
+        match verified(session, &folder, since_ms).await {
+            Ok(found) if since_ms.is_some() => {
+                let time = |point: &Point| Cell::Time(point.clock_ms());
+                rows.extend(found.restorable.iter().map(|(from, to)| vec![id(), time(from), time(to)]));
+                damaged.extend(found.damaged);
+            }
             Ok(found) if found.damaged.is_empty() => rows.push(vec![
-                Cell::Text(folder.cluster.to_string()),
+                id(),
                 Cell::Number(found.points),
                 Cell::Number(found.objects),
                 Cell::Size(found.bytes),
@@ -105,6 +131,11 @@ pub(super) async fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
     let mut damaged = damaged.into_iter();
     if let Some(first) = damaged.next() {
         damaged.for_each(|other| session.stderr.warning(&other.message));
+        if since_ms.is_some() {
+            session.output.list(listing, rows, &session.stderr)?;
+        } else {
+            session.stderr.hint("--since TIME lists the periods that can still be restored");
+        }
         return Err(failure(first));
     }
     match pointless {
@@ -112,14 +143,27 @@ pub(super) async fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
         Some(error) => session.stderr.notice(&error.message),
         None => {}
     }
-    session.output.list(VERIFIED, rows, &session.stderr)
+    session.output.list(listing, rows, &session.stderr)
 }
 
-async fn verified(session: &Session, folder: &Folder) -> prkdb_archive::Result<Verified> {
+async fn verified(
+    session: &Session,
+    folder: &Folder,
+    since_ms: Option<i64>,
+) -> prkdb_archive::Result<Verified> {
     let (mut newest, mut sweeps) = (folder.newest_page().await?, 0);
     loop {
+        let (mut first, last) = folder.span(&newest)?;
+        if let Some(since_ms) = since_ms {
+            match folder.point_at(&newest, since_ms, session.options.clock.now_ms()).await {
+                Ok(found) => first = found.point,
+                // The time is before the oldest point, or its own point is lost.
+                Err(error) if error.is_damage() || error.code == ErrorCode::ArchiveNotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
         let progress = Progress::new(session.stderr.has_progress, None);
-        let found = folder.verify(folder.span(&newest)?, &progress.counter()).await?;
+        let found = folder.verify((first, last), &progress.counter()).await?;
         if found.damaged.is_empty() || sweeps == SWEEPS_MAX {
             return Ok(found);
         }

@@ -7,12 +7,12 @@ mod sync;
 
 use std::time::Duration;
 
-use prkdb_archive::{Folder, Location, store::Patience};
+use prkdb_archive::{Archive, Folder, Location, store::Patience};
 use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
-pub(crate) use self::sync::point_before;
-use crate::support::{runtime::block_on, session::Session};
+pub(crate) use self::sync::{RestorePointArg, point_before};
+use crate::support::{moment::{FORMS, Moment}, runtime::block_on, session::{self, Session}};
 
 /// How long `restore` and `verify` wait for a store that is unavailable, unless `--timeout` is given.
 const STORE_WAIT_DEFAULT: Duration = Duration::from_mins(10);
@@ -65,44 +65,64 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 #[derive(Debug, clap::Args)]
 #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 struct Source {
-    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR
+    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR [default: the archive of the cluster at --server]
     #[arg(value_name = "URL")]
-    location: Location,
-    /// Id of the cluster, if the archive has several
+    location: Option<Location>,
+    /// Id of the cluster, if the archive has several [default without URL: the cluster at --server]
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
 }
 
+/// Returns the archive that the cluster at `--server` writes, and the ID of that cluster.
+async fn of_server(session: &Session) -> Result<(Location, String)> {
+    let failed = |error| session::failure(&error);
+    let hint = "specify the URL of the archive";
+    let client = session.client().await?;
+    let reply = sync::report(&client).await.map_err(|error| failed(error).hint(hint))?;
+    let Ok(location) = reply.url.parse() else {
+        let message = "the cluster has no archive, or its version does not report the URL";
+        return Err(Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into());
+    };
+    Ok((location, hex::encode(client.metadata(&[]).await.map_err(failed)?.cluster_id)))
+}
+
+/// Returns the folder of one cluster, or else all.
+async fn folders(archive: &Archive, cluster: Option<&str>) -> Result<Vec<Folder>> {
+    let Some(id) = cluster else { return archive.folders().await.map_err(failure) };
+    // A listing fails if the store has one foreign name that is not a valid path.
+    if let Some(folder) = archive.folder_named(&id.to_ascii_lowercase())
+        && folder.newest_number().await.map_err(failure)? > 0
+    {
+        return Ok(vec![folder]);
+    }
+    let mut folders = archive.folders().await.map_err(failure)?;
+    let all = ids(&folders);
+    folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));
+    if folders.is_empty() {
+        let message = format!("{} has no cluster {id}", archive.url());
+        return Err(Failure::of(ErrorCode::ArchiveNotFound, message)
+            .hint(format!("it has: {all}"))
+            .into());
+    }
+    Ok(folders)
+}
+
 impl Source {
-    /// Returns the folder that `--cluster` names, or else all.
+    /// Returns the folder that `--cluster` or `--server` specifies, or else all.
     async fn folders(&self, session: &Session) -> Result<Vec<Folder>> {
-        let archive = prkdb_s3::open(&self.location).with_patience(patience(session));
-        let Some(id) = &self.cluster else { return archive.folders().await.map_err(failure) };
-        // A listing fails if the store has one foreign name that is not a valid path.
-        if let Some(folder) = archive.folder_named(&id.to_ascii_lowercase())
-            && folder.newest_number().await.map_err(failure)? > 0
-        {
-            return Ok(vec![folder]);
-        }
-        let mut folders = archive.folders().await.map_err(failure)?;
-        let all = ids(&folders);
-        folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));
-        if folders.is_empty() {
-            let message = format!("{} has no cluster {id}", self.location);
-            return Err(Failure::of(ErrorCode::ArchiveNotFound, message)
-                .hint(format!("it has: {all}"))
-                .into());
-        }
-        Ok(folders)
+        let (location, own) = match &self.location {
+            Some(location) => (location.clone(), None),
+            None => of_server(session).await.map(|(location, id)| (location, Some(id)))?,
+        };
+        let archive = prkdb_s3::open(&location).with_patience(patience(session));
+        folders(&archive, self.cluster.as_deref().or(own.as_deref())).await
     }
 
     async fn folder(&self, session: &Session) -> Result<Folder> {
         <[Folder; 1]>::try_from(self.folders(session).await?).map(|[one]| one).map_err(|several| {
-            let message = format!("{} has several clusters: {}", self.location, ids(&several));
-            let hint = format!(
-                "name one with --cluster ID; their times: prkdb archive list {}",
-                self.location
-            );
+            let url = several.first().map_or("", Folder::url);
+            let message = format!("{url} has several clusters: {}", ids(&several));
+            let hint = format!("name one with --cluster ID; their times: prkdb archive list {url}");
             Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into()
         })
     }
@@ -117,6 +137,11 @@ fn patience(session: &Session) -> Patience {
     Patience::new(limit, move |error| {
         stderr.notice(&format!("the store is unavailable; waiting {how_long}: {error}"));
     })
+}
+
+fn moment(text: &str) -> std::result::Result<Moment, String> {
+    Moment::parse(text.strip_prefix('@').unwrap_or(text))
+        .ok_or_else(|| format!("not a time; {FORMS}"))
 }
 
 fn ids(folders: &[Folder]) -> String {

@@ -13,7 +13,7 @@ use prkdb_storage::{
 };
 use prkdb_types::ErrorCode;
 
-use super::{Source, choice::{self, Wanted}, failure};
+use super::{Source, choice::{self, Wanted}, failure, moment};
 use crate::{
     backup::{
         collection,
@@ -22,7 +22,7 @@ use crate::{
     },
     support::{
         load::progress::Progress,
-        moment::{FORMS, Moment, time_text},
+        moment::{Moment, time_text},
         output::{Object, readable_size},
         session::Session,
     },
@@ -61,11 +61,6 @@ pub(super) struct Args {
     /// Print the point and the space that it needs, and write nothing
     #[arg(long)]
     dry_run: bool,
-}
-
-fn moment(text: &str) -> std::result::Result<Moment, String> {
-    Moment::parse(text.strip_prefix('@').unwrap_or(text))
-        .ok_or_else(|| format!("not a time; {FORMS}"))
 }
 
 /// The point that is restored.

@@ -1,8 +1,8 @@
-//! `archive sync`, `archive accept`, and the point that `collection drop` and `collection truncate` take first.
+//! `archive sync`, `archive accept`, and the restore point that a command takes or reports before it overwrites or removes records.
 
 use std::time::Duration;
 
-use prkdb_client::{Client, ErrorCode, latest::wire};
+use prkdb_client::{Client, ClientError, ErrorCode, latest::wire};
 use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::shell::quoted;
 use tokio::time::Instant;
@@ -19,6 +19,8 @@ const WAIT_MS: u64 = 30_000;
 const CALL_TIME_MIN: Duration = Duration::from_millis(500);
 /// How long a drop or a truncation waits for its point.
 const POINT_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a command waits for the time of the newest restore point.
+const REPORT_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Arguments of `archive sync`.
 #[derive(Debug, clap::Args)]
@@ -80,10 +82,53 @@ impl PointBefore {
     pub(crate) fn announce(&self, session: &Session, collection: &str) -> String {
         let (time, name) = (time_text(session, self.0), quoted(collection.as_ref()));
         session.stderr.notice(&format!(
-            "the archive has the earlier state: prkdb archive restore URL --collection {name} --as NAME --at {time}"
+            "the archive has the earlier state: prkdb archive restore --collection {name} --as NAME --at {time}"
         ));
         time
     }
+}
+
+// The option of the commands that overwrite or remove many records. A doc comment would replace their help.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct RestorePointArg {
+    /// First take a new restore point in the cluster's archive, if it has one
+    #[arg(long)]
+    restore_point: bool,
+}
+
+impl RestorePointArg {
+    pub(crate) fn is_set(self) -> bool {
+        self.restore_point
+    }
+
+    /// Prints the restore point that undoes a change of a collection: a new one with the option, and else the newest one.
+    pub(crate) async fn announce(self, session: &Session, client: &Client, collection: &str) {
+        if self.restore_point
+            && let (_, Some(point)) = point_before(session, client, collection).await
+        {
+            point.announce(session, collection);
+            return;
+        }
+        let hasty = client.with_deadline(Some(Instant::now() + REPORT_TIME_MAX));
+        // The change itself reports a cluster that does not work.
+        let Ok(reply) = report(&hasty).await else { return };
+        match reply.time_ms {
+            Some(time_ms) if !reply.url.is_empty() => session.stderr.notice(&format!(
+                "the newest restore point before this change is {}",
+                time_text(session, time_ms)
+            )),
+            None if self.restore_point && reply.url.is_empty() => {
+                session.stderr.warning("--restore-point has no effect: the cluster has no archive");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Returns the URL of the cluster's archive and its newest restore point.
+pub(super) async fn report(client: &Client) -> std::result::Result<wire::SyncArchiveReply, ClientError> {
+    let request = wire::SyncArchiveRequest { report_only: true, ..Default::default() };
+    client.latest().sync_archive(request).await
 }
 
 /// Takes a point if the cluster has an archive. Returns a client whose deadline does not count that time.

@@ -44,7 +44,7 @@ pub(crate) use self::{
 pub use self::{
     identity::accept,
     report::status,
-    sync::{is_used, sync},
+    sync::{is_used, report, sync},
 };
 use crate::outcome::Failure;
 

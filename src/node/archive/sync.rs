@@ -80,6 +80,28 @@ pub fn is_used(node: &Node) -> bool {
     node.config().archive.archive().is_some() || Settings::stored(node).url().is_some()
 }
 
+/// Returns the URL and the newest restore point, without taking one. The reply is empty if the cluster has no archive.
+///
+/// # Errors
+/// [`ErrorCode::NotLeader`].
+pub fn report(node: &Node) -> Result<v1::SyncArchiveReply, Failure> {
+    if !is_used(node) {
+        return Ok(v1::SyncArchiveReply::default());
+    }
+    node.check_leads(0)?;
+    let view = node.archive.view.borrow().clone();
+    Ok(v1::SyncArchiveReply {
+        time_ms: view.span.map(|(_, newest)| newest.clock_ms()),
+        url: url(node),
+        ..Default::default()
+    })
+}
+
+fn url(node: &Node) -> String {
+    let (stored, own) = (Settings::stored(node), Settings::own(node));
+    stored.url().or(own.url()).unwrap_or_default().to_owned()
+}
+
 pub(super) fn require_archive(node: &Node) -> Result<(), Failure> {
     if is_used(node) {
         return Ok(());
@@ -121,7 +143,7 @@ pub async fn sync(
     }
     Ok(v1::SyncArchiveReply {
         time_ms: Some(newest.clock_ms()),
-        cause: String::new(),
+        url: url(node),
         bases_from_page,
         ..Default::default()
     })

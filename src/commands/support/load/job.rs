@@ -33,6 +33,8 @@ pub(crate) struct Job<'a> {
     pub collection: String,
     /// How records are sent.
     pub sending: Sending,
+    /// Set for a load that overwrites keys: it reports the restore point that undoes it.
+    pub restore_point: Option<crate::archive::RestorePointArg>,
     /// The kind of the records.
     pub kind: Kind,
 }

@@ -49,6 +49,10 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     }
     let client = session.client().await?;
     let metadata = metadata(session, &client, job).await?;
+    if let Some(restore_point) = job.restore_point {
+        restore_point.announce(session, &client, &job.collection).await;
+    }
+    let client = client.with_deadline(session.deadline());
     let limits = metadata.limits.unwrap_or_default();
     limit(&mut options, &limits);
     if let Kind::Puts { if_absent: true } = job.kind {

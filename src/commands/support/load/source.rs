@@ -68,6 +68,7 @@ impl Source {
                 is_format_named,
                 is_csv,
                 picks_columns,
+                restore_point: None,
                 shape,
                 collection,
                 sending,
