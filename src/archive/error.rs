@@ -35,8 +35,9 @@ impl Error {
 
     /// Returns the error of a store that refuses an object because it has no space.
     pub fn full(message: impl Into<String>) -> Self {
-        Self::new(ErrorCode::DiskFull, message)
-            .with_hint("give the store more space, or restart the nodes with a shorter --archive-window")
+        Self::new(ErrorCode::DiskFull, message).with_hint(
+            "give the store more space, or restart the nodes with a shorter --archive-window",
+        )
     }
 
     /// Returns the error of an object that is missing or damaged.

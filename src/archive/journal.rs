@@ -5,7 +5,11 @@ use std::pin::Pin;
 use futures_util::{Stream, StreamExt as _, stream};
 use prkdb_types::ErrorCode;
 
-use crate::{Error, Folder, Page, Point, Result, folder::{LISTED_AT_ONCE, json}, names};
+use crate::{
+    Error, Folder, Page, Point, Result,
+    folder::{LISTED_AT_ONCE, json},
+    names,
+};
 
 /// Names that are listed to find the newest page. Files that are being written may come first.
 const FIRST_NAMES: usize = 16;
@@ -50,7 +54,8 @@ impl Folder {
     /// Returns the newest page before a damaged one that can be read, or else the empty journal.
     pub async fn page_before_damage(&self, damaged: u64) -> Result<Page> {
         // A listing passes any number of missing pages at once.
-        let names = self.list(names::JOURNAL, Some(&names::page(damaged)), DAMAGED_PAGES_MAX).await?;
+        let names =
+            self.list(names::JOURNAL, Some(&names::page(damaged)), DAMAGED_PAGES_MAX).await?;
         for number in names.iter().filter_map(|name| names::number_of_page(name)) {
             match self.page(number).await {
                 Err(error) if error.is_damage() => {}
@@ -120,7 +125,9 @@ impl Folder {
         while passed + 1 < found.after.page {
             let middle = passed + (found.after.page - passed) / 2;
             let (page, damage) = match self.page(middle).await {
-                Err(error) if error.is_damage() => (self.page_before_damage(middle).await?, Some(error)),
+                Err(error) if error.is_damage() => {
+                    (self.page_before_damage(middle).await?, Some(error))
+                }
                 page => (page?, None),
             };
             match page.newest.filter(|point| point.page > found.before.page) {

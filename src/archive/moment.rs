@@ -145,7 +145,8 @@ impl Folder {
             }
         }
         let pages = || pages.iter().chain([newest]);
-        let is_in = |gap: &&Gap| next.is_some_and(|it| it.page == gap.end.page) && gap.from_ms < clock_ms;
+        let is_in =
+            |gap: &&Gap| next.is_some_and(|it| it.page == gap.end.page) && gap.from_ms < clock_ms;
         doubts.extend(pages().flat_map(|page| &page.gaps).find(is_in).copied().map(Doubt::Gap));
         // Version 0.1.5 records no steps, so the offset of the newest page may be the only sign of one.
         let has_steps = !newest.clock_steps.is_empty();

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// A step of the clock by this much or more is recorded. Times of a clock that differs this much from the logs are doubtful.
-pub const CLOCK_STEP_MS: i64 = 1000;
+pub(crate) const CLOCK_STEP_MS: i64 = 1000;
 /// A page lists so many gaps, and so many steps of the clock. Older ones are left out.
 const LISTED_MAX: usize = 24;
 

@@ -107,7 +107,8 @@ impl Archive {
     /// [`ErrorCode::ArchiveNotFound`] if there is none.
     pub async fn folders(&self) -> Result<Vec<Folder>> {
         let names = self.request("list", &|| self.0.store.folders(), |_| "ok").await?;
-        let folders: Vec<Folder> = names.iter().filter_map(|name| self.folder_named(name)).collect();
+        let folders: Vec<Folder> =
+            names.iter().filter_map(|name| self.folder_named(name)).collect();
         if folders.is_empty() {
             let message = format!("there is no archive at {}", self.url());
             return Err(Error::new(ErrorCode::ArchiveNotFound, message)
@@ -117,7 +118,8 @@ impl Archive {
     }
 
     pub(crate) async fn create(&self, name: String, bytes: Bytes) -> Result<bool> {
-        let (len, request) = (bytes.len() as u64, || self.0.store.create(name.clone(), bytes.clone()));
+        let (len, request) =
+            (bytes.len() as u64, || self.0.store.create(name.clone(), bytes.clone()));
         let is_new = self.request("put", &request, |it| if *it { "ok" } else { "exists" }).await?;
         self.counts().written_bytes += len;
         Ok(is_new)

@@ -136,8 +136,10 @@ async fn a_sweep_keeps_what_later_points_need() {
         let first = read(&folder, points[0]).await;
         let mut deleted = 0;
         for at in (0..points.len()).step_by(3).chain([points.len() - 1]) {
-            deleted +=
-                folder.sweep_before(&folder.page(points[at].page).await.unwrap(), &newest).await.unwrap();
+            deleted += folder
+                .sweep_before(&folder.page(points[at].page).await.unwrap(), &newest)
+                .await
+                .unwrap();
             for point in &points[at..] {
                 read(&folder, *point).await;
             }
@@ -159,7 +161,11 @@ async fn one_of_many_writers_adds_a_page() {
     let winners: Vec<_> = pages.iter().zip(added).filter(|(_, added)| added.is_ok()).collect();
     assert_eq!(winners.len(), 1);
     assert_eq!(folder.newest_page().await.unwrap(), *winners[0].0);
-    assert_eq!(folder.list(names::JOURNAL, None, 9).await.unwrap().len(), 1, "no file is left over");
+    assert_eq!(
+        folder.list(names::JOURNAL, None, 9).await.unwrap().len(),
+        1,
+        "no file is left over"
+    );
 }
 
 #[tokio::test]
@@ -178,7 +184,8 @@ async fn timeline(folder: &Folder, times: &[(i64, i64, i64)]) -> Page {
     let base = Base { name, index: 0, page: 1, time_ms: 0, generation: 0, parts: 0, bytes: 0 };
     let mut page = Page::default();
     for &(time_ms, clock_offset_ms, first_write_ms) in times {
-        let row = Row { base: Some(base.clone()), first_write_ms: Some(first_write_ms), ..Row::new(1) };
+        let row =
+            Row { base: Some(base.clone()), first_write_ms: Some(first_write_ms), ..Row::new(1) };
         page = Page { time_ms, clock_offset_ms, shards: vec![Some(row)], ..page.next() };
         page.make_point(None, 6000);
         folder.add_page(&page).await.unwrap();

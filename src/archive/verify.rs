@@ -103,7 +103,8 @@ impl Folder {
             Err(error) if error.is_damage() => None,
             page => Some(page?),
         };
-        let pages = self.pages(first_page.as_ref().map_or(first.page, Page::first_needed)..=last.page);
+        let pages =
+            self.pages(first_page.as_ref().map_or(first.page, Page::first_needed)..=last.page);
         let read = |step: Step| async move {
             let result = match &step {
                 Step::Log(_, object) => self.read_log(object.clone()).await.map(drop),
@@ -131,10 +132,13 @@ impl Folder {
                     let is_kept = page.is_point() && page.number >= first.page;
                     let Some(point) = page.newest.filter(|_| is_kept) else { continue };
                     found.points += 1;
-                    let is_intact = self.verify_point(&page, &mut chains, &mut found, progress).await?;
+                    let is_intact =
+                        self.verify_point(&page, &mut chains, &mut found, progress).await?;
                     let follows_gap = page.gaps.iter().any(|gap| gap.end.page == page.number);
                     match found.restorable.last_mut() {
-                        Some((_, end)) if is_intact && continues_run && !follows_gap => *end = point,
+                        Some((_, end)) if is_intact && continues_run && !follows_gap => {
+                            *end = point
+                        }
                         _ => found.restorable.extend(is_intact.then_some((point, point))),
                     }
                     continues_run = is_intact;
@@ -155,7 +159,8 @@ impl Folder {
         let mut is_intact = true;
         for (shard, row) in page.rows() {
             let chain = chains.entry(shard).or_default();
-            let is_new = |base: &&Base| chain.base.as_ref().is_none_or(|(name, _)| *name != base.name);
+            let is_new =
+                |base: &&Base| chain.base.as_ref().is_none_or(|(name, _)| *name != base.name);
             if let Some(base) = row.base.as_ref().filter(is_new) {
                 let damage = damage_of(self.verify_base(base).await)?;
                 chain.base = Some((base.name.clone(), damage.is_none()));

@@ -305,7 +305,7 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
 }
 
 /// Returns whether a change sets a retention, or lowers one. The change itself reports a collection that cannot be read.
-async fn shortens_retention(client: &prkdb_client::Client, name: &str, changes: &CollectionChanges) -> bool {
+async fn shortens_retention(client: &Client, name: &str, changes: &CollectionChanges) -> bool {
     let wanted = [changes.retention_ms, changes.retention_bytes].map(|limit| limit.unwrap_or(0));
     if wanted == [0, 0] {
         return false;

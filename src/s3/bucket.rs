@@ -115,7 +115,10 @@ impl Bucket {
             let options = PaginatedListOptions {
                 delimiter: delimiter.map(Into::into),
                 max_keys: Some((count_max - names.len()).min(LISTED_AT_ONCE)),
-                offset: after.as_ref().filter(|_| page_token.is_none()).map(|name| format!("{}{name}", self.prefix)),
+                offset: after
+                    .as_ref()
+                    .filter(|_| page_token.is_none())
+                    .map(|name| format!("{}{name}", self.prefix)),
                 page_token,
                 ..PaginatedListOptions::default()
             };

@@ -67,7 +67,8 @@ pub(crate) fn client(bucket: &str, variables: Variables<'_>) -> Result<AmazonS3>
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     if let Some(kind) = encryption(variables)? {
-        let key = "aws_server_side_encryption".parse().map_err(|error| wrong(format!("{error}")))?;
+        let key =
+            "aws_server_side_encryption".parse().map_err(|error| wrong(format!("{error}")))?;
         builder = builder.with_config(key, kind);
     }
     for name in PASSED_ON.into_iter().chain(ENDPOINTS) {
@@ -123,8 +124,10 @@ fn encryption(variables: Variables<'_>) -> Result<Option<String>> {
     }
     let has_bucket_key = text(variables, "AWS_SSE_BUCKET_KEY_ENABLED")?.is_some();
     if has_bucket_key && kind.as_deref().is_none_or(|kind| kind == "sse-c") {
-        return Err(wrong("AWS_SSE_BUCKET_KEY_ENABLED applies only to encryption by KMS".to_owned())
-            .with_hint("set AWS_SERVER_SIDE_ENCRYPTION=aws:kms, or remove the variable"));
+        return Err(wrong(
+            "AWS_SSE_BUCKET_KEY_ENABLED applies only to encryption by KMS".to_owned(),
+        )
+        .with_hint("set AWS_SERVER_SIDE_ENCRYPTION=aws:kms, or remove the variable"));
     }
     Ok(kind)
 }
@@ -149,9 +152,11 @@ fn check_credentials(variables: Variables<'_>) -> Result<()> {
     let message = match KEYS.iter().find(|name| !is_set(name)) {
         Some(missing) if KEYS.iter().any(is_set) => format!("{missing} is not set"),
         _ if !has_source && is_set(&"AWS_CONTAINER_CREDENTIALS_FULL_URI") => {
-            let message = "AWS_CONTAINER_CREDENTIALS_FULL_URI is supported only with a token in a file";
-            return Err(wrong(message.to_owned())
-                .with_hint("write the token to a file, and set AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"));
+            let message =
+                "AWS_CONTAINER_CREDENTIALS_FULL_URI is supported only with a token in a file";
+            return Err(wrong(message.to_owned()).with_hint(
+                "write the token to a file, and set AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+            ));
         }
         _ if is_disabled && !has_source => {
             "no credentials are set, and AWS_EC2_METADATA_DISABLED forbids the machine's role"

@@ -136,9 +136,15 @@ async fn a_list_follows_its_pages_and_needs_their_order() {
     let bucket = server.bucket(&KEYS);
     assert_eq!(bucket.list("f".to_owned(), None, usize::MAX).await.unwrap(), ["f/1", "f/2", "f/3"]);
     assert!(server.request(1).contains("continuation-token=more"));
-    assert_eq!(bucket.list("f".to_owned(), Some("f/0".to_owned()), 2).await.unwrap(), ["f/1", "f/2"]);
+    assert_eq!(
+        bucket.list("f".to_owned(), Some("f/0".to_owned()), 2).await.unwrap(),
+        ["f/1", "f/2"]
+    );
     assert!(server.request(2).contains("max-keys=2") && server.request(2).contains("start-after="));
-    assert_eq!(bucket.list("f".to_owned(), None, 2).await.unwrap_err().code, ErrorCode::Unsupported);
+    assert_eq!(
+        bucket.list("f".to_owned(), None, 2).await.unwrap_err().code,
+        ErrorCode::Unsupported
+    );
 }
 
 #[tokio::test]

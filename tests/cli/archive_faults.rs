@@ -1,6 +1,9 @@
 //! The archive of one node when options are forgotten, the store fails, or a restore is interrupted.
 
-use std::{fs, time::{SystemTime, UNIX_EPOCH}};
+use std::{
+    fs,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use prkdb_testkit::wait_until;
 use serde_json::Value;
@@ -159,14 +162,16 @@ fn wrong_load_is_undone_from_the_restore_point_that_it_reports() {
     let at = said.stderr.lines().find_map(|line| line.split("--at ").nth(1)).unwrap();
 
     ok(&node, &format!("archive restore --collection prices --as prices-before --at {at}"));
-    ok(&node, "collection rename prices prices-wrong");
-    ok(&node, "collection rename prices-before prices");
+    node.write("before.jsonl", ok(&node, "scan -c prices-before -o ndjson"));
+    node.write("added.jsonl", "{\"key\":\"c\",\"value\":null}\n");
+    ok(&node, "batch-put -c prices --format jsonl before.jsonl");
+    ok(&node, "batch-put -c prices --format jsonl added.jsonl");
     assert_eq!(ok(&node, "scan -c prices --no-headers --columns key,value"), "a\t1\nb\t2\n");
 
     for (line, is_reported) in [
-        ("delete -c prices-wrong --prefix b --yes", true),
-        ("collection alter prices-wrong --retention 2d", true),
-        ("collection alter prices-wrong --retention 3d", false),
+        ("delete -c prices-before --prefix b --yes", true),
+        ("collection alter prices-before --retention 2d", true),
+        ("collection alter prices-before --retention 3d", false),
     ] {
         let said = node.run(line);
         assert_eq!((said.code, said.stderr.contains("newest restore point")), (0, is_reported));
@@ -184,7 +189,8 @@ fn verify_since_lists_the_periods_that_damage_has_left() {
     for (_, path) in vault.objects("log").iter().filter(|object| !known.contains(object)) {
         fs::remove_file(path).unwrap();
     }
-    let after = json(&node, "archive sync --base --timeout 60s")["time"].as_str().unwrap().to_owned();
+    let after =
+        json(&node, "archive sync --base --timeout 60s")["time"].as_str().unwrap().to_owned();
     let said = node.run("archive verify --since 2020-01-01 -o json");
     assert_eq!(said.code, 12, "{}", said.stderr);
     let periods: Value = serde_json::from_str(&said.text()).unwrap();
@@ -194,4 +200,46 @@ fn verify_since_lists_the_periods_that_damage_has_left() {
     };
     assert_eq!([&before, &lost, &after].map(|time| is_listed(time)), [true, false, true]);
     ok(&node, &format!("archive verify --since {after}"));
+}
+
+/// Failing base backups and sweeps appeared only in the log.
+#[test]
+fn failing_background_work_is_reported_until_it_succeeds() {
+    let vault = Vault::new();
+    let options = ["--archive-interval", "100ms", "--archive-window", "1s"];
+    let node = vault.start(Home::new(), &options);
+    sync(&node);
+    let bases = fs::read_dir(vault.dir()).unwrap().next().unwrap().unwrap().path().join("base");
+    let is_reported = |node: &Node, words: &str| {
+        let status = json(node, "status --fail-on never");
+        let mut reasons = status["reasons"].as_array().unwrap().iter();
+        reasons
+            .any(|it| it["code"] == "archive_failing" && it["message"].to_string().contains(words))
+    };
+
+    // Not even root can list a directory whose path is too long.
+    let (deep, next) = (vault.dir().with_extension("deep"), vault.dir().with_extension("next"));
+    fs::create_dir(&deep).unwrap();
+    for _ in 0..20 {
+        fs::create_dir(&next).unwrap();
+        fs::rename(&deep, next.join("x".repeat(250))).unwrap();
+        fs::rename(&next, &deep).unwrap();
+    }
+    fs::rename(&deep, bases.join("deep")).unwrap();
+    wait_until("the sweep is reported", || {
+        ok(&node, "put k v");
+        is_reported(&node, "deleting old objects")
+    });
+    fs::rename(bases.join("deep"), &deep).unwrap();
+    wait_until("the sweep succeeds", || !has_reason(&node, "archive_failing"));
+
+    let home = node.killed();
+    fs::remove_dir_all(bases.join("1")).unwrap();
+    std::os::unix::fs::symlink("nowhere", bases.join("1")).unwrap();
+    let node = vault.start(home, &options);
+    wait_until("the base backup is reported", || is_reported(&node, "base backup of shard 1"));
+    assert!(ok(&node, "metrics --match archive_failed").contains("base"));
+    fs::remove_file(bases.join("1")).unwrap();
+    sync(&node);
+    assert!(!is_reported(&node, "base backup"));
 }

@@ -14,12 +14,15 @@ use futures_util::future::join_all;
 use prkdb::{
     node::config::{ArchiveConfig, Destination},
     storage::{
-        clock::{SeededRng, SystemClock},
+        clock::{Clock as _, SeededRng, SystemClock},
         dir::{DataDir, Kind, Wanted},
         disk::sim::{Loss, SimDisk},
     },
 };
-use prkdb_archive::{Folder, Page, Point, restore::{CancellationToken, Restore}};
+use prkdb_archive::{
+    Folder, Page, Point,
+    restore::{CancellationToken, Restore},
+};
 use prkdb_client::{Client, ErrorCode, Put, Scan, latest::wire};
 use tokio::time::sleep;
 
@@ -40,6 +43,8 @@ const LINKS_MAX: u64 = 10_000;
 const CHAINS: usize = 2;
 /// The id of each restored node.
 const RESTORED_NODE: u64 = 99;
+/// Beyond the interval: a write may wait a second for its point, and the logs' time may differ from the clock by another.
+const DELAY_WITHOUT_WARNING: Duration = Duration::from_secs(2);
 
 type Lengths = [u64; 2 * CHAINS];
 
@@ -52,12 +57,19 @@ struct Synced {
 
 pub(crate) struct Archived {
     bucket: Bucket,
+    interval: Duration,
     acknowledged: Cell<Lengths>,
+    /// For each chain, when each link was first sent and when it was acknowledged, by a clock that is right.
+    times_ms: RefCell<[Vec<(i64, i64)>; 2 * CHAINS]>,
     synced: RefCell<Vec<Synced>>,
     /// The points that were restored, with the era of each and the chains in it.
     restored: RefCell<Vec<(Point, usize, Lengths)>>,
     /// One of them, on which a node is started at the end.
     drawn: RefCell<Option<(SimDisk, usize, Lengths)>>,
+}
+
+fn now_ms() -> i64 {
+    SystemClock::new().wall_ms()
 }
 
 /// Returns the folder and the newest page of some objects, once they have a point.
@@ -134,8 +146,9 @@ impl Archived {
             backlog_bytes: chance::one_of(&[Some(64 << 10), Some(1 << 30)]),
         };
         log::note(&format!("an archive every {:?}, for {:?}", config.interval, config.window));
-        let (acknowledged, synced, restored, drawn) = Default::default();
-        (Self { bucket, acknowledged, synced, restored, drawn }, config)
+        let (acknowledged, times_ms, synced, restored, drawn) = Default::default();
+        let interval = config.interval;
+        (Self { bucket, interval, acknowledged, times_ms, synced, restored, drawn }, config)
     }
 
     /// Writes the chains of an era, moves and splits them, and asks for points. Returns when the run ends.
@@ -170,9 +183,11 @@ impl Archived {
             let key = format!("{}{link}", chance::one_of(&LETTERS));
             // A put that meets a split has an unknown outcome. Its repeat has the same value.
             let put = || client.put(Put::new(COLLECTION, key.clone(), format!("{MARK}{link:06}")));
+            let sent_ms = now_ms();
             while put().await.inspect_err(refuse_internal).is_err() {
                 sleep(Duration::from_millis(50)).await;
             }
+            self.times_ms.borrow_mut()[chain].push((sent_ms, now_ms()));
             let mut lengths = self.acknowledged.get();
             lengths[chain] += 1;
             self.acknowledged.set(lengths);
@@ -263,6 +278,30 @@ impl Archived {
         }
     }
 
+    /// Checks that a restore to any moment has the state of that moment, or warns.
+    async fn check_moments(&self, run: &Run, folder: &Folder, newest: &Page) {
+        let delay_ms = i64::try_from((self.interval + DELAY_WITHOUT_WARNING).as_millis()).unwrap();
+        for at_ms in (newest.oldest.unwrap().clock_ms()..now_ms()).step_by(250) {
+            let found = folder.point_at(newest, at_ms, now_ms()).await.unwrap();
+            let restored = self.restored.borrow();
+            let known = restored.iter().find(|(point, ..)| point.page == found.point.page);
+            let Some((point, era, lengths)) = known.filter(|_| found.doubts.is_empty()) else {
+                continue;
+            };
+            for chain in era * CHAINS..(era + 1) * CHAINS {
+                let times = &self.times_ms.borrow()[chain];
+                let due = times.iter().filter(|(_, acked_ms)| *acked_ms < at_ms - delay_ms).count();
+                let sent = times.iter().filter(|(sent_ms, _)| *sent_ms <= at_ms).count();
+                assert!(
+                    (due as u64..=sent as u64).contains(&lengths[chain]),
+                    "a restore to {at_ms} gives {point:?} without a warning: chain {chain} has {} links, not {due} to {sent}",
+                    lengths[chain]
+                );
+            }
+            run.count("moments");
+        }
+    }
+
     /// Checks the promise of each sync, the whole archive, and what nodes serve on the last point and on another.
     pub(crate) async fn check(&self, run: &Run) {
         self.bucket.set_odds(0);
@@ -271,7 +310,8 @@ impl Archived {
         self.check_points(run).await;
         for Synced { time_ms, acknowledged_before, acknowledged_after } in self.synced.take() {
             // The point of a sync may have left the window before it was restored. Clocks jump, so times do not order points.
-            let own = self.restored.borrow().iter().map(|it| it.0).find(|it| it.clock_ms() == time_ms);
+            let own =
+                self.restored.borrow().iter().map(|it| it.0).find(|it| it.clock_ms() == time_ms);
             let Some(first) = own.map(|point| point.page) else { continue };
             for (point, era, lengths) in
                 self.restored.borrow().iter().filter(|it| it.0.page >= first)
@@ -289,7 +329,14 @@ impl Archived {
             }
         }
         let (folder, newest) = opened(self.bucket.objects()).await.unwrap();
-        assert_eq!(folder.verify(folder.span(&newest).unwrap(), &|_| ()).await.unwrap().damaged, []);
+        assert_eq!(
+            folder.verify(folder.span(&newest).unwrap(), &|_| ()).await.unwrap().damaged,
+            []
+        );
+        // If most clocks are wrong alike, nothing in the archive can show it.
+        if !run.hosts.has_set_clock() {
+            self.check_moments(run, &folder, &newest).await;
+        }
         let disk = restore(&folder, newest.newest.unwrap()).await;
         let last = (disk, usize::from(newest.recovery > 0), self.acknowledged.get());
         for (disk, era, wanted) in [Some(last), self.drawn.take()].into_iter().flatten() {

@@ -65,7 +65,8 @@ fn check_clocks(session: &Session, newest: &Page, at_ms: i64, now_ms: i64) -> Re
         let (time, ahead) = (time_text(session, at_ms), readable_duration(at_ms.abs_diff(now_ms)));
         let message = format!("--at {time} is {ahead} in the future");
         if at_ms.saturating_sub(latest_ms) > AHEAD_MS_MAX {
-            let hint = "a time without a zone is UTC; for the zone of this machine, add --time local";
+            let hint =
+                "a time without a zone is UTC; for the zone of this machine, add --time local";
             return Err(Failure::usage(message).hint(hint).into());
         }
         session.stderr.warning(&message);

@@ -82,7 +82,8 @@ pub(super) async fn list(session: &mut Session, args: &ListArgs) -> Result {
             Ok(((oldest, newest), gaps)) => {
                 let kept = gaps.iter().filter(|gap| gap.end.page > oldest.page);
                 let time = |ms| time_text(session, ms);
-                let text = |gap: &Gap| format!("{}/{}", time(gap.from_ms), time(gap.end.clock_ms()));
+                let text =
+                    |gap: &Gap| format!("{}/{}", time(gap.from_ms), time(gap.end.clock_ms()));
                 rows.push(vec![
                     Cell::Text(folder.cluster.to_string()),
                     Cell::Time(oldest.clock_ms()),
@@ -113,7 +114,9 @@ pub(super) async fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
         match verified(session, &folder, since_ms).await {
             Ok(found) if since_ms.is_some() => {
                 let time = |point: &Point| Cell::Time(point.clock_ms());
-                rows.extend(found.restorable.iter().map(|(from, to)| vec![id(), time(from), time(to)]));
+                rows.extend(
+                    found.restorable.iter().map(|(from, to)| vec![id(), time(from), time(to)]),
+                );
                 damaged.extend(found.damaged);
             }
             Ok(found) if found.damaged.is_empty() => rows.push(vec![

@@ -12,7 +12,11 @@ use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
 pub(crate) use self::sync::{RestorePointArg, point_before};
-use crate::support::{moment::{FORMS, Moment}, runtime::block_on, session::{self, Session}};
+use crate::support::{
+    moment::{FORMS, Moment},
+    runtime::block_on,
+    session::{self, Session},
+};
 
 /// How long `restore` and `verify` wait for a store that is unavailable, unless `--timeout` is given.
 const STORE_WAIT_DEFAULT: Duration = Duration::from_mins(10);
@@ -36,7 +40,9 @@ enum Command {
     /// Wait until every acknowledged write can be restored, and print the time of that point
     Sync(sync::Args),
     /// Accept a new or different archive at the cluster's URL, after the earlier restore points were lost
-    #[command(after_help = "Examples:\n  prkdb archive accept\n  prkdb archive accept --timeout 1h")]
+    #[command(
+        after_help = "Examples:\n  prkdb archive accept\n  prkdb archive accept --timeout 1h"
+    )]
     Accept,
     /// List the clusters in an archive, and the times that can be restored
     List(inspect::ListArgs),

@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use prkdb_archive::{Error, Folder, Page, plan::Plan, restore::{CancellationToken, Restore}};
+use prkdb_archive::{
+    Error, Folder, Page,
+    plan::Plan,
+    restore::{CancellationToken, Restore},
+};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_storage::{
     dir::ClusterId,
@@ -13,7 +17,11 @@ use prkdb_storage::{
 };
 use prkdb_types::ErrorCode;
 
-use super::{Source, choice::{self, Wanted}, failure, moment};
+use super::{
+    Source,
+    choice::{self, Wanted},
+    failure, moment,
+};
 use crate::{
     backup::{
         collection,

@@ -126,7 +126,9 @@ impl RestorePointArg {
 }
 
 /// Returns the URL of the cluster's archive and its newest restore point.
-pub(super) async fn report(client: &Client) -> std::result::Result<wire::SyncArchiveReply, ClientError> {
+pub(super) async fn report(
+    client: &Client,
+) -> std::result::Result<wire::SyncArchiveReply, ClientError> {
     let request = wire::SyncArchiveRequest { report_only: true, ..Default::default() };
     client.latest().sync_archive(request).await
 }

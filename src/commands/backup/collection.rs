@@ -30,8 +30,11 @@ pub(crate) fn refuse_directory(data_dir: Option<&Path>) -> Result {
     if data_dir.is_none_or(|dir| Some(dir.as_os_str()) == from_environment.as_deref()) {
         return Ok(());
     }
-    let message = "--data-dir cannot be used with --collection, which copies into a running cluster";
-    Err(Failure::usage(message).hint("omit one of the two; TMPDIR sets the place of temporary files").into())
+    let message =
+        "--data-dir cannot be used with --collection, which copies into a running cluster";
+    Err(Failure::usage(message)
+        .hint("omit one of the two; TMPDIR sets the place of temporary files")
+        .into())
 }
 
 /// Copies a collection to the cluster of the session, and returns the number of its records. `fill` restores the source
@@ -77,7 +80,9 @@ pub(crate) async fn restore(
     let partial = create_partial(session, &timely(), target, request).await?;
     let incomplete = |error| {
         let again = if partial == target { "" } else { "run the command again, or " };
-        failed(error).hint(format!("the copy is incomplete; {again}remove it with: prkdb collection drop {partial}"))
+        failed(error).hint(format!(
+            "the copy is incomplete; {again}remove it with: prkdb collection drop {partial}"
+        ))
     };
     let (reading, writing) = (backup.with_deadline(None), cluster.with_deadline(None));
     let copying = copy((&reading, name), (&writing, &partial), &*session.options.clock);
@@ -103,7 +108,8 @@ pub(crate) async fn restore(
 /// Returns the request that creates the copy, still without a name, and the settings of the original.
 async fn creation(
     (backup, name): Place<'_>,
-) -> std::result::Result<(latest::CreateCollectionRequest, latest::CollectionSettings), ClientError> {
+) -> std::result::Result<(latest::CreateCollectionRequest, latest::CollectionSettings), ClientError>
+{
     let partitions = backup.partitions(name).await?;
     let settings = partitions.collection().settings.unwrap_or_default();
     let described = backup.latest().describe_collection(name).await?;
@@ -149,9 +155,8 @@ async fn create_partial(
         session.stderr.notice(&format!("dropping {name}, the partial copy of an earlier restore"));
         cluster.drop_collection(&name).await.map_err(failed)?;
     }
-    let random = getrandom::u32().map_err(|error| {
-        Failure::of(ErrorCode::Io, format!("draw a random number: {error}"))
-    })?;
+    let random = getrandom::u32()
+        .map_err(|error| Failure::of(ErrorCode::Io, format!("draw a random number: {error}")))?;
     let create = |name: &str| {
         let named = latest::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
         session.writing(cluster.latest().create(named))
@@ -169,7 +174,9 @@ async fn create_partial(
         }
         created => {
             created.map_err(failed)?;
-            session.stderr.notice(&format!("copying to {partial}, which is renamed when it is complete"));
+            session
+                .stderr
+                .notice(&format!("copying to {partial}, which is renamed when it is complete"));
             Ok(partial)
         }
     }

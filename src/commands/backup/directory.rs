@@ -20,7 +20,10 @@ use prkdb_storage::{
     disk::{Disk as _, RealDisk},
 };
 
-use super::{contents::Contents, scratch::{self, Scratch}};
+use super::{
+    contents::Contents,
+    scratch::{self, Scratch},
+};
 use crate::support::session::Session;
 
 /// Dropping this tells the worker thread that the command has ended.

@@ -79,7 +79,8 @@ impl Scratch {
             return Ok(());
         };
         if data.join(IDENTITY).exists() && !parent.join(IDENTITY).exists() {
-            let is_plain = |name: &&str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
+            let is_plain =
+                |name: &&str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
             for name in names.lines().filter(is_plain).filter(|name| !data.join(name).exists()) {
                 match fs::rename(parent.join(name), data.join(name)) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -134,7 +135,8 @@ mod tests {
         fs::write(killed.join(MOVING), format!("first\nsecond\n{IDENTITY}")).unwrap();
         fs::create_dir(parent.path().join("first")).unwrap();
         remove_abandoned(parent.path());
-        let left: Vec<_> = fs::read_dir(parent.path()).unwrap().map(|it| it.unwrap().path()).collect();
+        let left: Vec<_> =
+            fs::read_dir(parent.path()).unwrap().map(|it| it.unwrap().path()).collect();
         assert_eq!(left, [running.path()]);
     }
 }

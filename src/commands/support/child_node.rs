@@ -44,9 +44,11 @@ impl Node {
     pub(crate) fn start_for_backup(dir: &Path) -> Result<Self> {
         let key = dir.join("cluster.key");
         auth::write_key(&key, false)?;
-        let options = ["--pause-retention", "--private", "--exit-with-stdin", "--cluster-key"].map(OsStr::new);
+        let options = ["--pause-retention", "--private", "--exit-with-stdin", "--cluster-key"]
+            .map(OsStr::new);
         // The pipe closes however this process ends.
-        let mut node = Self::start_with(dir, &[&options[..], &[key.as_os_str()]].concat(), Stdio::piped())?;
+        let mut node =
+            Self::start_with(dir, &[&options[..], &[key.as_os_str()]].concat(), Stdio::piped())?;
         node.credentials = Source::ClusterKey(key).read()?;
         Ok(node)
     }

@@ -26,10 +26,12 @@ pub(super) async fn check(
     let (url, cluster) = (folder.url(), folder.cluster);
     let checked = match (folder.id().await?, expected) {
         (None, FolderId::New) => Ok(folder.begin().await?),
-        (None, _) => Err(format!("the folder {cluster} with the restore points is missing at {url}")),
-        (Some(id), FolderId::Known(known)) if id != *known => {
-            Err(format!("the folder {cluster} at {url} is not the one that this cluster has written"))
+        (None, _) => {
+            Err(format!("the folder {cluster} with the restore points is missing at {url}"))
         }
+        (Some(id), FolderId::Known(known)) if id != *known => Err(format!(
+            "the folder {cluster} at {url} is not the one that this cluster has written"
+        )),
         (Some(id), _) => Ok(id),
     };
     let checked = checked.map_err(|message| conflict(message, LOST_HINT));

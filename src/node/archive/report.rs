@@ -56,7 +56,8 @@ pub fn status(node: &Node) -> Option<v1::ArchiveStatus> {
     let lag_ms = super::millis(lag(node)?).unsigned_abs();
     let (stored, own) = (Settings::stored(node), Settings::own(node));
     let span = node.archive.view.borrow().span;
-    let (from_ms, to_ms) = span.map(|(oldest, newest)| (oldest.clock_ms(), newest.clock_ms())).unzip();
+    let (from_ms, to_ms) =
+        span.map(|(oldest, newest)| (oldest.clock_ms(), newest.clock_ms())).unzip();
     Some(v1::ArchiveStatus { url: stored.url().or(own.url())?.to_owned(), from_ms, to_ms, lag_ms })
 }
 
@@ -87,10 +88,12 @@ pub(crate) fn reasons(node: &Node) -> Vec<v1::Reason> {
     }
     for (shard, failing) in view.failing_bases.iter().filter(|(_, it)| it.is_reported()) {
         let Failing { cause, hint, attempts } = failing;
-        let message = format!("the base backup of shard {shard} has failed {attempts} times: {cause}");
+        let message =
+            format!("the base backup of shard {shard} has failed {attempts} times: {cause}");
         report("archive_failing", message, &or_fix(hint, "the node retries"));
     }
-    if let Some(Failing { cause, hint, attempts }) = view.failing_sweep.filter(Failing::is_reported) {
+    if let Some(Failing { cause, hint, attempts }) = view.failing_sweep.filter(Failing::is_reported)
+    {
         let message =
             format!("deleting old objects of the archive has failed {attempts} times: {cause}");
         report("archive_failing", message, &or_fix(&hint, "the node retries"));

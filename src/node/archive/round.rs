@@ -155,7 +155,8 @@ impl Round<'_> {
             view.failing_bases.retain(|shard, _| {
                 !answers.contains_key(shard) && page.rows().any(|(asked, _)| asked == *shard)
             });
-            let failing = |(shard, it): (&u32, &Answered)| Some((*shard, it.leads.base_failing.clone()?));
+            let failing =
+                |(shard, it): (&u32, &Answered)| Some((*shard, it.leads.base_failing.clone()?));
             view.failing_bases.extend(answers.iter().filter_map(failing));
         });
     }
@@ -233,7 +234,10 @@ impl Round<'_> {
                 Ok(uploaded) => uploaded,
                 Err(failure) => {
                     let end = End::Failed(failure.to_string());
-                    causes.push(of_shard(shard, unavailable(failure.to_string()).with_hint(failure.hint)));
+                    causes.push(of_shard(
+                        shard,
+                        unavailable(failure.to_string()).with_hint(failure.hint),
+                    ));
                     return (shard, end);
                 }
             };

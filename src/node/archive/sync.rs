@@ -127,7 +127,9 @@ pub async fn sync(
         if bases_from_page == 0 {
             let has_page = |view: &View, number| view.attempted >= number && view.page.is_some();
             let view = wait(node, deadline, &has_page).await?;
-            let Ok(View { page: Some(page), .. }) = view else { return Ok(unserved(node, &view, 0)) };
+            let Ok(View { page: Some(page), .. }) = view else {
+                return Ok(unserved(node, &view, 0));
+            };
             bases_from_page = page + 1;
         }
         state.requests.bases_from_page.fetch_max(bases_from_page, Ordering::SeqCst);
@@ -157,9 +159,10 @@ fn unserved(
     let failing_base = node.archive.view.borrow().failing_bases.clone().pop_first();
     let (cause, hint) = match (view, failing_base) {
         (Err(Some(cause)), _) => (cause.to_string(), cause.hint.to_string()),
-        (_, Some((shard, failing))) if bases_from_page > 0 => {
-            (format!("the base backup of shard {shard} has failed: {}", failing.cause), failing.hint)
-        }
+        (_, Some((shard, failing))) if bases_from_page > 0 => (
+            format!("the base backup of shard {shard} has failed: {}", failing.cause),
+            failing.hint,
+        ),
         _ if bases_from_page > 0 => ("the new bases are not complete".to_owned(), String::new()),
         _ => ("the store has not answered yet".to_owned(), String::new()),
     };

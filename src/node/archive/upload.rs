@@ -97,7 +97,8 @@ pub(super) async fn run(node: &Arc<Node>, upload: Upload) -> Result<Uploaded, Fa
     }
     let folder = target.folder(node).await?;
     let end = if cut.is_some() { End::Cut } else { End::Applied };
-    let mut done = Uploaded { logs: Vec::new(), mark: after, end, first_write_ms: None, hint: String::new() };
+    let mut done =
+        Uploaded { logs: Vec::new(), mark: after, end, first_write_ms: None, hint: String::new() };
     let sent = send(node, (&handle, &folder, target.page), stretch, &mut done).await;
     Led::with(node, (shard, term), &target.folder_id, |led| {
         led.verified = Some(done.mark);
