@@ -44,6 +44,7 @@ mod reference;
 mod rejected;
 mod renamed;
 mod restarts;
+mod retries;
 mod schemas;
 mod serve;
 mod sessions;

@@ -1,8 +1,13 @@
 """Transactions of librdkafka."""
 
+import contextlib
+import socket
+import struct
+import threading
+
 import pytest
 from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
-from nodes import PATIENCE, PRKDB, read, run, until
+from nodes import PATIENCE, PRKDB, Cluster, read, run, until
 
 
 def producer(cluster, name="id", config=None):
@@ -90,3 +95,66 @@ def test_a_successor_and_a_timeout_abort_and_fence(node):
     assert (
         error_of(lambda: producer(node, "long", {"transaction.timeout.ms": 3_600_001})) == KafkaError.INVALID_TRANSACTION_TIMEOUT
     )
+
+
+class LossyProxy:
+    """Relays one request at a time. While `is_armed` is set, it closes the connection instead of relaying a response to `Produce`."""
+
+    def __init__(self):
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self.is_armed, self.has_cut = threading.Event(), threading.Event()
+
+    def serve(self, broker):
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self.relay, args=(self.listener.accept()[0], broker), daemon=True).start()
+
+    def relay(self, client, broker):
+        def frame(end):
+            size = end.recv(4, socket.MSG_WAITALL)
+            return size and size + end.recv(struct.unpack(">i", size)[0], socket.MSG_WAITALL)
+
+        with contextlib.suppress(OSError), client, socket.create_connection(("127.0.0.1", int(broker.split(":")[1]))) as server:
+            while request := frame(client):
+                server.sendall(request)
+                response = frame(server)
+                if request[4:6] == b"\0\0" and self.is_armed.is_set():
+                    self.is_armed.clear()
+                    self.has_cut.set()
+                    return
+                client.sendall(response)
+
+
+@pytest.mark.parametrize("aborted", [["same"], ["one", "two"]])
+def test_batch_after_an_abort_is_not_taken_for_a_retry(tmp_path, aborted):
+    """librdkafka reuses the sequences of an unanswered batch after an abort. The next transaction committed without its record."""
+    proxy = LossyProxy()
+    node = Cluster(tmp_path, 1, [f"--kafka-advertise={proxy.address}"])
+    threading.Thread(target=proxy.serve, args=[node.kafka[1]], daemon=True).start()
+    with proxy.listener, contextlib.ExitStack() as stack:
+        stack.callback(node.stop)
+        node.start(1)
+        node.create("t")
+        writer = producer(node, config={"bootstrap.servers": proxy.address, "retry.backoff.ms": 1000, "linger.ms": 100})
+        write(writer, "first")
+        writer.commit_transaction(PATIENCE)
+        proxy.is_armed.set()
+        writer.begin_transaction()
+        for value in aborted:
+            writer.produce("t", value)
+        assert proxy.has_cut.wait(PATIENCE)
+        writer.abort_transaction(PATIENCE)
+        committed = ["first"]
+        for value in "same", "last":
+            writer.begin_transaction()
+            writer.produce("t", value)
+            try:
+                writer.commit_transaction(PATIENCE)
+                committed.append(value)
+            except KafkaException as error:
+                assert error.args[0].txn_requires_abort(), error
+                writer.abort_transaction(PATIENCE)
+        assert committed[-1] == "last"
+        until("the last commit is readable", lambda: "last" in node.prkdb("consume t --exit-at-end"))
+        assert [row["value"] for row in node.rows("consume t --exit-at-end")] == committed

@@ -142,6 +142,8 @@ pub(crate) struct Attempts {
     pause: Duration,
     /// An attempt was sent whose outcome is not known.
     in_doubt: bool,
+    /// An attempt was retried while its outcome was not known.
+    has_retried_in_doubt: bool,
     /// A partition has refused a key that a split has given to another one.
     has_met_split: bool,
     /// The error of the last attempt, if it reached no working server.
@@ -172,6 +174,7 @@ impl Attempts {
             follows: 0,
             pause: PAUSE_MIN,
             in_doubt: false,
+            has_retried_in_doubt: false,
             has_met_split: false,
             not_reached: None,
         }
@@ -190,6 +193,11 @@ impl Attempts {
     /// Returns whether an attempt may have been applied without an answer.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.in_doubt
+    }
+
+    /// Returns whether an attempt had an unknown outcome, even if a later refusal has settled that for a write with a sequence.
+    pub(crate) fn has_retried_in_doubt(&self) -> bool {
+        self.has_retried_in_doubt
     }
 
     /// Restarts the time limit for the next attempts.
@@ -266,6 +274,7 @@ impl Attempts {
                     && self.follows < FOLLOWS_MAX
                 {
                     self.follows += 1;
+                    self.has_retried_in_doubt |= self.in_doubt;
                     return Ok(Next::Follow(refusal.leader_address));
                 }
                 let again = is_away || refusal.code.retry() == Retry::Automatic;
@@ -284,6 +293,7 @@ impl Attempts {
             Fault::LeaderGone(attempt) => self.unreachable(vec![attempt]),
         };
         self.follows = 0;
+        self.has_retried_in_doubt |= self.in_doubt;
         let settled = self.effect != Effect::Once || !self.in_doubt;
         if !settled {
             return Err(last);

@@ -122,6 +122,16 @@ impl Window {
         }
     }
 
+    /// Returns the remembered batch of the same epoch that has used the first sequence of `header`.
+    pub fn holder_of(&self, header: &BatchHeader) -> Option<Remembered> {
+        let holds = |known: &&Remembered| {
+            // Sequences have 31 bits, and wrap.
+            let distance = header.base_sequence.wrapping_sub(known.sequence) & i32::MAX;
+            distance.unsigned_abs() < known.count
+        };
+        self.batches.iter().find(holds).filter(|_| self.epoch == header.producer_epoch).copied()
+    }
+
     /// Returns the answer of a write that got one without a record, if this is another attempt of it.
     pub fn answered(&self, header: &BatchHeader) -> Option<Remembered> {
         let is_same = |known: &&Remembered| {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prkdb_types::{
-    ErrorCode,
+    BatchHeader, ErrorCode,
     batch::CheckedBatch,
     command::{BeginTransaction, EndTransaction, TransactionRecord},
 };
@@ -16,7 +16,13 @@ use super::{
     Answer, Basis, Conflict, ConflictKind, KeyVersion, Refusal, Sequencer, Transaction, Verdict,
     overlay::Known, refused,
 };
-use crate::{kv::state::State, log::entry::FRAME_HEADER_BYTES};
+use crate::{
+    kv::{
+        state::State,
+        window::{ProducerKey, Window, WindowVerdict},
+    },
+    log::entry::FRAME_HEADER_BYTES,
+};
 
 /// Bytes that a batch of one record has beside its value, at most.
 const BATCH_BYTES: usize = 100;
@@ -41,8 +47,8 @@ pub struct PendingBatch {
 /// The beginnings and ends that are accepted and not applied, each with its entry.
 #[derive(Debug, Default)]
 pub(super) struct UnderWay {
-    /// By producer and partition.
-    begun: BTreeMap<(i64, u32), (BeginTransaction, u64)>,
+    /// By producer and partition: the beginning, the transaction's first offset, and the entry.
+    begun: BTreeMap<(i64, u32), (BeginTransaction, u64, u64)>,
     /// The highest number, by producer.
     ended: BTreeMap<i64, (u64, u64)>,
     applied: u64,
@@ -51,7 +57,7 @@ pub(super) struct UnderWay {
 impl UnderWay {
     pub(super) fn resolved(&mut self, applied: u64) {
         if std::mem::replace(&mut self.applied, applied) != applied {
-            self.begun.retain(|_, (_, entry)| *entry > applied);
+            self.begun.retain(|_, (.., entry)| *entry > applied);
             self.ended.retain(|_, (_, entry)| *entry > applied);
         }
     }
@@ -87,19 +93,24 @@ impl Sequencer {
             "apply finds a transaction by the batch's header"
         );
         let target = self.target(state, partition)?;
-        match &pending.versions {
-            Some(versions) => self.check_versions(state, versions)?,
-            None => self.check_producer(state, partition, batch)?,
-        }
-        let applied =
-            state.transactions().open.get(&(partition, producer)).map(|open| &open.head.begin);
-        let open =
-            self.transactions.begun.get(&(producer, partition)).map(|(begin, _)| begin).or(applied);
-        let open = open.map_or(0, |begin| begin.number);
+        let applied = state.transactions().open.get(&(partition, producer));
+        let applied = applied.map(|open| (open.head.begin.number, open.head.first));
+        let begun = self.transactions.begun.get(&(producer, partition));
+        let (open, first) =
+            begun.map(|(begin, first, _)| (begin.number, *first)).or(applied).unwrap_or_default();
         let (ended, rests_on) = match self.transactions.ended.get(&producer) {
             Some((ended, entry)) => (*ended, Some(*entry)),
             None => (state.transactions().last_ended(producer), None),
         };
+        if let Some(versions) = &pending.versions {
+            self.check_versions(state, versions)?;
+        } else {
+            if number > ended && number >= open {
+                let first = (number == open).then_some(first);
+                self.check_not_reused(state, (partition, first), batch.header())?;
+            }
+            self.check_producer(state, partition, batch)?;
+        }
         if number <= ended || number < open {
             let message = format!("the transaction of '{}' has ended", pending.id);
             let answer = Answer::Refused(Refusal::new(ErrorCode::ProducerFenced, message));
@@ -118,12 +129,45 @@ impl Sequencer {
             let bytes = 2 * FRAME_HEADER_BYTES + BATCH_BYTES + record.len() + batch.batch().len();
             self.check_room(bytes as u64, "write")?;
             self.decide_records(state, std::iter::once(record), self.now_ms)?;
-            self.transactions.begun.insert((producer, partition), (begin, self.gathering));
+            self.transactions
+                .begun
+                .insert((producer, partition), (begin, target.base_offset, self.gathering));
             let accepted = self.accept_batch(state, &target, collection, batch);
             assert!(accepted.is_ok(), "a batch follows the beginning of its transaction");
             return accepted;
         }
         self.accept_batch(state, &target, collection, batch)
+    }
+
+    /// Refuses a batch whose sequence an earlier transaction has used. `first` is the first offset of the batch's own
+    /// transaction in the partition.
+    ///
+    /// After an abort, librdkafka reuses the sequences of unanswered batches. Such a batch is not a retry, so answering it as
+    /// one would lose its records. It cannot be stored either, because it may be a delayed attempt of the earlier batch.
+    /// `UNKNOWN_PRODUCER_ID` makes Kafka clients abort, and continue with a new epoch.
+    fn check_not_reused(
+        &self,
+        state: &State,
+        (partition, first): (u32, Option<u64>),
+        header: &BatchHeader,
+    ) -> Result<(), Verdict> {
+        let key = ProducerKey { partition, producer: header.producer_id };
+        let (Some(window), rests_on) = self.overlay.window(state, key) else { return Ok(()) };
+        if matches!(
+            Window::judge(Some(window), header),
+            WindowVerdict::Next | WindowVerdict::Fenced(_)
+        ) {
+            return Ok(());
+        }
+        let holder = window.holder_of(header);
+        if holder.is_none_or(|known| first.is_some_and(|first| known.base_offset >= first)) {
+            return Ok(());
+        }
+        let sequence = header.base_sequence;
+        let message =
+            format!("sequence {sequence} was used by an earlier transaction of the producer");
+        let answer = Answer::Refused(Refusal::new(ErrorCode::UnknownProducer, message));
+        Err(Verdict::Answered { rests_on, answer })
     }
 
     pub(super) fn decide_end(
@@ -147,7 +191,7 @@ impl Sequencer {
         let begun = self.transactions.begun.range((producer, 0)..=(producer, u32::MAX));
         // The keys of its partitions are unknown until the entry is applied.
         for begin in
-            begun.map(|(_, (begin, _))| begin).chain(state.transactions().of_producer(producer))
+            begun.map(|(_, (begin, ..))| begin).chain(state.transactions().of_producer(producer))
         {
             let collection = state.partition(begin.partition).map(|stats| stats.collection);
             let Some(collection) = collection.filter(|id| state.has_index(*id)) else { continue };
