@@ -3,10 +3,33 @@
 use std::{
     io::{Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
+    process::Stdio,
     thread,
 };
 
-use crate::serve::Node;
+use prkdb_testkit::{Process, wait_until};
+
+use crate::{serve::Node, support::lines};
+
+/// Restarts a node with the time of its logs eight days ahead. The next write of a producer evicts the idle ones.
+fn eight_days_later(node: Node) -> Node {
+    let (address, home) = (node.address.clone(), node.killed());
+    std::fs::write(home.dir.path().join("d/CLOCK"), (-8 * 86_400_000_i64).to_string()).unwrap();
+    let node = Node::start_at(home, &address);
+    node.done("put other write");
+    node
+}
+
+fn stored(node: &Node, collection: &str) -> Vec<String> {
+    let values = node.done(&format!("consume {collection} --exit-at-end -f %v\\n"));
+    values.lines().map(str::to_owned).collect()
+}
+
+fn start(node: &Node, line: &str) -> Process {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"));
+    command.current_dir(node.home.dir.path()).env("HOME", node.home.dir.path());
+    Process::spawn(command.args(line.split(' ')).args(["-s", &node.address]).stdin(Stdio::null()))
+}
 
 /// Relays one connection. Returns instead of relaying a response for which `is_lost` returns true.
 fn relay(listener: &TcpListener, server: &str, mut is_lost: impl FnMut() -> bool) {
@@ -48,4 +71,33 @@ fn expire_does_not_touch_a_newer_value_after_a_lost_response() {
     });
     assert_eq!(node.done("get lock"), "second\n");
     assert!(said.code != 0 && said.stderr.contains("response was lost"), "{}", said.stderr);
+}
+
+/// A stopped load could not be resumed once the node had forgotten its producer, and a killed one stored records twice.
+#[test]
+fn late_resume_continues_a_stopped_load_and_refuses_a_killed_one() {
+    let node = Node::start();
+    let rows = lines(30, |number| format!("{{\"value\":\"{number:02}\"}}"));
+    let load =
+        |name: &str| format!("produce {name} {name}.jsonl --batch-size 5 --checkpoint {name}.json");
+    for name in ["stopped", "killed"] {
+        node.done(&format!("collection create {name} --no-index --partitions 1"));
+        node.write(&format!("{name}.jsonl"), &rows);
+    }
+    node.write("stopped.jsonl", rows.replace("\"20\"}", "\"20\" "));
+    assert_eq!(node.run(&load("stopped")).code, 8);
+    node.write("stopped.jsonl", &rows);
+    let mut slow = start(&node, &format!("{} --rate 1/s", load("killed")));
+    wait_until("a batch is stored", || !stored(&node, "killed").is_empty());
+    slow.kill();
+
+    let node = eight_days_later(node);
+    node.done(&format!("{} --resume", load("stopped")));
+    assert_eq!(stored(&node, "stopped").len(), 30);
+    let before = stored(&node, "killed");
+    for _ in 0..2 {
+        let said = node.run(&format!("{} --resume", load("killed")));
+        assert!(said.code == 7 && said.stderr.contains("cannot resume"), "{}", said.stderr);
+    }
+    assert_eq!(stored(&node, "killed"), before);
 }

@@ -57,7 +57,7 @@ impl Stream {
     }
 
     async fn send(&self, id: u64, partition: u32, batch: Bytes) {
-        let message = Some(Ask::Batch(Batch { id, partition, batch }));
+        let message = Some(Ask::Batch(Batch { id, partition, batch, ..Batch::default() }));
         self.requests.send(ProduceRequest { message }).await.unwrap();
     }
 

@@ -136,7 +136,12 @@ async fn a_batch_without_a_producer_is_refused_and_stores_nothing() {
     let mut builder = BatchBuilder::new(ProducerStamp::NONE, Compression::None);
     let key = keys_of(0, 3, 0, 1).remove(0);
     builder.push(1, Some(key.as_bytes()), Some(b"v"), &[]).unwrap();
-    let batch = Batch { id: 9, partition: 0, batch: builder.finish().unwrap().to_bytes() };
+    let batch = Batch {
+        id: 9,
+        partition: 0,
+        batch: builder.finish().unwrap().to_bytes(),
+        ..Batch::default()
+    };
     let asks = [open(), ProduceRequest { message: Some(Ask::Batch(batch)) }];
     let mut answers = rig.kv().batch_put(tokio_stream::iter(asks)).await.unwrap().into_inner();
     let mut failed = None;

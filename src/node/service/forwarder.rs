@@ -9,7 +9,6 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use bytes::Bytes;
 use prkdb_driver::signal::lock;
 use prkdb_proto::v1::{self, produce_reply, produce_request};
 use tokio::sync::mpsc;
@@ -63,7 +62,7 @@ impl Forwarder {
         &mut self,
         node: &Node,
         leader: &Leader,
-        batch: Bytes,
+        batch: produce_request::Batch,
         responder: Responder,
         held: HeldBytes,
     ) {
@@ -129,14 +128,14 @@ impl Stream {
         lock(&self.waiting).is_none()
     }
 
-    fn send(&mut self, batch: Bytes, responder: Responder, held: HeldBytes) {
-        let (id, partition) = (self.next_id, responder.partition());
+    fn send(&mut self, batch: produce_request::Batch, responder: Responder, held: HeldBytes) {
+        let id = self.next_id;
         self.next_id += 1;
         match lock(&self.waiting).as_mut() {
             Some(waiting) => waiting.insert(id, (responder, held)),
             None => return responder.send(Err(lost(self.leader_id, CLOSED))),
         };
-        let batch = produce_request::Batch { id, partition, batch };
+        let batch = produce_request::Batch { id, ..batch };
         let message = Some(produce_request::Message::Batch(batch));
         // The channel has a slot for each pending batch. If it is closed, the stream ends and answers its waiters.
         let _queued = self.requests.try_send(v1::ProduceRequest { message });

@@ -6,9 +6,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures_util::StreamExt as _;
-use prkdb_proto::v1::{self, produce_reply, produce_request};
+use prkdb_proto::v1::{
+    self, produce_reply,
+    produce_request::{self, IfUnknown},
+};
 use prkdb_storage::sequencer::WriteRequest;
 use prkdb_types::{ErrorCode, batch::Keyless, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -212,10 +214,10 @@ impl Reader {
                 *kept = Some(in_flight);
             }
             if let Some(leader) = elsewhere {
-                return forwarder.send(&context.node, &leader, batch.batch, responder, held);
+                return forwarder.send(&context.node, &leader, batch, responder, held);
             }
         }
-        match self.check(&route, batch.partition, batch.batch) {
+        match self.check(&route, batch) {
             Ok((shard, request)) => {
                 let write = Submission {
                     request,
@@ -264,14 +266,22 @@ impl Reader {
     fn check(
         &self,
         route: &Route,
-        number: u32,
-        bytes: Bytes,
+        batch: produce_request::Batch,
     ) -> Result<(u32, WriteRequest), Failure> {
         let keyless = match self.call {
             BatchCall::BatchPut => Keyless::Refused,
             BatchCall::Produce => Keyless::Allowed,
         };
-        let (shard, request) = write_of(&self.context.node, route, number, bytes, keyless)?;
+        let if_unknown = batch.if_unknown();
+        let (shard, mut request) =
+            write_of(&self.context.node, route, batch.partition, batch.batch, keyless)?;
+        if let WriteRequest::Batch { batch, .. } = &mut request {
+            match if_unknown {
+                IfUnknown::Unspecified => {}
+                IfUnknown::Accept => *batch = batch.clone().with_any_first_sequence(),
+                IfUnknown::Refuse => *batch = batch.clone().with_known_producer(),
+            }
+        }
         if request.producer().is_none() {
             // Without sequences, batches after a failure would not be refused.
             let message = "a batch of a stream must have producer, epoch and sequence";
@@ -295,11 +305,6 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    /// Returns the number of the batch's partition in its collection.
-    pub(crate) fn partition(&self) -> u32 {
-        self.partition
-    }
-
     /// Passes the answer of another node on.
     pub(crate) fn pass_on(mut self, mut message: produce_reply::Message) {
         let Some(permits) = self.permits.take() else { return };

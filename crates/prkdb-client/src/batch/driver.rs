@@ -16,7 +16,7 @@ use prkdb_proto::v1::{
     produce_reply::{self, Failed, Opened},
     produce_request,
 };
-use prkdb_types::Retry;
+use prkdb_types::{ErrorCode, Retry};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -280,6 +280,11 @@ impl Driver {
                 self.core.with(|windows| windows.not_applied(failed.partition, failed.id));
             }
             return Err(Fault::Refused(Box::new(refusal)));
+        }
+        if refusal.code == ErrorCode::UnknownProducer
+            && self.core.with(|windows| windows.reintroduce(failed.partition, failed.id))
+        {
+            return Ok(Vec::new());
         }
         let error = ClientError::Refused(Box::new(refusal));
         let operation = self.core.purpose.operation();

@@ -19,7 +19,7 @@ use crate::{
     batch::{
         BatchAnswer,
         driver::Driver,
-        window::{Turn, Windows},
+        window::{History, Turn, Windows},
         writer::Core,
     },
     client::Client,
@@ -110,6 +110,11 @@ impl Streams {
             return Err(error.clone());
         }
         state.core(partition)?.with(|windows| windows.resume(partition))
+    }
+
+    pub(super) fn set_history(&self, partition: u32, history: History) -> Result<(), ClientError> {
+        self.state().core(partition)?.with(|windows| windows.set_history(partition, history));
+        Ok(())
     }
 
     /// Signals that no more slots are needed.

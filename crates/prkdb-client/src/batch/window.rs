@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use prkdb_proto::v1::{
     produce_reply::{Ack, Failed},
-    produce_request::Batch,
+    produce_request::{Batch, IfUnknown},
 };
 use prkdb_types::{ErrorCode, limits::PRODUCER_WINDOW_BATCHES};
 
@@ -34,6 +34,8 @@ pub(super) struct Windows {
     credit_bytes: u64,
     /// The largest batch the server takes.
     batch_bytes_max: u64,
+    /// The writer continues the producer of another writer, which may have sent the same batches.
+    is_continued: bool,
     finished: bool,
     ended: Option<ClientError>,
 }
@@ -47,6 +49,18 @@ pub(super) struct Window {
     halted: bool,
     /// Counts halts: a slot from before a halt is invalid.
     generation: u64,
+    history: History,
+}
+
+/// What is known about the batches that an earlier writer with the same producer has sent to a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum History {
+    #[default]
+    Unknown,
+    /// Some of the next batches are stored, so only a partition that remembers the producer may accept them.
+    Stored,
+    /// None of the next batches is stored.
+    Settled,
 }
 
 #[derive(Debug)]
@@ -60,6 +74,7 @@ struct Waiting {
     is_sent: bool,
     /// Sent on a stream that broke, so it may be applied.
     in_doubt: bool,
+    if_unknown: IfUnknown,
     /// An answer that arrived before those of earlier batches.
     answer: Option<BatchAnswer>,
 }
@@ -85,17 +100,17 @@ pub(super) struct Turn {
 }
 
 impl Windows {
-    pub(super) fn new(sequences: BTreeMap<u32, u32>) -> Self {
+    pub(super) fn new(sequences: BTreeMap<u32, u32>, is_continued: bool) -> Self {
         let window = |next_sequence| Window { next_sequence, ..Window::default() };
         let partitions =
             sequences.into_iter().map(|(number, sequence)| (number, window(sequence))).collect();
-        Self { partitions, ..Self::default() }
+        Self { partitions, is_continued, ..Self::default() }
     }
 
     /// Returns empty windows for another stream. They have this server's limits until the other server sends its own.
     pub(super) fn beside(&self) -> Self {
         let (credit_bytes, batch_bytes_max) = (self.credit_bytes, self.batch_bytes_max);
-        Self { credit_bytes, batch_bytes_max, ..Self::default() }
+        Self { credit_bytes, batch_bytes_max, is_continued: self.is_continued, ..Self::default() }
     }
 
     /// Removes a partition so that it can continue on another stream; `None` while it has batches in flight.
@@ -179,6 +194,10 @@ impl Windows {
             batch,
             is_sent: false,
             in_doubt: false,
+            if_unknown: match window.history {
+                History::Stored => IfUnknown::Refuse,
+                History::Unknown | History::Settled => IfUnknown::Unspecified,
+            },
             answer: None,
         });
         Ok(())
@@ -233,9 +252,9 @@ impl Windows {
         let waiting = self.find_mut(partition, id)?;
         waiting.is_sent = true;
         // The bytes are kept for a repeat; the clone shares them.
-        let batch = waiting.batch.clone();
+        let (batch, if_unknown) = (waiting.batch.clone(), waiting.if_unknown.into());
         self.sent_bytes = self.sent_bytes.saturating_add(size(&batch));
-        Some(Batch { id, partition, batch })
+        Some(Batch { id, partition, batch, if_unknown })
     }
 
     /// Raises the server's credit.
@@ -259,7 +278,36 @@ impl Windows {
             append_time_ms: ack.append_time_ms,
             duplicate: ack.duplicate,
         }));
+        if !ack.duplicate {
+            self.set_history(ack.partition, History::Settled);
+        }
         self.settled(ack.partition)
+    }
+
+    pub(super) fn set_history(&mut self, partition: u32, history: History) {
+        self.partitions.entry(partition).or_default().history = history;
+    }
+
+    /// Sends the batches of a partition again after the partition has forgotten the producer, and lets the first one begin
+    /// the producer's state anew. Returns false if that batch may have been stored before, or was refused like this already.
+    pub(super) fn reintroduce(&mut self, partition: u32, id: u64) -> bool {
+        let Some(window) = self.partitions.get_mut(&partition) else { return false };
+        let is_settled = !self.is_continued || window.history == History::Settled;
+        let is_safe = |first: &&mut Waiting| {
+            is_settled && first.id == id && !first.in_doubt && first.if_unknown != IfUnknown::Accept
+        };
+        let Some(first) = window.batches.front_mut().filter(is_safe) else { return false };
+        first.if_unknown = IfUnknown::Accept;
+        for waiting in &mut window.batches {
+            // With a new ID, a batch ignores the refusal of its earlier attempt, which may still arrive.
+            waiting.id = self.next_id;
+            self.next_id += 1;
+            if std::mem::take(&mut waiting.is_sent) {
+                self.sent_bytes = self.sent_bytes.saturating_sub(size(&waiting.batch));
+            }
+            self.unsent.push_back((partition, waiting.id));
+        }
+        true
     }
 
     /// Returns whether a failure is about a batch that still waits for its answer.

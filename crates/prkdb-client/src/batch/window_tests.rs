@@ -13,7 +13,7 @@ use crate::{
 
 /// Windows with a credit of 100 bytes and batches of at most 80.
 fn windows() -> Windows {
-    let mut windows = Windows::new(BTreeMap::new());
+    let mut windows = Windows::new(BTreeMap::new(), false);
     windows.begin_stream(100, 80);
     windows
 }
@@ -81,7 +81,7 @@ fn the_credit_holds_back_what_would_exceed_it() {
 
 #[test]
 fn one_batch_alone_goes_out_whatever_its_size() {
-    let mut windows = Windows::new(BTreeMap::new());
+    let mut windows = Windows::new(BTreeMap::new(), false);
     windows.begin_stream(0, 80);
     push(&mut windows, 0, 80, 0);
     assert!(windows.try_turn(0).unwrap().is_none());
@@ -220,4 +220,20 @@ fn a_refusal_that_passes_leaves_the_doubt_about_an_earlier_stream() {
     let answers = windows.fail(0, 0, "batch-put", not_taken(ErrorCode::DiskFull));
     let unknown = Some(Outcome::Unknown);
     assert_eq!(outcomes(answers), [(0, unknown), (1, unknown), (2, None)]);
+}
+
+#[test]
+fn forgotten_producer_is_reintroduced_once_and_only_without_doubt() {
+    let mut windows = windows();
+    (10..12).for_each(|token| push(&mut windows, 0, 40, token));
+    assert_eq!(sent(&mut windows), [0, 1]);
+    assert!(!windows.reintroduce(0, 1), "an earlier batch has no response");
+    assert!(windows.reintroduce(0, 0));
+    assert_eq!(sent(&mut windows), [2, 3]);
+    assert!(!windows.reintroduce(0, 2), "an older node refuses it again");
+    assert_eq!([ack(&mut windows, 0, 2), ack(&mut windows, 0, 3)], [[10], [11]]);
+    push(&mut windows, 0, 40, 12);
+    assert_eq!(sent(&mut windows), [4]);
+    windows.begin_stream(100, 80);
+    assert!(!windows.reintroduce(0, 4), "the broken stream may have stored it");
 }

@@ -16,7 +16,7 @@ use crate::{
         BatchAnswers,
         driver::Driver,
         streams::Streams,
-        window::{Turn, Windows},
+        window::{History, Turn, Windows},
     },
     client::Client,
     error::ClientError,
@@ -64,6 +64,8 @@ pub struct WriterOptions {
 /// A batch waits in memory until it is answered: at most 16 per partition, and together for each leader no more than
 /// its credit and one batch per partition. Read [`BatchAnswers`] at the same time, or a writer that waits for room
 /// waits forever.
+///
+/// A partition forgets a producer that is idle for long. The writer then continues, unless a batch may have been stored before.
 ///
 /// Dropping the last clone and slot is [`Self::finish`].
 #[derive(Clone, Debug)]
@@ -154,7 +156,7 @@ impl BatchWriter {
             producer_id,
             collection_id: Arc::default(),
             ranges: Arc::default(),
-            windows: Mutex::new(Windows::new(options.sequences)),
+            windows: Mutex::new(Windows::new(options.sequences, options.producer_id.is_some())),
             room: Arc::default(),
             work: Notify::new(),
         });
@@ -220,6 +222,14 @@ impl BatchWriter {
         self.handle.streams.resume(partition)?;
         self.handle.room.notify_waiters();
         Ok(())
+    }
+
+    /// For a writer that continues a producer: declares whether the earlier writer has stored some of the next batches of a
+    /// partition. If the partition has forgotten the producer, they are then refused, or else accepted.
+    #[doc(hidden)]
+    pub fn declare_stored(&self, partition: u32, is_stored: bool) -> Result<(), ClientError> {
+        let history = if is_stored { History::Stored } else { History::Settled };
+        self.handle.streams.set_history(partition, history)
     }
 
     /// Signals that nothing more will be sent; [`BatchAnswers`] ends after the last answer.

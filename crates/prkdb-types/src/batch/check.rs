@@ -109,7 +109,15 @@ pub struct CheckedBatch {
     header: BatchHeader,
     is_from_kafka: bool,
     has_keys_of_any_partition: bool,
-    takes_any_first_sequence: bool,
+    first_sequence: FirstSequence,
+}
+
+/// The sequences that a batch may have if its partition does not know its producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FirstSequence {
+    Zero,
+    Any,
+    None,
 }
 
 impl CheckedBatch {
@@ -169,7 +177,7 @@ impl CheckedBatch {
             header,
             is_from_kafka,
             has_keys_of_any_partition: false,
-            takes_any_first_sequence: false,
+            first_sequence: FirstSequence::Zero,
         })
     }
 
@@ -192,12 +200,23 @@ impl CheckedBatch {
     /// Marks a batch that may have any sequence if its partition does not know its producer, as in Kafka.
     #[must_use]
     pub fn with_any_first_sequence(self) -> Self {
-        Self { takes_any_first_sequence: true, ..self }
+        Self { first_sequence: FirstSequence::Any, ..self }
     }
 
     /// Returns whether it may have any sequence if its partition does not know its producer.
     pub fn takes_any_first_sequence(&self) -> bool {
-        self.takes_any_first_sequence
+        self.first_sequence == FirstSequence::Any
+    }
+
+    /// Marks a batch that is refused if its partition does not know its producer, because it may be stored already.
+    #[must_use]
+    pub fn with_known_producer(self) -> Self {
+        Self { first_sequence: FirstSequence::None, ..self }
+    }
+
+    /// Returns whether it is refused if its partition does not know its producer.
+    pub fn needs_known_producer(&self) -> bool {
+        self.first_sequence == FirstSequence::None
     }
 
     /// Gives all records the server's time, in milliseconds since 1970, in place of the producer's.

@@ -70,6 +70,12 @@ pub(crate) struct Producer {
     /// The first key of each range in hexadecimal digits, with its partition, as far as the run has followed splits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ranges: Vec<(String, u32)>,
+    /// The end of each partition before the first record was sent; empty if that is not known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub log_ends: Vec<u64>,
+    /// The run has ended with a response to every batch, so no record beyond the positions of the lanes is stored.
+    #[serde(default)]
+    pub is_settled: bool,
 }
 
 /// State of a partition.
@@ -137,6 +143,8 @@ impl State {
                 sticky: Sticky::default(),
                 lanes: Vec::new(),
                 ranges: Vec::new(),
+                log_ends: Vec::new(),
+                is_settled: false,
             },
             rejects: Rejected::default(),
             target,

@@ -6,6 +6,7 @@ use prkdb_documents::{
     exit,
     failure::{Failure, Outcome, Result, Stop},
 };
+use prkdb_types::ErrorCode;
 
 use super::{
     checkpoint,
@@ -40,7 +41,7 @@ pub(crate) fn finished(job: &Job<'_>, pipeline: &mut Pipeline<'_>) -> Result<End
     let is_complete = !pipeline.is_stopping;
     match &job.run.checkpoint {
         Some(path) if is_complete => checkpoint::remove(path)?,
-        _ => pipeline.checkpoint()?,
+        _ => pipeline.last_checkpoint()?,
     }
     Ok(End::Finished)
 }
@@ -49,7 +50,7 @@ pub(crate) fn finished(job: &Job<'_>, pipeline: &mut Pipeline<'_>) -> Result<End
 /// that of the interrupt.
 pub(crate) async fn interrupted(job: &Job<'_>, pipeline: &mut Pipeline<'_>, code: u8) -> End {
     let drained = pipeline.drain(DRAIN).await;
-    let saved = pipeline.checkpoint();
+    let saved = pipeline.last_checkpoint();
     let is_resumable = job.run.checkpoint.is_some() && saved.is_ok();
     let mut message = vec!["interrupted".to_owned()];
     for stop in [drained.err(), saved.err()].into_iter().flatten() {
@@ -76,7 +77,7 @@ pub(crate) async fn interrupted(job: &Job<'_>, pipeline: &mut Pipeline<'_>, code
 /// Writes the checkpoint after an error, and adds how to continue.
 pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> Stop {
     let Stop::Failed(failure) = stop else { return stop };
-    if let Err(stop) = pipeline.checkpoint() {
+    if let Err(stop) = pipeline.last_checkpoint() {
         return stop;
     }
     let mut failure = failure.details(pipeline.tally.details(job.kind));
@@ -89,6 +90,10 @@ pub(crate) fn failed(job: &Job<'_>, pipeline: &mut Pipeline<'_>, stop: Stop) -> 
         failure = if is_refused { failure.into_partial(done) } else { failure.after(done) };
     }
     match &job.run.checkpoint {
+        Some(_) if job.run.resume && failure.code() == ErrorCode::UnknownProducer.name() => failure
+            .context("cannot resume: the earlier run may have stored records beyond its checkpoint, and the cluster can no longer recognise them")
+            .hint("find the last stored records with prkdb consume, and load the rest with --skip and a new checkpoint")
+            .into(),
         Some(_) => failure.hint(format!("resume with: {}", resume_command(job))).into(),
         None => failure.into(),
     }

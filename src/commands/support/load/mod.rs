@@ -12,7 +12,8 @@
 //! Each batch is stored as a whole or not at all, but the run as a whole is not atomic.
 
 pub mod args;
-pub(crate) mod job;
+pub(crate) mod history;
+mod job;
 pub(crate) mod parsing;
 pub mod read;
 

@@ -19,7 +19,7 @@ use super::{
     read::InputPosition,
     rejects::Rejects,
     report::Tally,
-    resume::Marks,
+    resume::{Doubt, Marks},
     source::{Chunk, Source},
     sticky::Sticky,
 };
@@ -96,6 +96,8 @@ pub(crate) struct Pipeline<'a> {
     pub rejected_to: u64,
     /// Positions up to which an earlier run has sent records of single partitions.
     pub marks: Marks,
+    /// Why records beyond a checkpoint may be stored.
+    pub(super) doubt: Doubt,
     /// Partition for records without a key.
     pub sticky: Sticky,
     /// Read no more input.
@@ -138,6 +140,7 @@ impl<'a> Pipeline<'a> {
             read_to: InputPosition::default(),
             rejected_to: 0,
             marks: Marks::default(),
+            doubt: Doubt::default(),
             sticky,
             is_stopping: false,
             stop_at: None,

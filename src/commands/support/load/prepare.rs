@@ -13,6 +13,7 @@ use super::{
     checkpoint::{self, State, Target},
     conditional::Puts,
     fingerprint::Input,
+    history,
     job::{Job, Kind},
     lane::Cut,
     link::Link,
@@ -78,7 +79,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     options.cut.records = batch_records(job, &limits, partitions.collection());
     let target =
         Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
-    let state = state(session, job, target)?;
+    let mut state = state(session, job, target)?;
     let mut writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };
     if let Some(state) = &state {
         options.stamps = Stamps::Fixed(state.producer.timestamp_ms);
@@ -89,6 +90,15 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         }
     }
     let (writer, answers) = open_writer(session, &client, &job.collection, writer).await?;
+    if let Some(State { producer, .. }) = &mut state {
+        if job.run.resume {
+            let client = client.with_deadline(session.deadline());
+            let declared = history::declare(&client, &job.collection, producer, &writer);
+            Box::pin(declared).await.map_err(failed)?;
+        } else {
+            producer.log_ends = history::log_ends(&client, &job.collection).await;
+        }
+    }
     Ok(Prepared { link: Link::Batches { writer, answers, partitions }, options, state })
 }
 

@@ -11,6 +11,28 @@ use super::{
     rejects::Rejects,
 };
 
+/// Why records beyond a checkpoint may be stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// The run goes on sending.
+    #[default]
+    Running,
+    /// An earlier run was killed, or has lost responses.
+    Inherited,
+    /// The run has ended, so only its unanswered batches may be stored.
+    Ended,
+}
+
+impl Pipeline<'_> {
+    /// Writes the checkpoint of a run that sends nothing more.
+    pub(super) fn last_checkpoint(&mut self) -> Result {
+        if self.doubt == Doubt::Running {
+            self.doubt = Doubt::Ended;
+        }
+        self.checkpoint()
+    }
+}
+
 /// Positions up to which an earlier run has sent records of single partitions, beyond the first record that is read
 /// again. If the input was changed before such a position so that no record begins or ends there, records could be
 /// lost or stored twice.
@@ -70,6 +92,7 @@ pub(crate) fn restore(pipeline: &mut Pipeline<'_>, state: &State) {
             mine.offsets = lane.offsets;
         }
     }
+    pipeline.doubt = if state.producer.is_settled { Doubt::Running } else { Doubt::Inherited };
     pipeline.marks = Marks::of(state);
     pipeline.keyless_lanes = state.target.partitions;
     pipeline.read_to = state.place();
@@ -130,6 +153,7 @@ pub(crate) fn snapshot(
         };
     }
     next.producer.id = pipeline.producer_id();
+    next.producer.is_settled = pipeline.doubt == Doubt::Ended && pipeline.unanswered() == 0;
     next.producer.sticky = sticky;
     next.producer.lanes = lanes;
     if let Link::Batches { partitions, .. } = &pipeline.link {

@@ -67,7 +67,11 @@ async fn start(session: &mut Session, job: &Job<'_>, mut signals: Signals) -> Re
     if let Kind::Events { prints_offsets: true, .. } = job.kind {
         pipeline.with_offsets(Offsets::begin(&mut session.output)?);
     }
-    if let (Some(path), Some(state)) = (&job.run.checkpoint, noted) {
+    if let (Some(path), Some(mut state)) = (&job.run.checkpoint, noted) {
+        if job.run.resume && std::mem::take(&mut state.producer.is_settled) {
+            // From here on, the run may store records beyond its checkpoint.
+            checkpoint::write(path, &state)?;
+        }
         let input = Input::of(&job.input.file, job.parsing.has_lines())?;
         pipeline.with_save(Box::new(move |pipeline, rejects| {
             checkpoint::write(path, &snapshot(pipeline, rejects, &input, state.clone())?)
