@@ -9,6 +9,11 @@ use std::sync::{
 
 use crate::disk::FilePool;
 
+/// The producer state of all shards may take one of so many parts of the pool, which is what full key indexes leave.
+const POOL_PER_WINDOWS: u64 = 5;
+/// A shard remembers thousands of producers however small its part is, because retries depend on that.
+const WINDOW_BYTES_MIN: u64 = 1 << 20;
+
 /// The limits of memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
@@ -104,10 +109,10 @@ impl Budget {
 pub struct IndexRoom {
     /// The bytes that all key indexes of the node may have.
     pub limit: u64,
-    /// The name of the option that sets this limit.
-    pub name: &'static str,
     /// The bytes of the key indexes of other shards.
     pub elsewhere: u64,
+    /// The bytes of producer state and of the indexes of streams, if they leave less than the limit of key indexes.
+    pub rivals: Option<(u64, u64)>,
 }
 
 /// The part of a budget that one shard uses; given back on drop.
@@ -134,8 +139,15 @@ impl Share {
     pub(crate) fn index_room(&self) -> IndexRoom {
         let (budget, own) = (&self.budget, self.own.of(MemoryUse::Index).load(Ordering::Relaxed));
         let limit = budget.index_bytes_max();
-        let name = if limit < budget.limits.index { "memory" } else { "index-memory" };
-        IndexRoom { limit, name, elsewhere: budget.used(MemoryUse::Index).saturating_sub(own) }
+        let rivals = (limit < budget.limits.index)
+            .then(|| (budget.used(MemoryUse::Windows), budget.used(MemoryUse::Streams)));
+        IndexRoom { limit, rivals, elsewhere: budget.used(MemoryUse::Index).saturating_sub(own) }
+    }
+
+    /// Returns the bytes that the shard's producer state may have.
+    pub(crate) fn window_bytes_max(&self) -> u64 {
+        let shards = self.budget.shards.load(Ordering::Relaxed).max(1);
+        (self.budget.limits.pool / POOL_PER_WINDOWS / shards).max(WINDOW_BYTES_MIN)
     }
 
     /// Returns the bytes that the shard's tail cache may have. All shards get the same, so none waits for another.
@@ -167,12 +179,15 @@ mod tests {
         let budget = Budget::new(limits, FilePool::new(1, 1));
         let (one, other) = (Share::new(&budget), Share::new(&budget));
         other.set(MemoryUse::Index, 70);
-        let room = IndexRoom { limit: 80, name: "index-memory", elsewhere: 70 };
+        let room = IndexRoom { limit: 80, rivals: None, elsewhere: 70 };
         assert_eq!((one.index_room(), one.cache_bytes_max()), (room, 10));
         one.set(MemoryUse::Windows, 20);
         assert_eq!((one.index_room(), one.cache_bytes_max()), (room, 5));
         other.set(MemoryUse::Streams, 15);
-        assert_eq!(one.index_room(), IndexRoom { limit: 65, name: "memory", elsewhere: 70 });
+        assert_eq!(
+            one.index_room(),
+            IndexRoom { limit: 65, rivals: Some((20, 15)), elsewhere: 70 }
+        );
         assert_eq!(one.cache_bytes_max(), 0);
         drop(other);
         assert_eq!((budget.held_bytes(), one.cache_bytes_max()), (20, 20));

@@ -43,5 +43,5 @@ pub use shard::{
     ShardCopy, ShardOptions, ShardStats, Snapshot, TOMBSTONE_GRACE_MS, TrimPoint, TrimmedKeys,
     adopt, room_for_copy,
 };
-pub use stream::{Bounds, SidecarDone, SidecarJob};
+pub use stream::{Bounds, SidecarDone, SidecarJob, counts_towards_size};
 pub use values::ValueReader;

@@ -34,6 +34,7 @@ mod groups;
 mod help;
 mod input;
 mod inputs;
+mod limits;
 mod misreads;
 mod monitoring;
 mod offsets;

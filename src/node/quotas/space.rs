@@ -5,8 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use prkdb_driver::signal::lock;
-use prkdb_storage::sequencer::{Refusal, WriteRequest};
-use prkdb_types::{DecompressLimit, ErrorCode, batch::CheckedBatch, quota::is_in_space};
+use prkdb_storage::{
+    counts_towards_size,
+    sequencer::{Refusal, WriteRequest},
+};
+use prkdb_types::{
+    DecompressLimit, ErrorCode, batch::CheckedBatch, headers::OPERATION, quota::is_in_space,
+};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
@@ -15,6 +20,9 @@ use super::{
     rows::{SpaceRow, write_space},
 };
 use crate::{Node, core::Submission, forward::figures, router::Route};
+
+/// The headers of a tombstone that a full space accepts have at most so many bytes.
+const TOMBSTONE_HEADER_BYTES_MAX: usize = 256;
 
 /// The size of some collections, for one replica.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,19 +93,26 @@ pub(super) async fn mark(node: &Node) {
 /// whether the write is a repeat.
 pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
     let users = node.security().users();
-    let full = write.routes.iter().find_map(|route| {
-        let mut spaces = users.quotas.spaces.entries();
-        let (pattern, space) = spaces.find(|(pattern, space)| {
-            space.row.is_exceeded && is_in_space(pattern, &route.collection.name)
-        })?;
-        adds_records(node, &write.request, route).then_some((route, pattern, space.row.bytes))
+    let refused = write.routes.iter().find_map(|route| {
+        let name = &route.collection.name;
+        let spaces = || users.quotas.spaces.entries().filter(|(pattern, _)| is_in_space(pattern, name));
+        if spaces().next().is_some() && imitates_node(&write.request) {
+            let message = format!(
+                "collection '{name}' has a space quota, so tombstones with the header {OPERATION} need an idempotent producer"
+            );
+            return Some(Refusal::new(ErrorCode::BatchInvalid, message));
+        }
+        let (pattern, space) = spaces().find(|(_, space)| space.row.is_exceeded)?;
+        adds_records(node, &write.request, route).then(|| {
+            let bytes = space.row.bytes;
+            let message = format!(
+                "collection '{name}' takes no more records: the space quota '{pattern}' of {bytes} bytes is used up"
+            );
+            Refusal::new(ErrorCode::QuotaExceeded, message)
+        })
     });
-    let Some((route, pattern, bytes)) = full else { return };
-    let message = format!(
-        "collection '{}' takes no more records: the space quota '{pattern}' of {bytes} bytes is used up",
-        route.collection.name
-    );
-    write.refusal = Some(Box::new(Refusal::new(ErrorCode::QuotaExceeded, message)));
+    let Some(refusal) = refused else { return };
+    write.refusal = Some(Box::new(refusal));
     let reply = std::mem::replace(&mut write.reply, Box::new(|_| {}));
     write.reply = Box::new(move |written| {
         reply(written.map_err(|failure| match failure.code {
@@ -109,14 +124,22 @@ pub(crate) fn refuse_if_full(node: &Node, write: &mut Submission) {
     });
 }
 
+/// Returns whether a client's batch looks like the tombstones that the node writes, which no space counts.
+fn imitates_node(request: &WriteRequest) -> bool {
+    matches!(request, WriteRequest::Batch { batch, .. } if !counts_towards_size(batch.batch()))
+}
+
 /// Returns whether a write adds anything but tombstones to a collection.
 fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
     let id = route.collection.id;
     match request {
         WriteRequest::Put { .. } => true,
-        WriteRequest::Batch { batch, .. } => !only_deletes(node, batch, route),
+        WriteRequest::Batch { batch, partition, .. } => {
+            !only_deletes(node, batch, route, *partition)
+        }
         WriteRequest::Pending(pending) => {
-            pending.collection == id && !only_deletes(node, &pending.batch, route)
+            pending.collection == id
+                && !only_deletes(node, &pending.batch, route, pending.partition)
         }
         WriteRequest::Transaction(transaction) => {
             let mut events = transaction.attached.iter().flat_map(|attached| &attached.events);
@@ -127,11 +150,29 @@ fn adds_records(node: &Node, request: &WriteRequest, route: &Route) -> bool {
     }
 }
 
-/// Without a key index or compaction, a record without a value deletes nothing.
-fn only_deletes(node: &Node, batch: &CheckedBatch, route: &Route) -> bool {
+/// Returns whether a batch has only small tombstones, and deletes existing keys. Without a key index or compaction, a record
+/// without a value deletes nothing.
+fn only_deletes(node: &Node, batch: &CheckedBatch, route: &Route, partition: u32) -> bool {
     let limit = DecompressLimit::new(node.config().max_message);
-    (route.is_keyed() || route.is_compacted())
-        && batch.batch().records(limit).is_ok_and(|records| {
-            records.iter().all(|it| it.is_ok_and(|it| it.key.is_some() && it.value.is_none()))
-        })
+    let Ok(records) = batch.batch().records(limit) else { return false };
+    let mut keys = BTreeSet::new();
+    for record in records.iter() {
+        let Ok(record) = record else { return false };
+        // An empty header still has its two lengths.
+        let sizes =
+            record.headers().map(|(name, value)| 2 + name.len() + value.map_or(0, <[u8]>::len));
+        let is_small = sizes.sum::<usize>() <= TOMBSTONE_HEADER_BYTES_MAX;
+        let Some(key) = record.key.filter(|_| is_small && record.value.is_none()) else {
+            return false;
+        };
+        keys.insert(key);
+    }
+    if !route.is_keyed() {
+        return route.is_compacted();
+    }
+    let place = route.collection.partitions.iter().find(|place| place.partition == partition);
+    let Some(handle) = place.and_then(|place| node.shards().get(place.shard)) else { return false };
+    // Some of the keys may have expired since the client found them, which must not fail the whole batch.
+    let existing = keys.iter().filter(|key| handle.shard.leaf(route.collection.id, key).is_some());
+    2 * existing.count() >= batch.header().record_count() as usize
 }

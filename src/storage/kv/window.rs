@@ -1,8 +1,8 @@
 //! The last batches of each producer, so that a repeated write is answered and not applied again.
 //!
 //! Per producer and partition the last 16 batches are kept (the idea is Kafka's KIP-98). The windows
-//! are part of the applied state: every replica keeps and forgets the same ones, in the order of the
-//! log.
+//! are part of the applied state: every replica keeps them in the order of the log. Only the leader's
+//! sequencer reads them, so a replica that is short of memory may forget the oldest ones earlier than the others.
 
 mod saved;
 mod table;
@@ -178,12 +178,14 @@ pub struct Windows {
     table: Table,
     bytes: u64,
     bytes_max: u64,
+    /// The shard's part of the node's memory, for [`Windows::allocated_bytes`].
+    allocated_bytes_max: u64,
 }
 
 impl Windows {
     /// Returns no windows.
     pub fn new(bytes_max: u64) -> Self {
-        Self { table: Table::default(), bytes: 0, bytes_max }
+        Self { table: Table::default(), bytes: 0, bytes_max, allocated_bytes_max: u64::MAX }
     }
 
     /// Returns the window of a producer.
@@ -209,6 +211,11 @@ impl Windows {
         self.bytes + self.count() as u64 * OVERHEAD_BYTES
     }
 
+    /// Limits the memory that they take, from the next batch on.
+    pub(crate) fn limit(&mut self, allocated_bytes_max: u64) {
+        self.allocated_bytes_max = allocated_bytes_max;
+    }
+
     /// Remembers a batch, and evicts the longest-idle producers beyond the limits of memory and age.
     pub fn push(&mut self, key: ProducerKey, epoch: i16, batch: Remembered) {
         self.change(key, |window| window.push(epoch, batch));
@@ -226,6 +233,7 @@ impl Windows {
     fn forget(&mut self, now_ms: i64) {
         while let Some(oldest) = self.table.oldest()
             && (self.bytes > self.bytes_max
+                || self.allocated_bytes() > self.allocated_bytes_max
                 || now_ms.saturating_sub(oldest.at_ms()) > PRODUCER_IDLE_MS)
         {
             self.bytes -= oldest.bytes();
@@ -285,6 +293,21 @@ mod tests {
         assert_eq!(Window::judge(Some(&window), &header(0, 12, b"v")), WindowVerdict::Next);
         let forgotten = header(0, i32::MAX - 7, b"v");
         assert_eq!(Window::judge(Some(&window), &forgotten), WindowVerdict::Gap(12));
+    }
+
+    #[test]
+    fn windows_stay_within_their_part_of_the_memory() {
+        let mut windows = Windows::new(PRODUCER_BYTES_MAX);
+        windows.limit(10_000);
+        for producer in 0..1000 {
+            windows.push(
+                ProducerKey { partition: 1, producer },
+                0,
+                remembered(&header(0, 0, b"v")),
+            );
+        }
+        assert!((9000..=10_000).contains(&windows.allocated_bytes()));
+        assert!(windows.get(ProducerKey { partition: 1, producer: 999 }).is_some());
     }
 
     #[test]

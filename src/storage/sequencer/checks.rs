@@ -1,6 +1,7 @@
 //! Checks before a write is accepted: its partition, its producer's window, its condition, room.
 
-use prkdb_types::{BatchHeader, ErrorCode};
+use bytes::Bytes;
+use prkdb_types::{Batch, BatchHeader, DecompressLimit, ErrorCode, RecordView};
 
 use super::{
     Answer, Condition, KeyWrite, PENDING, Refusal, Sequencer, Target, Verdict, answered::has_value,
@@ -9,7 +10,7 @@ use super::{
 use crate::{
     budget::IndexRoom,
     kv::{
-        state::State,
+        state::{DECOMPRESSED_BYTES_MAX, State, is_indexed},
         window::{ProducerKey, Remembered, Window, WindowVerdict},
     },
     log::{entry::WRITE_PREFIX_BYTES, header::ENTRY_HEADER_BYTES},
@@ -172,15 +173,40 @@ impl Sequencer {
         Ok(())
     }
 
+    /// As [`Sequencer::check_index_memory`], for a batch. Its records are read only while the index is full.
+    pub(super) fn check_index_memory_of(
+        &self,
+        state: &State,
+        collection: u32,
+        batch: &Batch,
+    ) -> Result<(), Verdict> {
+        if state.index_bytes() <= self.limits.index_bytes_max || !state.has_index(collection) {
+            return Ok(());
+        }
+        let adds_key = |record: RecordView<'_>| {
+            let key = record.key.filter(|key| record.value.is_some() && is_indexed(key));
+            key.is_some_and(|key| {
+                !self.overlay.may_have(state, collection, &Bytes::copy_from_slice(key))
+            })
+        };
+        let records = batch.records(DecompressLimit::new(DECOMPRESSED_BYTES_MAX));
+        if records.is_ok_and(|records| records.iter().all(|it| it.is_ok_and(|it| !adds_key(it)))) {
+            return Ok(());
+        }
+        Err(self.index_memory(state))
+    }
+
     pub(super) fn index_memory(&self, state: &State) -> Verdict {
-        let alone =
-            IndexRoom { limit: self.limits.index_bytes_max, name: "index-memory", elsewhere: 0 };
-        let IndexRoom { limit, name, elsewhere } = self.index_room.unwrap_or(alone);
+        let alone = IndexRoom { limit: self.limits.index_bytes_max, elsewhere: 0, rivals: None };
+        let IndexRoom { limit, elsewhere, rivals } = self.index_room.unwrap_or(alone);
         let bytes = state.index_bytes() + elsewhere;
-        refused(
-            ErrorCode::IndexMemory,
-            format!("the key index has {bytes} bytes, limit {limit} bytes ({name})"),
-        )
+        let name = rivals.map_or("(index-memory)".to_owned(), |(producers, streams)| {
+            format!(
+                "(memory), because producer state takes {producers} bytes and the indexes of streams take {streams} bytes"
+            )
+        });
+        let message = format!("the key index has {bytes} bytes, limit {limit} bytes {name}");
+        refused(ErrorCode::IndexMemory, message)
     }
 
     /// Refuses a write that fits into no entry, and asks for another entry where this one is too full.

@@ -117,9 +117,7 @@ impl Sequencer {
             return Err(Verdict::Answered { rests_on, answer });
         }
         if number > open {
-            if state.has_index(collection) && state.index_bytes() > self.limits.index_bytes_max {
-                return Err(self.index_memory(state));
-            }
+            self.check_index_memory_of(state, collection, batch.batch())?;
             let (id, has_keys_of_any_partition) =
                 (pending.id.clone(), batch.has_keys_of_any_partition());
             let begin =

@@ -9,12 +9,13 @@ impl Shard {
     /// Counts the shard's memory in a budget from now on, whether it fits or not. A second call changes nothing.
     pub fn draw_on(&self, budget: &Arc<Budget>) {
         self.share.get_or_init(|| Share::new(budget));
-        self.count_state(&self.state());
+        self.count_state(&mut self.state());
         self.fit_into_budget();
     }
 
-    pub(super) fn count_state(&self, state: &State) {
+    pub(super) fn count_state(&self, state: &mut State) {
         if let Some(share) = self.share.get() {
+            state.limit_windows(share.window_bytes_max());
             share.set(MemoryUse::Index, state.index_bytes());
             share.set(MemoryUse::Windows, state.windows().allocated_bytes());
         }

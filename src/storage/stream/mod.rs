@@ -35,6 +35,7 @@ pub use index::Bounds;
 pub(super) use index::{Frames, StreamIndex};
 pub(super) use obsolete::{BySegment, Findings, Pass};
 pub use sidecar::{SidecarDone, SidecarJob};
+pub use sizes::counts_towards_size;
 pub(super) use tombstones::Tombstones;
 pub(super) use track::{FrameRef, Track};
 pub(super) use usage::{Amount, Garbage, Usage};

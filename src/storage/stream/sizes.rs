@@ -15,7 +15,7 @@ const FRAMES_AT_ONCE: usize = 200_000;
 
 /// Returns whether a batch counts towards a retention by size. A batch that the node wrote by itself does not: it
 /// would push out the records of users.
-pub(super) fn counts_towards_size(batch: &Batch) -> bool {
+pub fn counts_towards_size(batch: &Batch) -> bool {
     let header = batch.header();
     if header.has_producer() || !matches!(header.compression(), Ok(Compression::None)) {
         return true;
@@ -105,11 +105,21 @@ impl StreamIndex {
     /// Returns the bytes of a partition from an offset on; `None` if a later call must measure the rest.
     pub(crate) fn bytes_from(&mut self, number: u32, start: u64) -> Option<u64> {
         let bytes: u64 = self.sizes_from(number, start)?.iter().map(|size| size.bytes).sum();
-        let before = self.frames_from(number, start, 1).frames.first().map_or(0, |cut| {
+        Some(bytes.saturating_sub(self.bytes_before(number, start, |frame| frame.bytes)))
+    }
+
+    /// As [`StreamIndex::bytes_from`], without the batches that the node has written by itself.
+    pub(crate) fn counted_bytes_from(&mut self, number: u32, start: u64) -> Option<u64> {
+        let bytes = counted(&self.sizes_from(number, start)?);
+        Some(bytes.saturating_sub(self.bytes_before(number, start, FrameRef::counted_bytes)))
+    }
+
+    /// Estimates the part before `start` of the batch that contains `start`.
+    fn bytes_before(&mut self, number: u32, start: u64, bytes_of: fn(&FrameRef) -> u32) -> u64 {
+        self.frames_from(number, start, 1).frames.first().map_or(0, |cut| {
             let records = start.saturating_sub(cut.base_offset);
-            u64::from(cut.bytes) * records / u64::from(cut.offset_count.max(1))
-        });
-        Some(bytes.saturating_sub(before))
+            u64::from(bytes_of(cut)) * records / u64::from(cut.offset_count.max(1))
+        })
     }
 
     /// Returns the offset from which a compacted partition still has `bytes_max` bytes, if whole segments are before it.

@@ -42,6 +42,10 @@ impl State {
         self.catalog.has_hosted(partition)
     }
 
+    pub(crate) fn limit_windows(&mut self, allocated_bytes_max: u64) {
+        self.windows.limit(allocated_bytes_max);
+    }
+
     /// Returns the producers' windows.
     pub fn windows(&self) -> &Windows {
         &self.windows

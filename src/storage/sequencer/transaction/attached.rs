@@ -90,13 +90,9 @@ impl Sequencer {
     ) -> Result<(), Verdict> {
         let Some(attached) = &transaction.attached else { return Ok(()) };
         self.check_versions(state, &attached.versions)?;
-        let adds_keys = |events: &Events| events.has_keys && state.has_index(events.collection);
-        if state.index_bytes() > self.limits.index_bytes_max
-            && attached.events.iter().any(adds_keys)
-        {
-            return Err(self.index_memory(state));
-        }
-        Ok(())
+        let mut with_keys = attached.events.iter().filter(|events| events.has_keys);
+        with_keys
+            .try_for_each(|it| self.check_index_memory_of(state, it.collection, it.batch.batch()))
     }
 
     /// Notes that the keys of the events are unknown until the entry is applied.
