@@ -38,6 +38,7 @@ pub const CLIENTS: Listing = Listing {
         Column::new("IN-TOTAL", "in_total", Kind::Size).minor(),
         Column::new("OUT-TOTAL", "out_total", Kind::Size).minor(),
         Column::new("ID", "id", Kind::Number).minor(),
+        Column::new("STALLED", "stalled", Kind::Duration),
     ],
     empty: "(no clients)",
 };
@@ -81,5 +82,6 @@ pub fn client_row(client: wire::ConnectedClient) -> Vec<Cell> {
         Cell::Size(client.in_bytes),
         Cell::Size(client.out_bytes),
         Cell::Number(client.id),
+        Cell::Duration(client.stalled_ms),
     ]
 }

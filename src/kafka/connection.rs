@@ -5,7 +5,7 @@ use std::{
     net::IpAddr,
     pin::pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -17,7 +17,7 @@ use prkdb_node::{
     Node,
     context::{Admission, Context},
     limits::{Connection, HANDSHAKE_TIME_MAX, HeldBytes, NoRoom, REQUEST_TIME_MAX, names},
-    quotas::{Direction, Protocol, REQUEST_BYTES_MIN},
+    quotas::{Direction, Protocol, REQUEST_BYTES_MIN, Unread},
     security::{Action, Caller, Origin, Resource},
     transactions::ClientConnection,
 };
@@ -50,6 +50,9 @@ const LOGIN_BYTES_MAX: usize = 64 << 10;
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(30);
 /// A connection is closed when it has had no request in progress for this long.
 const IDLE_TIME_MAX: Duration = Duration::from_mins(10);
+/// While memory for answers is short, a connection is closed if its client has read nothing of an answer for this long.
+const STALL_TIME_MAX: Duration = Duration::from_secs(10);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between two attempts to get memory: Kafka's protocol has no error for an overloaded node.
 const ROOM_PAUSE: Duration = Duration::from_millis(2);
 
@@ -130,7 +133,10 @@ impl Session {
         self.fetches.fetch_add(1, Ordering::Relaxed)
     }
 
-    async fn wait_for_room(&self, hold: impl Fn() -> Result<HeldBytes, NoRoom>) -> HeldBytes {
+    pub(super) async fn wait_for_room(
+        &self,
+        hold: impl Fn() -> Result<HeldBytes, NoRoom>,
+    ) -> HeldBytes {
         let mut held = hold().inspect_err(|full| self.admission.node.metrics().limit(full.limit));
         loop {
             if let Ok(held) = held {
@@ -257,12 +263,42 @@ async fn write_answers(
     {
         let Some(frame) = pending.await? else { continue };
         drop(request_bytes);
-        let _held = session
-            .wait_for_room(|| limits.hold_answer(Some(&session.place), frame.len() as u64))
-            .await;
-        within(IDLE_TIME_MAX, frame.send(&mut output)).await?;
+        let hold = || limits.hold_answer(Some(&session.place), frame.len() as u64);
+        let _held =
+            if frame.held.is_empty() { Some(session.wait_for_room(hold).await) } else { None };
+        within(IDLE_TIME_MAX, send(session, &frame, &mut output)).await?;
     }
     Ok(())
+}
+
+/// Sends an answer, unless its client stalls while other clients need the memory.
+async fn send(
+    session: &Session,
+    frame: &Frame,
+    output: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    let (node, unread) = (&session.admission.node, OnceLock::<Arc<Unread>>::new());
+    let mut sending = pin!(frame.send(output, || unread.get().iter().for_each(|it| it.begin())));
+    loop {
+        if let Ok(sent) = timeout(STALL_CHECK_INTERVAL, &mut sending).await {
+            return sent;
+        }
+        let unread = unread.get_or_init(|| {
+            let client = session.place.clients().first();
+            let unread = client.map(|client| client.open_stream()).unwrap_or_default();
+            unread.begin();
+            unread
+        });
+        if unread.time() >= STALL_TIME_MAX && node.limits().is_short_of_answers() {
+            node.metrics().limit(names::NODE_ANSWERS);
+            let reason = format!(
+                "the client does not read its answer, and memory is short ({})",
+                names::NODE_ANSWERS
+            );
+            tracing::warn!(client = %session.host, "closing a connection: {reason}");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
+        }
+    }
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use kafka_protocol::messages::{FetchRequest, fetch_request::FetchPartition};
 use prkdb_node::{
     append_notifier::{Listener, Subscriber},
-    limits::REQUEST_TIME_MAX,
+    limits::{HeldBytes, REQUEST_TIME_MAX},
     outcome::Failure,
     quotas::{Direction, REQUEST_BYTES_MIN},
     router::Route,
@@ -50,6 +50,38 @@ struct Budget {
     is_final: bool,
     /// The user's rate allows no records yet.
     is_throttled: bool,
+    /// The memory of the batches that were read. Each pass over the partitions adds a reservation.
+    held: Vec<HeldBytes>,
+    /// Set while a pass reads: the bytes before it, and the bytes up to which its reservation reaches.
+    pass: Option<(usize, usize)>,
+}
+
+impl Budget {
+    /// Returns how many more bytes the answer may have, and reserves them first. A fetch that finds no records reserves nothing.
+    async fn reserve(&mut self, call: &Call) -> usize {
+        if self.pass.is_none() {
+            let wanted = self.bytes_max.saturating_sub(self.bytes) as u64;
+            let hold = || call.node().limits().hold_fetch(wanted);
+            // A fetch that waited for memory while it holds some could block all others.
+            let held = match self.bytes {
+                0 => Some(call.session.wait_for_room(hold).await),
+                _ => hold().ok(),
+            };
+            let Some(held) = held else { return 0 };
+            self.pass = Some((self.bytes, self.bytes + usize::try_from(held.bytes()).unwrap_or(0)));
+            self.held.push(held);
+        }
+        self.pass.map_or(0, |(_, end)| end.saturating_sub(self.bytes))
+    }
+
+    /// Releases the memory that a pass has not used, because the fetch may wait for long.
+    fn end_pass(&mut self) {
+        let Some((before, _)) = self.pass.take() else { return };
+        match self.held.last_mut() {
+            Some(held) if self.bytes > before => held.settle((self.bytes - before) as u64),
+            _ => drop(self.held.pop()),
+        }
+    }
 }
 
 /// Waits until the caller has no debt; returns false if that takes too long.
@@ -67,6 +99,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
             throttle_time_ms: 0,
             error_code: Code::FetchSessionIdNotFound.code(),
             topics: Vec::new(),
+            held: Vec::new(),
         };
     }
     let wait = Duration::from_millis(size(request.max_wait_ms) as u64).min(REQUEST_TIME_MAX);
@@ -77,6 +110,8 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         bytes_max: call.context.answer_bytes(size(request.max_bytes).min(FETCH_BYTES_MAX)),
         is_final: is_throttled,
         is_throttled,
+        held: Vec::new(),
+        pass: None,
     };
     let mut topics: Vec<TopicData> = request.topics.iter().map(TopicData::new).collect();
     let (mut cursors, mut confirmed) = (Vec::new(), Confirmed::default());
@@ -119,6 +154,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
                     cursor.read(call, &mut budget).await;
                 }
             }
+            budget.end_pass();
         }
     }
     if let Some(client) = call.context.client() {
@@ -128,6 +164,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         throttle_time_ms: throttle_time_ms(call, Direction::Read),
         error_code: 0,
         topics,
+        held: budget.held,
     }
 }
 
@@ -135,6 +172,7 @@ async fn read_all(call: &Call, cursors: &mut [Cursor<'_>], budget: &mut Budget) 
     for cursor in cursors {
         cursor.read(call, budget).await;
     }
+    budget.end_pass();
 }
 
 fn size(number: i32) -> usize {
@@ -205,7 +243,6 @@ impl Cursor<'_> {
                 )
                 .into());
             }
-            let room = self.bytes_max.min(budget.bytes_max.saturating_sub(budget.bytes));
             let unreadable = |error| {
                 let at = (self.route.collection.name.as_str(), number, from);
                 scrub::unreadable(at, shard.offset_behind(partition, from), &error)
@@ -217,8 +254,12 @@ impl Cursor<'_> {
                 self.data.batches.extend(epoch.map(|epoch| filler(from - 1, epoch)));
                 return Ok(false);
             }
-            if from >= end || budget.is_throttled || (room == 0 && budget.bytes > 0) {
+            if from >= end || budget.is_throttled {
                 return Ok(from >= end);
+            }
+            let room = self.bytes_max.min(budget.reserve(call).await);
+            if room == 0 && budget.bytes > 0 {
+                return Ok(false);
             }
             let (bytes_max, is_committed) = (room.max(1), self.is_committed);
             // Only the first batch of an answer may exceed the limits.

@@ -2,6 +2,7 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::messages::{TopicName, fetch_request::FetchTopic};
+use prkdb_node::limits::HeldBytes;
 use prkdb_storage::Bounds;
 use prkdb_types::crc::crc32c;
 use uuid::Uuid;
@@ -19,6 +20,8 @@ pub(super) struct FetchResponse {
     pub(super) throttle_time_ms: i32,
     pub(super) error_code: i16,
     pub(super) topics: Vec<TopicData>,
+    /// The memory that was reserved for its batches.
+    pub(super) held: Vec<HeldBytes>,
 }
 
 pub(super) struct TopicData {
@@ -49,6 +52,7 @@ impl TopicData {
 
 impl Body for FetchResponse {
     fn write(self, version: i16, frame: &mut Frame) -> Result<(), Closed> {
+        frame.held = self.held;
         frame.tail.put_i32(self.throttle_time_ms);
         if version >= 7 {
             frame.tail.put_i16(self.error_code);

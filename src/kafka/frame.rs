@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::protocol::Encodable;
+use prkdb_node::limits::HeldBytes;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 
 use super::errors::Closed;
@@ -17,6 +18,8 @@ pub(super) struct Frame {
     parts: Vec<Bytes>,
     /// The bytes after the parts.
     pub(super) tail: BytesMut,
+    /// Memory that was reserved before the answer was built; empty if it is reserved afterwards.
+    pub(super) held: Vec<HeldBytes>,
 }
 
 /// The body of an answer.
@@ -36,7 +39,7 @@ impl Frame {
         let mut tail = BytesMut::with_capacity(256);
         tail.put_i32(correlation_id);
         tail.put_bytes(0, has_tags.into());
-        Self { parts: Vec::new(), tail }
+        Self { tail, ..Self::default() }
     }
 
     pub(super) fn append(&mut self, part: Bytes) {
@@ -53,7 +56,12 @@ impl Frame {
         self.parts.iter().map(Bytes::len).sum::<usize>() + self.tail.len()
     }
 
-    pub(super) async fn send(&self, socket: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    /// Writes the answer. Calls `progress` whenever the socket has taken a part, and more is left.
+    pub(super) async fn send(
+        &self,
+        socket: &mut (impl AsyncWrite + Unpin),
+        progress: impl Fn(),
+    ) -> io::Result<()> {
         let length = i32::try_from(self.len()).map_err(io::Error::other)?.to_be_bytes();
         let mut slices = vec![IoSlice::new(&length)];
         slices.extend(self.parts.iter().map(|part| IoSlice::new(part)));
@@ -63,6 +71,9 @@ impl Frame {
             match socket.write_vectored(rest).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => IoSlice::advance_slices(&mut rest, written),
+            }
+            if !rest.is_empty() {
+                progress();
             }
         }
         socket.flush().await

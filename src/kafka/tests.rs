@@ -144,7 +144,7 @@ async fn answer(node: &Arc<Node>, mut request: Bytes) -> Option<Bytes> {
         .inspect_err(|closed| assert!(closed.to_string().contains("acks=0"), "{closed}"))
         .ok()??;
     let mut sent = Vec::new();
-    frame.send(&mut sent).await.unwrap();
+    frame.send(&mut sent, || ()).await.unwrap();
     let mut sent = Bytes::from(sent);
     assert_eq!(sent.get_u32() as usize, sent.len());
     Some(sent)

@@ -98,6 +98,7 @@ pub(crate) fn usages(node: &Node) -> Vec<Usage> {
             ]),
         ),
         usage("cache_memory", (budget.used(MemoryUse::Caches), budget.cache_bytes_max()), None),
+        usage("compaction_memory", budget.cleaning_bytes(), None),
         usage("read_buffers", node.cold_reads().buffers.bytes(), None),
         usage("open_segments", budget.files().open_segments(), None),
         usage(

@@ -23,6 +23,12 @@ use super::{config::Config, outcome::Failure, proposer::queue::Flow, quotas::Con
 pub const CONNECTION_BYTES_MAX: u64 = 64 << 20;
 /// Maximum bytes of answers that one connection has not taken yet.
 pub const CONNECTION_ANSWERS_MAX: u64 = 64 << 20;
+/// Fetches that reserve their memory before they read may use one of so many parts of the memory for answers. Each reserves at
+/// most one of so many parts of what is left of that, so that stalled readers always leave some to the others.
+const ANSWERS_PER_FETCHES: u64 = 2;
+const ROOM_PER_FETCH: u64 = 4;
+/// A fetch waits while it can reserve less than this.
+const FETCH_BYTES_MIN: u64 = 64 << 10;
 /// Maximum number of excess connections that get an error before they are closed.
 const CONNECTIONS_BEYOND_MAX: u64 = 64;
 /// Longest duration of a single call, whatever its deadline.
@@ -157,6 +163,13 @@ impl HeldBytes {
     pub fn bytes(&self) -> u64 {
         self.of_node.amount
     }
+
+    /// Sets the bytes of a reservation for a fetch to what the fetch has read. Its first batch may exceed the reservation.
+    pub fn settle(&mut self, bytes: u64) {
+        let Taken { budget, amount } = &mut self.of_node;
+        budget.used.fetch_add(bytes.wrapping_sub(*amount), Ordering::AcqRel);
+        *amount = bytes;
+    }
 }
 
 impl From<NoRoom> for Failure {
@@ -232,6 +245,26 @@ impl Limits {
         let limits = (names::CONNECTION_ANSWERS, names::NODE_ANSWERS);
         // An answer that is larger than the limit is sent alone.
         take_both((of_connection, &self.answers), limits, bytes.min(CONNECTION_ANSWERS_MAX))
+    }
+
+    /// Reserves memory for a fetch before it reads: `bytes_max`, or less if memory is short.
+    ///
+    /// # Errors
+    /// [`NoRoom`] if too little is left.
+    pub fn hold_fetch(&self, bytes_max: u64) -> Result<HeldBytes, NoRoom> {
+        let part = self.fetch_room() / ROOM_PER_FETCH;
+        let taken = (part >= FETCH_BYTES_MIN).then(|| self.answers.try_take(bytes_max.min(part)));
+        let no_room = NoRoom { limit: names::NODE_ANSWERS, bytes: self.answers.used() };
+        Ok(HeldBytes { of_node: taken.flatten().ok_or(no_room)?, _of_connection: None })
+    }
+
+    fn fetch_room(&self) -> u64 {
+        (self.answers.limit / ANSWERS_PER_FETCHES).saturating_sub(self.answers.used())
+    }
+
+    /// Returns whether answers hold so much memory that fetches get little of it.
+    pub fn is_short_of_answers(&self) -> bool {
+        self.fetch_room() < self.answers.limit / ANSWERS_PER_FETCHES / ROOM_PER_FETCH
     }
 
     /// Returns how many connections there are.
@@ -334,6 +367,18 @@ mod tests {
         assert!(limits.hold(Some(&connection), 1).is_err());
         drop(all);
         limits.hold(Some(&connection), CONNECTION_BYTES_MAX).unwrap();
+    }
+
+    #[test]
+    fn fetches_share_half_of_the_memory_for_answers_and_shrink_when_it_is_short() {
+        let limits = limits(1);
+        let mut held: Vec<_> = std::iter::from_fn(|| limits.hold_fetch(50 << 20).ok()).collect();
+        assert!(held.len() > 15 && limits.is_short_of_answers());
+        assert!(held.iter().map(HeldBytes::bytes).sum::<u64>() <= IN_FLIGHT_BYTES_MIN / 2);
+        limits.hold_answer(None, IN_FLIGHT_BYTES_MIN / 2).unwrap();
+        held.iter_mut().for_each(|held| held.settle(0));
+        assert_eq!(limits.hold_fetch(1000).unwrap().bytes(), 1000);
+        assert!(!limits.is_short_of_answers());
     }
 
     #[test]

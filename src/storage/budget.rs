@@ -14,6 +14,10 @@ const POOL_PER_WINDOWS: u64 = 5;
 /// A shard remembers thousands of producers however small its part is, because retries depend on that.
 const WINDOW_BYTES_MIN: u64 = 1 << 20;
 
+/// The tables of compaction and cleaning may take one of so many parts of the pool on top of it, and at least the second value.
+const POOL_PER_CLEANING: u64 = 5;
+const CLEANING_BYTES_MIN: u64 = 4 << 20;
+
 /// The limits of memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLimits {
@@ -60,13 +64,21 @@ pub struct Budget {
     limits: MemoryLimits,
     used: Counts,
     shards: AtomicU64,
+    /// The bytes that are reserved for passes of compaction.
+    cleaning: AtomicU64,
     files: Arc<FilePool>,
 }
 
 impl Budget {
     /// Returns a budget on which no shard draws yet.
     pub fn new(limits: MemoryLimits, files: Arc<FilePool>) -> Arc<Self> {
-        Arc::new(Self { limits, used: Counts::default(), shards: AtomicU64::new(0), files })
+        Arc::new(Self {
+            limits,
+            used: Counts::default(),
+            shards: AtomicU64::new(0),
+            cleaning: AtomicU64::new(0),
+            files,
+        })
     }
 
     /// Returns the limits of memory.
@@ -98,6 +110,12 @@ impl Budget {
         self.limits.index.min(self.limits.pool.saturating_sub(self.beside_index()))
     }
 
+    /// Returns the bytes that are reserved for passes of compaction, and their limit.
+    pub fn cleaning_bytes(&self) -> (u64, u64) {
+        let limit = (self.limits.pool / POOL_PER_CLEANING).max(CLEANING_BYTES_MIN);
+        (self.cleaning.load(Ordering::Relaxed), limit)
+    }
+
     /// Returns the bytes that all tail caches may have at present.
     pub fn cache_bytes_max(&self) -> u64 {
         self.limits.caches.min(self.limits.pool.saturating_sub(self.held_bytes()))
@@ -113,6 +131,19 @@ pub struct IndexRoom {
     pub elsewhere: u64,
     /// The bytes of producer state and of the indexes of streams, if they leave less than the limit of key indexes.
     pub rivals: Option<(u64, u64)>,
+}
+
+/// Memory for a pass of compaction; given back on drop.
+#[derive(Debug)]
+pub(crate) struct CleaningRoom<'a> {
+    budget: &'a Budget,
+    pub(crate) bytes: u64,
+}
+
+impl Drop for CleaningRoom<'_> {
+    fn drop(&mut self) {
+        self.budget.cleaning.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 /// The part of a budget that one shard uses; given back on drop.
@@ -155,6 +186,21 @@ impl Share {
         self.budget.cache_bytes_max() / self.budget.shards.load(Ordering::Relaxed).max(1)
     }
 
+    /// Reserves `wanted` bytes for a pass, or all that passes may have. Returns `None` while other shards use that memory.
+    pub(crate) fn reserve_cleaning(&self, wanted: u64) -> Option<CleaningRoom<'_>> {
+        let (budget, (_, limit)) = (&*self.budget, self.budget.cleaning_bytes());
+        let bytes = wanted.min(limit);
+        let add = |used: u64| Some(used + bytes).filter(|sum| *sum <= limit);
+        budget.cleaning.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(CleaningRoom { budget, bytes })
+    }
+
+    /// Returns the bytes of keys that the shard's cleaning may sort at once. Their buffers may be twice as large.
+    pub(crate) fn sorted_bytes_max(&self) -> u64 {
+        let (_, limit) = self.budget.cleaning_bytes();
+        limit / 2 / self.budget.shards.load(Ordering::Relaxed).max(1)
+    }
+
     pub(crate) fn files(&self) -> &FilePool {
         &self.budget.files
     }
@@ -172,6 +218,18 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn passes_of_compaction_take_turns_when_memory_is_small() {
+        let limits = MemoryLimits { pool: 50 << 20, index: 0, caches: 0 };
+        let budget = Budget::new(limits, FilePool::new(1, 1));
+        let (one, other) = (Share::new(&budget), Share::new(&budget));
+        let room = one.reserve_cleaning(75 << 20).unwrap();
+        assert_eq!(room.bytes, 10 << 20);
+        assert!(other.reserve_cleaning(75 << 20).is_none());
+        drop(room);
+        assert!(other.reserve_cleaning(75 << 20).is_some());
+    }
 
     #[test]
     fn caches_give_way_first_and_then_keys() {

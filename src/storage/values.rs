@@ -20,7 +20,7 @@ const KEPT_BYTES_MAX: usize = 2 << 20;
 /// again for each of its records.
 #[derive(Debug)]
 pub struct ValueReader {
-    segments: PinnedSegments,
+    pub(crate) segments: PinnedSegments,
     kept: VecDeque<Kept>,
 }
 

@@ -25,7 +25,8 @@ fn at_most(what: &str, found: f64, bound: f64) -> Verdict {
 
 fn check_memory_and_files(page: &str) -> Verdict {
     let of = |kind, resource| sum(page, &format!("prkdb_budget_{kind}{{resource=\"{resource}\""));
-    for resource in ["memory", "cache_memory", "read_buffers", "open_segments"] {
+    for resource in ["memory", "cache_memory", "compaction_memory", "read_buffers", "open_segments"]
+    {
         at_most(resource, of("used", resource), of("limit", resource))?;
     }
     let (segments, open) = (sum(page, "prkdb_segment_count"), of("used", "open_segments"));

@@ -18,7 +18,7 @@ use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
 use super::{
-    Account, Direction, Quotas, REQUEST_BYTES_MIN,
+    Account, Direction, Quotas, REQUEST_BYTES_MIN, Unread,
     bucket::{Bucket, NoTurn, WAITING_BYTES_MAX},
 };
 use crate::{
@@ -38,6 +38,8 @@ const HTTP_CALLERS_MAX: usize = 1024;
 /// A request must get its turn this long before its deadline, or a quarter of its time if that is less. Its caller then
 /// gets the reason, and not a timeout with an unknown outcome.
 const MARGIN_MAX: Duration = Duration::from_millis(500);
+/// A client is listed as stalled when it has not read a response for this long.
+const STALL_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// The protocol by which a client has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub struct Client {
     traffic: Traffic,
     /// Only users have one.
     account: Option<Arc<Account>>,
+    /// Its open streams of responses.
+    streams: Mutex<Vec<Weak<Unread>>>,
 }
 
 /// Counts the time of a wait, also of one that is cancelled.
@@ -125,6 +129,7 @@ impl Client {
             since: Instant::now(),
             traffic: Traffic::new(),
             account: caller.principal.login().map(|login| Quotas::account(node, &login.name)),
+            streams: Mutex::default(),
         });
         lock(&node.quotas().clients.all).push(Arc::downgrade(&client));
         client
@@ -148,6 +153,20 @@ impl Client {
     pub fn set_name(&self, name: &[u8]) {
         let cut = || String::from_utf8_lossy(name).chars().take(NAME_CHARS_MAX).collect();
         self.name.get_or_init(cut);
+    }
+
+    /// Registers a stream of responses, so that the list of clients shows when it stalls. It ends with the last reference.
+    pub fn open_stream(&self) -> Arc<Unread> {
+        let (unread, mut streams) = (Arc::default(), lock(&self.streams));
+        streams.retain(|stream| stream.strong_count() > 0);
+        streams.push(Arc::downgrade(&unread));
+        unread
+    }
+
+    fn stalled(&self) -> Duration {
+        let longest =
+            lock(&self.streams).iter().filter_map(Weak::upgrade).map(|it| it.time()).max();
+        longest.filter(|time| *time >= STALL_TIME_MIN).unwrap_or_default()
     }
 
     fn counters(&self) -> impl Iterator<Item = &Traffic> {
@@ -254,6 +273,7 @@ impl Client {
             out_rate_bytes: self.traffic.rate(Direction::Read, now),
             in_bytes: self.traffic.bytes(Direction::Write),
             out_bytes: self.traffic.bytes(Direction::Read),
+            stalled_ms: millis(self.stalled()),
             throttled_ms: millis(
                 Direction::BOTH.iter().map(|it| self.traffic.throttled(*it)).sum(),
             ),
@@ -269,6 +289,11 @@ pub struct ConnectionClients {
 }
 
 impl ConnectionClients {
+    /// Returns the client that has entered first.
+    pub fn first(&self) -> Option<&Arc<Client>> {
+        self.first.get()
+    }
+
     /// Returns the client of a caller who has entered.
     pub fn get(&self, caller: &Principal) -> Option<Arc<Client>> {
         let first = self.first.get()?;

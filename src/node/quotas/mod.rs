@@ -14,6 +14,7 @@ mod clients;
 mod lists;
 mod rows;
 mod space;
+mod unread;
 
 use std::{
     collections::BTreeMap,
@@ -31,6 +32,7 @@ pub(crate) use rows::{Rows, rate_key};
 pub use rows::{set, set_at_leader};
 pub(crate) use space::refuse_if_full;
 use tokio::time::{Instant, sleep};
+pub use unread::Unread;
 
 use self::{
     bucket::Bucket,

@@ -67,10 +67,18 @@ impl Context {
     ) -> Replies<T> {
         let context = self.clone();
         let mut open = Some((replies, Box::pin(async move { context.revoked(check).await })));
+        let unread = self.client().map(|client| client.open_stream()).unwrap_or_default();
         Box::pin(stream::poll_fn(move |cx| {
             let Some((replies, revoked)) = &mut open else { return Poll::Ready(None) };
             let Poll::Ready(failure) = revoked.as_mut().poll(cx) else {
-                return replies.poll_next_unpin(cx);
+                // The transport polls again only when it has room for the next message.
+                let next = replies.poll_next_unpin(cx);
+                if matches!(next, Poll::Ready(Some(_))) {
+                    unread.begin()
+                } else {
+                    unread.end()
+                }
+                return next;
             };
             open = None;
             Poll::Ready(Some(Err(to_status(&of_a_read(failure)))))

@@ -3,13 +3,21 @@
 //! Every shard is read at one revision: the roots are taken when the scan begins. Values are read
 //! from the log page by page, as the client takes them.
 
-use std::{cmp::Ordering, collections::BTreeSet, ops::Bound, sync::Arc};
+use std::{
+    cmp::Ordering,
+    collections::BTreeSet,
+    ops::Bound,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
 
 use futures_util::stream;
+use prkdb_driver::signal::lock;
 use prkdb_proto::v1;
-use prkdb_storage::{KeyRange, ValueReader, after_prefix, kv::tree::Leaf};
+use prkdb_storage::{KeyRange, Shard, ValueReader, after_prefix, kv::tree::Leaf};
 use prkdb_types::{ErrorCode, command::PartitionPlace};
-use tokio_util::sync::CancellationToken;
+use tokio::time::Instant;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     convert::expiry,
@@ -17,6 +25,7 @@ use super::{
     kv::{Replies, consistency, keyed, stopping},
 };
 use crate::{
+    Node,
     context::Context,
     outcome::{Failure, to_status},
     router::Route,
@@ -30,9 +39,14 @@ pub(super) const PAGE_BYTES: usize = 768 << 10;
 pub(super) const ROW_OVERHEAD_BYTES: usize = 72;
 /// A page has at most this many rows.
 pub(super) const PAGE_ROWS: usize = 1000;
+/// A scan is ended if its client has not read for this long (`scan-stall`), and it keeps so many bytes of removed files.
+const STALL_TIME_MAX: Duration = Duration::from_mins(1);
+const REMOVED_BYTES_MAX: u64 = 32 << 20;
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One shard's part of the range: its next key, and the rest.
 struct Part {
+    shard: Weak<Shard>,
     values: ValueReader,
     rest: KeyRange,
     /// The route and the shard, if the replica is behind a move. The part then has only the keys that belong there.
@@ -51,7 +65,6 @@ struct Scan {
     left: u64,
     found: u64,
     revisions: Vec<v1::scan_reply::ShardRevision>,
-    is_done: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -132,7 +145,8 @@ pub(super) async fn serve_here(
             .push(v1::scan_reply::ShardRevision { shard: number, revision: snapshot.revision });
         let rest = snapshot.range(as_slice(&from), as_slice(&to));
         let values = snapshot.values();
-        parts.push(Part { values, rest, behind, now_ms: handle.now_ms(), next: None });
+        let shard = Arc::downgrade(&handle.shard);
+        parts.push(Part { shard, values, rest, behind, now_ms: handle.now_ms(), next: None });
     }
     let limit = if request.limit == 0 { u64::MAX } else { request.limit };
     if request.count_only {
@@ -153,22 +167,63 @@ pub(super) async fn serve_here(
         left: limit,
         found: 0,
         revisions,
-        is_done: false,
     };
-    let node = Arc::clone(&context.node);
-    let replies: Replies<v1::ScanReply> =
-        Box::pin(stream::unfold((scan, stop, node), |(mut scan, stop, node)| async move {
-            if scan.is_done {
-                return None;
+    Ok(context.while_readable(pages(Arc::clone(&context.node), scan, stop), route))
+}
+
+/// A scan between two pages, and since when its client has had the last one; or why the scan was ended.
+type Paused = Mutex<Result<(Scan, Instant), Failure>>;
+
+fn pages(node: Arc<Node>, scan: Scan, stop: CancellationToken) -> Replies<v1::ScanReply> {
+    let paused = Arc::new(Mutex::new(Ok((scan, Instant::now()))));
+    let state = Some((paused, None, stop, node));
+    Box::pin(stream::unfold(state, |state| async move {
+        let (paused, watcher, stop, node) = state?;
+        // Between pages others get their turn.
+        tokio::task::yield_now().await;
+        let page = match &mut *lock(&paused) {
+            _ if stop.is_cancelled() => Err(stopping()),
+            Ok((scan, since)) => {
+                *since = Instant::now();
+                scan.page()
             }
-            // Between pages others get their turn.
-            tokio::task::yield_now().await;
-            let page = if stop.is_cancelled() { Err(stopping()) } else { scan.page() };
-            let page = page.map_err(|failure| to_status(&node.read_failed(failure)));
-            scan.is_done |= page.is_err();
-            Some((page, (scan, stop, node)))
-        }));
-    Ok(context.while_readable(replies, route))
+            Err(failure) => Err(failure.clone()),
+        };
+        let page = page.map_err(|failure| to_status(&node.read_failed(failure)));
+        // Only the last page has a count.
+        let rest = page.as_ref().is_ok_and(|page| page.count.is_none()).then(|| {
+            let watch =
+                || AbortOnDropHandle::new(tokio::spawn(end_if_stalled(Arc::clone(&paused))));
+            let watcher = watcher.unwrap_or_else(watch);
+            (paused, Some(watcher), stop, node)
+        });
+        Some((page, rest))
+    }))
+}
+
+/// Ends a scan whose client has stopped reading, once the scan keeps removed files on the disk.
+async fn end_if_stalled(paused: Arc<Paused>) {
+    loop {
+        tokio::time::sleep(STALL_CHECK_INTERVAL).await;
+        let mut paused = lock(&paused);
+        let Ok((scan, since)) = &*paused else { return };
+        if since.elapsed() >= STALL_TIME_MAX
+            && let bytes @ REMOVED_BYTES_MAX.. = scan.parts.iter().map(Part::removed_bytes).sum()
+        {
+            let message = format!(
+                "the scan was not read for {} s, and kept {bytes} bytes of removed files on the disk (scan-stall)",
+                since.elapsed().as_secs()
+            );
+            let hint =
+                "scan again from the last key that was read; write to a file instead of a pager";
+            let ended = std::mem::replace(
+                &mut *paused,
+                Err(Failure::new(ErrorCode::SnapshotGone, message).with_hint(hint)),
+            );
+            // Closing the files frees their blocks, which takes time.
+            tokio::task::spawn_blocking(move || drop(ended));
+        }
+    }
 }
 
 fn belongs(key: &[u8], behind: Option<&(Arc<Route>, u32)>) -> bool {
@@ -176,6 +231,11 @@ fn belongs(key: &[u8], behind: Option<&(Arc<Route>, u32)>) -> bool {
 }
 
 impl Part {
+    /// Returns the bytes of removed files that it keeps. If its replica has left the node, those are all its files.
+    fn removed_bytes(&self) -> u64 {
+        self.shard.upgrade().map_or(REMOVED_BYTES_MAX, |it| it.removed_bytes_held_by(&self.values))
+    }
+
     fn advance(&mut self, order: Order) {
         let is_own = |(key, _): &(Vec<u8>, Leaf)| belongs(key, self.behind.as_ref());
         self.next = match order {
@@ -223,10 +283,10 @@ impl Scan {
             self.left -= 1;
             self.found += 1;
         }
-        self.is_done = self.left == 0 || self.next_part().is_none();
+        let is_done = self.left == 0 || self.next_part().is_none();
         Ok(v1::ScanReply {
             rows,
-            count: self.is_done.then_some(self.found),
+            count: is_done.then_some(self.found),
             revisions: std::mem::take(&mut self.revisions),
         })
     }

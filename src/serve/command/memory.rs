@@ -1,5 +1,5 @@
 //! Finds out how much memory a node can use: that of the machine, or the limit of its control group, which containers
-//! and `MemoryMax=` set.
+//! and systemd's `MemoryMax=` and `MemoryHigh=` set.
 
 use std::{fs, path::Path};
 
@@ -16,18 +16,18 @@ fn limit(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, group) = (parts.next()?, parts.next()?);
-        let (root, name) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
+        let (root, names): (_, &[&str]) = match controllers {
+            "" => (root.to_owned(), &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|one| one == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
+                (root.join("memory"), &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
         // In a container, the name of the group may be that on the host: then the root directory is the group's own.
         let own = root.join(group.trim_start_matches('/'));
         let above = own.ancestors().take_while(|dir| dir.starts_with(&root));
-        let read = |dir: &Path| fs::read_to_string(dir.join(name)).ok()?.trim().parse().ok();
-        above.filter_map(read).min()
+        let files = above.flat_map(|dir| names.iter().map(|name| dir.join(name)));
+        files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
     });
     limits.min()
 }
@@ -51,6 +51,8 @@ mod tests {
         write(root, "a", "memory.max", "536870912\n");
         write(root, "a/b", "memory.max", "1073741824\n");
         assert_eq!(limit("0::/a/b\n", root), Some(512 << 20));
+        write(root, "a/b", "memory.high", "314572800\n");
+        assert_eq!(limit("0::/a/b\n", root), Some(300 << 20));
         write(root, "", "memory.max", "268435456\n");
         assert_eq!(limit("0::/elsewhere\n", root), Some(256 << 20));
         write(root, "memory/c", "memory.limit_in_bytes", "1048576\n");

@@ -252,6 +252,14 @@ impl PinnedSegments {
     pub(crate) fn get(&self, number: u64) -> Option<Arc<Segment>> {
         self.0.by_number.get(&number).cloned()
     }
+
+    /// Returns the bytes of the segments that the log has removed since, which stay on the disk for this reference.
+    pub(crate) fn removed_bytes(&self, now: &Segments) -> u64 {
+        let now = now.known.load();
+        let removed =
+            self.0.by_number.iter().filter(|(number, _)| !now.by_number.contains_key(number));
+        removed.map(|(_, segment)| segment.written_len()).sum()
+    }
 }
 
 /// The segments as they were at one moment, for a short time.

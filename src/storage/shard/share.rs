@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{Shard, State};
+use crate::ValueReader;
 use crate::budget::{Budget, IndexRoom, MemoryUse, Share};
 
 impl Shard {
@@ -34,6 +35,11 @@ impl Shard {
     /// Returns the room for keys; `None` without a budget.
     pub fn index_room(&self) -> Option<IndexRoom> {
         self.share.get().map(Share::index_room)
+    }
+
+    /// Returns the bytes of removed segments that stay on the disk because a reader of this shard has them.
+    pub fn removed_bytes_held_by(&self, reader: &ValueReader) -> u64 {
+        reader.segments.removed_bytes(&self.segments)
     }
 
     /// Returns the limit of maps if the node has reached it.

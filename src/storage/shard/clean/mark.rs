@@ -25,8 +25,22 @@ use crate::{
 
 /// The number of keys in one pass (`compaction-keys`). Their table takes 50 MiB.
 pub const PASS_KEYS_MAX: usize = 1_800_000;
+/// The memory of each bucket of that table, together with the half as large table from which it grows.
+const BUCKET_BYTES: u64 = 38;
 /// The frames of this many bytes are looked up at once.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// Returns the memory of a table with so many keys. A table has a power of two of buckets, and fills seven eighths of them.
+fn table_bytes(keys: usize) -> u64 {
+    let buckets = (keys as u64).saturating_mul(8).div_ceil(7).checked_next_power_of_two();
+    buckets.unwrap_or(u64::MAX).max(8).saturating_mul(BUCKET_BYTES)
+}
+
+/// Returns how many keys a table may have in so many bytes.
+fn keys_in(bytes: u64) -> usize {
+    let buckets = 1_u64 << (bytes / BUCKET_BYTES).max(8).ilog2();
+    usize::try_from(buckets / 8 * 7).unwrap_or(usize::MAX)
+}
 
 /// A round of passes, one for each partition that was due.
 #[derive(Debug, Default)]
@@ -110,7 +124,16 @@ impl Shard {
             (!known.is_installing()).then_some(known.installs)
         };
         let Some(began) = installs() else { return marked };
-        for partition in self.follow_rules().unwrap_or_default().into_keys() {
+        let rules = self.follow_rules().unwrap_or_default();
+        let share = self.share.get().filter(|_| !rules.is_empty());
+        let room = share.map(|share| share.reserve_cleaning(table_bytes(keys_max)));
+        let keys_max = match &room {
+            // Other shards have the memory. The cleaner calls again soon.
+            Some(None) => return marked,
+            Some(Some(room)) => keys_max.min(keys_in(room.bytes)),
+            None => keys_max,
+        };
+        for partition in rules.into_keys() {
             let settled_to = self.settled(partition).map_or(u64::MAX, |settled| settled.before);
             let withdrawn = self.catalog().lineage(partition).map_or(0, |it| it.fingerprint());
             self.stream().follow_lineage(partition, settled_to, withdrawn);

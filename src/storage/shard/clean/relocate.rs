@@ -60,8 +60,8 @@ impl Copies {
         self.records.push(Copied { head: 0, key, partition, offset, position, start });
     }
 
-    fn is_full(&self) -> bool {
-        self.keys.len() + size_of_val(self.records.as_slice()) >= SORTED_BYTES_MAX
+    fn bytes(&self) -> usize {
+        self.keys.len() + size_of_val(self.records.as_slice())
     }
 
     /// Sorts the records by key. The order affects only the speed.
@@ -109,6 +109,8 @@ impl Shard {
             copies: Copies::default(),
             replaced: BTreeMap::new(),
         };
+        let room = self.share.get().and_then(|share| share.sorted_bytes_max().try_into().ok());
+        let bytes_max = room.unwrap_or(usize::MAX).min(SORTED_BYTES_MAX);
         let mut entries = Entries::of_history(segment);
         while let Some((position, header, item)) = entries.next()? {
             let Item::Entry(Entry { payload: Payload::Normal(write), .. }) = item else { continue };
@@ -128,7 +130,7 @@ impl Shard {
                     let (Some(key), Some(_)) = (key, record.value) else { continue };
                     let version = (frame.partition, record.offset);
                     relocation.copies.push(key, version, (position + at, start));
-                    if relocation.copies.is_full() {
+                    if relocation.copies.bytes() >= bytes_max {
                         relocation.point(between);
                     }
                 }
