@@ -7,7 +7,7 @@ mod file;
 mod plan;
 pub(crate) mod quotas;
 pub(crate) mod read;
-mod risks;
+pub(crate) mod risks;
 pub(crate) mod settings;
 
 use std::path::PathBuf;
@@ -119,6 +119,14 @@ fn print(session: &mut Session, steps: &[Step]) -> Result {
         for risk in &step.risks {
             session.stderr.warning(&format!("{} '{}': {risk}", step.kind(), step.name));
         }
+    }
+    let new_users = steps.iter().filter(|step| matches!(step.request, Request::CreateUser(_)));
+    let names: Vec<_> = new_users.map(|step| step.name.as_str()).collect();
+    if !names.is_empty() {
+        session.stderr.warning(&format!(
+            "if a dropped user had the name of a new user ({}), the dropped user's certificates become valid again",
+            names.join(", ")
+        ));
     }
     Ok(())
 }

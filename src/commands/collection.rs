@@ -21,6 +21,7 @@ use self::settings::{
     CleanupArg, CompactionArgs, DurabilityArg, MappingArg, check_retention, request,
     retention_or_none, ttl_or_none,
 };
+use crate::apply::{risks, settings::Settings};
 use crate::support::{
     complete,
     input::Encoding,
@@ -266,7 +267,12 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             RetentionArg::Size(bytes) => changes.retention_bytes = Some(bytes),
         }
     }
-    if args.restore_point.is_set() || shortens_retention(&client, &args.name, &changes).await {
+    // The change itself reports a collection that cannot be read.
+    let described = client.latest().describe_collection(&args.name).await.ok();
+    let before = described.and_then(|state| state.collection).map(|it| Settings::of(&it));
+    if args.restore_point.is_set()
+        || before.as_ref().is_some_and(|it| shortens_retention(it, &changes))
+    {
         args.restore_point.announce(session, &client, &args.name).await;
     }
     let client = client.with_deadline(session.deadline());
@@ -284,6 +290,12 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     };
     let reply = altered.map_err(|error| session::failure(&error))?;
     let collection = reply.collection.unwrap_or_default();
+    // `--movable` has printed its warning before its question.
+    if let Some(before) = before.filter(|_| !args.movable) {
+        for risk in risks::between(&before, &Settings::of(&collection)) {
+            session.stderr.warning(&format!("collection '{}': {risk}", args.name));
+        }
+    }
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.collection-alter/1");
         add_collection(&mut document, &collection);
@@ -304,16 +316,13 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     session.output.confirmation(&format!("{said} collection {name}, {partitions} {noun}{ttl}"))
 }
 
-/// Returns whether a change sets a retention, or lowers one. The change itself reports a collection that cannot be read.
-async fn shortens_retention(client: &Client, name: &str, changes: &CollectionChanges) -> bool {
-    let wanted = [changes.retention_ms, changes.retention_bytes].map(|limit| limit.unwrap_or(0));
-    if wanted == [0, 0] {
-        return false;
-    }
-    let Ok(partitions) = client.partitions(name).await else { return false };
-    let now = partitions.collection().settings.unwrap_or_default();
-    let mut pairs = wanted.into_iter().zip([now.retention_ms, now.retention_bytes]);
-    pairs.any(|(new, old)| new > 0 && (old == 0 || new < old))
+/// Returns whether a change sets a retention, or lowers one.
+fn shortens_retention(before: &Settings, changes: &CollectionChanges) -> bool {
+    let is_lower = |new: Option<u64>, old: Option<u64>| {
+        new.is_some_and(|new| new > 0 && new < old.unwrap_or(u64::MAX))
+    };
+    is_lower(changes.retention_ms, before.retention.ms)
+        || is_lower(changes.retention_bytes, before.retention.bytes)
 }
 
 async fn rename(session: &mut Session, args: &RenameArgs) -> Result {

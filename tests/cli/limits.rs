@@ -54,3 +54,26 @@ fn full_space_accepts_only_deletions_and_a_truncation_frees_it() {
     must("collection truncate ads.keys --before latest --yes");
     wait_until("the space is free again", is_accepted);
 }
+
+/// `apply` compared settings instead of their effects, so it removed records or stopped writes without a confirmation.
+#[test]
+fn apply_needs_a_confirmation_for_changes_that_remove_records_or_stop_writes() {
+    let node = Node::secured();
+    for line in ["collection create prices --cleanup compact --retention 1MiB", "put -c prices k v"]
+    {
+        assert_eq!(node.admin(line).code, 0, "{line}");
+    }
+    for (file, code, words) in [
+        ("[collections.prices]\ncleanup = \"expire\"\n", 9, "removes more records"),
+        ("[space]\nprices = \"10\"\n", 9, "stops all writes"),
+        ("[space]\nprices = \"1GiB\"\n", 0, ""),
+        ("[collections.r]\npartitioner = \"range\"\nsplit_keys = \"g,p\"\n", 2, "write a list"),
+        ("[users.bob]\nroles = [\"admin\"]\n", 0, "certificates"),
+    ] {
+        node.write("file.toml", file);
+        let said = node.admin("apply file.toml");
+        assert!(said.code == code && said.stderr.contains(words), "{file}: {}", said.stderr);
+    }
+    let said = node.admin("collection alter prices --cleanup expire");
+    assert!(said.code == 0 && said.stderr.contains("removes more records"), "{}", said.stderr);
+}

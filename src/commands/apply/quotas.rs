@@ -9,7 +9,10 @@ use super::{
     read::Quota,
     settings::{NONE, size_text},
 };
-use crate::support::session::{self, Session};
+use crate::support::{
+    output::readable_size,
+    session::{self, Session},
+};
 
 /// The kinds of limits that a quota has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,9 +47,16 @@ pub(super) async fn steps(
         }
         let dry_run = wire::SetQuotaRequest { dry_run: true, ..request.clone() };
         let checked = client().latest().set_quota(dry_run).await;
-        checked.map_err(|error| not_fitting(&error).context(file.place(quota.at)))?;
+        let checked = checked.map_err(|error| not_fitting(&error).context(file.place(quota.at)))?;
+        let was_exceeded =
+            existing.spaces.iter().any(|it| it.collections == quota.name && it.is_exceeded);
+        let fills = |space: &wire::SpaceQuota| space.is_exceeded && !was_exceeded;
+        let risks = checked.space.filter(fills).map(|space| {
+            let used = readable_size(space.used_bytes.unwrap_or(space.space_bytes));
+            format!("the collections already use {used}, so this space stops all writes to them")
+        });
         let (name, request) = (quota.name.clone(), Request::SetQuota(request));
-        steps.push(Step { name, changes, risks: Vec::new(), request });
+        steps.push(Step { name, changes, risks: risks.into_iter().collect(), request });
     }
     Ok(steps)
 }

@@ -153,6 +153,11 @@ fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
             "partitions" => Setting::Partitions(entry.partitions()?),
             "partitioner" if entry.value.as_str() == Some("client") => Setting::ClientPartitioner,
             "partitioner" => Setting::Partitioner(entry.choice::<MappingArg>(&["client"])?),
+            "split_keys" if entry.value.as_str().is_some_and(|text| text.contains(',')) => {
+                let hint =
+                    r#"write a list: ["g", "p"] for two keys, or ["g,p"] for one key with a comma"#;
+                return Err(entry.wrong("a text with a comma is ambiguous").hint(hint).into());
+            }
             "split_keys" => Setting::SplitKeys(entry.each(|key| split_key(key, encoding))?),
             "key_encoding" => continue,
             "no_index" => Setting::NoIndex(entry.flag()?),

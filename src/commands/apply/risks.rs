@@ -1,4 +1,4 @@
-//! Finds the changes of a collection that remove data, or cannot be undone.
+//! Finds the changes of a collection that remove data, refuse writes, or cannot be undone.
 
 use prkdb_storage::TOMBSTONE_GRACE_MS;
 
@@ -6,7 +6,7 @@ use super::settings::Settings;
 use crate::collection::settings::CleanupArg;
 
 /// Returns the consequence of each change that needs a confirmation.
-pub(super) fn between(before: &Settings, after: &Settings) -> Vec<String> {
+pub(crate) fn between(before: &Settings, after: &Settings) -> Vec<String> {
     let shrinks = |limit: fn(&Settings) -> Option<u64>, default: u64| {
         limit(after).unwrap_or(default) < limit(before).unwrap_or(default)
     };
@@ -16,6 +16,14 @@ pub(super) fn between(before: &Settings, after: &Settings) -> Vec<String> {
         (
             shrinks(|it| it.retention.ms, u64::MAX) || shrinks(|it| it.retention.bytes, u64::MAX),
             "a shorter retention removes records",
+        ),
+        (
+            is_compacted(before) && !is_compacted(after) && after.retention.bytes.is_some(),
+            "without compaction, the retention by size counts batches instead of segments, and removes more records",
+        ),
+        (
+            shrinks(|it| it.kafka.get("max.message.bytes")?.parse().ok(), u64::MAX),
+            "a lower max.message.bytes refuses larger batches",
         ),
         (shrinks(|it| it.ttl_ms, u64::MAX), "a shorter time to live removes new values earlier"),
         (begins(is_compacted), "compaction removes the older records of each key"),

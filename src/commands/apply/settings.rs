@@ -56,11 +56,11 @@ pub(crate) struct Settings {
     pub(super) movable: bool,
     /// `None` if the retention decides.
     pub(super) cleanup: Option<CleanupArg>,
-    pub(super) retention: Retention,
+    pub(crate) retention: Retention,
     pub(super) ttl_ms: Option<u64>,
     pub(super) compaction_lag_ms: Option<u64>,
     pub(super) tombstone_retention_ms: Option<u64>,
-    kafka: BTreeMap<String, String>,
+    pub(super) kafka: BTreeMap<String, String>,
 }
 
 /// Returns the collections that the caller may see, sorted by name.

@@ -178,7 +178,14 @@ pub async fn set(
     let name = name.map_err(invalid)?;
     if *dry_run {
         catalog::preview_level(node, LEVEL_OF_QUOTAS, "a quota").await?;
-        return Ok(v1::SetQuotaReply::default());
+        let mut reply = v1::SetQuotaReply::default();
+        if let Some(bytes @ 1..) = *space_bytes {
+            let used = space::measure(node, &[&name]).await.pop().unwrap_or_default();
+            let space = SpaceRow { bytes, is_exceeded: used.bytes >= bytes }.describe(&name);
+            let used_bytes = (!used.is_partial).then_some(used.bytes);
+            reply.space = Some(v1::SpaceQuota { used_bytes, ..space });
+        }
+        return Ok(reply);
     }
     let limits = [("write rate", rates.write), ("read rate", rates.read), ("space", *space_bytes)];
     context.changes(format_args!("quota '{name}'"));
