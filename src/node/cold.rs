@@ -1,12 +1,19 @@
 //! Fetches for consumers of every protocol. One that needs the disk leaves the threads that serve connections.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, Once},
+};
 
 use prkdb_storage::{Fetch, Fetched, ReadAhead, Shard, StorageError, clock::Clock};
 use tokio::{sync::Semaphore, task::spawn_blocking};
+use tracing::warn;
 
 /// Threads that wait for the disk for consumers. Further fetches wait for a thread, and nothing is read ahead meanwhile.
 const DISK_READERS_MAX: usize = 16;
+
+static RESIDENCY_WARNING: Once = Once::new();
 
 /// The threads and the buffers of fetches that need the disk.
 #[derive(Debug)]
@@ -45,6 +52,11 @@ impl ColdReads {
                 read.await.map_err(ended)??
             }
         };
+        if let Some(error) = prkdb_storage::log::residency_error() {
+            RESIDENCY_WARNING.call_once(|| {
+                warn!(%error, "mincore fails, so consumers read through the page cache and may delay other requests; allow that system call");
+            });
+        }
         if let Some(from) = served.read_ahead_from
             && let Ok(permit) = Arc::clone(&self.readers).try_acquire_owned()
         {

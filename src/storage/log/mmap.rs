@@ -55,7 +55,16 @@ pub(super) fn begin_writeback(file: &File, range: Range<u64>) {
         unsafe { libc::sync_file_range(file.as_raw_fd(), from, len, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
-/// Returns whether all of these mapped bytes are in the page cache, so that reading them will not wait for the disk.
+/// The first error of `mincore`.
+static RESIDENCY_ERROR: std::sync::OnceLock<io::Error> = std::sync::OnceLock::new();
+
+/// Returns why the process cannot find out which pages are in memory, for example because of a filter of system calls.
+pub fn residency_error() -> Option<&'static io::Error> {
+    RESIDENCY_ERROR.get()
+}
+
+/// Returns whether all of these mapped bytes are in the page cache, so that reading them will not wait for the disk. Returns
+/// true if that cannot be found out: the caller then reads through the page cache, which is right in either case.
 pub(super) fn is_resident(bytes: &[u8]) -> bool {
     // SAFETY: the call takes no pointer.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
@@ -68,7 +77,11 @@ pub(super) fn is_resident(bytes: &[u8]) -> bool {
         // SAFETY: the kernel does not touch the range, and writes one byte for each of its pages, for which `states`
         // has room.
         let failed = unsafe { libc::mincore(start.cast_mut().cast(), len, states.as_mut_ptr()) };
-        failed == 0 && states.iter().take(len.div_ceil(page)).all(|state| state & 1 == 1)
+        if failed != 0 {
+            let _first = RESIDENCY_ERROR.set(io::Error::last_os_error());
+            return true;
+        }
+        states.iter().take(len.div_ceil(page)).all(|state| state & 1 == 1)
     })
 }
 

@@ -50,6 +50,7 @@ pub(super) use index::{Past, Stretch};
 pub use job::{FlushJob, SyncJob};
 pub(super) use met::MetDamage;
 pub(super) use mmap::map_sealed;
+pub use mmap::residency_error;
 pub use prepare::{Done as PrepareDone, PrepareJob, PrepareMode, Prepared};
 pub use reader::{ReadPlan, read_placed};
 pub(super) use recovery::Evidence;
