@@ -39,6 +39,7 @@ const ON_ONE_NODE: &[Row] = &[
     ("Kv/Exchange", "", "@put-in-a-stream", "put -c t k later", RECORDS),
     ("Kv/Delete", "", "@delete", "put -c t k later", RECORDS),
     ("Kv/Expire", "", "expire -c t k --in 1h", "persist -c t k", RECORDS),
+    ("Kv/Expire", "collection create e --partitions 1;put -c e k first", "expire -c e k --in 1h", "collection drop e --confirm e;collection create e --partitions 1;put -c e k later", "ttl -c e k"),
     ("Kv/BatchPut", "", "batch-put -c t pairs --format delimited --separator ,", "put -c t k later", RECORDS),
     ("Stream/Produce", "", "produce t pairs", "put -c t k later", RECORDS),
     ("Txn/Commit", "", "@transaction", "put -c t k later", RECORDS),

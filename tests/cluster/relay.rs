@@ -31,6 +31,8 @@ struct Held {
     path: String,
     /// The credential that is added to every call: the relay cannot read calls that the client encrypts.
     token: Option<String>,
+    /// How many calls of the path pass first, because they change nothing.
+    probes: usize,
     call: Option<(Parts, Vec<u8>)>,
 }
 
@@ -47,8 +49,9 @@ impl Relay {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
         let node = Endpoint::from_shared(format!("http://{node}")).unwrap().connect_lazy();
-        let held =
-            Arc::new(Mutex::new(Held { path: format!("/prkdb.v1.{method}"), token, call: None }));
+        // The first call of an `expire` only finds out the key's version.
+        let (path, probes) = (format!("/prkdb.v1.{method}"), usize::from(method == "Kv/Expire"));
+        let held = Arc::new(Mutex::new(Held { path, token, probes, call: None }));
         let serving = tokio::spawn(accept(listener, node.clone(), Arc::clone(&held)));
         Self { address, node, held, _serving: AbortOnDropHandle::new(serving) }
     }
@@ -93,6 +96,13 @@ fn pass(
         head.headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
     let path = head.uri.path();
+    {
+        let mut held = held.lock().unwrap();
+        if held.path == path && held.probes > 0 {
+            held.probes -= 1;
+            return Request::from_parts(head, Body::new(body));
+        }
+    }
     // A stream of batches begins with a message that only opens it.
     let mut openings = usize::from(path.ends_with("/Produce") || path.ends_with("/BatchPut"));
     let (kept_head, mut sent) = (head.clone(), Vec::new());

@@ -107,3 +107,23 @@ def test_a_bad_request_closes_its_connection_after_the_answers_before_it(node, b
     from_the_future = request(18, 99, 5, b"")
     assert [answer[:6] for answer in exchange(node, from_the_future + bad + from_the_future)] == [struct.pack(">ih", 5, 35)]
     node.prkdb("put k v")
+
+
+def test_consumers_that_stop_reading_do_not_block_others(start):
+    """Each response took its memory after it was built, and three stalled consumers held all memory for answers."""
+
+    def fetch():
+        partitions = b"".join(struct.pack(">iqi", partition, 0, 4 << 20) for partition in range(16))
+        connection = socket.create_connection(tuple(node.bootstrap.split(":")), PATIENCE)
+        connection.sendall(request(1, 4, 0, struct.pack(">iiiibih1si", -1, 0, 1, 50 << 20, 0, 1, 1, b"t", 16) + partitions))
+        return connection, int.from_bytes(connection.recv(4, socket.MSG_WAITALL))
+
+    node = start(1, "--memory=256MiB")
+    node.create("t", 16)
+    assert not node.produce("t", [{"value": b"v" * 800_000, "partition": number % 16} for number in range(64)])
+    fetches = [fetch() for _ in range(5)]
+    sizes = [size for _, size in fetches]
+    assert min(sizes) > 800_000 and sum(sizes) < 70 << 20, sizes
+    until("a stalled consumer is listed", lambda: any(row["stalled_ms"] for row in node.rows("client list")))
+    for connection, _ in fetches:
+        connection.close()

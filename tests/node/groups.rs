@@ -68,8 +68,12 @@ async fn clients_write_nothing_into_what_the_node_keeps() {
     put.collection = collection();
     let mut delete = delete("gg");
     delete.collection = collection();
-    let expire =
-        ExpireRequest { collection: collection(), key: key(), ttl_ms: Some(0), if_version: None };
+    let expire = ExpireRequest {
+        collection: collection(),
+        key: key(),
+        ttl_ms: Some(0),
+        ..Default::default()
+    };
     let changes = vec![Change { key: key(), value: None }];
     let part = Part { collection: collection(), changes, ..Part::default() };
     let transaction = CommitTxnRequest { parts: vec![part], ..CommitTxnRequest::default() };

@@ -21,7 +21,7 @@ async fn find(rig: &Rig, collection: &str, key: &str) -> Option<Value> {
 async fn expire(rig: &Rig, key: &str, ttl_ms: Option<u64>) -> ExpireReply {
     let collection = "default".to_owned();
     let request =
-        ExpireRequest { collection, key: key.to_owned().into(), ttl_ms, if_version: None };
+        ExpireRequest { collection, key: key.to_owned().into(), ttl_ms, ..Default::default() };
     rig.kv().expire(request).await.unwrap().into_inner()
 }
 
@@ -128,6 +128,7 @@ async fn a_collection_gives_its_values_a_time_to_live() {
         key: "default".into(),
         ttl_ms: None,
         if_version: None,
+        collection_id: 0,
     };
     rig.kv().expire(persist).await.unwrap();
     assert_eq!(ttl(&rig, "default").await, None);

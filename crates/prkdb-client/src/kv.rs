@@ -132,7 +132,12 @@ impl Expire {
     fn new(collection: impl Into<String>, key: impl Into<Bytes>, ttl: Ttl) -> Self {
         let (collection, key) = (collection.into(), key.into());
         Self {
-            request: v1::ExpireRequest { collection, key, ttl_ms: ttl_ms(ttl), if_version: None },
+            request: v1::ExpireRequest {
+                collection,
+                key,
+                ttl_ms: ttl_ms(ttl),
+                ..Default::default()
+            },
         }
     }
 }
