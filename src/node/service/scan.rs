@@ -175,7 +175,7 @@ pub(super) async fn serve_here(
 type Paused = Mutex<Result<(Scan, Instant), Failure>>;
 
 fn pages(node: Arc<Node>, scan: Scan, stop: CancellationToken) -> Replies<v1::ScanReply> {
-    let paused = Arc::new(Mutex::new(Ok((scan, Instant::now()))));
+    let paused: Arc<Paused> = Arc::new(Mutex::new(Ok((scan, Instant::now()))));
     let state = Some((paused, None, stop, node));
     Box::pin(stream::unfold(state, |state| async move {
         let (paused, watcher, stop, node) = state?;
