@@ -26,8 +26,7 @@ fn stored(node: &Node, collection: &str) -> Vec<String> {
 }
 
 fn start(node: &Node, line: &str) -> Process {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_prkdb"));
-    command.current_dir(node.home.dir.path()).env("HOME", node.home.dir.path());
+    let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
     Process::spawn(command.args(line.split(' ')).args(["-s", &node.address]).stdin(Stdio::null()))
 }
 
@@ -100,4 +99,21 @@ fn late_resume_continues_a_stopped_load_and_refuses_a_killed_one() {
         assert!(said.code == 7 && said.stderr.contains("cannot resume"), "{}", said.stderr);
     }
     assert_eq!(stored(&node, "killed"), before);
+}
+
+/// The first line after eight quiet days ended the command with `unknown_producer`.
+#[test]
+fn quiet_pipe_continues_after_a_restart_and_eight_days() {
+    let node = Node::start();
+    node.done("collection create alarms --no-index --partitions 1");
+    let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
+    let (output, mut input) = std::io::pipe().unwrap();
+    let mut produce = Process::spawn(command.args(["produce", "alarms", "-s", &node.address]).stdin(output));
+    writeln!(input, "first").unwrap();
+    wait_until("the line is stored", || stored(&node, "alarms") == ["first"]);
+    let node = eight_days_later(node);
+    writeln!(input, "second").unwrap();
+    drop(input);
+    assert_eq!(produce.wait(), Some(0));
+    assert_eq!(stored(&node, "alarms"), ["first", "second"]);
 }

@@ -130,6 +130,14 @@ impl Driver {
                     }
                     self.ask_for_leaders();
                     self.address = leader(attempts.next(fault).await?);
+                    // An idle writer reconnects for its next batch, so that it outlasts any restart in between.
+                    while !self.core.with(|windows| windows.is_waiting()) {
+                        if self.core.with(|windows| windows.is_done()) {
+                            return Ok(());
+                        }
+                        self.core.work.notified().await;
+                        attempts = self.attempts();
+                    }
                 }
             }
         }
