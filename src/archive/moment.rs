@@ -103,8 +103,10 @@ impl Folder {
         let Some((point, next)) = chosen else {
             let message =
                 format!("the time is before the oldest point of cluster {}", self.cluster);
-            return Err(Error::new(ErrorCode::ArchiveNotFound, message)
-                .with_hint(format!("prkdb archive list {}", self.url())));
+            return Err(Error::new(ErrorCode::ArchiveNotFound, message).with_hint(format!(
+                "a time without a zone is UTC; for the oldest time, run: prkdb archive list {}",
+                self.url()
+            )));
         };
         let mut doubts = self.doubts(newest, (point, next), clock_ms).await?;
         doubts.extend((!is_unique).then_some(Doubt::ClockStep));

@@ -112,7 +112,7 @@ impl Archive {
         if folders.is_empty() {
             let message = format!("there is no archive at {}", self.url());
             return Err(Error::new(ErrorCode::ArchiveNotFound, message)
-                .with_hint("name the URL of serve --archive, without a cluster's id"));
+                .with_hint("the URL is that of serve --archive, without a cluster's ID; a directory must be mounted on this machine"));
         }
         Ok(folders)
     }

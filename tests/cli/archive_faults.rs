@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use prkdb_testkit::wait_until;
@@ -74,6 +74,7 @@ fn outage_keeps_its_lag_across_a_restart_and_leaves_a_gap() {
     ok(&node, "put unarchived 1");
     let archive = |node: &Node| json(node, "status --fail-on never")["archive"].clone();
     wait_until("the lag grows", || archive(&node)["lag_ms"].as_u64() > Some(3000));
+    assert!(node.run("archive list").stderr.contains("may not have the writes of the last"));
     // The second round begins after the first one has stored the lag.
     (0..2).for_each(|_| assert_eq!(node.run("archive sync").code, 7));
     let node = vault.start(stopped(node), &options);
@@ -242,4 +243,29 @@ fn failing_background_work_is_reported_until_it_succeeds() {
     fs::remove_file(bases.join("1")).unwrap();
     sync(&node);
     assert!(!is_reported(&node, "base backup"));
+}
+
+/// The writer's memory of its last restore point hid the gap in a store that no longer had that point.
+#[test]
+fn store_that_was_set_back_is_reported_and_has_a_gap() {
+    let vault = Vault::new();
+    let node = vault.start(Home::new(), &["--archive-interval", "100ms"]);
+    sync(&node);
+    let before = vault.objects("journal");
+    ok(&node, "put k lost");
+    let written = Instant::now();
+    wait_until("the write is older than a gap's delay", || {
+        written.elapsed() > Duration::from_secs(2)
+    });
+    sync(&node);
+    // The newest page has the lowest name, and is removed last.
+    let mut pages = vault.objects("journal");
+    pages.retain(|page| !before.contains(page));
+    pages.sort_by(|one, other| other.1.cmp(&one.1));
+    for (_, path) in pages {
+        fs::remove_file(path).unwrap();
+    }
+    sync(&node);
+    assert!(has_reason(&node, "archive_damaged"));
+    assert_ne!(json(&node, "archive list")["items"][0]["gaps"], serde_json::json!([]));
 }

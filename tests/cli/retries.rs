@@ -108,7 +108,8 @@ fn quiet_pipe_continues_after_a_restart_and_eight_days() {
     node.done("collection create alarms --no-index --partitions 1");
     let mut command = prkdb_testkit::command(env!("CARGO_BIN_EXE_prkdb"), node.home.dir.path());
     let (output, mut input) = std::io::pipe().unwrap();
-    let mut produce = Process::spawn(command.args(["produce", "alarms", "-s", &node.address]).stdin(output));
+    let mut produce =
+        Process::spawn(command.args(["produce", "alarms", "-s", &node.address]).stdin(output));
     writeln!(input, "first").unwrap();
     wait_until("the line is stored", || stored(&node, "alarms") == ["first"]);
     let node = eight_days_later(node);

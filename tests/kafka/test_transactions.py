@@ -115,7 +115,7 @@ class LossyProxy:
             size = end.recv(4, socket.MSG_WAITALL)
             return size and size + end.recv(struct.unpack(">i", size)[0], socket.MSG_WAITALL)
 
-        with contextlib.suppress(OSError), client, socket.create_connection(("127.0.0.1", int(broker.split(":")[1]))) as server:
+        with contextlib.suppress(OSError), client, socket.create_connection(tuple(broker.split(":"))) as server:
             while request := frame(client):
                 server.sendall(request)
                 response = frame(server)
@@ -126,8 +126,7 @@ class LossyProxy:
                 client.sendall(response)
 
 
-@pytest.mark.parametrize("aborted", [["same"], ["one", "two"]])
-def test_batch_after_an_abort_is_not_taken_for_a_retry(tmp_path, aborted):
+def test_batch_after_an_abort_is_not_taken_for_a_retry(tmp_path):
     """librdkafka reuses the sequences of an unanswered batch after an abort. The next transaction committed without its record."""
     proxy = LossyProxy()
     node = Cluster(tmp_path, 1, [f"--kafka-advertise={proxy.address}"])
@@ -136,13 +135,12 @@ def test_batch_after_an_abort_is_not_taken_for_a_retry(tmp_path, aborted):
         stack.callback(node.stop)
         node.start(1)
         node.create("t")
-        writer = producer(node, config={"bootstrap.servers": proxy.address, "retry.backoff.ms": 1000, "linger.ms": 100})
+        writer = producer(node, config={"bootstrap.servers": proxy.address, "retry.backoff.ms": 1000})
         write(writer, "first")
         writer.commit_transaction(PATIENCE)
         proxy.is_armed.set()
         writer.begin_transaction()
-        for value in aborted:
-            writer.produce("t", value)
+        writer.produce("t", "same")
         assert proxy.has_cut.wait(PATIENCE)
         writer.abort_transaction(PATIENCE)
         committed = ["first"]

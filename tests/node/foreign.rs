@@ -43,7 +43,7 @@ async fn what_is_acknowledged_can_be_read() {
     };
     rig.collections().create(create).await.unwrap();
     let open = Open { collection: "events".to_owned(), collection_id: 0 };
-    let sent = Sent { id: 1, partition: 0, batch: zeros().into() };
+    let sent = Sent { id: 1, partition: 0, batch: zeros().into(), ..Sent::default() };
     let requests = [Ask::Open(open), Ask::Batch(sent)]
         .map(|message| ProduceRequest { message: Some(message) });
     let replies = rig.streams().produce(tokio_stream::iter(requests)).await.unwrap().into_inner();

@@ -99,7 +99,7 @@ impl Producer {
 
     /// Sends a batch and waits for its answer.
     pub(crate) async fn send(&mut self, partition: u32, batch: Bytes) -> Result<u64, String> {
-        let message = Some(Ask::Batch(Sent { id: 1, partition, batch }));
+        let message = Some(Ask::Batch(Sent { id: 1, partition, batch, ..Sent::default() }));
         self.requests.send(ProduceRequest { message }).await.unwrap();
         loop {
             match self.replies.message().await.unwrap().unwrap().message.unwrap() {

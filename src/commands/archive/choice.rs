@@ -59,11 +59,11 @@ pub(super) async fn point(
 }
 
 /// Compares the requested time and the archive's times with the clock of this machine.
-fn check_clocks(session: &Session, newest: &Page, at_ms: i64, now_ms: i64) -> Result {
+pub(super) fn check_clocks(session: &Session, newest: &Page, at_ms: i64, now_ms: i64) -> Result {
     let latest_ms = newest.latest_clock_ms().map_or(now_ms, |ms| ms.max(now_ms));
     if at_ms.saturating_sub(latest_ms) > AHEAD_MS_QUIET {
         let (time, ahead) = (time_text(session, at_ms), readable_duration(at_ms.abs_diff(now_ms)));
-        let message = format!("--at {time} is {ahead} in the future");
+        let message = format!("{time} is {ahead} in the future");
         if at_ms.saturating_sub(latest_ms) > AHEAD_MS_MAX {
             let hint =
                 "a time without a zone is UTC; for the zone of this machine, add --time local";

@@ -4,7 +4,7 @@ use prkdb_archive::{Folder, Gap, Location, Point, verify::Verified};
 use prkdb_documents::failure::Result;
 use prkdb_types::ErrorCode;
 
-use super::{Source, failure, folders, moment, of_server};
+use super::{Source, choice::check_clocks, failure, folders, moment, of_server};
 use crate::support::{
     load::progress::Progress,
     moment::{Moment, time_text, understood, zone_of},
@@ -111,6 +111,11 @@ pub(super) async fn verify(session: &mut Session, args: &VerifyArgs) -> Result {
     let (mut rows, mut damaged, mut pointless) = (Vec::new(), Vec::new(), None);
     for folder in args.source.folders(session).await? {
         let id = || Cell::Text(folder.cluster.to_string());
+        if let Some(since_ms) = since_ms
+            && let Ok(newest) = folder.newest_page().await
+        {
+            check_clocks(session, &newest, since_ms, session.options.clock.now_ms())?;
+        }
         match verified(session, &folder, since_ms).await {
             Ok(found) if since_ms.is_some() => {
                 let time = |point: &Point| Cell::Time(point.clock_ms());

@@ -89,6 +89,7 @@ async fn of_server(session: &Session) -> Result<(Location, String)> {
         let message = "the cluster has no archive, or its version does not report the URL";
         return Err(Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into());
     };
+    sync::warn_if_behind(session, &reply);
     Ok((location, hex::encode(client.metadata(&[]).await.map_err(failed)?.cluster_id)))
 }
 

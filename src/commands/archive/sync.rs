@@ -112,6 +112,7 @@ impl RestorePointArg {
         let hasty = client.with_deadline(Some(Instant::now() + REPORT_TIME_MAX));
         // The change itself reports a cluster that does not work.
         let Ok(reply) = report(&hasty).await else { return };
+        warn_if_behind(session, &reply);
         match reply.time_ms {
             Some(time_ms) if !reply.url.is_empty() => session.stderr.notice(&format!(
                 "the newest restore point before this change is {}",
@@ -122,6 +123,13 @@ impl RestorePointArg {
             }
             _ => {}
         }
+    }
+}
+
+/// Prints why the archive is behind, according to a report. Nodes of version 0.1.5 send other causes, and no URL.
+pub(super) fn warn_if_behind(session: &Session, report: &wire::SyncArchiveReply) {
+    if !report.cause.is_empty() && !report.url.is_empty() {
+        session.stderr.warning(&report.cause);
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
 const HOLD_PER_ANSWER: u32 = 4;
 const HOLD_TIME_MIN: Duration = Duration::from_millis(20);
 /// A write that waits this much longer than the interval for its restore point begins a gap.
-const GAP_DELAY: Duration = Duration::from_secs(1);
+pub(super) const GAP_DELAY: Duration = Duration::from_secs(1);
 
 /// What a round begins with.
 pub(super) struct Round<'a> {

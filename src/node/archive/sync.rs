@@ -18,6 +18,7 @@ use tracing::{info, warn};
 
 use super::{
     conflict,
+    round::GAP_DELAY,
     settings::{self, Settings},
     steps::{Step, call_leader},
     unavailable,
@@ -80,7 +81,7 @@ pub fn is_used(node: &Node) -> bool {
     node.config().archive.archive().is_some() || Settings::stored(node).url().is_some()
 }
 
-/// Returns the URL and the newest restore point, without taking one. The reply is empty if the cluster has no archive.
+/// Returns the URL, the newest restore point, and why the archive is behind if it is. The reply is empty if the cluster has no archive.
 ///
 /// # Errors
 /// [`ErrorCode::NotLeader`].
@@ -90,7 +91,12 @@ pub fn report(node: &Node) -> Result<v1::SyncArchiveReply, Failure> {
     }
     node.check_leads(0)?;
     let view = node.archive.view.borrow().clone();
+    let lag = super::lag(node).filter(|lag| *lag > node.config().archive.interval + GAP_DELAY);
+    let cause = lag.zip(view.cause).map(|(lag, cause)| {
+        format!("the archive may not have the writes of the last {} s: {cause}", lag.as_secs())
+    });
     Ok(v1::SyncArchiveReply {
+        cause: cause.unwrap_or_default(),
         time_ms: view.span.map(|(_, newest)| newest.clock_ms()),
         url: url(node),
         ..Default::default()

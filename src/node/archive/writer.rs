@@ -321,7 +321,8 @@ impl Writer {
         expected: &FolderId,
     ) -> Result<Journal, Failure> {
         let id = identity::check(node, &folder, expected).await?;
-        if self.tested.as_ref() != Some(&id) {
+        let is_same_folder = self.tested.as_ref() == Some(&id);
+        if !is_same_folder {
             match folder.check_conditional_writes(&id).await {
                 // A full store must still be swept. It passed this test before its first page.
                 Err(error) if error.code == ErrorCode::DiskFull => {}
@@ -337,6 +338,16 @@ impl Writer {
             }
             page => (page?, false),
         };
+        let known = node.archive.view.borrow().span.map(|(_, point)| point);
+        if known != newest.newest {
+            // The time refers to a restore point that is not the newest one of this folder.
+            self.covered_at = None;
+        }
+        if known.is_some_and(|point| is_same_folder && point.page > number) {
+            let message =
+                "the newest restore points are missing: the store was set back to an earlier state";
+            note_damage(node, &prkdb_archive::Error::new(ErrorCode::Corrupt, message));
+        }
         let failed = self.failed.take().filter(|it| it.id == id && it.newest == newest);
         let unconfirmed = failed.and_then(|failed| failed.unconfirmed);
         let mut journal = Journal { folder, id, newest, unconfirmed };
