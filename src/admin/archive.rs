@@ -35,7 +35,7 @@ pub(super) async fn sync(
         if !archive::is_used(&context.node) {
             return Ok(v1::SyncArchiveReply::default());
         }
-        context.authorise(Action::Manage, Resource::Collection(&request.before_change_of))?;
+        context.authorise(Action::Write, Resource::Collection(&request.before_change_of))?;
     }
     let left = context.deadline.duration_since(Instant::now()).saturating_sub(ANSWER_TIME);
     let deadline = Instant::now() + left.min(Duration::from_millis(request.wait_ms));

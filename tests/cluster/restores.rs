@@ -92,7 +92,7 @@ fn a_backup_that_is_older_than_its_retention_comes_back_whole() {
     // Where time has passed, the value has expired in the copy as it has in the original.
     let backup = cluster.data(0).with_file_name("backup");
     let line = format!("backup restore {} --collection default --as late", backup.display());
-    assert!(aged.says(0, 0, &line).contains("1 values have expired"));
+    assert!(aged.says(0, 0, &line).contains("expired in the copy too: 1."));
     assert_eq!(aged.keys(0, "late"), "");
 }
 

@@ -113,6 +113,9 @@ impl RestorePointArg {
         // The change itself reports a cluster that does not work.
         let Ok(reply) = report(&hasty).await else { return };
         warn_if_behind(session, &reply);
+        if self.restore_point && !reply.url.is_empty() {
+            session.stderr.warning("--restore-point: no new restore point was taken");
+        }
         match reply.time_ms {
             Some(time_ms) if !reply.url.is_empty() => session.stderr.notice(&format!(
                 "the newest restore point before this change is {}",

@@ -97,7 +97,7 @@ pub(crate) async fn restore(
     }
     if copied.expired > 0 {
         session.stderr.warning(&format!(
-            "{} values have expired since the time of the {source}, and are expired in the copy too. To read them, \
+            "values that have expired since the time of the {source} are expired in the copy too: {}. To read them, \
              restore with --data-dir, and start that node with: prkdb serve --pause-retention",
             copied.expired
         ));
