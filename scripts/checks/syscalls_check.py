@@ -68,7 +68,8 @@ def main() -> None:
         used = set(re.findall(r"^\d+ +(\w+)\(", (node.home / "trace").read_text(), re.MULTILINE))
         expect({"mincore", "fdatasync"} <= used, f"the node was not busy enough: {sorted(used)}")
         expect(used <= allowed, f"{UNIT.name} does not allow {sorted(used - allowed)}")
-        node = traced(sys.argv[1], Path(directory) / "denied", "--seccomp-bpf", "-e", "trace=mincore", "-e", "inject=mincore:error=EPERM")
+        deny = ["--seccomp-bpf", "-e", "trace=mincore", "-e", "inject=mincore:error=EPERM"]
+        node = traced(sys.argv[1], Path(directory) / "denied", *deny)
         work(node)
         expect(node.log.read_text().count("mincore fails") == 1, "a node without mincore must warn once")
     print(f"the unit allows all {len(used)} system calls of a busy node")

@@ -27,14 +27,14 @@ impl Node {
     }
 
     /// Returns whether the logs' time can jump to the clock: this node alone keeps them, and
-    /// nothing in them can expire. The restore points of an archive expire too.
+    /// nothing in them can expire.
     fn can_set_log_time(&self) -> bool {
         let is_free = |handle: &super::shards::ShardHandle| {
             let catalog = handle.shard.catalog();
             handle.shard.next_expiry_ms().is_none()
                 && catalog.partitions.values().all(|partition| partition.retention_ms == 0)
         };
-        self.is_alone() && !crate::archive::is_used(self) && self.shards().are_all(is_free)
+        self.is_alone() && self.shards().are_all(is_free)
     }
 }
 
@@ -43,19 +43,29 @@ pub fn log_time_ms(node: &Node) -> Option<i64> {
     node.shards().local().map(|handle| handle.now_ms()).min()
 }
 
-/// Saves the difference whenever it has changed.
-pub(super) fn keep(tasks: &mut Tasks, directory: Arc<DataDir>) {
+/// Saves the difference whenever it has changed. The logs' time never jumps while `has_archive` is true, because
+/// restore points expire too.
+pub(super) fn keep(tasks: &mut Tasks, directory: Arc<DataDir>, has_archive: fn(&Node) -> bool) {
     let saved_ms = directory.clock_offset_ms(tasks.owner.disk()).unwrap_or(0);
     let task = Task::new("save the clock offset", PAUSE).delayed();
-    tasks.repeat(task, (directory, saved_ms), |node, (directory, saved_ms)| {
-        Box::pin(save(node, directory, saved_ms))
-    });
+    tasks.repeat(
+        task,
+        (directory, saved_ms, has_archive),
+        |node, (directory, saved_ms, has_archive)| {
+            Box::pin(save(node, directory, saved_ms, has_archive(node)))
+        },
+    );
 }
 
-async fn save(node: &Node, directory: &Arc<DataDir>, saved_ms: &mut i64) -> Step {
+async fn save(
+    node: &Node,
+    directory: &Arc<DataDir>,
+    saved_ms: &mut i64,
+    has_archive: bool,
+) -> Step {
     let offset_ms = node.shards().get(0).and_then(|metadata| metadata.log_time.clock_offset_ms());
     let Some(mut offset_ms) = offset_ms else { return Ok(Next::Pause) };
-    if offset_ms >= CHANGE_MS.cast_signed() && node.can_set_log_time() {
+    if offset_ms >= CHANGE_MS.cast_signed() && !has_archive && node.can_set_log_time() {
         node.shards().local().for_each(|handle| handle.log_time.set_to_clock());
         info!(offset_ms, "the clock was set forward, and the time of the logs with it");
         offset_ms = 0;

@@ -107,7 +107,7 @@ fn start_tasks(node: &Arc<Node>, directory: &Arc<DataDir>, fatal: &Fatal) -> Tas
     tasks.spawn(crate::reshape::finish_splits_and_moves);
     crate::transactions::keep(&mut tasks);
     tasks.spawn(crate::archive::keep);
-    clock_offset::keep(&mut tasks, Arc::clone(directory));
+    clock_offset::keep(&mut tasks, Arc::clone(directory), crate::archive::is_used);
     tasks
 }
 
