@@ -98,7 +98,7 @@ def test_a_successor_and_a_timeout_abort_and_fence(node):
 
 
 class LossyProxy:
-    """Relays one request at a time. While `is_armed` is set, it closes the connection instead of relaying a response to `Produce`."""
+    """Relays one request at a time. While `is_armed` is set, it closes the connection instead of answering a `Produce`."""
 
     def __init__(self):
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -127,7 +127,7 @@ class LossyProxy:
 
 
 def test_batch_after_an_abort_is_not_taken_for_a_retry(tmp_path):
-    """librdkafka reuses the sequences of an unanswered batch after an abort. The next transaction committed without its record."""
+    """librdkafka reuses the sequences of an unanswered batch after an abort. The next transaction must keep its record."""
     proxy = LossyProxy()
     node = Cluster(tmp_path, 1, [f"--kafka-advertise={proxy.address}"])
     threading.Thread(target=proxy.serve, args=[node.kafka[1]], daemon=True).start()
