@@ -137,7 +137,7 @@ impl Folder {
                     let follows_gap = page.gaps.iter().any(|gap| gap.end.page == page.number);
                     match found.restorable.last_mut() {
                         Some((_, end)) if is_intact && continues_run && !follows_gap => {
-                            *end = point
+                            *end = point;
                         }
                         _ => found.restorable.extend(is_intact.then_some((point, point))),
                     }

@@ -104,15 +104,7 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     }
     let wait = Duration::from_millis(size(request.max_wait_ms) as u64).min(REQUEST_TIME_MAX);
     let deadline = Instant::now() + wait;
-    let is_throttled = !take_turn(call).await;
-    let mut budget = Budget {
-        bytes: 0,
-        bytes_max: call.context.answer_bytes(size(request.max_bytes).min(FETCH_BYTES_MAX)),
-        is_final: is_throttled,
-        is_throttled,
-        held: Vec::new(),
-        pass: None,
-    };
+    let mut budget = start_budget(call, size(request.max_bytes)).await;
     let mut topics: Vec<TopicData> = request.topics.iter().map(TopicData::new).collect();
     let (mut cursors, mut confirmed) = (Vec::new(), Confirmed::default());
     for (asked, topic) in request.topics.iter().zip(&mut topics) {
@@ -165,6 +157,19 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
         error_code: 0,
         topics,
         held: budget.held,
+    }
+}
+
+/// Waits for the client's turn, and returns the budget for a response of at most `bytes_max`.
+async fn start_budget(call: &Call, bytes_max: usize) -> Budget {
+    let is_throttled = !take_turn(call).await;
+    Budget {
+        bytes: 0,
+        bytes_max: call.context.answer_bytes(bytes_max.min(FETCH_BYTES_MAX)),
+        is_final: is_throttled,
+        is_throttled,
+        held: Vec::new(),
+        pass: None,
     }
 }
 

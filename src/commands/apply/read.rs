@@ -156,7 +156,7 @@ fn settings(table: Entry<'_>) -> Result<Vec<(Setting, usize)>> {
             "split_keys" if entry.value.as_str().is_some_and(|text| text.contains(',')) => {
                 let hint =
                     r#"write a list: ["g", "p"] for two keys, or ["g,p"] for one key with a comma"#;
-                return Err(entry.wrong("a text with a comma is ambiguous").hint(hint).into());
+                return Err(entry.wrong("a text with a comma is ambiguous").hint(hint));
             }
             "split_keys" => Setting::SplitKeys(entry.each(|key| split_key(key, encoding))?),
             "key_encoding" => continue,

@@ -65,6 +65,22 @@ fn begun_shards(node: &Node) -> Vec<bool> {
     node.shards().numbers().map(has_begun).collect()
 }
 
+/// Returns the page after `newest`, with a row for each shard that has begun.
+fn next_page(newest: &Page, shards: &[bool]) -> Page {
+    let mut page = newest.next();
+    page.shards.resize(shards.len(), None);
+    for (row, has_begun) in page.shards.iter_mut().zip(shards) {
+        *row = has_begun.then(|| row.take().unwrap_or_else(|| Row::new(page.number)));
+    }
+    page
+}
+
+fn without_base(shard: u32, leads: &Leads) -> Failure {
+    let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
+    let hint = leads.base_failing.as_ref().map(|failing| failing.hint.clone());
+    unavailable(format!("shard {shard} has no base: {why}")).with_hint(hint.unwrap_or_default())
+}
+
 fn row_of(page: &mut Page, shard: u32) -> &mut Row {
     page.shards.get_mut(shard as usize).and_then(Option::as_mut).expect("an asked shard has a row")
 }
@@ -74,11 +90,7 @@ impl Round<'_> {
     /// The page may or may not be added.
     pub(super) async fn run(&self, journal: &mut Journal) -> Result<Outcome, Failure> {
         let (node, began, shards) = (self.node, Instant::now(), begun_shards(self.node));
-        let mut page = journal.newest.next();
-        page.shards.resize(shards.len(), None);
-        for (row, has_begun) in page.shards.iter_mut().zip(&shards) {
-            *row = has_begun.then(|| row.take().unwrap_or_else(|| Row::new(page.number)));
-        }
+        let mut page = next_page(&journal.newest, &shards);
         stamp(node, &mut page);
         let (url, folder_id) = (journal.folder.url().to_owned(), journal.id.clone());
         let target = Target { url, folder_id, page: page.number };
@@ -104,10 +116,7 @@ impl Round<'_> {
             }
             has_news |= leads.base.is_some() || row.mark.is_some_and(|it| it.index < leads.applied);
             if row.base.is_none() && leads.base.is_none() {
-                let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
-                let hint = leads.base_failing.as_ref().map(|failing| failing.hint.clone());
-                let cause = unavailable(format!("shard {shard} has no base: {why}"));
-                causes.push(cause.with_hint(hint.unwrap_or_default()));
+                causes.push(without_base(*shard, leads));
             }
         }
         let unchanged = journal.newest.next().shards;

@@ -156,7 +156,7 @@ fn only_deletes(node: &Node, batch: &CheckedBatch, route: &Route, partition: u32
     let limit = DecompressLimit::new(node.config().max_message);
     let Ok(records) = batch.batch().records(limit) else { return false };
     let mut keys = BTreeSet::new();
-    for record in records.iter() {
+    for record in &records {
         let Ok(record) = record else { return false };
         // An empty header still has its two lengths.
         let sizes =

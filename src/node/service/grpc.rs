@@ -74,9 +74,9 @@ impl Context {
                 // The transport polls again only when it has room for the next message.
                 let next = replies.poll_next_unpin(cx);
                 if matches!(next, Poll::Ready(Some(_))) {
-                    unread.begin()
+                    unread.begin();
                 } else {
-                    unread.end()
+                    unread.end();
                 }
                 return next;
             };

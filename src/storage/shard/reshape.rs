@@ -73,7 +73,7 @@ pub(super) fn unreadable(
 
 pub(super) fn verified(parts: Vec<Bytes>) -> impl Iterator<Item = Result<Batch, BatchError>> {
     // The batches may go into a tail cache, where a slice of a map would keep its segment on the disk after its removal.
-    let parts: Vec<Bytes> = parts.iter().map(|part| Bytes::copy_from_slice(part)).collect();
+    let parts: Vec<Bytes> = parts.into_iter().map(|part| Bytes::copy_from_slice(&part)).collect();
     Batches::new(parts).map(|batch| batch.and_then(|batch| batch.verify_crc().map(|()| batch)))
 }
 
