@@ -21,14 +21,21 @@ pub(super) async fn sync(
     request: &v1::SyncArchiveRequest,
     stop: &CancellationToken,
 ) -> Result<v1::SyncArchiveReply, Failure> {
-    if request.before_change_of.is_empty() || request.base {
+    if request.report_only {
+        context.authorise(Action::Observe, Resource::Cluster)?;
+        return archive::report(&context.node);
+    }
+    if request.accept_folder {
+        context.authorise(Action::Administer, Resource::Cluster)?;
+        Box::pin(archive::accept(&context.node)).await?;
+    } else if request.before_change_of.is_empty() || request.base {
         context.authorise(Action::BackUp, Resource::Cluster)?;
     } else {
         context.authorise(Action::Observe, Resource::Cluster)?;
         if !archive::is_used(&context.node) {
             return Ok(v1::SyncArchiveReply::default());
         }
-        context.authorise(Action::Manage, Resource::Collection(&request.before_change_of))?;
+        context.authorise(Action::Write, Resource::Collection(&request.before_change_of))?;
     }
     let left = context.deadline.duration_since(Instant::now()).saturating_sub(ANSWER_TIME);
     let deadline = Instant::now() + left.min(Duration::from_millis(request.wait_ms));

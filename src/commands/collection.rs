@@ -21,6 +21,7 @@ use self::settings::{
     CleanupArg, CompactionArgs, DurabilityArg, MappingArg, check_retention, request,
     retention_or_none, ttl_or_none,
 };
+use crate::apply::{risks, settings::Settings};
 use crate::support::{
     complete,
     input::Encoding,
@@ -189,6 +190,8 @@ struct AlterArgs {
     cleanup: Option<CleanupArg>,
     #[command(flatten)]
     compaction: CompactionArgs,
+    #[command(flatten)]
+    restore_point: crate::archive::RestorePointArg,
 }
 
 /// Runs `collection`.
@@ -264,6 +267,15 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
             RetentionArg::Size(bytes) => changes.retention_bytes = Some(bytes),
         }
     }
+    // The change itself reports a collection that cannot be read.
+    let described = client.latest().describe_collection(&args.name).await.ok();
+    let before = described.and_then(|state| state.collection).map(|it| Settings::of(&it));
+    if args.restore_point.is_set()
+        || before.as_ref().is_some_and(|it| shortens_retention(it, &changes))
+    {
+        args.restore_point.announce(session, &client, &args.name).await;
+    }
+    let client = client.with_deadline(session.deadline());
     let altered = if args.colocate {
         session.writing(client.latest().colocate(&args.name)).await
     } else if args.partitioner.is_some() {
@@ -278,6 +290,12 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     };
     let reply = altered.map_err(|error| session::failure(&error))?;
     let collection = reply.collection.unwrap_or_default();
+    // `--movable` has printed its warning before its question.
+    if let Some(before) = before.filter(|_| !args.movable) {
+        for risk in risks::between(&before, &Settings::of(&collection)) {
+            session.stderr.warning(&format!("collection '{}': {risk}", args.name));
+        }
+    }
     if session.output.options.format.is_json() {
         let mut document = Object::document("prkdb.collection-alter/1");
         add_collection(&mut document, &collection);
@@ -296,6 +314,15 @@ async fn alter(session: &mut Session, args: &AlterArgs) -> Result {
     let (name, partitions) = (&args.name, settings.partitions);
     let noun = if partitions == 1 { "partition" } else { "partitions" };
     session.output.confirmation(&format!("{said} collection {name}, {partitions} {noun}{ttl}"))
+}
+
+/// Returns whether a change sets a retention, or lowers one.
+fn shortens_retention(before: &Settings, changes: &CollectionChanges) -> bool {
+    let is_lower = |new: Option<u64>, old: Option<u64>| {
+        new.is_some_and(|new| new > 0 && new < old.unwrap_or(u64::MAX))
+    };
+    is_lower(changes.retention_ms, before.retention.ms)
+        || is_lower(changes.retention_bytes, before.retention.bytes)
 }
 
 async fn rename(session: &mut Session, args: &RenameArgs) -> Result {

@@ -119,7 +119,7 @@ async fn a_refusal_has_its_code_and_shows_no_token() {
         (403, "SignatureDoesNotMatch", ErrorCode::PermissionDenied),
         (400, "ExpiredToken", ErrorCode::PermissionDenied),
         (403, "RequestTimeTooSkewed", ErrorCode::ArchiveUnavailable),
-        (400, "QuotaExceeded", ErrorCode::ArchiveUnavailable),
+        (400, "QuotaExceeded", ErrorCode::DiskFull),
         (501, "NotImplemented", ErrorCode::Unsupported),
     ] {
         let error = failure(&Server::start(&[(status, &refusal(name))]).bucket(&KEYS)).await;
@@ -134,11 +134,17 @@ async fn a_list_follows_its_pages_and_needs_their_order() {
     let shuffled = listing(&["f/2", "f/1"], "more");
     let server = Server::start(&[(200, &first), (200, &last), (200, &first), (200, &shuffled)]);
     let bucket = server.bucket(&KEYS);
-    assert_eq!(bucket.list("f".to_owned(), usize::MAX).await.unwrap(), ["f/1", "f/2", "f/3"]);
+    assert_eq!(bucket.list("f".to_owned(), None, usize::MAX).await.unwrap(), ["f/1", "f/2", "f/3"]);
     assert!(server.request(1).contains("continuation-token=more"));
-    assert_eq!(bucket.list("f".to_owned(), 2).await.unwrap(), ["f/1", "f/2"]);
-    assert!(server.request(2).contains("max-keys=2"));
-    assert_eq!(bucket.list("f".to_owned(), 2).await.unwrap_err().code, ErrorCode::Unsupported);
+    assert_eq!(
+        bucket.list("f".to_owned(), Some("f/0".to_owned()), 2).await.unwrap(),
+        ["f/1", "f/2"]
+    );
+    assert!(server.request(2).contains("max-keys=2") && server.request(2).contains("start-after="));
+    assert_eq!(
+        bucket.list("f".to_owned(), None, 2).await.unwrap_err().code,
+        ErrorCode::Unsupported
+    );
 }
 
 #[tokio::test]
@@ -173,4 +179,41 @@ async fn a_wrong_variable_is_named_without_its_value() {
     let from_a_file = [&[("AWS_ACCESS_KEY_ID", "key\r\n")][..], &KEYS].concat();
     assert_eq!(server.bucket(&from_a_file).get("a".to_owned()).await, Ok(Some("1".into())));
     assert!(server.request(0).contains("Credential=key/"));
+}
+
+#[tokio::test]
+async fn put_has_a_checksum_and_the_encryption_that_a_key_implies() {
+    let key = "bWFkZS11cC1tYWRlLXVwLW1hZGUtdXAtbWFkZS11cC0=";
+    for (variable, header, has_checksum) in [
+        (("AWS_SSE_CUSTOMER_KEY_BASE64", key), "x-amz-server-side-encryption-customer-key: ", true),
+        (("AWS_SSE_KMS_KEY_ID", "made-up"), "x-amz-server-side-encryption: aws:kms", true),
+        (("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required"), "if-none-match", false),
+    ] {
+        let server = Server::start(&[(200, "")]);
+        let bucket = server.bucket(&[&[variable][..], &KEYS].concat());
+        assert_eq!(bucket.create("a".to_owned(), "x".into()).await, Ok(true));
+        let request = server.request(0);
+        assert!(request.contains(header), "{request}");
+        assert_eq!(request.contains("x-amz-checksum-sha256: "), has_checksum, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn setting_that_would_be_ignored_is_refused_without_a_request() {
+    let server = Server::start(&[(200, "")]);
+    let kms = ("AWS_SSE_KMS_KEY_ID", "made-up");
+    for variables in [
+        vec![kms, ("AWS_SERVER_SIDE_ENCRYPTION", "AES256"), KEYS[0], KEYS[1]],
+        vec![kms, ("AWS_SSE_CUSTOMER_KEY_BASE64", SECRET), KEYS[0], KEYS[1]],
+        vec![("AWS_SSE_BUCKET_KEY_ENABLED", "true"), KEYS[0], KEYS[1]],
+        vec![
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &server.url),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", SECRET),
+        ],
+    ] {
+        let error = failure(&server.bucket(&variables)).await;
+        assert_eq!(error.code, ErrorCode::InvalidArgument, "{error}");
+        assert!(error.message.contains(variables[0].0), "{error}");
+    }
+    assert_eq!(server.request(0), "");
 }

@@ -1,15 +1,25 @@
 //! `prkdb archive`: waits for a point of the continuous backup, lists and verifies its points, and restores one.
 
+mod choice;
 mod inspect;
 mod restore;
 mod sync;
 
-use prkdb_archive::{Folder, Location};
+use std::time::Duration;
+
+use prkdb_archive::{Archive, Folder, Location, store::Patience};
 use prkdb_documents::failure::{Failure, Result, Stop, without_numbers};
 use prkdb_types::ErrorCode;
 
-pub(crate) use self::sync::point_before;
-use crate::support::{runtime::block_on, session::Session};
+pub(crate) use self::sync::{RestorePointArg, point_before};
+use crate::support::{
+    moment::{FORMS, Moment},
+    runtime::block_on,
+    session::{self, Session},
+};
+
+/// How long `restore` and `verify` wait for a store that is unavailable, unless `--timeout` is given.
+const STORE_WAIT_DEFAULT: Duration = Duration::from_mins(10);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -29,6 +39,11 @@ pub struct Args {
 enum Command {
     /// Wait until every acknowledged write can be restored, and print the time of that point
     Sync(sync::Args),
+    /// Accept a new or different archive at the cluster's URL, after the earlier restore points were lost
+    #[command(
+        after_help = "Examples:\n  prkdb archive accept\n  prkdb archive accept --timeout 1h"
+    )]
+    Accept,
     /// List the clusters in an archive, and the times that can be restored
     List(inspect::ListArgs),
     /// Read and check every object that a point needs
@@ -40,11 +55,12 @@ enum Command {
 /// Runs `archive`.
 ///
 /// # Errors
-/// 3 if there is no archive or no such point, 4 if the store does not work, 6 if it refuses the credentials, 7 for a
+/// 2 for a time in the future, 3 if there is no archive or no such point, 4 if the store does not work, 6 if it refuses the credentials, 7 for a
 /// conflict or several clusters, 12 for a missing or damaged object, 14 for a newer format.
 pub fn run(session: &mut Session, args: &Args) -> Result {
     block_on(session, async |session| match &args.command {
         Command::Sync(args) => sync::run(session, args).await,
+        Command::Accept => sync::accept(session).await,
         Command::List(args) => inspect::list(session, args).await,
         Command::Verify(args) => inspect::verify(session, args).await,
         Command::Restore(args) => Box::pin(restore::run(session, args)).await,
@@ -55,40 +71,84 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 #[derive(Debug, clap::Args)]
 #[expect(clippy::doc_markdown, reason = "the comments are the help, which is plain text")]
 struct Source {
-    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR
+    /// URL of the archive: s3://BUCKET/PREFIX or file:///DIR [default: the archive of the cluster at --server]
     #[arg(value_name = "URL")]
-    location: Location,
-    /// Id of the cluster, if the archive has several
+    location: Option<Location>,
+    /// Id of the cluster, if the archive has several [default without URL: the cluster at --server]
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
 }
 
+/// Returns the archive that the cluster at `--server` writes, and the ID of that cluster.
+async fn of_server(session: &Session) -> Result<(Location, String)> {
+    let failed = |error| session::failure(&error);
+    let hint = "specify the URL of the archive";
+    let client = session.client().await?;
+    let reply = sync::report(&client).await.map_err(|error| failed(error).hint(hint))?;
+    let Ok(location) = reply.url.parse() else {
+        let message = "the cluster has no archive, or its version does not report the URL";
+        return Err(Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into());
+    };
+    sync::warn_if_behind(session, &reply);
+    Ok((location, hex::encode(client.metadata(&[]).await.map_err(failed)?.cluster_id)))
+}
+
+/// Returns the folder of one cluster, or else all.
+async fn folders(archive: &Archive, cluster: Option<&str>) -> Result<Vec<Folder>> {
+    let Some(id) = cluster else { return archive.folders().await.map_err(failure) };
+    // A listing fails if the store has one foreign name that is not a valid path.
+    if let Some(folder) = archive.folder_named(&id.to_ascii_lowercase())
+        && folder.newest_number().await.map_err(failure)? > 0
+    {
+        return Ok(vec![folder]);
+    }
+    let mut folders = archive.folders().await.map_err(failure)?;
+    let all = ids(&folders);
+    folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));
+    if folders.is_empty() {
+        let message = format!("{} has no cluster {id}", archive.url());
+        return Err(Failure::of(ErrorCode::ArchiveNotFound, message)
+            .hint(format!("it has: {all}"))
+            .into());
+    }
+    Ok(folders)
+}
+
 impl Source {
-    /// Returns the folder that `--cluster` names, or else all.
-    async fn folders(&self) -> Result<Vec<Folder>> {
-        let mut folders = prkdb_s3::open(&self.location).folders().await.map_err(failure)?;
-        let Some(id) = &self.cluster else { return Ok(folders) };
-        let all = ids(&folders);
-        folders.retain(|folder| folder.cluster.to_string().eq_ignore_ascii_case(id));
-        if folders.is_empty() {
-            let message = format!("{} has no cluster {id}", self.location);
-            return Err(Failure::of(ErrorCode::ArchiveNotFound, message)
-                .hint(format!("it has: {all}"))
-                .into());
-        }
-        Ok(folders)
+    /// Returns the folder that `--cluster` or `--server` specifies, or else all.
+    async fn folders(&self, session: &Session) -> Result<Vec<Folder>> {
+        let (location, own) = match &self.location {
+            Some(location) => (location.clone(), None),
+            None => of_server(session).await.map(|(location, id)| (location, Some(id)))?,
+        };
+        let archive = prkdb_s3::open(&location).with_patience(patience(session));
+        folders(&archive, self.cluster.as_deref().or(own.as_deref())).await
     }
 
-    async fn folder(&self) -> Result<Folder> {
-        <[Folder; 1]>::try_from(self.folders().await?).map(|[one]| one).map_err(|several| {
-            let message = format!("{} has several clusters: {}", self.location, ids(&several));
-            let hint = format!(
-                "name one with --cluster ID; their times: prkdb archive list {}",
-                self.location
-            );
+    async fn folder(&self, session: &Session) -> Result<Folder> {
+        <[Folder; 1]>::try_from(self.folders(session).await?).map(|[one]| one).map_err(|several| {
+            let url = several.first().map_or("", Folder::url);
+            let message = format!("{url} has several clusters: {}", ids(&several));
+            let hint = format!("name one with --cluster ID; their times: prkdb archive list {url}");
             Failure::of(ErrorCode::ArchiveRefused, message).hint(hint).into()
         })
     }
+}
+
+fn patience(session: &Session) -> Patience {
+    let limit = if session.is_timeout_given { session.timeout } else { Some(STORE_WAIT_DEFAULT) };
+    let how_long = limit.map_or("without a time limit".to_owned(), |limit| {
+        format!("for up to {}", humantime::format_duration(limit))
+    });
+    let stderr = session.stderr;
+    Patience::new(limit, move |error| {
+        stderr.notice(&format!("the store is unavailable; waiting {how_long}: {error}"));
+    })
+}
+
+fn moment(text: &str) -> std::result::Result<Moment, String> {
+    Moment::parse(text.strip_prefix('@').unwrap_or(text))
+        .ok_or_else(|| format!("not a time; {FORMS}"))
 }
 
 fn ids(folders: &[Folder]) -> String {
@@ -96,7 +156,7 @@ fn ids(folders: &[Folder]) -> String {
 }
 
 fn failure(error: prkdb_archive::Error) -> Stop {
-    let prkdb_archive::Error { code, message, hint } = error;
+    let prkdb_archive::Error { code, message, hint, .. } = error;
     let failure = Failure::of(code, without_numbers(&message));
     if hint.is_empty() { failure } else { failure.hint(hint) }.into()
 }

@@ -2,10 +2,14 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
 };
 
-use prkdb_archive::{Error, Folder, Page, plan::Plan, restore::Restore};
+use prkdb_archive::{
+    Error, Folder, Page,
+    plan::Plan,
+    restore::{CancellationToken, Restore},
+};
 use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_storage::{
     dir::ClusterId,
@@ -13,7 +17,11 @@ use prkdb_storage::{
 };
 use prkdb_types::ErrorCode;
 
-use super::{Source, failure};
+use super::{
+    Source,
+    choice::{self, Wanted},
+    failure, moment,
+};
 use crate::{
     backup::{
         collection,
@@ -22,14 +30,11 @@ use crate::{
     },
     support::{
         load::progress::Progress,
-        moment::{FORMS, Moment, time_text, understood, zone_of},
-        output::{Object, readable_duration, readable_size},
+        moment::{Moment, time_text},
+        output::{Object, readable_size},
         session::Session,
     },
 };
-
-/// A restore warns if the clock and the time of the logs differed by this much.
-const CLOCK_OFFSET_MS_MAX: u64 = 1000;
 
 /// Arguments of `archive restore`.
 #[derive(Debug, clap::Args)]
@@ -66,11 +71,6 @@ pub(super) struct Args {
     dry_run: bool,
 }
 
-fn moment(text: &str) -> std::result::Result<Moment, String> {
-    Moment::parse(text.strip_prefix('@').unwrap_or(text))
-        .ok_or_else(|| format!("not a time; {FORMS}"))
-}
-
 /// The point that is restored.
 struct Chosen {
     folder: Folder,
@@ -80,19 +80,20 @@ struct Chosen {
 
 pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.output.refuse_special_formats()?;
-    let at_ms = args.at.map(|at| understood(at, session, "--at", zone_of(session))).transpose()?;
+    let wanted = Wanted::of(session, args.at)?;
     if let Some(name) = &args.collection {
-        let chosen = choose(session, &args.source, at_ms).await?;
+        collection::refuse_directory(args.data_dir.as_deref())?;
+        let chosen = choose(session, &args.source, wanted).await?;
         return copy_collection(session, &chosen, (name, args.new_name.as_deref().unwrap_or(name)))
             .await;
     }
     let dir = args.data_dir.as_deref().unwrap_or(Path::new(""));
-    directory::refuse_used(dir)?;
-    let chosen = choose(session, &args.source, at_ms).await?;
+    directory::check_unused(dir, args.dry_run)?;
+    let chosen = choose(session, &args.source, wanted).await?;
     let mut new = None;
     if !args.dry_run {
         let (id, contents) = chosen.restore(session, dir, args.node_id).await?;
-        directory::announce(session, ("point", chosen.plan.point.time_ms), &contents);
+        directory::announce(session, ("point", chosen.plan.point.clock_ms()), &contents);
         new = Some(id);
     } else if let Err(Stop::Failed(failure)) = chosen.check_space(dir) {
         session.stderr.warning(&failure.message());
@@ -129,24 +130,15 @@ async fn copy_collection(
         .done(&document, &format!("restored collection {target}, {records} records, {point}"))
 }
 
-async fn choose(session: &Session, source: &Source, at_ms: Option<i64>) -> Result<Chosen> {
-    let folder = source.folder().await?;
+async fn choose(session: &Session, source: &Source, wanted: Wanted) -> Result<Chosen> {
+    let folder = source.folder(session).await?;
     let newest: Page = folder.newest_page().await.map_err(failure)?;
-    let point = folder.point_at(&newest, at_ms.unwrap_or(i64::MAX)).await.map_err(failure)?;
-    let plan = match folder.plan(point).await {
+    let found = choice::point(session, &folder, &newest, wanted).await?;
+    let plan = match folder.plan(found.point).await {
         Ok(plan) => plan,
-        Err(error) => return Err(explained(&folder, point.page, error).await),
+        Err(error) => return Err(explained(&folder, found.point.page, error).await),
     };
-    let next_ms =
-        folder.point_after(&newest, point).await.map_err(failure)?.map(|next| next.time_ms);
-    if plan.clock_offset_ms.unsigned_abs() >= CLOCK_OFFSET_MS_MAX {
-        let (offset, side) =
-            (plan.clock_offset_ms, if plan.clock_offset_ms > 0 { "behind" } else { "ahead of" });
-        session.stderr.warning(&format!(
-            "the times of the archive were {} {side} the node's clock, which had been set",
-            readable_duration(offset.unsigned_abs())
-        ));
-    }
+    let next_ms = found.next.map(|next| next.clock_ms());
     if let Ok(Some(how)) = folder.conflict().await {
         session.stderr.warning(&format!("two copies of this cluster have used the archive: {how}"));
     }
@@ -190,13 +182,9 @@ impl Chosen {
             (Guard::default(), Progress::new(session.stderr.has_progress, Some(self.plan.bytes())));
         let (folder, plan, dir) = (self.folder.clone(), self.plan.clone(), dir.to_path_buf());
         let (is_stopped, count) = (Arc::clone(&guard.0), progress.counter());
-        let runtime = tokio::runtime::Handle::current();
+        let (runtime, stop) = (tokio::runtime::Handle::current(), CancellationToken::new());
+        let _stops_when_dropped = stop.clone().drop_guard();
         let work = move || {
-            let progress = &|bytes| {
-                count(bytes);
-                let stopped = || Error::new(ErrorCode::Io, "the restore was interrupted");
-                if is_stopped.load(Ordering::Relaxed) { Err(stopped()) } else { Ok(()) }
-            };
             let mut built = Ok(Contents::default());
             let new = directory::create(&dir, node_id, &is_stopped, |data_dir, cluster| {
                 let restore = Restore {
@@ -205,7 +193,8 @@ impl Chosen {
                     disk: Arc::new(RealDisk),
                     data_dir,
                     cluster,
-                    progress,
+                    progress: &count,
+                    stop,
                 };
                 built = restore.run(&plan).map(|catalog| Contents {
                     catalogs: [(0, catalog)].into(),
@@ -223,7 +212,7 @@ impl Chosen {
 
     /// Returns the beginning of the result, as a document and as text.
     fn describe(&self, session: &Session, schema: &str) -> (Object, String) {
-        let time = time_text(session, self.plan.point.time_ms);
+        let time = time_text(session, self.plan.point.clock_ms());
         let next = self.next_ms.map(|ms| time_text(session, ms));
         let text = match &next {
             Some(next) => format!("as of {time}; the next point is at {next}"),

@@ -2,22 +2,40 @@
 //!
 //! A backup only contains whole shards. It is restored to a temporary directory, a node serves that, and the command
 //! reads the records there and writes them to the cluster.
+//!
+//! The copy is written under a temporary name, and gets its final name when it is complete.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use prkdb_client::{
-    Client, ClientError, Consumer, ConsumerOptions, Delete, ErrorCode, Listing, Producer,
-    ProducerOptions, Put, Record, Scan, latest::wire as latest,
-};
+use prkdb_client::{Client, ClientError, ErrorCode, Listing, Ttl, latest::wire as latest};
 use prkdb_documents::failure::{Failure, Result};
+use prkdb_types::limits::MAX_COLLECTION_NAME;
 
+use super::{
+    copy::{Place, copy},
+    scratch::Scratch,
+};
 use crate::support::{
     child_node::Node,
     session::{self, Session},
 };
 
-/// A collection, and a client of its cluster.
-type Place<'a> = (&'a Client, &'a str);
+/// A temporary name is the final name, this text, and eight random hexadecimal digits.
+const PARTIAL: &str = ".restoring-";
+const RANDOM_DIGITS: usize = 8;
+
+/// Refuses `--data-dir` beside `--collection`, unless the directory comes from the environment.
+pub(crate) fn refuse_directory(data_dir: Option<&Path>) -> Result {
+    let from_environment = std::env::var_os("PRKDB_DATA_DIR");
+    if data_dir.is_none_or(|dir| Some(dir.as_os_str()) == from_environment.as_deref()) {
+        return Ok(());
+    }
+    let message =
+        "--data-dir cannot be used with --collection, which copies into a running cluster";
+    Err(Failure::usage(message)
+        .hint("omit one of the two; TMPDIR sets the place of temporary files")
+        .into())
+}
 
 /// Copies a collection to the cluster of the session, and returns the number of its records. `fill` restores the source
 /// to a directory.
@@ -41,15 +59,13 @@ pub(crate) async fn restore(
         Err(error) if error.code() == ErrorCode::CollectionNotFound => {}
         Err(error) => return Err(failed(error).into()),
     }
-    let dir = tempfile::Builder::new()
-        .prefix("prkdb-restore-")
-        .tempdir()
+    let scratch = Scratch::create(&std::env::temp_dir())
         .map_err(|error| Failure::io("create a temporary directory", &error))?;
-    fill(session, &dir.path().join("data")).await?;
-    let node = Node::start_for_backup(dir.path())?;
+    fill(session, &scratch.data()).await?;
+    let node = Node::start_for_backup(scratch.path())?;
     let backup = node.connect(session).await?;
-    let partitions = match backup.partitions(name).await {
-        Ok(partitions) => partitions,
+    let (request, settings) = match creation((&backup, name)).await {
+        Ok(found) => found,
         Err(error) => {
             let all = backup.list_collections(Listing::Named).await.map_err(failed)?;
             let mut names: Vec<_> =
@@ -59,10 +75,44 @@ pub(crate) async fn restore(
             return Err(failed(error).context(format_args!("the {source}")).hint(hint).into());
         }
     };
+    // Each step gets the whole timeout, because restoring and copying a large backup take a while.
+    let timely = || cluster.with_deadline(session.deadline());
+    let partial = create_partial(session, &timely(), target, request).await?;
+    let incomplete = |error| {
+        let again = if partial == target { "" } else { "run the command again, or " };
+        failed(error).hint(format!(
+            "the copy is incomplete; {again}remove it with: prkdb collection drop {partial}"
+        ))
+    };
+    let (reading, writing) = (backup.with_deadline(None), cluster.with_deadline(None));
+    let copying = copy((&reading, name), (&writing, &partial), &*session.options.clock);
+    let copied = Box::pin(copying).await.map_err(incomplete)?;
+    set_limits(session, (&timely(), &partial), settings).await.map_err(incomplete)?;
+    if partial != target {
+        session.writing(timely().rename_collection(&partial, target)).await.map_err(|error| {
+            failed(error).hint(format!(
+                "the records were restored, but not renamed; run: prkdb collection rename {partial} {target}"
+            ))
+        })?;
+    }
+    if copied.expired > 0 {
+        session.stderr.warning(&format!(
+            "values that have expired since the time of the {source} are expired in the copy too: {}. To read them, \
+             restore with --data-dir, and start that node with: prkdb serve --pause-retention",
+            copied.expired
+        ));
+    }
+    Ok(copied.records)
+}
+
+/// Returns the request that creates the copy, still without a name, and the settings of the original.
+async fn creation(
+    (backup, name): Place<'_>,
+) -> std::result::Result<(latest::CreateCollectionRequest, latest::CollectionSettings), ClientError>
+{
+    let partitions = backup.partitions(name).await?;
     let settings = partitions.collection().settings.unwrap_or_default();
-    // Copying a large backup took a while.
-    let cluster = cluster.with_deadline(session.deadline());
-    let described = backup.latest().describe_collection(name).await.map_err(failed)?;
+    let described = backup.latest().describe_collection(name).await?;
     let latest::Collection { compaction, movable, .. } = described.collection.unwrap_or_default();
     let keys = partitions.range_starts().skip(1).map(|(key, _)| key.to_vec().into()).collect();
     let ranges = partitions.has_ranges().then_some(latest::SplitKeys { keys });
@@ -71,9 +121,11 @@ pub(crate) async fn restore(
         && (settings.placement() == latest::Placement::Colocated
             || (ranges.is_none() && settings.key_index() == latest::KeyIndex::On));
     let request = latest::CreateCollectionRequest {
-        name: target.to_owned(),
-        // The copy is encoded anew, and may be larger: the limit follows when it is complete.
+        name: String::new(),
         settings: Some(latest::CollectionSettings {
+            // Each record gets its own expiry: the default may have changed since it was written.
+            ttl_ms: 0,
+            // The copy is encoded anew, and may be larger: the limit follows when it is complete.
             retention_bytes: if settings.retention_bytes > 0 { u64::MAX >> 1 } else { 0 },
             ..settings
         }),
@@ -81,116 +133,74 @@ pub(crate) async fn restore(
         ranges,
         movable,
     };
-    session.writing(cluster.latest().create(request)).await.map_err(failed)?;
-    let unlimited = cluster.with_deadline(None);
-    let records = Box::pin(copy((&backup, name), (&unlimited, target))).await.map_err(|error| {
-        failed(error).hint(format!("the copy is incomplete: prkdb collection drop {target}"))
-    })?;
-    if settings.retention_bytes > 0 {
-        let limit = settings.retention_bytes;
-        limit_size(session, (&cluster.with_deadline(session.deadline()), target), limit).await.map_err(|error| {
-            failed(error).hint(format!("the copy is complete, and lacks its limit: prkdb collection alter {target} --retention {limit}B"))
-        })?;
-    }
-    Ok(records)
+    Ok((request, settings))
 }
 
-/// Gives the copy its retention by size, or as much more as it needs to stay whole.
-async fn limit_size(
+/// Drops the partial copies of earlier attempts, creates the collection for this attempt, and returns its name.
+async fn create_partial(
+    session: &Session,
+    cluster: &Client,
+    target: &str,
+    request: latest::CreateCollectionRequest,
+) -> Result<String> {
+    let failed = |error| session::failure(&error);
+    let stem = target.get(..MAX_COLLECTION_NAME - PARTIAL.len() - RANDOM_DIGITS).unwrap_or(target);
+    let prefix = format!("{stem}{PARTIAL}");
+    let is_partial = |name: &String| {
+        let digits = name.strip_prefix(&prefix).unwrap_or_default();
+        digits.len() == RANDOM_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    };
+    let all = cluster.list_collections(Listing::Named).await.map_err(failed)?;
+    for name in all.into_iter().filter_map(|it| Some(it.collection?.name)).filter(is_partial) {
+        session.stderr.notice(&format!("dropping {name}, the partial copy of an earlier restore"));
+        cluster.drop_collection(&name).await.map_err(failed)?;
+    }
+    let random = getrandom::u32()
+        .map_err(|error| Failure::of(ErrorCode::Io, format!("draw a random number: {error}")))?;
+    let create = |name: &str| {
+        let named = latest::CreateCollectionRequest { name: name.to_owned(), ..request.clone() };
+        session.writing(cluster.latest().create(named))
+    };
+    let partial = format!("{prefix}{random:0RANDOM_DIGITS$x}");
+    match create(&partial).await {
+        // The user's role may cover only the final name.
+        Err(error) if error.code() == ErrorCode::PermissionDenied => {
+            create(target).await.map_err(failed)?;
+            session.stderr.warning(&format!(
+                "this user may not create {partial}, so {target} is incomplete until the command ends. If the command is \
+                 interrupted, run: prkdb collection drop {target}"
+            ));
+            Ok(target.to_owned())
+        }
+        created => {
+            created.map_err(failed)?;
+            session
+                .stderr
+                .notice(&format!("copying to {partial}, which is renamed when it is complete"));
+            Ok(partial)
+        }
+    }
+}
+
+/// Sets the default time to live of the copy, and its retention by size or as much more as the copy needs.
+async fn set_limits(
     session: &Session,
     (cluster, target): Place<'_>,
-    limit: u64,
+    settings: latest::CollectionSettings,
 ) -> std::result::Result<(), ClientError> {
-    let partitions = cluster.describe_collection(target).await?.partitions;
-    let needed = partitions.iter().map(|partition| partition.size_bytes).fold(limit, u64::max);
-    if needed > limit {
-        session.stderr.warning(&format!(
-            "the retention of {target} is {needed} bytes, and not {limit} as in the backup: a partition of the copy is that large"
-        ));
+    let ttl = (settings.ttl_ms > 0).then_some(Ttl::Ms(settings.ttl_ms));
+    let mut changes = prkdb_types::CollectionChanges { ttl, ..Default::default() };
+    if let limit @ 1.. = settings.retention_bytes {
+        let partitions = cluster.describe_collection(target).await?.partitions;
+        let needed = partitions.iter().map(|partition| partition.size_bytes).fold(limit, u64::max);
+        if needed > limit {
+            session.stderr.warning(&format!(
+                "the retention of the copy is {needed} bytes, and not {limit} as in the backup: one of its partitions is that large"
+            ));
+        }
+        changes.retention_bytes = Some(needed);
+    } else if ttl.is_none() {
+        return Ok(());
     }
-    let changes =
-        prkdb_types::CollectionChanges { retention_bytes: Some(needed), ..Default::default() };
     cluster.alter_collection(target, changes).await.map(drop)
-}
-
-/// Fills a new collection; returns the number of records.
-async fn copy(from: Place<'_>, to: Place<'_>) -> std::result::Result<u64, ClientError> {
-    let ((backup, name), (cluster, target)) = (from, to);
-    let partitions = backup.partitions(name).await?;
-    if partitions.has_client_partitioner() {
-        cluster.use_client_partitioner(target).await?;
-    }
-    // The node ends the Kafka transactions of the backup by itself. Until then, partitions end at their first records.
-    while !backup.latest().list_transactions().await?.is_empty() {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let bounds = backup.list_offsets(name, Vec::new()).await?;
-    let until = bounds.iter().map(|bound| (bound.partition, bound.log_end)).collect();
-    let options = ConsumerOptions { until, ..ConsumerOptions::default() };
-    let first = Consumer::open(backup, name, options.clone()).await?.next_batch().await?;
-    let codec = first.and_then(|first| first.batch.header().compression().ok());
-    let compression = codec.unwrap_or(prkdb_types::Compression::None);
-    let mut consumer = Consumer::open(backup, name, options).await?;
-    let producer = Producer::open(
-        cluster,
-        target,
-        ProducerOptions { compression, ..ProducerOptions::default() },
-    )
-    .await?;
-    while let Some(record) = consumer.next().await.transpose()? {
-        let headers: Vec<_> =
-            record.headers().map(|(name, value)| (name, value.unwrap_or_default())).collect();
-        let copied = Record {
-            key: record.key.as_deref(),
-            value: record.value.as_deref(),
-            headers: &headers,
-            timestamp_ms: Some(record.timestamp_ms),
-            // The copy's ranges are numbered in the order of their keys, and a parent has old records of its children.
-            partition: Some(record.partition)
-                .filter(|_| !partitions.has_ranges() || record.key.is_none()),
-        };
-        producer.send(copied).await?;
-    }
-    producer.close().await?;
-    if let Some(failure) = (0..partitions.count()).find_map(|number| producer.failure(number)) {
-        return Err(failure);
-    }
-    if partitions.has_client_partitioner() || partitions.has_ranges() {
-        Box::pin(correct_keys(from, to)).await?;
-    }
-    Ok(producer.counts().records)
-}
-
-/// Gives each key of the copy the value that it has in the backup. With the partitioner `client` a key can have records
-/// in several partitions, and copying does not keep the order between partitions. The parent of a range may have
-/// the value of a key whose tombstone the child has lost by a trim.
-async fn correct_keys(
-    (backup, name): Place<'_>,
-    (cluster, target): Place<'_>,
-) -> std::result::Result<(), ClientError> {
-    let mut originals = backup.scan(Scan::new(name)).await?;
-    let mut copies = cluster.scan(Scan::new(target)).await?;
-    let mut copied = copies.next_row().await?;
-    loop {
-        let original = originals.next_row().await?;
-        let end = original.as_ref().map(|row| &row.key);
-        while let Some(deleted) = copied.take_if(|row| end.is_none_or(|end| row.key < *end)) {
-            cluster.delete(Delete::new(target, deleted.key)).await?;
-            copied = copies.next_row().await?;
-        }
-        let Some(original) = original else { return Ok(()) };
-        if let Some(row) = copied.take_if(|row| row.key == original.key) {
-            copied = copies.next_row().await?;
-            if row.value == original.value {
-                continue;
-            }
-        }
-        let put =
-            Put::new(target, original.key, original.value).timestamp_ms(original.timestamp_ms);
-        let put = match original.ttl_ms {
-            Some(ms) => put.ttl(Duration::from_millis(ms.max(1))),
-            None => put,
-        };
-        cluster.put(put).await?;
-    }
 }

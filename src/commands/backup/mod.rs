@@ -5,6 +5,7 @@ mod archive;
 mod archive_tests;
 pub(crate) mod collection;
 pub(crate) mod contents;
+mod copy;
 mod create;
 pub(crate) mod directory;
 #[doc(hidden)]
@@ -13,6 +14,7 @@ mod inspect;
 mod records;
 mod restore;
 mod rotate;
+mod scratch;
 
 use prkdb_documents::failure::Result;
 

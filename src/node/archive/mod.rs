@@ -5,12 +5,18 @@
 //! (`bases`), stops proposing for a moment (`raft/hold`), and uploads (`upload`). Every replica keeps the entries that are not
 //! archived (`backlog`).
 //!
+//! Shard 0 stores the settings (`settings`) and which folder the cluster writes (`record`, `identity`).
+//!
 //! No write, election or start waits for anything here, except for a hold, which ends by itself.
 
 mod advice;
 mod backlog;
 mod bases;
+mod clock;
 mod compare;
+mod failing;
+mod identity;
+mod record;
 mod report;
 mod round;
 mod settings;
@@ -25,20 +31,22 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use prkdb_storage::sequencer::LogClock;
 use prkdb_types::ErrorCode;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::{
     advice::advice_for_recovery,
     backlog::keep_backlog,
-    report::{hold_time, lag, oldest_point, reasons, traffic},
+    report::{failed_attempts, hold_time, lag, oldest_point, reasons, traffic},
     steps::answer,
     sync::{prepare_last_point, take_last_point},
     writer::keep,
 };
 pub use self::{
+    identity::accept,
     report::status,
-    sync::{is_used, sync},
+    sync::{is_used, report, sync},
 };
 use crate::outcome::Failure;
 
@@ -57,6 +65,8 @@ pub(crate) struct State {
     folder_id: Mutex<String>,
     /// By shard: the entry from which the backlog counts.
     backlog_from: Mutex<BTreeMap<u32, u64>>,
+    /// The time of pages while retention is paused.
+    unpaused: Mutex<LogClock>,
     log_room: Arc<Semaphore>,
     base_room: Arc<Semaphore>,
 }
@@ -69,6 +79,7 @@ impl Default for State {
             led: Mutex::default(),
             folder_id: Mutex::default(),
             backlog_from: Mutex::default(),
+            unpaused: Mutex::default(),
             log_room: Arc::new(Semaphore::new(LOGS_IN_MEMORY)),
             base_room: Arc::new(Semaphore::new(BASE_PARTS_IN_MEMORY)),
         }

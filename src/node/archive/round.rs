@@ -8,6 +8,8 @@ use prkdb_storage::bug::bug;
 use tokio::time::Instant;
 
 use super::{
+    clock::stamp,
+    millis,
     steps::{Ask, Asked, End, Leads, Step, Target, Upload, Uploaded, call_leader},
     unavailable,
     writer::Journal,
@@ -21,6 +23,8 @@ use crate::{
 /// A hold ends by itself after this many times the slowest answer of the round, but not before its shortest time.
 const HOLD_PER_ANSWER: u32 = 4;
 const HOLD_TIME_MIN: Duration = Duration::from_millis(20);
+/// A write that waits this much longer than the interval for its restore point begins a gap.
+pub(super) const GAP_DELAY: Duration = Duration::from_secs(1);
 
 /// What a round begins with.
 pub(super) struct Round<'a> {
@@ -29,6 +33,8 @@ pub(super) struct Round<'a> {
     pub(super) bases_from_page: u64,
     /// Rounds without a point since the last one. Each doubles the shortest time of a hold.
     pub(super) misses: u32,
+    /// Every write before this time is in the newest point; `None` before the first point of a term.
+    pub(super) covered_at: Option<Instant>,
 }
 
 pub(super) enum Outcome {
@@ -59,15 +65,24 @@ fn begun_shards(node: &Node) -> Vec<bool> {
     node.shards().numbers().map(has_begun).collect()
 }
 
-fn row_of(page: &mut Page, shard: u32) -> &mut Row {
-    page.shards.get_mut(shard as usize).and_then(Option::as_mut).expect("an asked shard has a row")
+/// Returns the page after `newest`, with a row for each shard that has begun.
+fn next_page(newest: &Page, shards: &[bool]) -> Page {
+    let mut page = newest.next();
+    page.shards.resize(shards.len(), None);
+    for (row, has_begun) in page.shards.iter_mut().zip(shards) {
+        *row = has_begun.then(|| row.take().unwrap_or_else(|| Row::new(page.number)));
+    }
+    page
 }
 
-/// Sets the time of a page to that of the logs. Clocks may be set, and that time does not jump.
-pub(super) fn stamp(node: &Node, page: &mut Page) -> Result<(), Failure> {
-    let time = node.shard(0)?.log_time.now();
-    (page.time_ms, page.clock_offset_ms) = (page.time_ms.max(time.ms), time.clock_offset_ms);
-    Ok(())
+fn without_base(shard: u32, leads: &Leads) -> Failure {
+    let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
+    let hint = leads.base_failing.as_ref().map(|failing| failing.hint.clone());
+    unavailable(format!("shard {shard} has no base: {why}")).with_hint(hint.unwrap_or_default())
+}
+
+fn row_of(page: &mut Page, shard: u32) -> &mut Row {
+    page.shards.get_mut(shard as usize).and_then(Option::as_mut).expect("an asked shard has a row")
 }
 
 impl Round<'_> {
@@ -75,12 +90,8 @@ impl Round<'_> {
     /// The page may or may not be added.
     pub(super) async fn run(&self, journal: &mut Journal) -> Result<Outcome, Failure> {
         let (node, began, shards) = (self.node, Instant::now(), begun_shards(self.node));
-        let mut page = journal.newest.next();
-        page.shards.resize(shards.len(), None);
-        for (row, has_begun) in page.shards.iter_mut().zip(&shards) {
-            *row = has_begun.then(|| row.take().unwrap_or_else(|| Row::new(page.number)));
-        }
-        stamp(node, &mut page)?;
+        let mut page = next_page(&journal.newest, &shards);
+        stamp(node, &mut page);
         let (url, folder_id) = (journal.folder.url().to_owned(), journal.id.clone());
         let target = Target { url, folder_id, page: page.number };
         let (mut answers, mut causes) = (BTreeMap::new(), Vec::new());
@@ -96,6 +107,7 @@ impl Round<'_> {
             }
         }
         let ask_time = began.elapsed();
+        self.note_failing_bases(&page, &answers);
         let mut has_news = false;
         for (shard, Answered { leads, .. }) in &answers {
             let row = row_of(&mut page, *shard);
@@ -104,8 +116,7 @@ impl Round<'_> {
             }
             has_news |= leads.base.is_some() || row.mark.is_some_and(|it| it.index < leads.applied);
             if row.base.is_none() && leads.base.is_none() {
-                let why = leads.base_failure.as_deref().unwrap_or("it is being uploaded");
-                causes.push(unavailable(format!("shard {shard} has no base: {why}")));
+                causes.push(without_base(*shard, leads));
             }
         }
         let unchanged = journal.newest.next().shards;
@@ -119,8 +130,9 @@ impl Round<'_> {
         node.archive.view.send_modify(|view| view.is_behind = true);
         let held = Instant::now();
         let cuts = if causes.is_empty() { self.hold(&answers, ask_time).await } else { None };
-        stamp(node, &mut page)?;
-        let ends = self.upload((&mut page, &target), answers, cuts.as_ref()).await;
+        stamp(node, &mut page);
+        let stamped = Instant::now();
+        let ends = self.upload((&mut page, &target), answers, cuts.as_ref(), &mut causes).await;
         let is_whole = |(_, end): &(u32, End)| {
             *end == End::Cut || bug!(PointWithoutHold) && *end == End::Applied
         };
@@ -132,7 +144,9 @@ impl Round<'_> {
             return Err(crate::fence::recovering());
         }
         if is_point {
-            page.make_point();
+            let covered_ms =
+                self.covered_at.map(|at| page.time_ms - millis(stamped.duration_since(at)));
+            page.make_point(covered_ms, millis(node.config().archive.interval + GAP_DELAY));
         }
         if is_point || page.shards != unchanged {
             journal.add(page).await?;
@@ -142,6 +156,18 @@ impl Round<'_> {
         } else {
             missed(causes, &ends)
         })
+    }
+
+    /// Updates the shards whose bases fail. A shard that has not answered keeps its state.
+    fn note_failing_bases(&self, page: &Page, answers: &BTreeMap<u32, Answered>) {
+        self.node.archive.view.send_modify(|view| {
+            view.failing_bases.retain(|shard, _| {
+                !answers.contains_key(shard) && page.rows().any(|(asked, _)| asked == *shard)
+            });
+            let failing =
+                |(shard, it): (&u32, &Answered)| Some((*shard, it.leads.base_failing.clone()?));
+            view.failing_bases.extend(answers.iter().filter_map(failing));
+        });
     }
 
     async fn ask(
@@ -189,12 +215,13 @@ impl Round<'_> {
         cuts.ok()?.into_iter().collect()
     }
 
-    /// Lets the leaders upload, and adds their objects and bases to the page.
+    /// Lets the leaders upload, and adds their objects and bases to the page, and their failures to `causes`.
     async fn upload(
         &self,
         (page, target): (&mut Page, &Target),
         answers: BTreeMap<u32, Answered>,
         cuts: Option<&BTreeMap<u32, Cut>>,
+        causes: &mut Vec<Failure>,
     ) -> Vec<(u32, End)> {
         let mut uploads = Vec::new();
         for (shard, Answered { leader, leads }) in answers {
@@ -212,11 +239,24 @@ impl Round<'_> {
             });
         }
         let add = |(shard, base, uploaded): (u32, Option<_>, Result<Uploaded, Failure>)| {
-            let Uploaded { logs, mark, end } = match uploaded {
+            let Uploaded { logs, mark, end, first_write_ms, hint } = match uploaded {
                 Ok(uploaded) => uploaded,
-                Err(failure) => return (shard, End::Failed(failure.to_string())),
+                Err(failure) => {
+                    let end = End::Failed(failure.to_string());
+                    causes.push(of_shard(
+                        shard,
+                        unavailable(failure.to_string()).with_hint(failure.hint),
+                    ));
+                    return (shard, end);
+                }
             };
+            if let End::Failed(why) = &end {
+                causes.push(of_shard(shard, unavailable(why.clone()).with_hint(hint)));
+            }
             let row = row_of(page, shard);
+            if !logs.is_empty() {
+                row.first_write_ms = row.first_write_ms.or(first_write_ms);
+            }
             row.extend(logs, mark);
             base.into_iter().for_each(|base| row.adopt(base));
             (shard, end)
@@ -229,14 +269,10 @@ fn missed(causes: Vec<Failure>, ends: &[(u32, End)]) -> Outcome {
     if ends.iter().any(|(_, end)| *end == End::Limit) {
         return Outcome::More;
     }
-    let failed = ends.iter().find_map(|(shard, end)| match end {
-        End::Failed(why) => Some(unavailable(format!("shard {shard}: {why}"))),
-        _ => None,
-    });
     let late = || {
         unavailable(
             "the leaders of the shards did not all hold their writes at one time".to_owned(),
         )
     };
-    Outcome::Missed(causes.into_iter().next().or(failed).unwrap_or_else(late))
+    Outcome::Missed(causes.into_iter().next().unwrap_or_else(late))
 }

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
     compare, conflict,
+    failing::Failing,
     settings::{AGREE_HINT, Settings},
-    unavailable, upload,
+    sync, unavailable, upload,
 };
 use crate::{
     Leader, Node,
@@ -35,6 +36,8 @@ pub(super) enum Step {
     Settings,
     /// Answered by the writer, with the mark of each shard.
     Marks,
+    /// Answered by the writer, with the time of a new restore point. Needs feature level 8.
+    LastPoint,
     /// Answered with [`Asked`].
     Ask(Box<Ask>),
     /// Answered with a [`Cut`].
@@ -81,6 +84,9 @@ pub(super) struct Leads {
     pub(super) base: Option<Base>,
     /// Why its last base has failed.
     pub(super) base_failure: Option<String>,
+    /// The same with a hint and a count. Nodes of version 0.1.5 neither send nor read it.
+    #[serde(default)]
+    pub(super) base_failing: Option<Failing>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -98,6 +104,12 @@ pub(super) struct Uploaded {
     pub(super) logs: Vec<LogObject>,
     pub(super) mark: Mark,
     pub(super) end: End,
+    /// The log's time of the first write that was read. Nodes of version 0.1.5 do not report it.
+    #[serde(default)]
+    pub(super) first_write_ms: Option<i64>,
+    /// What to do about [`End::Failed`]; may be empty.
+    #[serde(default)]
+    pub(super) hint: String,
 }
 
 /// Where an upload has ended.
@@ -167,6 +179,7 @@ async fn take(node: &Arc<Node>, step: Step) -> Result<bytes::Bytes, Failure> {
     Ok(match step {
         Step::Settings => encode(&Settings::own(node)),
         Step::Marks => encode(&node.archive.view.borrow().marks),
+        Step::LastPoint => encode(&Box::pin(sync::last_point(node)).await?),
         Step::Ask(ask) => encode(&Box::pin(compare::ask(node, *ask)).await?),
         Step::Hold { shard, time } => encode(&node.shard(shard)?.group.hold.begin(time)),
         Step::Upload(upload) => encode(&Box::pin(upload::run(node, upload)).await?),
@@ -183,6 +196,7 @@ pub(super) async fn call<T: DeserializeOwned>(
         Step::Settings | Step::Marks | Step::Hold { .. } => node.timeouts().of(QUESTION_TIME_MAX),
         Step::Ask(_) => node.timeouts().of(ASK_TIME_MAX),
         Step::Upload(_) => UPLOAD_TIME_MAX,
+        Step::LastPoint => sync::STOP_TIME_MAX * 2,
     };
     let answered = async {
         let Some(other) = at else { return take(node, step).await };

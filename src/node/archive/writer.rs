@@ -1,17 +1,22 @@
 //! The task of the writer: it opens the journal in each term of shard 0, and decides when a round is due.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prkdb_archive::{Folder, Mark, Page, Point, Row};
 use prkdb_driver::signal::lock;
 use prkdb_storage::dir::ClusterId;
+use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::{
+    clock::{now_ms, stamp},
     conflict,
-    round::{Outcome, Round, stamp},
+    failing::Failing,
+    identity, millis,
+    record::{Behind, FolderId, Record},
+    round::{Outcome, Round},
     settings::{self, Settings},
     sweep::Sweeper,
     unavailable,
@@ -28,6 +33,9 @@ const SPARED_INTERVALS_MAX: u32 = 4;
 const MISSES_PER_CHECK: u32 = 8;
 /// Shortest time between two checks whether a node has become the writer.
 const LEAD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Shard 0 stores the beginning of a lag that exceeds both so many intervals and this time.
+const STORED_LAG_INTERVALS: u32 = 2;
+const STORED_LAG_MIN: Duration = Duration::from_secs(2);
 
 pub(super) const COPY_HINT: &str =
     "stop the copy, if there is one. Then start all nodes with a new URL for --archive";
@@ -40,15 +48,22 @@ pub(super) struct View {
     pub(super) marks: Option<Vec<Option<Mark>>>,
     /// The oldest and the newest point.
     pub(super) span: Option<(Point, Point)>,
-    /// Every write before this time is in a point, or the term has begun then.
+    /// Every write before this time is in a point. Before the first point of a term, it is the stored time or the term's beginning.
     pub(super) covered_at: Option<Instant>,
     /// Whether writes after that time are likely.
     pub(super) is_behind: bool,
     pub(super) hold_time: Duration,
     /// Why the last round has no point.
     pub(super) cause: Option<Failure>,
+    /// Rounds without a point since the last one.
+    pub(super) misses: u32,
+    /// By shard.
+    pub(super) failing_bases: BTreeMap<u32, Failing>,
+    pub(super) failing_sweep: Option<Failing>,
     /// Why two clusters were found to use the folder.
     pub(super) conflict: Option<String>,
+    /// Set while the store does not have the folder that the cluster has written.
+    pub(super) lost: Option<Failure>,
     /// The last object that was found missing or damaged.
     pub(super) damage: Option<String>,
     /// The last request before a round that has ended, and before one that has ended with a point.
@@ -63,14 +78,19 @@ pub(super) struct Journal {
     pub(super) folder: Folder,
     pub(super) id: String,
     pub(super) newest: Page,
+    /// The next page, if adding it has failed. It is sent again, so that its objects are not uploaded again under new names.
+    unconfirmed: Option<Page>,
 }
 
 impl Journal {
     pub(super) async fn add(&mut self, page: Page) -> Result<(), Failure> {
         assert_eq!(page.number, self.newest.number + 1, "pages have no holes");
         assert!(page.time_ms > self.newest.time_ms, "pages can be searched by time");
-        self.folder.add_page(&page).await?;
-        self.newest = page;
+        if let Err(error) = self.folder.add_page(&page).await {
+            self.unconfirmed.get_or_insert(page);
+            return Err(error.into());
+        }
+        (self.newest, self.unconfirmed) = (page, None);
         Ok(())
     }
 
@@ -78,7 +98,7 @@ impl Journal {
     async fn begin_again(&mut self, node: &Node) -> Result<(), Failure> {
         let mut page = Page { recovery: node.fencing().number(), ..self.newest.next() };
         page.shards.iter_mut().flatten().for_each(|row| *row = Row::new(page.number));
-        stamp(node, &mut page)?;
+        stamp(node, &mut page);
         self.add(page).await
     }
 }
@@ -88,11 +108,15 @@ struct Writer {
     term: u64,
     /// `None` until the newest page is read, and after a failure, which leaves it unknown.
     journal: Option<Journal>,
+    /// The journal before a failure, for its unconfirmed page.
+    failed: Option<Journal>,
     /// The id of the folder whose store was tested.
     tested: Option<String>,
     /// Set if the archive has entries that this cluster never had.
     differs: Option<String>,
     misses: u32,
+    /// Every write before this time is in a point; `None` before the first point of the term.
+    covered_at: Option<Instant>,
     sweeper: Sweeper,
 }
 
@@ -127,6 +151,7 @@ async fn write(node: &Arc<Node>) {
         let (began, request) = (Instant::now(), state.requests.last());
         let outcome = writer.turn(node, request).await;
         let pause = writer.publish(node, outcome, request);
+        Box::pin(store_lag(node)).await;
         let pause = if state.requests.waits(&state.view.borrow()) {
             (PAUSE_MIN * (1 << writer.misses.min(8))).min(PAUSE_OF_COMMANDS_MAX).min(pause)
         } else {
@@ -141,16 +166,59 @@ async fn write(node: &Arc<Node>) {
     }
 }
 
+/// Stores since when the archive is behind, so that an election or a restart does not reset the lag.
+async fn store_lag(node: &Node) {
+    let (has_failed, span) = {
+        let view = node.archive.view.borrow();
+        (view.cause.is_some(), view.span)
+    };
+    let lag_min = (node.config().archive.interval * STORED_LAG_INTERVALS).max(STORED_LAG_MIN);
+    let lag = super::lag(node).unwrap_or_default();
+    let behind = match (Record::stored(node).behind, has_failed) {
+        (Some(_), false) => None,
+        (None, true) if lag > lag_min => {
+            Some(Behind { since_ms: now_ms(node).saturating_sub(millis(lag)), span })
+        }
+        _ => return,
+    };
+    if let Err(failure) = Record::change(node, |record| record.behind = behind).await {
+        debug!(%failure, "cannot store the lag of the archive; will retry");
+    }
+}
+
+/// Runs a step of the writer, unless its term ends first.
+async fn in_term<T>(
+    node: &Node,
+    term: u64,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let mut leading = node.shard(0)?.leading();
+    tokio::select! {
+        result = step => result,
+        _ = leading.wait_for(|now| *now != term) => Err(crate::proposer::no_leader()),
+    }
+}
+
 impl Writer {
     fn new(node: &Node, term: u64) -> Self {
-        let view = View { covered_at: Some(Instant::now()), is_behind: true, ..View::default() };
+        let (now, behind) = (Instant::now(), Record::stored(node).behind);
+        let lag_ms = behind.map_or(0, |behind| now_ms(node).saturating_sub(behind.since_ms));
+        let lag = Duration::from_millis(lag_ms.try_into().unwrap_or(0));
+        let view = View {
+            covered_at: Some(now.checked_sub(lag).unwrap_or(now)),
+            span: behind.and_then(|behind| behind.span),
+            is_behind: true,
+            ..View::default()
+        };
         node.archive.view.send_replace(view);
         Self {
             term,
             journal: None,
+            failed: None,
             tested: None,
             differs: None,
             misses: 0,
+            covered_at: None,
             sweeper: Sweeper::new(),
         }
     }
@@ -164,11 +232,19 @@ impl Writer {
             _ => return agreed.and_then(|()| Err(unavailable("the archive has ended".to_owned()))),
         };
         let folder = archive.folder(ClusterId(node.cluster_id()));
-        let (term, mut leading) = (self.term, node.shard(0)?.leading());
-        let outcome = tokio::select! {
-            outcome = Box::pin(self.round(node, (folder, window), request)) => outcome,
-            _ = leading.wait_for(|now| *now != term) => Err(crate::proposer::no_leader()),
-        };
+        let term = self.term;
+        let mut expected = Record::stored(node).folder;
+        if !matches!(expected, FolderId::Known(_)) {
+            let found = in_term(node, term, Box::pin(identity::check(node, &folder, &expected)));
+            expected = FolderId::Known(found.await?);
+            // A node that stops or has a full disk refuses this write, and must still take restore points.
+            let stored = Record::change(node, |record| record.folder = expected.clone());
+            if let Err(failure) = Box::pin(stored).await {
+                debug!(%failure, "cannot store the ID of the archive's folder; will retry");
+            }
+        }
+        let round = Box::pin(self.round(node, (folder, &expected), window, request));
+        let outcome = in_term(node, term, round).await;
         let has_failed = matches!(outcome, Err(_) | Ok(Outcome::Missed(_)));
         if let Some(journal) = &self.journal {
             show(node, &journal.newest);
@@ -177,7 +253,7 @@ impl Writer {
         if outcome.is_err()
             || (has_failed && self.misses % MISSES_PER_CHECK == MISSES_PER_CHECK - 1)
         {
-            self.journal = None;
+            self.failed = self.journal.take().or(self.failed.take());
         }
         outcome
     }
@@ -185,7 +261,8 @@ impl Writer {
     async fn round(
         &mut self,
         node: &Arc<Node>,
-        (folder, window): (Folder, Duration),
+        (folder, expected): (Folder, &FolderId),
+        window: Duration,
         request: u64,
     ) -> Result<Outcome, Failure> {
         if node.is_recovering() {
@@ -203,34 +280,55 @@ impl Writer {
         let is_asked = request > node.archive.view.borrow().attempted;
         let known = self.journal.take().filter(|it| !is_asked && it.newest.recovery == recovery);
         let known = known.filter(|it| !self.sweeper.is_due(node, window, &it.newest));
+        // After a sweep has failed to add its page, the store may or may not have that page.
+        let known = known.filter(|it| it.unconfirmed.is_none());
         let is_fresh = known.is_none();
         let journal = match known {
             Some(journal) => journal,
-            None => self.open(node, folder).await?,
+            None => self.open(node, folder, expected).await?,
         };
         let journal = self.journal.insert(journal);
         let bases_from_page = node.archive.requests.bases_from(journal.newest.number + 1);
-        let outcome =
-            Round { node, window, bases_from_page, misses: self.misses }.run(journal).await?;
+        let (misses, covered_at) = (self.misses, self.covered_at);
+        let round = Round { node, window, bases_from_page, misses, covered_at };
+        let resent = match journal.unconfirmed.take() {
+            Some(page) => journal.add(page).await,
+            None => Ok(()),
+        };
+        let outcome = match resent {
+            Ok(()) => round.run(journal).await,
+            Err(failure) => Err(failure),
+        };
         match &outcome {
-            Outcome::Differs(_) if node.fencing().number() != recovery => {
+            Ok(Outcome::Differs(_)) if node.fencing().number() != recovery => {
                 return Err(crate::fence::recovering());
             }
-            Outcome::Differs(how) => self.differs = Some(how.clone()),
+            Ok(Outcome::Differs(how)) => self.differs = Some(how.clone()),
+            Err(failure) if failure.code != ErrorCode::DiskFull => {}
             _ if is_fresh && self.sweeper.is_due(node, window, &journal.newest) => {
-                self.sweeper.sweep(node, (self.term, window), journal).await?;
+                self.sweeper.sweep(node, (self.term, window), journal).await;
             }
             _ => {}
         }
-        Ok(outcome)
+        outcome
     }
 
     /// Reads the newest page, and checks that the store still has its bases.
-    async fn open(&mut self, node: &Node, folder: Folder) -> Result<Journal, Failure> {
-        let id = match folder.id().await? {
-            Some(id) if self.tested.as_ref() == Some(&id) => id,
-            _ => self.tested.insert(folder.begin().await?).clone(),
-        };
+    async fn open(
+        &mut self,
+        node: &Node,
+        folder: Folder,
+        expected: &FolderId,
+    ) -> Result<Journal, Failure> {
+        let id = identity::check(node, &folder, expected).await?;
+        let is_same_folder = self.tested.as_ref() == Some(&id);
+        if !is_same_folder {
+            match folder.check_conditional_writes(&id).await {
+                // A full store must still be swept. It passed this test before its first page.
+                Err(error) if error.code == ErrorCode::DiskFull => {}
+                tested => self.tested = Some(tested.map(|()| id.clone())?),
+            }
+        }
         let (found, number) = (folder.conflict().await?, folder.newest_number().await?);
         node.archive.view.send_modify(|view| view.conflict = found);
         let (newest, is_damaged) = match folder.page(number).await {
@@ -240,7 +338,19 @@ impl Writer {
             }
             page => (page?, false),
         };
-        let mut journal = Journal { folder, id, newest };
+        let known = node.archive.view.borrow().span.map(|(_, point)| point);
+        if known != newest.newest {
+            // The time refers to a restore point that is not the newest one of this folder.
+            self.covered_at = None;
+        }
+        if known.is_some_and(|point| is_same_folder && point.page > number) {
+            let message =
+                "the newest restore points are missing: the store was set back to an earlier state";
+            note_damage(node, &prkdb_archive::Error::new(ErrorCode::Corrupt, message));
+        }
+        let failed = self.failed.take().filter(|it| it.id == id && it.newest == newest);
+        let unconfirmed = failed.and_then(|failed| failed.unconfirmed);
+        let mut journal = Journal { folder, id, newest, unconfirmed };
         let recovery = node.fencing().number();
         if journal.newest.recovery > recovery {
             let message = "the archive is of nodes that have recovered without this one".to_owned();
@@ -295,6 +405,7 @@ impl Writer {
         }
         node.archive.view.send_modify(|view| {
             (view.cause, view.is_behind, view.attempted) = (Some(cause), true, request);
+            view.misses = self.misses;
         });
         pause
     }
@@ -305,6 +416,7 @@ impl Writer {
         (covered_at, is_new): (Instant, bool),
         request: u64,
     ) -> Duration {
+        self.covered_at = Some(covered_at);
         if std::mem::take(&mut self.misses) >= 8 {
             info!("the archive gets points again");
         }
@@ -322,7 +434,7 @@ impl Writer {
                     .clamp(interval, interval * SPARED_INTERVALS_MAX);
             }
             (view.cause, view.covered_at, view.bases_page) = (None, Some(covered_at), bases_page);
-            (view.attempted, view.served) = (request, request);
+            (view.attempted, view.served, view.misses) = (request, request, 0);
         });
         pause
     }

@@ -3,18 +3,20 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{Shard, State};
+use crate::ValueReader;
 use crate::budget::{Budget, IndexRoom, MemoryUse, Share};
 
 impl Shard {
     /// Counts the shard's memory in a budget from now on, whether it fits or not. A second call changes nothing.
     pub fn draw_on(&self, budget: &Arc<Budget>) {
         self.share.get_or_init(|| Share::new(budget));
-        self.count_state(&self.state());
+        self.count_state(&mut self.state());
         self.fit_into_budget();
     }
 
-    pub(super) fn count_state(&self, state: &State) {
+    pub(super) fn count_state(&self, state: &mut State) {
         if let Some(share) = self.share.get() {
+            state.limit_windows(share.window_bytes_max());
             share.set(MemoryUse::Index, state.index_bytes());
             share.set(MemoryUse::Windows, state.windows().allocated_bytes());
         }
@@ -33,6 +35,11 @@ impl Shard {
     /// Returns the room for keys; `None` without a budget.
     pub fn index_room(&self) -> Option<IndexRoom> {
         self.share.get().map(Share::index_room)
+    }
+
+    /// Returns the bytes of removed segments that stay on the disk because a reader of this shard has them.
+    pub fn removed_bytes_held_by(&self, reader: &ValueReader) -> u64 {
+        reader.segments.removed_bytes(&self.segments)
     }
 
     /// Returns the limit of maps if the node has reached it.

@@ -13,6 +13,7 @@ use super::{
     checkpoint::{self, State, Target},
     conditional::Puts,
     fingerprint::Input,
+    history,
     job::{Job, Kind},
     lane::Cut,
     link::Link,
@@ -49,6 +50,10 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     }
     let client = session.client().await?;
     let metadata = metadata(session, &client, job).await?;
+    if let Some(restore_point) = job.restore_point {
+        restore_point.announce(session, &client, &job.collection).await;
+    }
+    let client = client.with_deadline(session.deadline());
     let limits = metadata.limits.unwrap_or_default();
     limit(&mut options, &limits);
     if let Kind::Puts { if_absent: true } = job.kind {
@@ -74,7 +79,7 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     options.cut.records = batch_records(job, &limits, partitions.collection());
     let target =
         Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
-    let state = state(session, job, target)?;
+    let mut state = state(session, job, target)?;
     let mut writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };
     if let Some(state) = &state {
         options.stamps = Stamps::Fixed(state.producer.timestamp_ms);
@@ -85,6 +90,15 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
         }
     }
     let (writer, answers) = open_writer(session, &client, &job.collection, writer).await?;
+    if let Some(State { producer, .. }) = &mut state {
+        if job.run.resume {
+            let client = client.with_deadline(session.deadline());
+            let declared = history::declare(&client, &job.collection, producer, &writer);
+            Box::pin(declared).await.map_err(failed)?;
+        } else {
+            producer.log_ends = history::log_ends(&client, &job.collection).await;
+        }
+    }
     Ok(Prepared { link: Link::Batches { writer, answers, partitions }, options, state })
 }
 
