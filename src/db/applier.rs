@@ -9,6 +9,7 @@ use std::{
         Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
+    thread::{self, ThreadId},
     time::Duration,
 };
 
@@ -47,6 +48,7 @@ pub(super) struct Applier {
     /// The error that ended the database.
     failure: Mutex<Option<Arc<StorageError>>>,
     engine: OnceLock<Weak<Engine>>,
+    thread: OnceLock<ThreadId>,
 }
 
 impl fmt::Debug for Applier {
@@ -59,6 +61,11 @@ impl Applier {
     /// Sets the engine whose entries are applied. Called once.
     pub(super) fn serve(&self, engine: &Arc<Engine>) {
         let _set = self.engine.set(Arc::downgrade(engine));
+    }
+
+    /// Returns whether the caller is a callback of an applied entry.
+    pub(super) fn is_current_thread(&self) -> bool {
+        self.thread.get() == Some(&thread::current().id())
     }
 
     /// Registers an entry that is about to be appended.
@@ -97,6 +104,7 @@ impl Applier {
 
     /// Applies until it is stopped.
     pub(super) fn run(&self, shard: &Shard) {
+        let _set = self.thread.set(thread::current().id());
         loop {
             let wake = self.signal.wait(None);
             while self.failure().is_none() && self.apply_some(shard) {}

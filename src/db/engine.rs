@@ -7,7 +7,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -31,6 +31,7 @@ use crate::storage::{
     },
     sequencer::{Answer, LogClock, Refusal, Sequencer, SequencerLimits, Verdict, WriteRequest},
 };
+use crate::typed::registry::Registry;
 
 /// Largest entry, and so the largest batch or transaction.
 pub(super) const ENTRY_BYTES_MAX: u64 = 64 << 20;
@@ -40,6 +41,9 @@ const IN_FLIGHT_BYTES_MAX: u64 = 128 << 20;
 const IN_FLIGHT_ENTRIES_MAX: usize = 16 << 10;
 /// Maximum number of writes that wait for room among those entries.
 const WAITING_MAX: usize = 64 << 10;
+
+/// Interval at which a close checks whether the disk is full, or has failed.
+const STALL_CHECK: Duration = Duration::from_millis(100);
 
 /// Time limit of a purge: on a full disk it waits for space, and would block a close.
 const PURGE_LIMIT: Duration = Duration::from_secs(5);
@@ -85,10 +89,14 @@ pub(super) struct Engine {
     pub(super) shard: Arc<Shard>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) feeds: WaitingFeeds,
+    /// The types that are in use.
+    pub(super) registry: Arc<Registry>,
     durability: Durability,
     flusher: Flusher,
     applier: Arc<Applier>,
     core: Mutex<Core>,
+    /// Wakes a close when entries are applied.
+    has_progress: Condvar,
 }
 
 impl Engine {
@@ -109,6 +117,9 @@ impl Engine {
             index_bytes_max,
         };
         let term = last.term + 1;
+        // Like the janitor, it trusts the clock at the opening.
+        let mut log_clock = LogClock::default();
+        log_clock.set(clock.wall_ms(), clock.monotonic());
         let core = Core {
             sequencer: Sequencer::open(term, limits),
             term,
@@ -118,10 +129,26 @@ impl Engine {
             waits_for: None,
             waiting_answers: BTreeMap::new(),
             is_closed: false,
-            log_clock: LogClock::default(),
+            log_clock,
         };
         let feeds = WaitingFeeds::default();
-        Self { shard, clock, feeds, durability, flusher, applier, core: Mutex::new(core) }
+        let (core, has_progress) = (Mutex::new(core), Condvar::new());
+        let registry = Arc::new(Registry::ignoring_case());
+        Self { shard, clock, feeds, registry, durability, flusher, applier, core, has_progress }
+    }
+
+    /// Returns the time that the next entry gets. Values expire by this clock, which a step of the machine's clock does
+    /// not move.
+    pub(super) fn log_now_ms(&self) -> i64 {
+        let now = self.core().log_clock.now(self.clock.wall_ms(), self.clock.monotonic());
+        now.ms.max(self.shard.log_time_ms())
+    }
+
+    /// Returns whether the calling thread can expect pending writes to finish if it waits for them.
+    pub(super) fn may_wait(&self) -> bool {
+        !self.applier.is_current_thread()
+            && self.applier.failure().is_none()
+            && !self.shard.disk_is_full()
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {
@@ -131,15 +158,10 @@ impl Engine {
 
     /// Writes and waits; returns whether anything was appended.
     pub(super) fn write(&self, request: WriteRequest) -> Result<bool, DbError> {
-        self.begin_write(request).wait()
-    }
-
-    /// As [`Engine::write`], without waiting for the answer.
-    pub(super) fn begin_write(&self, request: WriteRequest) -> Reply<bool> {
         let (replier, reply) = Reply::waiting();
         let answer = |done: Done| done.frame.is_some();
         self.submit(request, Box::new(move |done| replier.answer(done.map(answer))));
-        reply
+        reply.wait()
     }
 
     /// Writes. Never waits for the disk.
@@ -237,6 +259,9 @@ impl Engine {
             core.waits_for = None;
             self.advance(&mut core, &mut replies);
         }
+        if core.is_closed {
+            self.has_progress.notify_all();
+        }
         drop(core);
         send_replies(replies);
     }
@@ -254,16 +279,22 @@ impl Engine {
         self.flusher.when_synced(last_lsn, Box::new(move || reply.answer(Ok(()))));
     }
 
-    /// Refuses new writes, and answers the waiting ones. Appended entries are still applied.
-    pub(super) fn close(&self) {
-        let waiting = {
-            let mut core = self.core();
-            core.is_closed = true;
-            std::mem::take(&mut core.waiting)
-        };
+    /// Refuses new writes, and waits until the waiting ones are appended. If they cannot proceed, they are refused too,
+    /// and the result is `false`. Appended entries are still applied.
+    pub(super) fn close(&self) -> bool {
+        let mut core = self.core();
+        core.is_closed = true;
+        while !core.waiting.is_empty() && self.may_wait() {
+            let waited = self.has_progress.wait_timeout(core, STALL_CHECK);
+            core = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+        let waiting = std::mem::take(&mut core.waiting);
+        drop(core);
+        let is_complete = waiting.is_empty();
         for Submission { reply, .. } in waiting {
             reply(Err(DbError::Closed));
         }
+        is_complete
     }
 
     /// Ends: nothing will be applied any more.

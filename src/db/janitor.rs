@@ -14,8 +14,13 @@ use std::{
 use prkdb_types::headers::Operation;
 use tracing::debug;
 
-use super::{DbError, clock::ClockOffset, engine::Engine, trim::trim};
-use crate::storage::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, sequencer::LogClock};
+use super::{
+    DbError, Reply,
+    clock::ClockOffset,
+    engine::{Done, Engine},
+    trim::trim,
+};
+use crate::storage::{SWEEP_BYTES_MAX, SWEEP_KEYS_MAX, kv::state::Expired, sequencer::LogClock};
 
 /// Interval of checks for due work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,9 +76,32 @@ fn sweep_some(engine: &Engine, now_ms: i64) -> Result<bool, DbError> {
     let expired = shard.expired(now_ms, SWEEP_KEYS_MAX, SWEEP_BYTES_MAX);
     debug!(count = expired.iter().map(|it| it.keys.len()).sum::<usize>(), "keys expired");
     // All are submitted before the first is awaited, so that they share a sync.
-    let replies: Vec<_> =
-        expired.into_iter().map(|it| engine.begin_write(it.sweep(Operation::Expired))).collect();
+    let replies: Vec<_> = expired.into_iter().map(|it| begin_sweep(engine, it)).collect();
     replies.into_iter().try_fold(false, |any, reply| Ok(reply.wait()? || any))
+}
+
+/// Submits the tombstones of expired keys. The watchers of typed records are notified in the order of the log.
+fn begin_sweep(engine: &Engine, expired: Expired) -> Reply<bool> {
+    let (shard, registry) = (Arc::clone(&engine.shard), Arc::clone(&engine.registry));
+    let collection = expired.collection;
+    let records = expired.keys.iter().filter_map(|(key, _)| {
+        let leaf = shard.leaf_even_if_expired(collection, key)?;
+        Some((key.clone(), shard.leaf_value(leaf).ok()?.value))
+    });
+    let name = shard.catalog().collections.get(&collection).map(|row| row.name.to_string());
+    let expiring = registry.expiring(&name.unwrap_or_default(), records);
+    let (replier, reply) = Reply::waiting();
+    let report = move |done: Result<Done, DbError>| {
+        let is_appended = done.map(|done| done.frame.is_some());
+        if matches!(is_appended, Ok(true)) {
+            let is_gone = |key: &[u8]| shard.leaf_even_if_expired(collection, key).is_none();
+            registry.report_expired(expiring, is_gone);
+        }
+        drop((shard, registry));
+        replier.answer(is_appended);
+    };
+    engine.submit(expired.sweep(Operation::Expired), Box::new(report));
+    reply
 }
 
 struct Work {

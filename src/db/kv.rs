@@ -169,7 +169,7 @@ impl Kv {
             let shard = self.db.shard();
             let leaf = shard.leaf(self.collection.id(), key.as_ref())?;
             let expires_ms = Some(leaf.expires_ms).filter(|at| *at != NEVER)?;
-            let now_ms = shard.log_time_ms().max(self.db.engine().clock.wall_ms());
+            let now_ms = self.db.engine().log_now_ms();
             let left_ms = expires_ms.saturating_sub(now_ms);
             Some(Duration::from_millis(u64::try_from(left_ms).unwrap_or_default()))
         });

@@ -191,7 +191,8 @@ impl Stream {
     /// # Errors
     /// `PartitionNotFound`, and the errors of writing.
     pub fn truncate(&self, partition: u32, before: u64) -> Reply<u64> {
-        let place = match self.place(partition) {
+        let untyped = self.db.typed().check_untyped(&self.collection);
+        let place = match untyped.and_then(|()| self.place(partition)) {
             Ok(place) => place,
             Err(error) => return Reply::ready(Err(error)),
         };

@@ -24,8 +24,18 @@ pub(super) const WORDS: ValueKind = ValueKind::Text;
 /// Returns the words of a text, each once. Words are compared without their case, as Unicode folds it: `STRASSE` is
 /// `Straße`.
 fn words(text: &str) -> BTreeSet<String> {
-    let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-    words.map(folded).collect()
+    let words = text.split(|c: char| !c.is_alphanumeric() && !is_mark(c));
+    // A mark that follows no letter, such as the variation selector of an emoji, is not a word.
+    let words = words.map(|word| word.trim_start_matches(|c: char| !c.is_alphanumeric()));
+    words.filter(|word| !word.is_empty()).map(folded).collect()
+}
+
+/// Returns whether a character combines with the one before it: an accent, a virama, or a joiner.
+fn is_mark(c: char) -> bool {
+    // The standard library exposes Unicode's property `Grapheme_Extend` only through `escape_debug`, which escapes such
+    // a character at the start of a text and nowhere else.
+    let extends = || c.escape_debug().len() > 1 && format!("a{c}").escape_debug().count() == 2;
+    matches!(c, '\u{200c}' | '\u{200d}') || !c.is_ascii() && extends()
 }
 
 /// Returns a text in full case folding. That is its capitals in lower case, but for two letters.
@@ -200,5 +210,13 @@ mod tests {
         assert_eq!(words("Όσος, ΌΣΟΣ!"), words("όσοσ"), "a sigma has two small forms");
         assert_ne!(words("ılık"), words("ilik"));
         assert_eq!(words("a-b  A"), ["a", "b"].map(str::to_owned).into());
+    }
+
+    #[test]
+    fn combining_marks_belong_to_their_word() {
+        assert_eq!(
+            words("पत्र, cafe\u{301}—❤\u{fe0f}"),
+            ["पत्र", "cafe\u{301}"].map(str::to_owned).into()
+        );
     }
 }

@@ -24,14 +24,16 @@ impl Store {
     /// The errors of [`Store::put`].
     pub fn clone_to<T: Collection>(&self, other: &Self) -> Reply<usize> {
         let (this, other) = (self.clone(), other.clone());
-        Reply::running(async move {
-            let (schema, view) = (this.schema::<T>()?, this.view()?);
-            other.open_collection::<T>().await?;
+        let source = self.schema::<T>().and_then(|schema| Ok((schema, self.view()?)));
+        Reply::on_thread("clone-to", move || {
+            let (schema, view) = source?;
+            other.open_collection::<T>().wait()?;
             let (mut from, mut limit, mut copied) = (Bound::Unbounded, MAX_TRANSACTION_WRITES, 0);
             loop {
-                let records = read_part(view.as_ref(), &schema, from.clone(), limit)?;
+                let ahead_ms = other.0.expiry_clock_ms().saturating_sub(this.0.expiry_clock_ms());
+                let records = read_part(view.as_ref(), &schema, from.clone(), limit, ahead_ms)?;
                 let Some(last) = records.last() else { return Ok(copied) };
-                match other.put_stored(&records)?.await {
+                match other.put_stored(&records)?.wait() {
                     Ok(()) => {
                         copied += records.len();
                         from = Bound::Excluded(last.key.clone());
@@ -79,17 +81,22 @@ impl Store {
     }
 }
 
-/// Reads at most `limit` records, and about as many bytes as one commit takes.
+/// Reads at most `limit` records, and about as many bytes as one commit takes. Their times of expiry are converted to a
+/// clock that is `ahead_ms` ahead.
 fn read_part<T: Collection>(
     view: &dyn View,
     schema: &Schema<T>,
     from: Bound<Bytes>,
     limit: usize,
+    ahead_ms: i64,
 ) -> Result<Vec<Stored<T>>, DbError> {
     let (mut records, mut bytes) = (Vec::new(), 0);
     for row in view.scan(Schema::<T>::RECORDS, (from, Bound::Unbounded))?.take(limit) {
         let (key, stored) = row?;
-        records.push(schema.read(key, &stored)?);
+        let mut found = schema.read(key, &stored)?;
+        let expires_ms = view.expiry(Schema::<T>::RECORDS, &found.key, found.header.expires_ms)?;
+        found.header.expires_ms = expires_ms.map(|at| at.saturating_add(ahead_ms));
+        records.push(found);
         bytes += stored.len();
         if bytes > COMMIT_BYTES_MAX {
             break;

@@ -18,6 +18,14 @@ pub enum Defect {
     StaleEntryBelieved,
     /// An update leaves the entries of the old values.
     OldEntriesKept,
+    /// A write does not wait for the queued writes of earlier calls.
+    QueueOvertaken,
+    /// A write that changes nothing does not wait for the pending commits of its keys.
+    EmptyWriteUnchecked,
+    /// Index entries are computed from the caller's value, and not from the stored one.
+    CallersValueIndexed,
+    /// The end of a compound key is parsed as if it were escaped.
+    KeyEndParsed,
 }
 
 #[cfg(debug_assertions)]

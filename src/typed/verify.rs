@@ -128,6 +128,15 @@ pub(super) fn verify<T: Collection>(
             expected.insert(entry);
         }
     }
+    for due in view.due(name)? {
+        // The entries of an expired record are removed with it, shortly after its expiry.
+        let (_, key) = due?;
+        if let Some(Ok(record)) =
+            view.expired(Schema::<T>::RECORDS, &key)?.map(|it| schema.record(&key, &it))
+        {
+            expected.extend(schema.entries(&indexes, &key, &record).into_iter().map(|it| it.key));
+        }
+    }
     for entry in view.keys(Schema::<T>::INDEXES, all())? {
         let entry = entry?;
         if entry == prkdb_types::record::SCHEMA_KEY {

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use arc_swap::{ArcSwap, Guard};
@@ -12,9 +12,13 @@ use super::{
     Collection, decode,
     encode::{Doubt, Notes, Place, Places},
     error::refused,
-    schema::Schema,
+    planted::planted,
+    schema::{Schema, declared_values},
 };
 use crate::db::DbError;
+
+/// So many records are read back even of a type that seems exact: the derive cannot see a hand-written `Serialize`.
+const FIRST_RECORDS: usize = 64;
 
 /// The results of read-back checks for a type.
 #[derive(Default)]
@@ -23,6 +27,10 @@ pub(super) struct Writing {
     places: ArcSwap<Places>,
     /// Whether the type cannot read `Vec<u8>` as bytes.
     has_no_bytes: AtomicBool,
+    /// Number of records that were read back.
+    read_back: AtomicUsize,
+    /// A record was read back with other values in its key or its indexes.
+    has_differed: AtomicBool,
 }
 
 /// The places that were read back, loaded once for all records of a call.
@@ -54,6 +62,42 @@ impl<T: Collection> Schema<T> {
         }
         self.writing.has_no_bytes.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns a record as it will be read, unless its key and its index values are known to stay the same.
+    /// `has_closures`: an index may depend on any field.
+    ///
+    /// # Errors
+    /// `invalid_argument` if the record would be read with another key.
+    pub(super) fn as_read_back(
+        &self,
+        record: &T,
+        (key, stored): (&[u8], &[u8]),
+        has_closures: bool,
+    ) -> Result<Option<T>, DbError> {
+        let Writing { read_back, has_differed, .. } = &self.writing;
+        let is_early = read_back.load(Ordering::Relaxed) < FIRST_RECORDS;
+        let is_exact = T::HAS_EXACT_FIELDS && !has_differed.load(Ordering::Relaxed);
+        if is_exact && !is_early && !has_closures || planted!(CallersValueIndexed) {
+            return Ok(None);
+        }
+        let unreadable = |error| not_stored(record, &format!("it could not be read back: {error}"));
+        let read = self.record(key, stored).map_err(unreadable)?;
+        let has_same_key = read.id().record_key() == key;
+        if !has_same_key || is_early && declared_values(&read) != declared_values(record) {
+            has_differed.store(true, Ordering::Relaxed);
+        }
+        if is_early {
+            read_back.fetch_add(1, Ordering::Relaxed);
+        }
+        if !has_same_key {
+            let problem = format!(
+                "serde reads its key back as '{}'; give the key that value before you write the record",
+                read.id().text()
+            );
+            return Err(not_stored(record, &problem));
+        }
+        Ok(Some(read))
     }
 
     fn put_fields_as(

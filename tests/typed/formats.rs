@@ -52,6 +52,9 @@ fn a_collection_has_these_bytes_in_an_adapter() {
         // The index 2: the value, and the key.
         r"users\x00\x01\x00\x02\x81(\x81\x07 = ",
         r"users\x00\x01\x00\x02\x81(\x82\x01, = ",
+        // The list of expiries: the mark that it is complete, then the time and the key of each record that expires.
+        r"users\x00\x02 = ",
+        r"users\x00\x02\x00\x00\x00\x00\x00\x00\x07\xd0\x82\x01, = ",
     ];
     assert_eq!(rows(&storage), expected);
 }

@@ -8,13 +8,18 @@ mod crashes;
 mod derive_messages;
 mod first_use;
 mod formats;
+mod history;
 mod keys;
 mod lifecycle;
 mod limits;
 mod model;
 mod opening;
 mod pages;
+mod pending_writes;
 mod races;
+mod removals;
+mod results;
+mod type_changes;
 mod unreadable;
 
 use prkdb::{PrkDb, db::Durability};

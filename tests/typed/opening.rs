@@ -12,9 +12,15 @@ use prkdb::{
     Key, PrkDb,
     db::{DbError, Event},
     prelude::*,
-    typed::planted::{Defect, plant},
+    typed::{
+        adapter::IndexedStorage,
+        planted::{Defect, plant},
+    },
 };
-use prkdb_types::CollectionSettings;
+use prkdb_types::{
+    CollectionSettings,
+    adapter::{StorageAdapter, WriteBatch},
+};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -290,24 +296,27 @@ fn a_collection_that_is_dropped_is_made_again() {
     assert_clean(&db);
 }
 
-#[test]
-fn a_record_that_an_index_names_may_be_truncated() {
-    let (_dir, db) = fresh();
-    db.insert(&unique::User { id: 1, role: "admin".into() }).wait().unwrap();
-    let users = db.collection("users").unwrap();
-    db.stream_in(&users).truncate(0, u64::MAX).wait().unwrap();
+/// Returns a store with the index entries of user 1, but without the record. Older releases could truncate records so.
+async fn with_stale_entries<T: Collection>(user: &T) -> IndexedStorage {
+    let storage = Arc::new(MemoryStorage::new());
+    let store = IndexedStorage::new(Arc::clone(&storage));
+    store.insert(user).await.unwrap();
+    storage.apply(WriteBatch::new().delete(&b"users\0\0\x81\x01"[..])).await.unwrap();
+    store
+}
+
+#[tokio::test]
+async fn a_record_that_an_index_names_may_be_truncated() {
+    let db = with_stale_entries(&unique::User { id: 1, role: "admin".into() }).await;
     assert_eq!(db.query_unique_by::<unique::User>("role", "admin").wait().unwrap(), None);
     db.insert(&unique::User { id: 2, role: "admin".into() }).wait().unwrap();
     let found = db.query_unique_by::<unique::User>("role", "admin").wait().unwrap();
     assert_eq!(found.map(|user| user.id), Some(2));
 }
 
-#[test]
-fn a_planted_trust_in_stale_entries_is_caught() {
-    let (_dir, db) = fresh();
-    db.insert(&indexed::User { id: 1, role: "admin".into() }).wait().unwrap();
-    let users = db.collection("users").unwrap();
-    db.stream_in(&users).truncate(0, u64::MAX).wait().unwrap();
+#[tokio::test]
+async fn a_planted_trust_in_stale_entries_is_caught() {
+    let db = with_stale_entries(&indexed::User { id: 1, role: "admin".into() }).await;
     db.insert(&indexed::User { id: 1, role: "editor".into() }).wait().unwrap();
     let admins = || db.query_by::<indexed::User>("role", "admin").wait().unwrap().len();
     assert_eq!(admins(), 0);

@@ -168,6 +168,11 @@ impl Shard {
         (!leaf.is_expired(log_time_ms) || bug!(ExpiryNotRead)).then_some(leaf)
     }
 
+    /// Returns where the latest record of a key is, until a tombstone follows it.
+    pub fn leaf_even_if_expired(&self, collection: u32, key: &[u8]) -> Option<Leaf> {
+        self.root(collection)?.as_ref()?.get(key)
+    }
+
     /// Returns the log's time as applied.
     pub fn log_time_ms(&self) -> i64 {
         self.log_time_ms.load(Ordering::Acquire)

@@ -13,7 +13,6 @@ use crate::{
         by_key::ByKey,
         error::{is_unreadable, refused},
         limits,
-        port::Space,
         schema::Schema,
     },
 };
@@ -53,10 +52,10 @@ impl Draft {
 
     /// Assigns each unique value to the one record that claims it. An entry whose record was removed, or has another
     /// value, does not count as a claim.
-    pub(super) fn settle_unique_values(&mut self) -> Result<(), DbError> {
+    pub(in crate::typed) fn settle_unique_values(&mut self) -> Result<(), DbError> {
         let unique = std::mem::replace(&mut self.unique, ByKey::new());
         for (space, entry, UniqueValue { index, mut wanted_by, schema }) in unique.into_values() {
-            let holder = self.view.get(space, &entry)?;
+            let holder = self.view_of(space, &entry).get(space, &entry)?;
             let other = holder.filter(|holder| wanted_by.iter().all(|(key, _)| key != holder));
             let is_held = match &other {
                 Some(other) => schema.has_entry(self, other, &entry)?,
@@ -65,7 +64,7 @@ impl Draft {
             let wanted = wanted_by.pop();
             let other = other.filter(|_| is_held).or_else(|| wanted_by.pop().map(|(key, _)| key));
             if let (Some((key, _)), Some(other)) = (&wanted, &other) {
-                let (Space::Records(name) | Space::Indexes(name)) = space;
+                let name = space.collection();
                 let (id, other) = (schema.id_text(key), schema.id_text(other));
                 let message = format!(
                     "collection '{name}': record '{id}' has the same value as record '{other}' in the unique index '{index}', over {}",

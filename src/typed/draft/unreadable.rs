@@ -20,6 +20,7 @@ impl Draft {
         key: &Bytes,
     ) -> Result<(), DbError> {
         let indexes = self.indexes(schema)?;
+        self.depend_on_all_keys();
         let mut found = Vec::new();
         for (declared, active) in T::DESCRIPTOR.indexes.iter().zip(&indexes.declared) {
             let Some(active) = active else { continue };

@@ -34,6 +34,7 @@ impl<T: Collection> Query<'_, T> {
         for condition in &self.conditions {
             condition.describe(&mut about);
         }
+        about.extend(&self.other_filters);
         for key in &self.order {
             about.push(0);
             about.extend(key.field.as_bytes());

@@ -9,6 +9,7 @@ use super::{
     super::{
         Collection,
         lookup::{IndexReader, starting_with},
+        planted::planted,
         port::{Space, View},
         schema::{Schema, Stored},
     },
@@ -89,12 +90,13 @@ impl<T: Collection> Query<'_, T> {
     ) -> Result<(), DbError> {
         let (view, access) = (walk.view, walk.access);
         let fields = self.ordered_fields(access);
-        let known_fields = Self::fields_of(access.source);
+        let is_whole_key =
+            access.known_fields + fields.len() == Self::fields_of(access.source).len();
         // An entry begins with two bytes for the number of its index.
         let (skipped, grouped) = match access.source {
             Source::Index(_) => (2 + access.known.len(), fields.as_slice()),
             // All fields of a key together are the key, whose end has other bytes than a value.
-            Source::Keys if fields.len() == known_fields.len() => (usize::MAX, &[][..]),
+            Source::Keys if is_whole_key && !planted!(KeyEndParsed) => (usize::MAX, &[][..]),
             Source::Keys => (access.known.len(), fields.as_slice()),
         };
         let mut resume = walk.resume.clone();

@@ -128,7 +128,11 @@ impl Part {
             Self::TextMissing(is_missing) => row.text.is_none() == *is_missing,
             Self::TextStarts(start) => row.text.as_ref().is_some_and(|it| it.starts_with(start)),
             Self::TextIn(values) => row.text.as_ref().is_some_and(|it| values.contains(&&**it)),
-            Self::Ratio(comparison, value) => comparison.holds(by_ratio(row.ratio, *value)),
+            Self::Ratio(comparison, value) => {
+                let is_range = !matches!(comparison, Comparison::Equal | Comparison::Different);
+                let is_unordered = is_range && (row.ratio.is_nan() || value.is_nan());
+                !is_unordered && comparison.holds(by_ratio(row.ratio, *value))
+            }
             Self::Level(comparison, value) => {
                 comparison.holds(row.level.partial_cmp(value).unwrap())
             }

@@ -33,6 +33,10 @@ pub struct SharedHeaders {
 }
 
 impl SharedHeaders {
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the headers in order: name and value, `None` for a header without one.
     pub fn iter(&self) -> HeaderIter<'_> {
         HeaderIter::new(&self.bytes, self.count)

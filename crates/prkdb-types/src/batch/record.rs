@@ -297,6 +297,17 @@ impl Walk {
 }
 
 impl<'a> RecordView<'a> {
+    /// Returns the view of a record that is held in parts.
+    #[doc(hidden)]
+    pub fn of_parts(
+        (offset, timestamp_ms): (u64, i64),
+        (key, value): (Option<&'a [u8]>, Option<&'a [u8]>),
+        headers: &'a super::SharedHeaders,
+    ) -> Self {
+        let (header_count, headers) = (headers.len(), headers.as_bytes());
+        Self { offset, timestamp_ms, key, value, header_count, headers, payload: None }
+    }
+
     /// Reads the record that `bytes` begin with, in an uncompressed batch with this header. Its fields are copied if
     /// they are requested as [`Bytes`].
     ///

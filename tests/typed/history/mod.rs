@@ -1,0 +1,77 @@
+//! Random histories of a program: writes that are awaited late or never, transactions, expiry, clock steps, and releases
+//! with other types. After each step, every query equals a filtered scan of a plain map, and `verify` finds nothing.
+//!
+//! `PRKDB_SEEDS` sets the number of seeds of each store.
+
+mod rows;
+mod run;
+mod shapes;
+
+use std::{ops::Range, sync::Arc};
+
+use prkdb::{
+    db::Durability,
+    prelude::*,
+    storage::clock::ManualClock,
+    typed::{
+        Store,
+        planted::{Defect, plant},
+    },
+};
+use tempfile::TempDir;
+
+use self::run::{Place, run};
+use crate::pending_writes::Gated;
+
+impl Place for Arc<Gated> {
+    fn open(&mut self, clock: &Arc<ManualClock>) -> Store {
+        Store::clone(&IndexedStorage::with_clock(Self::clone(self), Arc::clone(clock) as _))
+    }
+
+    fn with_pending_commits(&self, calls: &mut dyn FnMut()) {
+        let _closed = self.close_gate();
+        calls();
+    }
+}
+
+struct Engine(TempDir);
+
+impl Place for Engine {
+    fn open(&mut self, clock: &Arc<ManualClock>) -> Store {
+        let builder = PrkDb::builder().with_data_dir(self.0.path().join("data"));
+        let builder =
+            builder.with_durability(Durability::Relaxed).with_clock(Arc::clone(clock) as _);
+        Store::clone(&builder.build().unwrap())
+    }
+
+    fn ignores_clock_steps(&self) -> bool {
+        true
+    }
+}
+
+fn seeds(default: u64) -> Range<u64> {
+    0..std::env::var("PRKDB_SEEDS").map_or(default, |count| count.parse().unwrap())
+}
+
+fn on_an_adapter(mut seeds: Range<u64>) -> Result<(), String> {
+    seeds.try_for_each(|seed| run(&mut Arc::<Gated>::default(), seed))
+}
+
+#[test]
+fn adapter_equals_a_map() {
+    on_an_adapter(seeds(30)).unwrap();
+}
+
+#[test]
+fn engine_equals_a_map() {
+    seeds(8).try_for_each(|seed| run(&mut Engine(tempfile::tempdir().unwrap()), seed)).unwrap();
+}
+
+#[test]
+fn planted_defects_are_found() {
+    use Defect::{CallersValueIndexed, EmptyWriteUnchecked, KeyEndParsed, QueueOvertaken};
+    for defect in [QueueOvertaken, EmptyWriteUnchecked, CallersValueIndexed, KeyEndParsed] {
+        let _planted = plant(defect);
+        assert!(on_an_adapter(0..30).is_err(), "{defect:?} is not found");
+    }
+}

@@ -1,0 +1,217 @@
+//! Runs one random history against a store and against a plain map.
+
+use std::{sync::Arc, time::Duration};
+
+use prkdb::{
+    db::{DbError, Reply},
+    prelude::*,
+    storage::clock::{Clock as _, ManualClock},
+    typed::Store,
+};
+use prkdb_testkit::Rng;
+
+use super::{
+    rows::{Question, Rows, Write, random_id},
+    shapes::{PlainBytes, PlainUuid, Shape, UniqueBytes, UniqueUuid, WideBytes, WideUuid},
+};
+
+const RELEASES: usize = 4;
+const STEPS_PER_RELEASE: usize = 5;
+
+/// A kind of store, with its data.
+pub(crate) trait Place {
+    /// Opens the store again. The previous handle was dropped before.
+    fn open(&mut self, clock: &Arc<ManualClock>) -> Store;
+
+    /// Runs calls, and keeps their commits pending meanwhile if it can.
+    fn with_pending_commits(&self, calls: &mut dyn FnMut()) {
+        calls();
+    }
+
+    /// Whether a step of the machine's clock leaves the expiry of records unchanged.
+    fn ignores_clock_steps(&self) -> bool {
+        false
+    }
+}
+
+/// A record that is written after the clock has advanced. The time of the engine is that of its last write.
+#[derive(Collection, serde::Serialize, serde::Deserialize)]
+struct Tick {
+    id: u8,
+}
+
+type Waiting = Box<dyn FnOnce() -> Result<usize, DbError>>;
+
+fn waiting<R: 'static>(reply: Reply<R>, count: fn(R) -> usize) -> Waiting {
+    Box::new(move || reply.wait().map(count))
+}
+
+fn call<T: Shape>(store: &Store, write: Write) -> Waiting {
+    match write {
+        Write::Put(row) => waiting(store.put(&T::of(&row)), |()| 0),
+        Write::PutWithTtl(row, seconds) => {
+            waiting(store.put_with_ttl(&T::of(&row), Duration::from_secs(seconds.into())), |()| 0)
+        }
+        Write::Insert(row) => waiting(store.insert(&T::of(&row)), |()| 0),
+        Write::Update(row) => {
+            let updated = store.update::<T, _>(&T::key(row.id), move |it| *it = T::of(&row));
+            waiting(updated, |found| found.iter().count())
+        }
+        Write::Delete(id) => waiting(store.delete::<T>(&T::key(id)), usize::from),
+        Write::Hide(id, true) => waiting(store.soft_delete::<T>(&T::key(id)), usize::from),
+        Write::Hide(id, false) => waiting(store.restore::<T>(&T::key(id)), usize::from),
+        Write::DeleteRoom(room) => {
+            waiting(store.delete_where(move |it: &T| it.row().id.0 == room), |count| count)
+        }
+        Write::Replace(row, id) => {
+            let mut transaction = store.transaction();
+            transaction.put(&T::of(&row)).unwrap();
+            transaction.delete_key::<T>(&T::key(id)).unwrap();
+            waiting(transaction.commit(), |()| 0)
+        }
+    }
+}
+
+fn same<V: PartialEq + std::fmt::Debug>(
+    what: impl std::fmt::Debug,
+    found: &V,
+    expected: &V,
+) -> Result<(), String> {
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("{what:?}: {found:?}, expected {expected:?}"))
+    }
+}
+
+struct History<'a> {
+    place: &'a mut dyn Place,
+    clock: Arc<ManualClock>,
+    random: Rng,
+    rows: Rows,
+}
+
+impl History<'_> {
+    /// Calls several writes at once, and awaits some of their replies later, in any order.
+    fn burst<T: Shape>(&mut self, store: &Store, awaits: bool) -> Result<(), String> {
+        let hot = random_id(&mut self.random);
+        let writes: Vec<_> =
+            (0..=self.random.below(9)).map(|_| Write::random(&mut self.random, hot)).collect();
+        let mut pending = Vec::new();
+        self.place.with_pending_commits(&mut || {
+            for write in &writes {
+                let (reply, expected) =
+                    (call::<T>(store, *write), self.rows.apply(*write, T::HAS_UNIQUE_LABEL));
+                if awaits && self.random.below(3) > 0 {
+                    pending.push((*write, reply, expected));
+                }
+            }
+        });
+        while !pending.is_empty() {
+            let (write, reply, expected) = pending.swap_remove(self.random.below(pending.len()));
+            same((write, &writes), &reply().map_err(|error| error.code().name()), &expected)?;
+        }
+        Ok(())
+    }
+
+    /// A transaction conflicts exactly if the record that it read has changed.
+    fn read_and_write<T: Shape>(&mut self, store: &Store) -> Result<(), String> {
+        let [read, deleted, other] = [(); 3].map(|()| random_id(&mut self.random));
+        let mut transaction = store.transaction();
+        let found = transaction.get::<T>(&T::key(read)).unwrap().map(|it| it.row());
+        same("the read of a transaction", &found, &self.rows.kept.get(&read).map(|it| it.row))?;
+        let write = Write::random(&mut self.random, other);
+        let written = matches!(write, Write::Put(row) | Write::Insert(row) if row.id != read || found.is_none());
+        if written {
+            drop(call::<T>(store, write));
+            let _refused = self.rows.apply(write, T::HAS_UNIQUE_LABEL);
+        }
+        let conflicts = found.is_none() && self.rows.kept.contains_key(&read);
+        transaction.delete_key::<T>(&T::key(deleted)).unwrap();
+        let outcome = transaction.commit().wait().map_err(|error| error.is_conflict());
+        if !conflicts {
+            self.rows.kept.remove(&deleted);
+        }
+        same(("a transaction beside", write), &outcome, &if conflicts { Err(true) } else { Ok(()) })
+    }
+
+    fn compare<T: Shape>(&mut self, store: &Store) -> Result<(), String> {
+        let rows = |records: Vec<T>| records.iter().map(T::row).collect::<Vec<_>>();
+        let all = self.rows.kept.values().map(|it| it.row).collect();
+        same("all records", &rows(store.snapshot().wait().unwrap()), &all)?;
+        for (id, kept) in &self.rows.kept {
+            let left = kept
+                .expires_ms
+                .map(|at| Duration::from_millis((at - self.rows.now_ms).unsigned_abs()));
+            same(
+                ("the time to live of", id),
+                &store.ttl::<T>(&T::key(*id)).wait().unwrap(),
+                &left,
+            )?;
+        }
+        for _ in 0..6 {
+            let question = Question::random(&mut self.random);
+            let (mut found, mut cursor) = (Vec::new(), None);
+            while let Some(count) = question.page.filter(|_| found.len() <= all.len()) {
+                let (page, next) =
+                    T::query(store, &question).paginate(count, cursor).wait().unwrap();
+                found.extend(page);
+                let Some(next) = next else { break };
+                cursor = Some(next);
+            }
+            if question.page.is_none() {
+                found = T::query(store, &question).collect().wait().unwrap();
+            }
+            same(&question, &rows(found), &question.answer(&self.rows))?;
+        }
+        same("verify", &store.verify().wait().unwrap().problems, &Vec::new())
+    }
+
+    /// Runs one release of the program, which exits with writes that it never awaited.
+    fn release<T: Shape>(&mut self) -> Result<(), String> {
+        let store = self.place.open(&self.clock);
+        let opened = store.open_collection::<T>().wait().map_err(|error| error.code().name());
+        if T::HAS_UNIQUE_LABEL && self.rows.has_duplicate_labels() {
+            return same("the opening", &opened, &Err("unique_violation"));
+        }
+        same("the opening", &opened, &Ok(()))?;
+        for _ in 0..STEPS_PER_RELEASE {
+            self.compare::<T>(&store)?;
+            let wall_ms = self.clock.wall_ms();
+            if self.place.ignores_clock_steps() {
+                self.clock.set_wall_ms(wall_ms + self.random.pick(&[0, 0, 3_600_000, -3_600_000]));
+            }
+            if self.random.below(4) == 0 {
+                self.read_and_write::<T>(&store)?;
+            }
+            self.burst::<T>(&store, true)?;
+            // This write depends on all records, so it follows the writes whose replies were dropped.
+            store.delete_where(|_: &T| false).wait().unwrap();
+            self.clock.set_wall_ms(wall_ms);
+            let seconds = self.random.pick(&[0, 0, 37, 101]);
+            self.clock.advance(Duration::from_secs(seconds));
+            self.rows.advance(1000 * seconds.cast_signed());
+            store.put(&Tick { id: 0 }).wait().unwrap();
+        }
+        self.compare::<T>(&store)?;
+        self.burst::<T>(&store, false)
+    }
+}
+
+/// Runs the history of a seed. Returns the first difference between the store and the map.
+pub(crate) fn run(place: &mut dyn Place, seed: u64) -> Result<(), String> {
+    let clock = Arc::new(ManualClock::new(1_800_000_000_000));
+    let mut history = History { place, clock, random: Rng::new(seed), rows: Rows::default() };
+    for release in 0..RELEASES {
+        let compared = match (seed % 2, history.random.below(3)) {
+            (0, 0) => history.release::<PlainUuid>(),
+            (0, 1) => history.release::<UniqueUuid>(),
+            (0, _) => history.release::<WideUuid>(),
+            (_, 0) => history.release::<PlainBytes>(),
+            (_, 1) => history.release::<UniqueBytes>(),
+            (_, _) => history.release::<WideBytes>(),
+        };
+        compared.map_err(|difference| format!("seed {seed}, release {release}: {difference}"))?;
+    }
+    Ok(())
+}

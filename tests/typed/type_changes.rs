@@ -1,0 +1,177 @@
+//! Changes of a type that the stored schema does not show, and upgrades that fail.
+
+use std::sync::Arc;
+
+use chrono::{DateTime, Utc};
+use prkdb::{
+    Key,
+    prelude::*,
+    typed::planted::{Defect, plant},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{assert_clean, fresh};
+
+/// Returns a function that opens the same storage, as each release of a program does.
+fn releases() -> impl Fn() -> IndexedStorage {
+    let storage = Arc::new(MemoryStorage::new());
+    move || IndexedStorage::new(Arc::clone(&storage))
+}
+
+macro_rules! seats {
+    ($name:ident { $first:ident, $second:ident }) => {
+        mod $name {
+            use super::*;
+
+            #[derive(Key, Serialize, Deserialize, Clone)]
+            pub(super) struct Seat {
+                pub $first: u32,
+                pub $second: u32,
+            }
+
+            #[derive(Collection, Serialize, Deserialize)]
+            pub(super) struct Ticket {
+                pub id: Seat,
+            }
+
+            #[derive(Collection, Serialize, Deserialize)]
+            pub(super) struct Booking {
+                pub id: u64,
+                #[index]
+                pub seat: Seat,
+            }
+        }
+    };
+}
+
+seats!(old { row, number });
+seats!(new { number, row });
+
+#[test]
+fn reordered_struct_is_refused_as_a_key_and_indexed_again_as_a_value() {
+    let (open, seat) = (releases(), old::Seat { row: 1, number: 2 });
+    open().insert(&old::Ticket { id: seat.clone() }).wait().unwrap();
+    open().insert(&old::Booking { id: 1, seat }).wait().unwrap();
+    let (store, seat) = (open(), new::Seat { row: 1, number: 2 });
+    assert_eq!(store.query_by::<new::Booking>("seat", &seat).wait().unwrap().len(), 1);
+    assert_clean(&store);
+    let refused = store.get::<new::Ticket>(&seat).wait().err().unwrap();
+    assert_eq!(refused.code().name(), "collection_exists");
+}
+
+#[derive(Collection, Serialize, Deserialize)]
+struct Login {
+    #[serde(with = "chrono::serde::ts_seconds")]
+    id: DateTime<Utc>,
+    #[index]
+    #[serde(with = "chrono::serde::ts_seconds")]
+    at: DateTime<Utc>,
+}
+
+fn login(id_ms: i64, at_ms: i64) -> Login {
+    let [id, at] = [id_ms, at_ms].map(|ms| DateTime::from_timestamp_millis(ms).unwrap());
+    Login { id, at }
+}
+
+#[test]
+fn key_that_serde_would_change_is_refused() {
+    let refused = releases()().put(&login(1500, 0)).wait().unwrap_err();
+    assert!(refused.to_string().contains("serde reads its key back as"), "{refused}");
+}
+
+#[test]
+fn index_of_the_callers_values_is_built_again() {
+    let open = releases();
+    // Older releases indexed the value before serde rounded it.
+    let planted = plant(Defect::CallersValueIndexed);
+    let older = open();
+    older.open_collection::<Login>().wait().unwrap();
+    older.insert_batch(&[login(0, 0), login(1000, 1250)]).wait().unwrap();
+    drop((older, planted));
+    let store = open();
+    assert_eq!(store.query::<Login>().order_by_at().take(9).collect().wait().unwrap().len(), 2);
+    assert_clean(&store);
+}
+
+macro_rules! user {
+    ($name:ident, $version:literal, $(#[$role:meta])* $email:ident) => {
+        #[derive(Collection, Serialize, Deserialize)]
+        #[collection(name = "users")]
+        struct $name {
+            id: String,
+            $(#[$role])*
+            $email: String,
+        }
+
+        impl Versioned for $name {
+            const VERSION: u32 = $version;
+            type PreviousVersion = UserV1;
+
+            fn migrate(old: UserV1) -> Self {
+                Self { id: old.id.to_lowercase(), $email: old.email.to_lowercase() }
+            }
+        }
+    };
+}
+
+user!(UserV1, 1, email);
+user!(
+    UserV2,
+    2,
+    #[index(unique)]
+    email
+);
+user!(
+    UniqueV1,
+    1,
+    #[index(unique)]
+    email
+);
+
+fn user(id: &str, email: &str) -> UserV1 {
+    UserV1 { id: id.into(), email: email.into() }
+}
+
+#[test]
+fn migration_that_changes_a_key_is_refused() {
+    let open = releases();
+    open().insert(&user("Ada", "")).wait().unwrap();
+    assert_eq!(open().count::<UserV2>().wait().unwrap_err().code().name(), "collection_exists");
+    assert!(open().delete::<UserV1>("Ada").wait().unwrap());
+}
+
+// The new version was stored before its index was built, so neither release could open the collection afterwards.
+#[test]
+fn failed_upgrade_leaves_the_collection_to_the_old_release() {
+    let open = releases();
+    open().insert_batch(&[user("a", "ada@x"), user("b", "Ada@x")]).wait().unwrap();
+    let refused = open().open_collection::<UserV2>().wait().unwrap_err();
+    assert_eq!(refused.code().name(), "unique_violation");
+    assert!(open().delete::<UserV1>("b").wait().unwrap());
+    assert!(open().query_unique_by::<UserV2>("email", "ada@x").wait().unwrap().is_some());
+}
+
+#[test]
+fn duplicates_in_a_new_unique_index_can_be_deleted() {
+    let open = releases();
+    open().insert_batch(&[user("a", "same"), user("b", "same")]).wait().unwrap();
+    let (store, other) = (open(), UniqueV1 { id: "c".into(), email: "other".into() });
+    assert_eq!(store.put(&other).wait().unwrap_err().code().name(), "unique_violation");
+    assert!(store.delete::<UniqueV1>("b").wait().unwrap());
+    store.put(&other).wait().unwrap();
+    assert_clean(&store);
+}
+
+#[test]
+fn names_that_differ_in_case_collide_only_in_the_engine() {
+    #[derive(Collection, Serialize, Deserialize)]
+    struct Users {
+        id: String,
+    }
+    let ((_dir, db), adapter) = (fresh(), releases()());
+    for (store, expected) in [(&*db, Err("collection_exists")), (&*adapter, Ok(()))] {
+        store.put(&user("a", "")).wait().unwrap();
+        let other = store.put(&Users { id: "a".into() }).wait();
+        assert_eq!(other.map_err(|error| error.code().name()), expected);
+    }
+}
