@@ -13,10 +13,7 @@ pub(crate) mod settings;
 use std::path::PathBuf;
 
 use prkdb_client::Client;
-use prkdb_documents::{
-    exit,
-    failure::{Failure, Result, Stop},
-};
+use prkdb_documents::failure::{Failure, Result};
 
 pub(crate) use self::file::File;
 use self::plan::{Request, Step};
@@ -110,11 +107,7 @@ fn print(session: &mut Session, steps: &[Step]) -> Result {
             rows.push(names.into_iter().chain([cell(&change.from), cell(&change.to)]).collect());
         }
     }
-    match session.output.list(PLAN, rows, &session.stderr) {
-        // A reader that has ended, such as `head`, must not turn the command into a success without effect.
-        Ok(()) | Err(Stop::Quiet(exit::OK)) => {}
-        Err(stop) => return Err(stop),
-    }
+    session.output.list(PLAN, rows, &session.stderr)?;
     for step in steps {
         for risk in &step.risks {
             session.stderr.warning(&format!("{} '{}': {risk}", step.kind(), step.name));

@@ -26,6 +26,9 @@ Examples:
 
 Each batch is applied whole or not at all; the command as a whole is not atomic.";
 
+/// Time to wait for more records of a pipe before an incomplete batch is sent.
+const LINGER: Duration = Duration::from_millis(100);
+
 /// Arguments of `batch-put`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -45,10 +48,10 @@ pub struct Args {
     /// jsonl: the line is the value, and this field of it is the key; a.b is a field inside a field
     #[arg(long, value_name = "F")]
     key_field: Option<String>,
-    /// Time to live of the values, such as 30s or 1h [default: that of the collection]
-    #[arg(long, value_name = "DUR", value_parser = values::duration)]
-    ttl: Option<Duration>,
-    /// Put only keys that have no value; sends one request for each record
+    /// Time to live of the values, such as 30s or 1h, or 'never' [default: that of the collection]
+    #[arg(long, value_name = "DUR", value_parser = values::ttl)]
+    ttl: Option<Ttl>,
+    /// Put only keys that have no value, and reject deletions; sends one request for each record
     #[arg(long, conflicts_with_all = ["checkpoint", "resume"])]
     if_absent: bool,
     /// Maximum number of records in a batch, up to 4096
@@ -116,13 +119,13 @@ impl Args {
             is_format_named: self.format != FormatArg::Auto,
             is_csv: self.format() == Format::Csv,
             picks_columns: self.value_column.is_some(),
-            shape: Shape { ttl: self.ttl.map(Ttl::of), ..Shape::default() },
+            shape: Shape { ttl: self.ttl, ..Shape::default() },
             collection,
             sending: Sending {
                 batch_records: self.batch_size,
                 window: self.concurrency,
                 compression: Compression::None,
-                linger: None,
+                linger: Some(LINGER),
             },
             kind: Kind::Puts { if_absent: self.if_absent },
         })

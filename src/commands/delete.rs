@@ -2,13 +2,15 @@
 
 use std::ffi::OsString;
 
-use prkdb_client::{Client, ClientError, Delete, Get, Scan};
+use futures_util::future::join_all;
+use prkdb_client::{Client, ClientError, Delete, Scan};
 use prkdb_documents::{
     failure::{Failure, Result},
     keys,
 };
 use prkdb_types::ErrorCode;
 
+use crate::get::{self, Level};
 use crate::support::{
     collection_arg::CollectionArg,
     input::{self, Encoding},
@@ -24,6 +26,11 @@ Examples:
   prkdb delete user:101 --must-exist
   prkdb delete --prefix session: --dry-run
   prkdb delete --prefix session: --yes";
+
+/// Up to this number of keys are deleted one after the other, so that a failure leaves all later keys in place.
+const SEQUENTIAL_KEYS: usize = 64;
+/// Number of keys of a longer list that are deleted at the same time; the node syncs them together.
+const CONCURRENT_KEYS: usize = 256;
 
 const LISTING: Listing = Listing {
     schema: "prkdb.delete/1",
@@ -47,7 +54,7 @@ pub struct Args {
     /// Encoding of KEY and PREFIX [default: their bytes as they are]
     #[arg(long, visible_alias = "encoding", value_name = "ENC", value_enum)]
     key_encoding: Option<Encoding>,
-    /// Delete all keys with this prefix; asks first
+    /// Delete all keys with this prefix, or with --limit the first N of them; asks first
     #[arg(long, value_name = "PREFIX", allow_hyphen_values = true)]
     prefix: Option<OsString>,
     /// Print the keys that would be deleted, and delete nothing
@@ -71,9 +78,18 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     if args.if_version.is_some() && args.keys.len() > 1 {
         return Err(Failure::usage("delete --if-version: takes one KEY").into());
     }
+    if session.output.options.sort.is_some() && session.output.options.limit.is_some() {
+        let failure =
+            Failure::usage("delete --sort: --limit always selects the first keys in key order");
+        return Err(failure.hint("pass the keys to delete as arguments").into());
+    }
     let encoding = args.key_encoding.unwrap_or_default();
     if let Some(prefix) = &args.prefix {
         return by_prefix(session, args, &input::key(prefix, encoding)?);
+    }
+    if session.output.take_limit().is_some_and(|limit| limit < args.keys.len() as u64) {
+        let failure = Failure::usage("delete --limit: more keys are given than the limit allows");
+        return Err(failure.hint("pass fewer keys, or a higher --limit").into());
     }
     let keys = args.keys.iter().map(|key| input::key(key, encoding)).collect::<Result<_>>()?;
     if args.dry_run {
@@ -87,12 +103,11 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
 /// Lists those of `keys` that exist, and fails where the deletion would fail.
 async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
     let collection = args.collection.name(session);
-    let client = session.client().await?;
+    let reads = get::read(session, &collection, &keys, Level::Linearizable).await?;
     let mut rows = Vec::new();
     let mut missing = Vec::new();
-    for key in keys {
-        let read = client.get(Get::new(collection.clone(), key.clone())).await;
-        let value = read.map_err(|error| session::failure(&error))?.value;
+    for (key, read) in keys.into_iter().zip(reads) {
+        let value = read.value;
         let version = value.as_ref().map(|value| value.version);
         if let Some(expected) = args.if_version.filter(|expected| version != Some(*expected)) {
             let message = format!("delete {}: its version is not {expected}", escape_bytes(&key));
@@ -113,16 +128,25 @@ async fn preview(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Resu
 
 async fn each(session: &mut Session, args: &Args, keys: Vec<Vec<u8>>) -> Result {
     let collection = args.collection.name(session);
-    let client = session.client().await?;
+    let mut client = session.client().await?;
     let mut missing = Vec::new();
     let mut deleted = 0;
-    for key in keys {
-        let existed = delete(session, &client, &collection, &key, args.if_version).await;
-        if existed.map_err(|failure| midway(failure, deleted))? {
-            deleted += 1;
-        } else {
-            missing.push(key);
+    let at_once = if keys.len() <= SEQUENTIAL_KEYS { 1 } else { CONCURRENT_KEYS };
+    for keys in keys.chunks(at_once) {
+        let deletes = keys.iter().map(|key| delete(&client, &collection, key, args.if_version));
+        let mut first_failure = None;
+        for (key, existed) in keys.iter().zip(session.writing(join_all(deletes)).await) {
+            match existed {
+                Ok(true) => deleted += 1,
+                Ok(false) => missing.push(key.clone()),
+                Err(failure) => first_failure = first_failure.or(Some(failure)),
+            }
         }
+        if let Some(failure) = first_failure {
+            return Err(midway(failure, deleted).into());
+        }
+        // The time limit is for waiting for a node, not for the whole list.
+        client = client.with_deadline(session.deadline());
     }
     report(session, deleted, &missing)?;
     require_existence(args, &missing)
@@ -150,7 +174,6 @@ pub(crate) fn midway(failure: Failure, deleted: u64) -> Failure {
 
 /// Returns whether the key had a value.
 async fn delete(
-    session: &Session,
     client: &Client,
     collection: &str,
     key: &[u8],
@@ -160,7 +183,7 @@ async fn delete(
     if let Some(version) = version {
         delete = delete.if_version(version);
     }
-    let deleted = session.writing(Box::pin(client.delete(delete))).await;
+    let deleted = Box::pin(client.delete(delete)).await;
     let context = || format!("delete {}", escape_bytes(key));
     Ok(deleted.map_err(|error| session::failure(&error).context(context()))?.existed)
 }
@@ -168,7 +191,11 @@ async fn delete(
 /// Counts the keys with the prefix, asks, and deletes them; keys that are added meanwhile are deleted too.
 fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
     let collection = args.collection.name(session);
-    let scan = Scan::new(collection.clone()).prefix(prefix.to_vec());
+    let mut scan = Scan::new(collection.clone()).prefix(prefix.to_vec());
+    let limit = session.output.take_limit();
+    if let Some(limit) = limit {
+        scan = scan.limit(limit);
+    }
     let counted = scan.clone().count_only();
     let mut count = 0;
     block_on_beside(session, async |session| {
@@ -178,7 +205,7 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
         }
         let failed = |error: ClientError| session::failure(&error);
         let mut found = client.scan(counted.clone()).await.map_err(failed)?;
-        count = found.finish().await.map_err(failed)?;
+        count = found.finish().await.map_err(failed)?.min(limit.unwrap_or(u64::MAX));
         if count == 0 {
             return Ok(());
         }
@@ -198,6 +225,7 @@ fn by_prefix(session: &mut Session, args: &Args, prefix: &[u8]) -> Result {
 async fn list(session: &mut Session, client: &Client, scan: Scan) -> Result {
     let failed = |error| session::failure(&error);
     let mut rows = client.scan(scan).await.map_err(failed)?;
+    session.output.stop_when_closed();
     let mut listing = session.output.begin(LISTING)?;
     while let Some(row) = rows.next_row().await.map_err(failed)? {
         let cells = vec![

@@ -75,6 +75,9 @@ pub struct Args {
     /// Partition of every record; in a collection with a key index only the one of its key is allowed
     #[arg(long, value_name = "P")]
     partition: Option<u32>,
+    /// Ignore the field "partition" of JSON lines, so that the key of a record decides its partition
+    #[arg(long, conflicts_with = "partition")]
+    repartition: bool,
     /// Time of every record [default: when it is read; with --checkpoint, the start of the run]
     #[arg(long, value_name = "T", conflicts_with_all = ["timestamp_column", "timestamp_field"])]
     timestamp: Option<String>,
@@ -194,7 +197,11 @@ impl Args {
                 },
                 linger: Some(self.linger),
             },
-            kind: Kind::Events { create: self.create, prints_offsets: self.print_offsets },
+            kind: Kind::Events {
+                create: self.create,
+                prints_offsets: self.print_offsets,
+                repartitions: self.repartition,
+            },
         })
     }
 

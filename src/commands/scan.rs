@@ -66,6 +66,7 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
         let failure = Failure::usage("scan --sort: keys are always printed in order");
         return Err(failure.hint("--reverse reverses the order").into());
     }
+    session.output.stop_when_closed();
     let scan = request(session, &args)?;
     let listing = if args.keys_only { KEYS } else { ROWS };
     // Refuse unknown columns before asking the server. JSON output can be loaded again, so it includes the time to

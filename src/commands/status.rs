@@ -146,6 +146,9 @@ fn print(session: &mut Session, asked: &[Asked], reasons: &[wire::Reason], state
                     reason.code,
                     message(reason, asked.len())
                 ));
+                if !reason.hint.is_empty() {
+                    session.stderr.hint(&reason.hint);
+                }
             }
             Ok(())
         }

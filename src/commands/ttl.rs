@@ -48,6 +48,9 @@ pub struct ExpireArgs {
     /// Time to live, such as 30s or 1h [default: expire now]
     #[arg(long = "in", value_name = "DUR", value_parser = values::duration)]
     after: Option<Duration>,
+    /// Change the time to live only if the value has this version
+    #[arg(long, value_name = "N")]
+    if_version: Option<u64>,
 }
 
 /// Arguments of `persist`.
@@ -58,6 +61,9 @@ pub struct ExpireArgs {
 pub struct PersistArgs {
     #[command(flatten)]
     key: KeyArgs,
+    /// Change the time to live only if the value has this version
+    #[arg(long, value_name = "N")]
+    if_version: Option<u64>,
 }
 
 impl KeyArgs {
@@ -101,27 +107,36 @@ pub async fn run(session: &mut Session, args: Args) -> Result {
 /// Runs `expire`.
 ///
 /// # Errors
-/// 3 if the key has no value.
+/// 3 if the key has no value, 7 if it has another version.
 pub async fn expire(session: &mut Session, args: ExpireArgs) -> Result {
     session.output.refuse_special_formats()?;
     let (collection, key) = args.key.parse(session)?;
     let request = Expire::after(collection, key.clone(), args.after.unwrap_or_default());
-    let renewed = renew(session, &key, request).await?;
+    let renewed = renew(session, &key, request, args.if_version).await?;
     print(session, "prkdb.expire/1", &key, renewed, true)
 }
 
 /// Runs `persist`.
 ///
 /// # Errors
-/// 3 if the key has no value.
+/// 3 if the key has no value, 7 if it has another version.
 pub async fn persist(session: &mut Session, args: PersistArgs) -> Result {
     session.output.refuse_special_formats()?;
     let (collection, key) = args.key.parse(session)?;
-    let renewed = renew(session, &key, Expire::never(collection, key.clone())).await?;
+    let renewed =
+        renew(session, &key, Expire::never(collection, key.clone()), args.if_version).await?;
     print(session, "prkdb.persist/1", &key, renewed, renewed.expired_before)
 }
 
-async fn renew(session: &Session, key: &[u8], request: Expire) -> Result<Renewed> {
+async fn renew(
+    session: &Session,
+    key: &[u8],
+    mut request: Expire,
+    version: Option<u64>,
+) -> Result<Renewed> {
+    if let Some(version) = version {
+        request = request.if_version(version);
+    }
     let client = session.client().await?;
     let renewed = session.writing(client.expire(request)).await;
     let renewed = renewed.map_err(|error| session::failure(&error))?;

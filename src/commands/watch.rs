@@ -4,7 +4,10 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt as _;
-use prkdb_client::{EventType, Watch, WatchEvent, WatchStream};
+use prkdb_client::{
+    Watch, WatchStream,
+    latest::wire::{WatchEvent, watch_event::Type as EventType},
+};
 use prkdb_documents::{
     exit,
     failure::{Failure, Result, Stop},
@@ -18,7 +21,7 @@ use crate::support::{
     input::{self, Encoding},
     output::Rows,
     runtime::{Signals, end_a_stuck_process, reader_gone, threaded_runtime},
-    session::{self, Session},
+    session::{self, RECONNECT_TIMEOUT, Session},
 };
 
 const EXAMPLES: &str = "\
@@ -71,9 +74,9 @@ pub struct Args {
     /// Stop after the changes that were written before the start
     #[arg(long)]
     exit_at_end: bool,
-    /// Keep trying to reconnect for this time
-    #[arg(long, value_name = "DUR", default_value = "5m", value_parser = values::duration)]
-    reconnect_timeout: Duration,
+    /// Keep trying to reconnect for this time; if given, it also applies to the first connection [default: 5m]
+    #[arg(long, value_name = "DUR", value_parser = values::duration)]
+    reconnect_timeout: Option<Duration>,
 }
 
 /// Runs `watch`.
@@ -84,7 +87,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     if session.output.options.sort.is_some() {
         return Err(Failure::usage("watch --sort: changes are printed as they happen").into());
     }
+    session.output.stop_when_closed();
     let watch = request(session, args)?;
+    session.wait_for_nodes(args.reconnect_timeout);
     let columns = if session.output.options.format.is_json() {
         CHANGES.columns.len()
     } else if args.events.contains(&RowType::Progress) {
@@ -137,20 +142,21 @@ async fn print(
 ) -> Result {
     let limit = args.count.into_iter().chain(session.output.options.limit).min();
     let mut left = limit.unwrap_or(u64::MAX);
-    let (mut was_interrupted, mut was_compacted) = (false, false);
+    let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
+    let (mut was_interrupted, mut was_compacted, mut has_lacked_ttl) = (false, false, false);
     while left > 0 && !(args.exit_at_end && stream.is_synced()) {
         // Lets signals through while events keep coming.
         tokio::task::coop::consume_budget().await;
-        let next = match stream.next_or_progress().now_or_never() {
+        let next = match stream.next_latest().now_or_never() {
             Some(next) => next,
             None => {
                 rows.flush(&mut session.output)?;
-                stream.next_or_progress().await
+                stream.next_latest().await
             }
         };
         let event = match (next, stream.interrupted_since()) {
             (Ok(event), _) => event,
-            (Err(error), Some(since)) if since.elapsed() < args.reconnect_timeout => {
+            (Err(error), Some(since)) if since.elapsed() < patience => {
                 if !std::mem::replace(&mut was_interrupted, true) {
                     session.stderr.warning(&format!("{error}; reconnecting"));
                 }
@@ -165,6 +171,12 @@ async fn print(
                 "compaction has removed replaced values; the last change of each key is still printed",
             );
         }
+        if session.output.options.format.is_json()
+            && event.as_ref().is_some_and(prkdb_documents::keys::lacks_ttl)
+            && !std::mem::replace(&mut has_lacked_ttl, true)
+        {
+            session.stderr.warning("the node is older than 0.1.6, and reports no times to live");
+        }
         let row_type = match event.as_ref().map(WatchEvent::event_type) {
             Some(EventType::Put) => RowType::Put,
             Some(EventType::Delete) => RowType::Delete,
@@ -172,7 +184,11 @@ async fn print(
             None => RowType::Progress,
         };
         if args.events.contains(&row_type) {
-            rows.row(&mut session.output, &change_row(event.as_ref(), stream.token()))?;
+            let mut row = change_row(event.as_ref(), stream.token());
+            if !session.output.options.format.is_json() {
+                row.resize(CHANGES.columns.len(), prkdb_documents::cell::Cell::Absent);
+            }
+            rows.row(&mut session.output, &row)?;
             left -= 1;
         }
     }

@@ -52,7 +52,7 @@ pub fn code_of(code: tonic::Code) -> ErrorCode {
 pub fn hint(error: &ClientError) -> Option<String> {
     match error {
         ClientError::Unreachable { .. } => {
-            Some("start a node with: prkdb serve, or name one with: --server HOST:PORT".to_owned())
+            Some("start a node with: prkdb serve, or name one with: --server HOST:PORT; to wait for a node that is starting: prkdb health --ready --wait 30s".to_owned())
         }
         ClientError::Refused(refusal) if !refusal.hint.is_empty() => Some(refusal.hint.clone()),
         ClientError::UnknownOutcome { .. } => {

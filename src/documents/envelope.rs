@@ -1,5 +1,6 @@
 //! Reads an event from a line of JSON, in the format of `consume -o ndjson`.
 
+use prkdb_types::headers::{TTL_MS, Ttl, TtlText};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
@@ -25,6 +26,10 @@ pub struct Record {
     pub timestamp_ms: Option<i64>,
     /// Partition, if the record names one.
     pub partition: Option<u32>,
+    /// A command printed the record, so `partition` refers to the collection that it was read from.
+    pub is_printed: bool,
+    /// A command printed the value as one that does not expire.
+    pub is_lasting: bool,
 }
 
 impl Record {
@@ -38,6 +43,13 @@ impl Record {
         Self { value: Some(value), ..Self::default() }
     }
 
+    /// Adds the header that exempts a lasting value from the default time to live of a collection.
+    pub fn override_default_ttl(&mut self) {
+        if std::mem::take(&mut self.is_lasting) {
+            self.headers.push(ttl_header(Ttl::Never));
+        }
+    }
+
     /// Returns the size of key, value and headers.
     pub fn payload(&self) -> usize {
         let headers = self
@@ -48,6 +60,16 @@ impl Record {
             + self.value.as_ref().map_or(0, Vec::len)
             + headers.sum::<usize>()
     }
+}
+
+/// Returns the header that states a time to live.
+pub fn ttl_header(ttl: Ttl) -> Header {
+    (TTL_MS.to_owned(), Some(TtlText::new(ttl).as_bytes().to_vec()))
+}
+
+/// Returns whether the field `schema` of a line shows that a command printed it.
+pub(crate) fn is_own_schema(schema: Option<&RawValue>) -> bool {
+    schema.is_some_and(|schema| schema.get().starts_with("\"prkdb."))
 }
 
 #[derive(Deserialize)]
@@ -70,8 +92,8 @@ pub struct Envelope<'a> {
     #[serde(default)]
     partition: Option<Integer<u32>>,
     // `consume` prints it, too.
-    #[serde(default, rename = "schema")]
-    _schema: IgnoredAny,
+    #[serde(default, borrow)]
+    schema: Option<&'a RawValue>,
     #[serde(default, rename = "collection")]
     _collection: IgnoredAny,
     #[serde(default, rename = "offset")]
@@ -98,6 +120,8 @@ pub fn parse(line: &[u8], format: &TimestampFormat) -> Result<Record, String> {
         headers,
         timestamp_ms,
         partition: line.partition.map(|number| number.0),
+        is_printed: is_own_schema(line.schema),
+        is_lasting: false,
     })
 }
 

@@ -74,6 +74,21 @@ pub fn one_line(message: &str) -> String {
     text
 }
 
+/// Returns the same JSON without characters that a terminal would interpret. JSON itself only escapes those below
+/// U+0020, and the others can only occur inside strings.
+pub fn escape_json(json: &[u8]) -> Vec<u8> {
+    let mut text = String::with_capacity(json.len());
+    for c in String::from_utf8_lossy(json).chars() {
+        if c > ' ' && is_unsafe(c) {
+            // Writing to a String cannot fail.
+            let _ = write!(text, "\\u{:04x}", u32::from(c));
+        } else {
+            text.push(c);
+        }
+    }
+    text.into_bytes()
+}
+
 /// Returns a message without keys and tokens. Messages name a key in double quotes. Everything from the first quote to
 /// the last one goes, because a name in the message may have one too.
 pub fn without_user_data(message: &str) -> String {

@@ -82,6 +82,11 @@ impl Failure {
         Self::local("rejected", exit::FAILURE, message)
     }
 
+    /// A command of the user failed.
+    pub fn command_failed(message: impl Into<String>) -> Self {
+        Self::local("command_failed", exit::FAILURE, message)
+    }
+
     /// A measurement failed, or its result is worse than expected.
     pub fn measurement(message: impl Into<String>) -> Self {
         Self::local("measurement", exit::FAILURE, message)

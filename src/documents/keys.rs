@@ -1,6 +1,9 @@
 //! Keys, their values and their changes as rows and documents.
 
-use prkdb_client::{EventType, Row, Value, WatchEvent, Written};
+use prkdb_client::{
+    Row, Value, Written,
+    latest::wire::{WatchEvent, watch_event::Type as EventType},
+};
 
 use super::{
     Listing,
@@ -34,6 +37,7 @@ pub const CHANGES: Listing = Listing {
         Column::new("TOKEN", "token", Kind::Text),
         Column::new("TIMESTAMP", "timestamp", Kind::Time),
         Column::new("INITIAL", "initial", Kind::Text),
+        TTL,
     ],
     empty: "(no changes)",
 };
@@ -103,8 +107,9 @@ pub fn add_value(object: &mut Object, key: &[u8], value: Option<&Value>, meta: O
     }
 }
 
-/// Returns the row of a change of a key; without an event, that of progress.
-pub fn change_row(event: Option<&WatchEvent>, token: &str) -> [Cell; 9] {
+/// Returns the row of a change of a key; without an event, that of progress. The row of a put has no time to live if
+/// the node is too old to report it, because null would mean that the value never expires.
+pub fn change_row(event: Option<&WatchEvent>, token: &str) -> Vec<Cell> {
     let name = match event.map(WatchEvent::event_type) {
         Some(EventType::Put) => "put",
         Some(EventType::Delete) => "delete",
@@ -112,7 +117,7 @@ pub fn change_row(event: Option<&WatchEvent>, token: &str) -> [Cell; 9] {
         None => "progress",
     };
     let cell = |make: fn(&WatchEvent) -> Option<Cell>| event.and_then(make).unwrap_or(Cell::Absent);
-    [
+    let mut row = vec![
         Cell::Text(name.to_owned()),
         cell(|event| Some(Cell::Bytes(event.key.to_vec()))),
         cell(|event| {
@@ -124,5 +129,14 @@ pub fn change_row(event: Option<&WatchEvent>, token: &str) -> [Cell; 9] {
         Cell::Text(token.to_owned()),
         cell(|event| Some(Cell::Time(event.timestamp_ms))),
         cell(|event| Some(Cell::Flag(event.initial))),
-    ]
+    ];
+    if !event.is_some_and(lacks_ttl) {
+        row.push(cell(|event| event.ttl_ms.filter(|ms| *ms != u64::MAX).map(Cell::Duration)));
+    }
+    row
+}
+
+/// Returns whether an event is a put from a node that reports no time to live.
+pub fn lacks_ttl(event: &WatchEvent) -> bool {
+    event.event_type() == EventType::Put && event.ttl_ms.is_none()
 }

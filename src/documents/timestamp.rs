@@ -45,7 +45,7 @@ impl TimestampFormat {
                     format!("{}: 10, 13 or 16 digits are a time since 1970", wrong())
                 });
             }
-            Self::Auto => moment(text),
+            Self::Auto => fractional_seconds(text).or_else(|| moment(text)),
             Self::Strftime(format) => formatted(text, format),
         };
         read.ok_or_else(|| match self {
@@ -71,6 +71,13 @@ pub fn digits(text: &str) -> Option<i64> {
         16 => Some(number / 1000),
         _ => None,
     }
+}
+
+/// Parses seconds since 1970 with a fraction, such as `1575413122.764317`.
+fn fractional_seconds(text: &str) -> Option<i64> {
+    let (seconds, fraction) = text.split_once('.')?;
+    let is_valid = seconds.len() == 10 && is_number(seconds) && is_number(fraction);
+    is_valid.then(|| digits(&format!("{seconds}{fraction:0<3.3}")))?
 }
 
 /// Parses RFC 3339, or a time without a zone as UTC.

@@ -5,6 +5,8 @@
 
 use std::{num::NonZeroU64, str::FromStr as _, time::Duration};
 
+use prkdb_types::headers::Ttl;
+
 /// Parses a duration, or `0`.
 ///
 /// # Errors
@@ -18,6 +20,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         return Err(format!("add a unit, such as {text}s or {text}ms"));
     }
     humantime::parse_duration(text).map_err(|error| error.to_string())
+}
+
+/// Parses the time to live of a value: a duration, or `never`.
+///
+/// # Errors
+/// As [`duration`].
+pub fn ttl(text: &str) -> Result<Ttl, String> {
+    if text == "never" { Ok(Ttl::Never) } else { duration(text).map(Ttl::of) }
 }
 
 /// Parses a number of bytes.

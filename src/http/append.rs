@@ -141,10 +141,11 @@ fn read(call: &Call) -> Result<Vec<Line>> {
             let message = format!("a request appends at most {RECORDS_MAX} records (http-records)");
             return Err(Failure::of(ErrorCode::MessageTooLarge, message).into());
         }
-        let record = format.parse(text, hint).map_err(|why| {
+        let mut record = format.parse(text, hint).map_err(|why| {
             invalid(format!("line {number}: {why}; nothing was appended"))
                 .hint("each line is {\"key\": …, \"value\": …}; curl keeps line breaks with --data-binary")
         })?;
+        record.override_default_ttl();
         lines.push(line(number, record));
     }
     Ok(lines)

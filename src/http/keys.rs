@@ -78,8 +78,8 @@ pub(super) async fn get(call: Call) -> Result {
 pub(super) async fn put(call: Call) -> Result {
     let key = key(&call)?;
     let mut put = Put::new(&call.name, key.clone(), call.body.clone());
-    if let Some(ttl) = call.query.read("ttl", values::duration)? {
-        put = put.ttl(ttl);
+    if let Some(ttl) = call.query.read("ttl", values::ttl)? {
+        put = put.with_ttl(ttl);
     }
     let write = |expected| {
         call.client().put(match expected {
@@ -167,11 +167,11 @@ fn range(call: &Call) -> Result<Scan> {
 
 async fn send_changes(mut changes: WatchStream, mut events: Events) -> Result<()> {
     loop {
-        let next = match changes.next_or_progress().now_or_never() {
+        let next = match changes.next_latest().now_or_never() {
             Some(next) => next,
             None => {
                 events.flush().await;
-                changes.next_or_progress().await
+                changes.next_latest().await
             }
         };
         let Some(change) = next? else {

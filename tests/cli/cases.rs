@@ -25,6 +25,7 @@ const CASES: &[Case] = &[
     case("ttl", "", "k", 4),
     case("expire", "k --in 5", "k --in 5s", 4),
     case("persist", "", "k", 4),
+    case("lock", "l --ttl 1ms -- true", "--help", 0),
     case("scan", "--columns nope", "p", 4),
     case("watch", "--events nope", "p", 4),
     case("batch-put", "nofile --batch-size 0", "nofile", 4),
@@ -148,6 +149,11 @@ const CASES: &[Case] = &[
     case("man", "nope", "put", 0),
     case("help", "nope", "formats", 0),
 ];
+
+/// A valid command line for every command.
+pub(crate) fn valid_lines() -> impl Iterator<Item = String> {
+    CASES.iter().map(|case| format!("{} {}", case.command, case.right))
+}
 
 /// Every command that is not hidden, as it is typed.
 pub(crate) fn commands() -> Vec<String> {

@@ -58,6 +58,15 @@ impl Put {
         self
     }
 
+    /// Sets the time to live. [`Ttl::Never`] overrides the default of the collection; nodes before version 0.1.6
+    /// refuse such a put.
+    #[must_use]
+    pub fn with_ttl(mut self, ttl: Ttl) -> Self {
+        // The protocol reserves the largest number for "never".
+        self.request.ttl_ms = Some(ttl_ms(ttl).unwrap_or(u64::MAX));
+        self
+    }
+
     /// Only if the key has no value.
     #[must_use]
     pub fn if_absent(self) -> Self {
@@ -127,6 +136,13 @@ impl Expire {
     /// Removes the time to live of `key` of `collection`.
     pub fn never(collection: impl Into<String>, key: impl Into<Bytes>) -> Self {
         Self::new(collection, key, Ttl::Never)
+    }
+
+    /// Only if the key's latest record has this offset.
+    #[must_use]
+    pub fn if_version(mut self, version: u64) -> Self {
+        self.request.if_version = Some(version);
+        self
     }
 
     fn new(collection: impl Into<String>, key: impl Into<Bytes>, ttl: Ttl) -> Self {

@@ -96,7 +96,7 @@ struct Profiles {
 pub fn run(global: &Global, args: Args) -> Result {
     // The file may be missing, or select a profile that it does not have.
     let without_file = Global { config: Some("none".into()), profile: None, ..global.clone() };
-    let mut session = Session::new(&without_file, false)?;
+    let mut session = Session::new(&without_file, |_| false)?;
     session.output.refuse_special_formats()?;
     let mut profiles = Profiles::read(global)?;
     let (verb, done, name) = match args.command {

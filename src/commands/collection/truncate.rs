@@ -1,6 +1,9 @@
 //! `prkdb collection truncate`: deletes the oldest records of a collection.
 
-use prkdb_client::wire::{TruncateCollectionRequest, truncate_collection_request::Before};
+use prkdb_client::{
+    Client, Scan,
+    wire::{TruncateCollectionRequest, truncate_collection_request::Before},
+};
 use prkdb_documents::failure::Result;
 
 use crate::{
@@ -61,6 +64,8 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
     session.confirmation.destructive(&what)?;
     let client = session.client().await?;
     let (client, point) = crate::archive::point_before(session, &client, &args.name).await;
+    let keys_before = range_keys(&client, &args.name).await;
+    let client = client.with_deadline(session.deadline());
     let request = TruncateCollectionRequest {
         name: args.name.clone(),
         partition: args.partition,
@@ -85,6 +90,11 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
         }
         _ => session.output.list(LISTING, rows, &session.stderr)?,
     }
+    if let Some(before) = keys_before
+        && let Some(after) = range_keys(&client, &args.name).await.filter(|after| *after < before)
+    {
+        session.stderr.notice(&format!("the collection now has {} fewer keys", before - after));
+    }
     // The truncation is done, also if this call fails.
     for end in client.latest().list_offsets(&args.name, Vec::new()).await.unwrap_or_default() {
         if let Some(id) = &end.open_transaction
@@ -98,4 +108,11 @@ pub(super) async fn run(session: &mut Session, args: &Args) -> Result {
         }
     }
     Ok(())
+}
+
+/// Counts the keys of a collection with ranges. The child of a split inherits keys that have no offset in it, so the
+/// number of trimmed offsets does not show their removal. `None` for other collections, and if the scan fails.
+async fn range_keys(client: &Client, name: &str) -> Option<u64> {
+    client.partitions(name).await.ok().filter(|partitions| partitions.has_ranges())?;
+    client.scan(Scan::new(name).count_only()).await.ok()?.finish().await.ok()
 }

@@ -180,7 +180,7 @@ fn table(text: &str) -> io::Result<Table> {
     };
     let options = TableOptions { separator: separator.unwrap_or(b','), ..TableOptions::default() };
     let scanner = Scanner::new(buffered(io::Cursor::new(text)), InputPosition::default())?;
-    Table::with_dialect(scanner, options, Dialect { is_csv: true, is_separator_named: false })
+    Table::with_dialect(scanner, options, Dialect { is_csv: true, ..Dialect::default() })
 }
 
 /// Parses rows with collection, partition and offset, and an optional group before

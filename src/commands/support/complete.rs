@@ -108,7 +108,7 @@ fn options() -> Option<ClientOptions> {
     let cli = TREE.get()?;
     let matches = cli().ignore_errors(true).try_get_matches_from(line).ok();
     let global = matches.and_then(|matches| Global::from_arg_matches(&matches).ok())?;
-    let mut session = Session::new(&global, false).ok()?;
+    let mut session = Session::new(&global, |_| false).ok()?;
     // Completion must not wait for standard input.
     if global.token_file.is_none_or(|file| file.as_os_str() != "-") {
         session.read_credentials().ok()?;

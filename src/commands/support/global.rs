@@ -148,11 +148,11 @@ pub struct Global {
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub timeout: Option<Duration>,
-    /// Time limit for connecting to one address [default: 2s]
+    /// Time limit for connecting to one address; on the command line, it also retries a refused connection for this time [default: 2s]
     #[arg(long, value_name = "DUR", global = true, env = "PRKDB_CONNECT_TIMEOUT",
         value_parser = values::duration, hide_env_values = true, hide_short_help = true)]
     pub connect_timeout: Option<Duration>,
-    /// Number of retries of an operation; a retried write is applied once [default: 3]
+    /// Number of retries of an operation; a retried write is applied once. On the command line, it also applies to a refused connection [default: 3]
     #[arg(
         long,
         value_name = "N",

@@ -96,6 +96,10 @@ fn unescape_one<'a>(bytes: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
         b'r' => b'\r',
         b't' => b'\t',
         b'0' => 0,
+        b'b' => 0x08,
+        b'v' => 0x0b,
+        b'f' => 0x0c,
+        quote @ (b'\'' | b'"') => *quote,
         b'x' => {
             let mut byte = [0];
             hex::decode_to_slice(rest.get(..2)?, &mut byte).ok()?;

@@ -13,6 +13,7 @@ pub(crate) mod logging;
 pub(crate) mod moment;
 pub mod output;
 pub mod panic;
+pub(crate) mod process_group;
 pub(crate) mod repeat;
 pub mod runtime;
 pub mod session;

@@ -45,6 +45,7 @@ pub(crate) async fn repeat(
     mut show: impl AsyncFnMut(&mut Session) -> Result,
 ) -> Result {
     let Some(every) = args.watch else { return show(session).await };
+    session.output.stop_when_closed();
     let is_screen = session.output.is_terminal && session.output.options.format == Format::Table;
     if !is_screen {
         session.output.options.format = Format::Ndjson;

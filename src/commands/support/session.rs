@@ -7,7 +7,7 @@ use std::{cell::Cell, io::IsTerminal as _, rc::Rc, str::FromStr as _, time::Dura
 
 use clap::ValueEnum as _;
 use prkdb_client::{Client, ClientOptions, Endpoint};
-use prkdb_documents::failure::{Failure, Result};
+use prkdb_documents::failure::{Failure, Result, Stop};
 use prkdb_types::ErrorCode;
 use tokio::time::Instant;
 
@@ -23,6 +23,21 @@ use crate::{
     },
 };
 pub(crate) use prkdb_documents::client_error::failure;
+
+/// Default of `--reconnect-timeout`.
+pub(crate) const RECONNECT_TIMEOUT: Duration = Duration::from_mins(5);
+/// First and longest pause between two attempts to make the first connection.
+const CONNECT_PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+/// How long the first connection is attempted. Only options on the command line extend that: with settings from the
+/// environment or a profile, a command fails at once if no node accepts the connection.
+#[derive(Clone, Copy, Debug)]
+struct Patience {
+    retries: u32,
+    time: Duration,
+    /// `--timeout`, if it was given.
+    limit: Option<Duration>,
+}
 
 /// Context of a client command.
 pub struct Session {
@@ -42,16 +57,21 @@ pub struct Session {
     pub is_writing: Rc<Cell<bool>>,
     /// Whether an option names a server.
     pub is_server_named: bool,
+    /// Whether an option on the command line selects the output format.
+    pub is_format_named: bool,
     /// Collection that the configuration names.
     pub configured_collection: Option<String>,
+    patience: Patience,
 }
 
 impl Session {
-    /// Creates the context from options, environment and configuration files.
+    /// Creates the context from options, environment and configuration files. `is_option` returns whether a field of
+    /// `global` comes from the command line.
     ///
     /// # Errors
     /// Exit 2 for an invalid configuration or address.
-    pub fn new(global: &Global, is_server_named: bool) -> Result<Self> {
+    pub fn new(global: &Global, is_option: impl Fn(&str) -> bool) -> Result<Self> {
+        let is_server_named = is_option("servers");
         let config = Config::load(global.config.as_deref(), global.profile.as_deref())?;
         let output = Output::stdout(output_options(global, &config)?);
         let stderr = Stderr {
@@ -67,20 +87,34 @@ impl Session {
             protected_profile: config.profile.clone().filter(|_| config.is_protected()),
         };
         let timeout = global.timeout.or_else(|| config.get(|layer| layer.timeout));
+        let patience = Patience {
+            retries: global.retries.filter(|_| is_option("retries")).unwrap_or(0),
+            time: global
+                .connect_timeout
+                .filter(|_| is_option("connect_timeout"))
+                .unwrap_or_default(),
+            limit: timeout.filter(|timeout| !timeout.is_zero()),
+        };
         let timeout = timeout.unwrap_or(Duration::from_secs(10));
         let timeout = (!timeout.is_zero()).then_some(timeout);
         if output.options.limit == Some(u64::MAX) {
             stderr.notice("--limit is more than can be counted: all rows are printed");
         }
+        let options = client_options(global, &config, timeout)?;
+        if is_server_named && global.servers.iter().all(|address| address.trim().is_empty()) {
+            stderr.warning("--server is empty, so the default address is used");
+        }
         Ok(Self {
+            patience,
             output,
             stderr,
             confirmation,
-            options: client_options(global, &config, timeout)?,
+            options,
             credentials: Source::of(global, &config),
             timeout,
             is_writing: Rc::default(),
             is_server_named,
+            is_format_named: is_option("output"),
             configured_collection: config.get(|layer| layer.collection.clone()),
         })
     }
@@ -99,7 +133,27 @@ impl Session {
     /// # Errors
     /// Exit 4 if no server answers.
     pub async fn client(&self) -> Result<Client> {
-        self.client_until(self.deadline()).await
+        let Patience { mut retries, time, limit } = self.patience;
+        let (started, mut pause) = (Instant::now(), CONNECT_PAUSES.0);
+        loop {
+            let deadline = limit.map(|limit| started + limit).or_else(|| self.deadline());
+            let connected = self.client_until(deadline).await;
+            let is_refused = matches!(&connected, Err(Stop::Failed(failure))
+                if failure.code() == ErrorCode::Unreachable.name());
+            let next = started.elapsed() + pause;
+            let is_over = retries == 0 && next >= time;
+            if !is_refused || is_over || limit.is_some_and(|limit| next >= limit) {
+                return connected;
+            }
+            tokio::time::sleep(pause).await;
+            retries = retries.saturating_sub(1);
+            pause = (pause * 2).min(CONNECT_PAUSES.1);
+        }
+    }
+
+    /// Keeps attempting the first connection for at least this time.
+    pub fn wait_for_nodes(&mut self, time: Option<Duration>) {
+        self.patience.time = self.patience.time.max(time.unwrap_or_default());
     }
 
     /// Returns the deadline of an operation that starts now; `None` = no limit.

@@ -146,6 +146,7 @@ pub(super) fn run(session: &mut Session, args: &DumpArgs) -> Result {
     if let Some(file) = &args.raw_batches {
         return raw::run(session, args, &place, file);
     }
+    session.output.stop_when_closed();
     let mut dump =
         Dump { session, rows, names: Names::read(&place), shard: args.shard, left: None };
     dump.left = dump.session.output.options.limit;

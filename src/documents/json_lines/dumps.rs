@@ -61,6 +61,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Record, String> {
         value: dumped.value.map(value_bytes).transpose()?,
         headers: dumped.headers,
         timestamp_ms: dumped.timestamp.filter(|ms| *ms >= 0),
+        ..Record::default()
     })
 }
 

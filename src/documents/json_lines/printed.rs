@@ -3,11 +3,10 @@
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
-use super::keys::ttl_header;
+use super::keys;
 use crate::{
     envelope::{self, Record},
     json_value::{self as json, present},
-    lenient::Integer,
     timestamp::TimestampFormat,
 };
 
@@ -23,7 +22,8 @@ struct Printed<'a> {
     #[serde(default, borrow, deserialize_with = "present")]
     value: Option<&'a RawValue>,
     value_b64: Option<String>,
-    ttl_ms: Option<Integer<u64>>,
+    #[serde(default, borrow, deserialize_with = "present")]
+    ttl_ms: Option<&'a RawValue>,
     /// The size of a value that a preview has cut.
     value_bytes: Option<IgnoredAny>,
 }
@@ -53,14 +53,17 @@ impl Printed<'_> {
         if self.value_bytes.is_some() {
             return Err("the value is only a preview: read it again without 'preview'".to_owned());
         }
+        // `get --default` prints a value for a key that was not found.
+        let has_value = self.value.is_some() || self.value_b64.is_some();
         let value = match (self.event_type.as_deref(), self.found) {
-            (_, Some(false)) => return Err("the key was not found, and has no value".to_owned()),
+            (_, Some(false)) if !has_value => {
+                return Err("the key was not found, and has no value".to_owned());
+            }
             (None | Some("put"), _) => json::value(self.value, self.value_b64)?,
             (Some("delete" | "expired"), _) => None,
             (Some(other), _) => return Err(format!("an event of type '{other}' changes no key")),
         };
         let key = json::key(self.key, self.key_b64)?.ok_or("no field 'key' or 'key_b64'")?;
-        let ttl = self.ttl_ms.map(|number| ttl_header(number.0)).transpose()?;
-        Ok(Record { key: Some(key), value, headers: Vec::from_iter(ttl), ..Record::default() })
+        keys::record(key, value, self.ttl_ms, true)
     }
 }

@@ -1,7 +1,10 @@
 //! Resets the offsets of consumer groups. The server makes a plan, and carries it out with one entry, which is refused
 //! if the offsets have changed since.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use prkdb_proto::v1::{
     self,
@@ -85,7 +88,14 @@ pub async fn plan_reset(
     if let Destination::Targets(targets) = destination {
         planner.add_targets(targets.targets).await?;
     } else {
-        let scopes = planner.scopes(&request.scopes)?;
+        let mut named = request.scopes;
+        if let Destination::GroupLike(other) = &destination
+            && named.is_empty()
+            && request.allow_new
+        {
+            named = scopes_of(context, other).await?;
+        }
+        let scopes = planner.scopes(&named)?;
         if !request.allow_new {
             planner.check_known(&request.group, &scopes)?;
         }
@@ -97,6 +107,16 @@ pub async fn plan_reset(
         offsets: planner.offsets.into_values().collect(),
         timestamp_ms,
     })
+}
+
+/// Returns the collections in which a group has committed offsets, as far as the caller may see them.
+async fn scopes_of(context: &Context, group: &str) -> Result<Vec<Scope>, Failure> {
+    let offsets = offsets_of(context, group).await?;
+    let ids: BTreeSet<u32> = offsets.keys().map(|key| key.collection).collect();
+    let catalog = context.node.catalog();
+    let visible = ids.into_iter().filter(|id| is_visible(context, *id));
+    let rows = visible.filter_map(|id| catalog.collections.get(&id)).filter(|row| !row.is_dropped);
+    Ok(rows.map(|row| Scope { collection: row.name.to_string(), partitions: Vec::new() }).collect())
 }
 
 impl Planner<'_> {

@@ -19,6 +19,9 @@ const TRIES: usize = 16;
 
 /// Reads a time to live of a request.
 pub(super) fn ttl(ttl_ms: u64) -> Result<Ttl, Failure> {
+    if ttl_ms == u64::MAX {
+        return Ok(Ttl::Never);
+    }
     if ttl_ms <= MAX_TTL_MS {
         return Ok(Ttl::Ms(ttl_ms));
     }

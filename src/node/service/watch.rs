@@ -107,6 +107,7 @@ fn reply(page: Page) -> v1::WatchReply {
         prev_value: event.previous,
         initial: event.is_initial,
         token: event.token,
+        ttl_ms: (event.kind == EventKind::Put).then(|| event.ttl_ms.unwrap_or(u64::MAX)),
     };
     v1::WatchReply {
         events: page.events.into_iter().map(event).collect(),

@@ -63,6 +63,7 @@ impl Unchanged {
             version: leaf.version,
             partition: source.route.number_of(leaf.partition),
             timestamp_ms: found.timestamp_ms,
+            ttl_ms: source.remaining_ttl(source.route.number_of(leaf.partition), &leaf),
             previous: None,
             is_initial: true,
             token: String::new(),

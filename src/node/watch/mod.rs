@@ -78,6 +78,8 @@ pub struct Event {
     pub partition: u32,
     /// The writer's time, in milliseconds since 1970.
     pub timestamp_ms: i64,
+    /// The remaining time to live of the value; `None` if it does not expire.
+    pub ttl_ms: Option<u64>,
     /// The replaced value, if it was requested and the log still has it.
     pub previous: Option<Bytes>,
     /// Whether the key existed when the watch started.

@@ -12,11 +12,13 @@ use prkdb_storage::{
         compaction,
         lineage::{annex_of, is_annex},
         state::is_indexed,
-        tree::Leaf,
+        tree::{Leaf, NEVER},
     },
 };
 use prkdb_types::{
-    BatchError, DecompressLimit, ErrorCode, RecordView, batch::Batches, headers::Operation,
+    BatchError, DecompressLimit, ErrorCode, RecordView,
+    batch::Batches,
+    headers::{self, Operation, Ttl},
     limits::MAX_DECOMPRESSED_BATCH,
 };
 
@@ -148,6 +150,27 @@ impl Source {
         let shard = self.shards.get(&place.shard).map(|handle| &handle.shard);
         let shard = shard.filter(|shard| shard.hosts(place.partition));
         Ok((shard.ok_or_else(|| self.not_hosted())?, place.partition))
+    }
+
+    /// Returns the remaining time to live of a value in a partition; `None` if it does not expire.
+    pub(super) fn remaining_ttl(&self, number: u32, leaf: &Leaf) -> Option<u64> {
+        if leaf.expires_ms == NEVER {
+            return None;
+        }
+        let now_ms = self.shards.get(&self.route.place(number).ok()?.shard)?.now_ms();
+        Some(u64::try_from(leaf.expires_ms.saturating_sub(now_ms)).unwrap_or_default())
+    }
+
+    /// Replaces the time to live that the record of a put states by the time that remains. Only the index knows that
+    /// time, so a value that was replaced meanwhile keeps the stated one; its key has a later event.
+    pub(super) fn update_ttl(&self, event: &mut Event) {
+        if event.kind == EventKind::Put
+            && let Ok((shard, _)) = self.place(event.partition)
+            && let Some(leaf) = shard.leaf(self.route.collection.id, &event.key)
+            && leaf.version == event.version
+        {
+            event.ttl_ms = self.remaining_ttl(event.partition, &leaf);
+        }
     }
 
     /// The client opens the watch again after this error, and learns from the catalogue which case it is.
@@ -309,6 +332,10 @@ pub(super) fn event(partition: u32, key: &[u8], record: &RecordView<'_>) -> Even
         version: record.offset,
         partition,
         timestamp_ms: record.timestamp_ms,
+        ttl_ms: match headers::ttl(record) {
+            Ok(Some(Ttl::Ms(ttl_ms))) => Some(ttl_ms),
+            _ => None,
+        },
         previous: None,
         is_initial: false,
         token: String::new(),

@@ -201,6 +201,7 @@ impl Watcher {
             }
             event.previous = previous.replace(&self.source, event)?;
         }
+        self.source.update_ttl(event);
         self.token.advance(event.partition, event.version + 1);
         Ok(self.unsent.pop_front())
     }

@@ -93,6 +93,16 @@ impl Progress {
         }
     }
 
+    /// Records that the returned records of a partition before `offset` were processed.
+    pub(super) fn finish_before(&mut self, partition: &CollectionPartition, offset: u64) {
+        let progress = self.partitions.get_mut(partition);
+        if let Some(progress) = progress.filter(|it| it.done < offset && offset <= it.next) {
+            progress.done = offset;
+            // The clone counts a reference.
+            self.uncommitted.insert(partition.clone());
+        }
+    }
+
     /// Continues at another offset, which is committed next.
     pub(super) fn seek(&mut self, partition: &CollectionPartition, offset: u64) {
         if let Some(progress) = self.partitions.get_mut(partition) {

@@ -1,7 +1,7 @@
 //! Processes the acknowledgements of batches.
 
 use prkdb_client::{BatchAnswer, BatchFailed, ErrorCode, Outcome};
-use prkdb_documents::failure::{Failure, Result, Stop};
+use prkdb_documents::failure::{Failure, Result};
 use prkdb_types::sequence_after;
 
 use super::{
@@ -29,12 +29,8 @@ impl Pipeline<'_> {
                 let is_due = lane.unsaved >= SAVE_BATCHES;
                 self.tally.written += u64::try_from(batch.entries.len()).unwrap_or(0);
                 self.tally.bytes += batch.payload();
-                let printed = self.offsets.as_mut().map(|offsets| offsets.batch(&acked, &batch));
-                match printed.unwrap_or(Ok(())) {
-                    Ok(()) => {}
-                    // The reader of the offsets has ended: keep sending records.
-                    Err(Stop::Quiet(_)) => self.offsets = None,
-                    Err(stop) => return Err(stop),
+                if let Some(offsets) = &mut self.offsets {
+                    offsets.batch(&acked, &batch)?;
                 }
                 self.start_put(partition);
                 if is_due && self.save.is_some() { self.checkpoint() } else { Ok(()) }

@@ -40,6 +40,9 @@ pub struct InputArgs {
     /// The first row contains the names of the columns; implied by a column that is given by name
     #[arg(long)]
     pub header_row: bool,
+    /// Accept rows with any number of columns, as long as they have the selected ones; needs a column for the value
+    #[arg(long)]
+    pub ragged_rows: bool,
     /// Columns of the key, by number from 1 or by name
     #[arg(long, value_name = "C[,C...]", value_delimiter = ',')]
     pub key_column: Vec<String>,
@@ -88,7 +91,7 @@ pub struct RunArgs {
 pub enum Escape {
     /// No escapes: all bytes are taken unchanged.
     None,
-    /// C escapes; a backslash before the separator makes it part of the key.
+    /// C escapes; a backslash before the separator makes it part of the key. In TSV, \N is null.
     C,
 }
 

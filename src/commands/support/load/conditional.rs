@@ -1,10 +1,8 @@
 //! Sends conditional puts: each is a request of its own. Many run at a time, but puts with the same key stay in
 //! order.
 
-use std::time::Duration;
-
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use prkdb_client::{Acked, BatchAnswer, BatchFailed, Client, Put};
+use prkdb_client::{Acked, BatchAnswer, BatchFailed, Client, Put, Ttl};
 use prkdb_types::{headers::TTL_MS, murmur2};
 
 use super::{lane::Batch, read::Record};
@@ -22,9 +20,12 @@ pub(crate) struct Puts {
 }
 
 /// Returns the time to live, which a put has in a separate field.
-fn ttl(record: &Record) -> Option<Duration> {
+fn ttl(record: &Record) -> Option<Ttl> {
     let (_, text) = record.headers.iter().rfind(|(name, _)| name == TTL_MS)?;
-    str::from_utf8(text.as_ref()?).ok()?.parse().ok().map(Duration::from_millis)
+    match str::from_utf8(text.as_ref()?).ok()? {
+        "never" => Some(Ttl::Never),
+        digits => digits.parse().ok().map(Ttl::Ms),
+    }
 }
 
 impl Puts {
@@ -58,7 +59,7 @@ impl Puts {
             .timestamp_ms(self.timestamp_ms)
             .if_absent();
         if let Some(ttl) = ttl(&entry.record) {
-            put = put.ttl(ttl);
+            put = put.with_ttl(ttl);
         }
         let client = self.client.clone();
         self.running.push(Box::pin(async move {

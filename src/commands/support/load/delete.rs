@@ -80,6 +80,7 @@ async fn prepare(session: &Session, collection: &str, scan: Scan) -> Result<Prep
         max_key: u64::MAX,
         max_value: u64::MAX,
         names_partition: false,
+        has_default_ttl: false,
     };
     limit(&mut options, &writer.limits());
     let link = Link::Batches { writer, answers, partitions };

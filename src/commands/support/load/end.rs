@@ -120,9 +120,13 @@ pub(crate) fn conclude(
     if let End::Interrupted { failure, .. } = end {
         return Err(failure.into());
     }
-    // If nobody reads the output, the exit code still shows the result.
-    if let Err(Stop::Failed(failure)) = summarised {
-        return Err(Stop::Failed(failure));
+    summarised?;
+    if tally.misplaced > 0 {
+        session.stderr.warning(&format!(
+            "{} records were stored in the partition that the input specifies, although their keys \
+             belong to another partition; with --repartition, the key decides",
+            tally.misplaced
+        ));
     }
     let Some((_, message)) = &tally.first_error else { return Ok(()) };
     let message = if job.stops_at_error() {

@@ -108,6 +108,7 @@ impl Judge<'_> {
                 warnings.extend(self.json(begin)?);
                 if !separator.is_empty() {
                     warnings.extend(inspect_table::two_separators(name, begin, comment)?);
+                    warnings.extend(inspect_table::looks_like_csv(text));
                 }
             }
             _ => {}

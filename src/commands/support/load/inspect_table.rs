@@ -5,12 +5,12 @@
 use prkdb_documents::failure::{Failure, Result};
 
 use super::{
-    args::InputArgs,
+    args::{Escape, InputArgs},
     inspect::Warning,
     job::Job,
     read::{
-        ColumnName, FirstRow, Names, Sample, TableOptions, first_row, looks_like_names, names_of,
-        other_separator, rival_separator,
+        ColumnName, FirstRow, Names, SAMPLE_ROWS, Sample, TableOptions, first_row,
+        has_quoted_field, looks_like_names, names_of, other_separator, rival_separator,
     },
 };
 
@@ -29,6 +29,7 @@ pub(super) fn inspect(
         title(name, begin, options, job.input)?,
         names(name, begin, options, job)?,
         units(begin, options, job.input),
+        escapes(begin, job),
     ];
     Ok(warnings.into_iter().flatten().collect())
 }
@@ -112,6 +113,42 @@ fn title(
         line - 1
     );
     Err(Failure::usage(message).hint(hint).into())
+}
+
+/// Returns a warning if a TSV file has backslashes, and all of them are escapes.
+fn escapes(begin: &[u8], job: &Job<'_>) -> Option<Warning> {
+    if job.is_csv || job.input.escape != Escape::None {
+        return None;
+    }
+    let mut bytes = begin.iter();
+    let mut has_escape = false;
+    while bytes.any(|byte| *byte == b'\\') {
+        if bytes.next().is_some_and(|next| !br"\tnrN0bfvx'".contains(next)) {
+            return None;
+        }
+        has_escape = true;
+    }
+    has_escape.then(|| Warning {
+        message: r"the fields have escapes such as \\, \t or \N, which are stored unchanged".into(),
+        hint: "pass --escape c to read the exports of PostgreSQL, MySQL and ClickHouse",
+    })
+}
+
+/// Returns a warning if lines that are split at their first comma look like CSV.
+pub(super) fn looks_like_csv(begin: &[u8]) -> Option<Warning> {
+    let mut lines = begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS);
+    let what = if lines.any(|line| has_quoted_field(line.trim_ascii_end())) {
+        "quotes"
+    } else if looks_like_names(begin, b',') {
+        "a header"
+    } else {
+        return None;
+    };
+    let message = format!(
+        "the input looks like CSV with {what}, but each line is only split at its first comma; \
+         pass --format csv to read it as CSV"
+    );
+    Some(Warning { message: message.into(), hint: "--format delimited confirms this reading" })
 }
 
 /// Returns a warning if the row below the header has the units of the columns.

@@ -51,11 +51,18 @@ impl Pipeline<'_> {
             _ if start.record < self.options.skip => self.read_to = end,
             Err(reason) => self.reject(start, end, &raw, &reason)?,
             Ok(mut record) => {
-                if !self.options.names_partition && self.link.is_placed_by_range(&record) {
-                    // The record may be older than a split, or from a collection with other ranges.
+                if !self.options.names_partition && self.link.is_placed_by_key(&record) {
+                    // The record may be older than a split, or from a collection with other partitions.
                     record.partition = None;
                 }
+                if self.options.has_default_ttl {
+                    record.override_default_ttl();
+                }
                 let Some(reason) = self.refusal(&record) else {
+                    if !self.options.names_partition && self.link.other_partition(&record).is_some()
+                    {
+                        self.tally.misplaced += 1;
+                    }
                     let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
                     return Ok(self.add(Entry { record, timestamp_ms, start, raw }, end));
                 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use prkdb_types::Compression;
 
 use super::{
-    args::{InputArgs, OnError, RunArgs},
+    args::{Escape, InputArgs, OnError, RunArgs},
     parsing::Parsing,
     read::Shape,
 };
@@ -64,6 +64,8 @@ pub(crate) enum Kind {
         create: Option<u32>,
         /// Print each record with its offset.
         prints_offsets: bool,
+        /// Ignore the partitions that the input specifies.
+        repartitions: bool,
     },
 }
 
@@ -103,6 +105,20 @@ impl Job<'_> {
         {
             object.add("quotes", true);
         }
+        if matches!(self.kind, Kind::Events { repartitions: true, .. }) {
+            object.add("repartition", true);
+        }
+        if self.has_escaped_table() {
+            object.add("escapes", true);
+        }
+        if self.input.ragged_rows {
+            object.add("ragged_rows", true);
+        }
         object
+    }
+
+    /// Returns whether the input is a table whose fields have escapes.
+    pub(crate) fn has_escaped_table(&self) -> bool {
+        self.input.escape == Escape::C && matches!(self.parsing, Parsing::Table(_))
     }
 }

@@ -55,11 +55,21 @@ impl Link {
         }
     }
 
-    /// Returns whether a record names a partition though the range of its key decides.
-    pub(crate) fn is_placed_by_range(&self, record: &Record) -> bool {
+    /// Returns whether the key of a record decides its partition, although the record specifies one: in a collection
+    /// with ranges, and for a copied record in a collection with a key index.
+    pub(crate) fn is_placed_by_key(&self, record: &Record) -> bool {
+        let Self::Batches { partitions, .. } = self else { return false };
         record.partition.is_some()
             && record.key.as_ref().is_some_and(|key| !key.is_empty())
-            && matches!(self, Self::Batches { partitions, .. } if partitions.has_ranges())
+            && (partitions.has_ranges() || record.is_printed && requires_own_partition(partitions))
+    }
+
+    /// Returns the partition of a record's key, if the record specifies another one.
+    pub(crate) fn other_partition(&self, record: &Record) -> Option<u32> {
+        let Self::Batches { partitions, .. } = self else { return None };
+        let named = record.partition.filter(|_| !partitions.has_client_partitioner())?;
+        let own = partitions.of(record.key.as_ref().filter(|key| !key.is_empty())?);
+        (own != named).then_some(own)
     }
 
     /// Returns why a record cannot be stored in the partition that it names.
@@ -67,14 +77,18 @@ impl Link {
         let Self::Batches { partitions, .. } = self else { return None };
         let named = record.partition?;
         if named >= partitions.count() {
-            return Some(format!("partition {named}: there are {}", partitions.count()));
+            let remedy = if record.is_printed { "; pass --repartition" } else { "" };
+            return Some(format!("partition {named}: there are {}{remedy}", partitions.count()));
         }
-        let own = partitions.of(record.key.as_ref().filter(|key| !key.is_empty())?);
-        let settings = partitions.collection().settings.unwrap_or_default();
-        let is_keyed = settings.key_index() != wire::KeyIndex::Off;
-        (is_keyed && own != named && !partitions.has_client_partitioner())
-            .then(|| format!("partition {named}: the key belongs to partition {own}"))
+        let own = self.other_partition(record).filter(|_| requires_own_partition(partitions))?;
+        Some(format!("partition {named}: the key belongs to partition {own}"))
     }
+}
+
+/// Returns whether the node stores a key only in the partition that its partitioner selects.
+fn requires_own_partition(partitions: &Partitions) -> bool {
+    let settings = partitions.collection().settings.unwrap_or_default();
+    settings.key_index() != wire::KeyIndex::Off && !partitions.has_client_partitioner()
 }
 
 /// Waits for the next acknowledgement; forever with `--dry-run`.

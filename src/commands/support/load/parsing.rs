@@ -136,7 +136,11 @@ impl InputArgs {
         let wrong = [
             ("--separator", self.separator.is_some() && !has_separator),
             ("--null", self.null && !format.is_plain()),
-            ("--escape", self.escape != Escape::None && !format.is_plain()),
+            (
+                "--escape",
+                self.escape != Escape::None && !format.is_plain() && format != Format::Tsv,
+            ),
+            ("--ragged-rows", self.ragged_rows && !format.is_table()),
             ("--header-row, --key-column", has_columns && !format.is_table()),
             ("--skip-lines", self.skip_lines > 0 && (self.null || format == Format::Frames)),
             ("--comment", self.comment.is_some() && format == Format::Frames),

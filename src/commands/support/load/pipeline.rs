@@ -58,6 +58,8 @@ pub(crate) struct Options {
     pub max_value: u64,
     /// An option names the partition of every record.
     pub names_partition: bool,
+    /// The collection has a default time to live.
+    pub has_default_ttl: bool,
 }
 
 /// Timestamp of records that have none.

@@ -51,6 +51,8 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     let metadata = metadata(session, &client, job).await?;
     let limits = metadata.limits.unwrap_or_default();
     limit(&mut options, &limits);
+    options.has_default_ttl = (metadata.collections.iter())
+        .any(|collection| collection.settings.is_some_and(|settings| settings.ttl_ms > 0));
     if let Kind::Puts { if_absent: true } = job.kind {
         options.cut = Cut { records: 1, bytes: usize::MAX };
         let unlimited = client.with_deadline(None);
@@ -137,6 +139,7 @@ pub(crate) fn options(session: &Session, job: &Job<'_>) -> Options {
         max_key: 64 << 10,
         max_value: 16 << 20,
         names_partition: job.shape.partition.is_some(),
+        has_default_ttl: false,
     }
 }
 

@@ -17,6 +17,8 @@ pub struct Tally {
     pub rejected: u64,
     /// Number of empty lines and comments.
     pub skipped: u64,
+    /// Number of records whose input specifies another partition than that of their key.
+    pub misplaced: u64,
     /// Stored bytes of keys, values and headers.
     pub bytes: u64,
     /// Partitions with new records, and the first and last offset there.

@@ -1,7 +1,7 @@
 //! Executes a run.
 
 use prkdb_client::{Client, WriterOptions};
-use prkdb_documents::failure::{Result, Stop};
+use prkdb_documents::failure::{Failure, Result, Stop};
 use tokio::time::Instant;
 
 use super::{
@@ -12,6 +12,7 @@ use super::{
     link::Link,
     offsets::Offsets,
     open::From,
+    parsing::Parsing,
     pipeline::Pipeline,
     prepare::{Prepared, limit, open_writer, options, prepare, purpose},
     progress::Progress,
@@ -31,6 +32,16 @@ use crate::support::{
 /// # Errors
 /// 8 if some records were stored and some rejected, 1 if none was stored, 7 if a checkpoint does not match.
 pub(crate) fn run(session: &mut Session, job: &Job<'_>) -> Result {
+    if session.output.options.limit.is_some() {
+        let message = format!("{} --limit: it does not limit the input", job.kind.command());
+        let hint = "to load only the first records, pass them through head";
+        return Err(Failure::usage(message).hint(hint).into());
+    }
+    if job.input.ragged_rows
+        && matches!(&job.parsing, Parsing::Table(table) if table.value_column.is_none())
+    {
+        return Err(Failure::usage("--ragged-rows: needs --value-column").into());
+    }
     runtime()?.block_on(async {
         let signals = Signals::new()?;
         Box::pin(start(session, job, signals)).await

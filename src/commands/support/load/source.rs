@@ -17,7 +17,8 @@ use super::{
     open::{From, Opened},
     parsing::Parsing,
     read::{
-        Dialect, Input, InputPosition, Item, Reader, Scanner, Shape, Table, skip_lines, spaced_name,
+        Dialect, Input, InputPosition, Item, Reader, Record, Scanner, Shape, Table, skip_lines,
+        spaced_name,
     },
 };
 
@@ -129,7 +130,7 @@ impl Source {
             reader,
             // The thread can outlive `job`.
             shape: job.shape.clone(),
-            needs_key: matches!(job.kind, Kind::Puts { .. }),
+            kind: job.kind,
             sender,
             skipped: Arc::clone(&skipped),
             doubts: Arc::clone(&doubts),
@@ -163,7 +164,12 @@ fn reader(
     let Parsing::Table(options) = parsing else {
         return Ok((parsing.reader(scan(later.unwrap_or(first))?, *is_indented)?, None));
     };
-    let dialect = Dialect { is_csv: job.is_csv, is_separator_named: job.input.separator.is_some() };
+    let dialect = Dialect {
+        is_csv: job.is_csv,
+        is_separator_named: job.input.separator.is_some(),
+        has_escapes: job.has_escaped_table(),
+        has_ragged_rows: job.input.ragged_rows,
+    };
     let table = Table::with_dialect(scan(first)?, options.clone(), dialect)?
         .with_further_columns(job.picks_columns);
     let header_row = table.header_row().map(<[u8]>::to_vec);
@@ -178,11 +184,28 @@ fn reader(
 struct Ahead {
     reader: Box<dyn Reader>,
     shape: Shape,
-    needs_key: bool,
+    kind: Kind,
     sender: mpsc::Sender<Chunk>,
     skipped: Arc<AtomicU64>,
     doubts: Arc<OnceLock<Vec<String>>>,
     is_live: bool,
+}
+
+/// Applies the options to a record, or returns why the command cannot store it.
+fn complete(
+    record: &mut Record,
+    kind: Kind,
+    shape: &Shape,
+) -> std::result::Result<(), &'static str> {
+    match kind {
+        Kind::Puts { .. } if record.key.is_none() => return Err("the record has no key"),
+        Kind::Puts { if_absent: true } if record.value.is_none() => {
+            return Err("the record deletes its key, which --if-absent does not allow");
+        }
+        Kind::Events { repartitions: true, .. } => record.partition = None,
+        _ => {}
+    }
+    shape.apply(record)
 }
 
 /// Why a chunk is complete.
@@ -222,9 +245,7 @@ impl Ahead {
                 Ok(Some(mut item)) => {
                     if let Ok(record) = &mut item.content {
                         bytes += record.payload();
-                        if self.needs_key && record.key.is_none() {
-                            item.content = Err("the record has no key".to_owned());
-                        } else if let Err(why) = self.shape.apply(record) {
+                        if let Err(why) = complete(record, self.kind, &self.shape) {
                             item.content = Err(why.to_owned());
                         }
                     }

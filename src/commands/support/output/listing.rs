@@ -8,8 +8,9 @@ use serde::Serialize;
 
 use super::{
     cell::{Cell, Column, Kind},
-    formula, json,
+    escape_bytes, formula, json,
     object::Object,
+    one_line,
     table::{self, TableStyle},
     writer::{Format, Output},
 };
@@ -61,9 +62,7 @@ impl Output {
                 if is_downwards { order.reverse() } else { order }
             });
         }
-        if let Some(limit) = self.options.limit {
-            rows.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-        }
+        self.applied.sort = true;
         for row in rows {
             stream.row(self, &row)?;
         }
@@ -84,6 +83,7 @@ impl Output {
     /// As [`Output::begin`].
     pub fn begin_first(&mut self, listing: Listing, count: usize) -> Result<Rows> {
         self.refuse_special_formats()?;
+        (self.applied.columns, self.applied.limit) = (true, true);
         let shown = if self.options.columns.is_empty() {
             (0..count.min(listing.columns.len())).collect()
         } else {
@@ -111,11 +111,14 @@ impl Output {
 }
 
 impl Rows {
-    /// Prints a row.
+    /// Prints a row, unless `--limit` rows have been printed.
     ///
     /// # Errors
     /// As [`Output::bytes`].
     pub fn row(&mut self, output: &mut Output, row: &[Cell]) -> Result {
+        if output.options.limit.is_some_and(|limit| self.count >= limit) {
+            return Ok(());
+        }
         self.count += 1;
         if output.takes_json_lines() {
             let (time, columns) = (output.options.time, self.listing.columns);
@@ -299,6 +302,13 @@ impl Rows {
 }
 
 fn csv_line(output: &mut Output, fields: &[Vec<u8>]) -> Result {
+    let for_terminal = |field: &Vec<u8>| match str::from_utf8(field) {
+        Ok(text) => one_line(text).into_bytes(),
+        Err(_) => escape_bytes(field).into_bytes(),
+    };
+    let escaped: Option<Vec<_>> =
+        output.is_terminal.then(|| fields.iter().map(for_terminal).collect());
+    let fields = escaped.as_deref().unwrap_or(fields);
     let mut writer = csv::WriterBuilder::new().from_writer(Vec::new());
     // Writing to a Vec cannot fail.
     let is_written = writer.write_byte_record(&fields.iter().collect()).is_ok();

@@ -3,6 +3,7 @@
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use prkdb_documents::{
+    escape::escape_json,
     exit,
     failure::{Failure, Result, Stop},
     json_text::JsonLine,
@@ -97,6 +98,21 @@ pub struct Output {
     writer: Box<dyn Write>,
     /// Buffer for a document, which is written as a whole.
     scratch: Vec<u8>,
+    /// Number of bytes that were printed, including those that are still buffered.
+    position: u64,
+    /// The reader has closed the output, so further output is discarded.
+    is_closed: bool,
+    /// A closed output ends the command.
+    stops_when_closed: bool,
+    pub(super) applied: Applied,
+}
+
+/// The options of lists that the command has applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Applied {
+    pub(super) columns: bool,
+    pub(super) sort: bool,
+    pub(super) limit: bool,
 }
 
 impl Output {
@@ -106,20 +122,79 @@ impl Output {
         let is_terminal = stdout.is_terminal();
         // The lock is held until the program ends: nothing else writes to stdout.
         let writer = Box::new(BufWriter::with_capacity(64 << 10, stdout.lock()));
-        Self { options, is_terminal, writer, scratch: Vec::new() }
+        Self { is_terminal, ..Self::to(writer, options) }
     }
 
     /// Writes elsewhere; stdout counts as no terminal.
     pub fn to(writer: Box<dyn Write>, options: OutputOptions) -> Self {
-        Self { options, is_terminal: false, writer, scratch: Vec::new() }
+        Self {
+            options,
+            is_terminal: false,
+            writer,
+            scratch: Vec::new(),
+            position: 0,
+            is_closed: false,
+            stops_when_closed: false,
+            applied: Applied::default(),
+        }
+    }
+
+    /// Ends the command with exit code 0 when the reader closes the output. This is for commands whose only effect is
+    /// a long or endless output. All other commands continue, and keep their exit code.
+    pub fn stop_when_closed(&mut self) {
+        self.stops_when_closed = true;
+    }
+
+    /// Returns the number of bytes that were printed, including those that are still buffered.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns `--limit`, which the caller must then apply.
+    pub fn take_limit(&mut self) -> Option<u64> {
+        self.applied.limit = true;
+        self.options.limit
+    }
+
+    /// Returns the options of lists that were given, but that the command has not applied.
+    pub fn ignored_options(&self) -> Vec<&'static str> {
+        let options = [
+            ("--columns", !self.options.columns.is_empty() && !self.applied.columns),
+            ("--sort", self.options.sort.is_some() && !self.applied.sort),
+            ("--limit", self.options.limit.is_some() && !self.applied.limit),
+        ];
+        options.into_iter().filter_map(|(name, is_ignored)| is_ignored.then_some(name)).collect()
     }
 
     /// Writes bytes as they are.
     ///
     /// # Errors
-    /// Stops quietly if the reader has closed the pipe; else exit 13.
+    /// Exit 13. A closed output is not an error, but see [`Output::stop_when_closed`].
     pub fn bytes(&mut self, bytes: &[u8]) -> Result {
-        self.writer.write_all(bytes).map_err(|error| stopped(&error))
+        self.position += bytes.len() as u64;
+        if self.is_terminal && self.options.format.is_json() {
+            let escaped = escape_json(bytes);
+            return self.write(|writer| writer.write_all(&escaped));
+        }
+        self.write(|writer| writer.write_all(bytes))
+    }
+
+    fn write(&mut self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result {
+        if !self.is_closed {
+            match write(&mut self.writer) {
+                Ok(()) => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => self.is_closed = true,
+                Err(error) => return Err(failed(&error)),
+            }
+        }
+        if self.stops_when_closed { Err(Stop::Quiet(exit::OK)) } else { Ok(()) }
+    }
+
+    fn write_scratch(&mut self) -> Result {
+        let scratch = std::mem::take(&mut self.scratch);
+        let written = self.bytes(&scratch);
+        self.scratch = scratch;
+        written
     }
 
     /// Writes one line of text for people, such as `OK`; nothing with `--quiet`.
@@ -160,9 +235,9 @@ impl Output {
         let has_int_strings = self.options.has_int_strings;
         self.scratch.clear();
         let written = json::write(&mut self.scratch, document, is_pretty, has_int_strings);
-        written.map_err(|error| stopped(&error.into()))?;
+        written.map_err(|error| failed(&error.into()))?;
         self.scratch.push(b'\n');
-        self.writer.write_all(&self.scratch).map_err(|error| stopped(&error))
+        self.write_scratch()
     }
 
     /// Returns whether rows can be printed with [`Output::json_line`], which is faster than a document.
@@ -183,7 +258,7 @@ impl Output {
         let mut line = JsonLine::begin(&mut self.scratch, schema);
         add_members(&mut line);
         line.end();
-        self.writer.write_all(&self.scratch).map_err(|error| stopped(&error))
+        self.write_scratch()
     }
 
     /// Flushes all output so far.
@@ -191,17 +266,12 @@ impl Output {
     /// # Errors
     /// As [`Output::bytes`].
     pub fn flush(&mut self) -> Result {
-        self.writer.flush().map_err(|error| stopped(&error))
+        self.write(|writer| writer.flush())
     }
 }
 
-/// If the reader of stdout has ended, that is no error.
-fn stopped(error: &io::Error) -> Stop {
-    if error.kind() == io::ErrorKind::BrokenPipe {
-        Stop::Quiet(exit::OK)
-    } else {
-        Failure::io("write to standard output", error).into()
-    }
+fn failed(error: &io::Error) -> Stop {
+    Failure::io("write to standard output", error).into()
 }
 
 #[cfg(test)]
@@ -222,6 +292,7 @@ mod tests {
 
     fn end(kind: io::ErrorKind) -> Stop {
         let mut output = Output::to(Box::new(Broken(kind)), OutputOptions::plain());
+        output.stop_when_closed();
         output.line("x").unwrap_err()
     }
 

@@ -112,6 +112,9 @@ fn unknown(invalid: &str, args: &[OsString]) -> Option<String> {
         let name = command.get_bin_name().unwrap_or("prkdb");
         return Some(format!("{name} --help lists its options"));
     }
+    if !invalid.starts_with('-') {
+        return surplus(&command, invalid);
+    }
     // The parser only reports the first letter of the word.
     let at = args.iter().position(|arg| arg.as_bytes().starts_with(invalid.as_bytes()))?;
     let word = quoted(args.get(at)?);
@@ -129,4 +132,17 @@ fn unknown(invalid: &str, args: &[OsString]) -> Option<String> {
         return Some(format!("to pass '{word}' as its value, write {before}{equals}{word}"));
     }
     Some(format!("to pass '{word}' as a value, use '-- {word}'"))
+}
+
+/// Returns a hint for an argument that is one too many; `None` selects the usage line.
+fn surplus(command: &Command, word: &str) -> Option<String> {
+    match command.get_name() {
+        "expire" => {
+            let unit = if word.bytes().all(|byte| byte.is_ascii_digit()) { "s" } else { "" };
+            Some(format!("to set a time to live, write --in {}{unit}", quoted(word.as_ref())))
+        }
+        "batch-put" | "produce" => Some("it reads one FILE; run it once for each file".to_owned()),
+        "put" => Some("put a VALUE that contains spaces in quotes".to_owned()),
+        _ => None,
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use prkdb_documents::json_text;
+use prkdb_documents::{json_text, object::Object};
 
 use super::{json::FROM_WINDOWS, row::Fields};
 
@@ -18,13 +18,27 @@ pub(super) struct Header {
     /// Where that ends, for each column.
     ends: Vec<usize>,
     row: Vec<u8>,
+    /// Length of [`Fields::joined`] of the header row.
+    length: usize,
+}
+
+/// How the header of a joined file compares with the first header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    Same,
+    Other,
 }
 
 impl Header {
     /// Parses the fields of the header row.
     pub(super) fn new(fields: &Fields, row: &[u8]) -> Result<Self, String> {
-        let mut header =
-            Self { names: Vec::new(), members: Vec::new(), ends: Vec::new(), row: row.to_vec() };
+        let mut header = Self {
+            names: Vec::new(),
+            members: Vec::new(),
+            ends: Vec::new(),
+            row: row.to_vec(),
+            length: fields.joined().len(),
+        };
         for name in fields.iter().map(str::from_utf8) {
             let name = name.map_err(|_| format!("a column's name is not UTF-8{FROM_WINDOWS}"))?;
             let members = &mut header.members;
@@ -44,8 +58,43 @@ impl Header {
         self.names.len() > 1 && self.row == row
     }
 
+    /// Returns the order of the fields of a row if they are the names of the columns, in any case and quoting.
+    pub(super) fn order_of(&self, fields: &Fields) -> Option<Order> {
+        let count = self.names.len();
+        if count < 2 || fields.joined().len() != self.length || fields.count() != count {
+            return None;
+        }
+        let mut found: Vec<_> = fields.iter().map(<[u8]>::to_ascii_lowercase).collect();
+        let mut names: Vec<_> =
+            self.names.iter().map(|name| name.as_bytes().to_ascii_lowercase()).collect();
+        if found == names {
+            return Some(Order::Same);
+        }
+        found.sort_unstable();
+        names.sort_unstable();
+        (found == names).then_some(Order::Other)
+    }
+
+    /// As [`Self::object`], for a row with null fields.
+    fn object_with_nulls(&self, fields: &Fields) -> Result<Vec<u8>, String> {
+        let mut object = Object::default();
+        for (index, name) in self.names.iter().enumerate() {
+            let field = fields.non_null(index).map(str::from_utf8).transpose();
+            let field = field.map_err(|_| not_utf_8(name))?;
+            if !name.is_empty() {
+                object.add(name.as_str(), field);
+            } else if field.is_some_and(|text| !text.is_empty()) {
+                return Err(unnamed(index));
+            }
+        }
+        serde_json::to_vec(&object).map_err(|error| error.to_string())
+    }
+
     /// Returns the row as a JSON object of strings, in the order of the header row.
     pub(super) fn object(&self, fields: &Fields) -> Result<Vec<u8>, String> {
+        if fields.has_nulls() {
+            return self.object_with_nulls(fields);
+        }
         let row = fields.joined();
         let mut object = Vec::with_capacity(self.members.len() + row.len() + BLOCK_BYTES);
         let is_plain = json_text::is_plain(row);
@@ -54,22 +103,28 @@ impl Header {
             let (member, field) = (starts.0..*ends.0, starts.1..*ends.1);
             starts = (member.end, field.end + 1);
             if member.is_empty() && !field.is_empty() {
-                return Err(format!("column {} has a value and no name", index + 1));
+                return Err(unnamed(index));
             }
             append(&mut object, &self.members, member);
             if is_plain {
                 append(&mut object, row, field);
                 continue;
             }
-            let text = str::from_utf8(fields.get(index)).map_err(|_| {
-                let name = self.names.get(index).map_or("", String::as_str);
-                format!("column '{name}' is not UTF-8, which JSON needs{FROM_WINDOWS}")
-            })?;
+            let text = str::from_utf8(fields.get(index))
+                .map_err(|_| not_utf_8(self.names.get(index).map_or("", String::as_str)))?;
             json_text::escape(&mut object, text);
         }
         object.extend_from_slice(if self.members.is_empty() { b"{}" } else { b"\"}" });
         Ok(object)
     }
+}
+
+fn unnamed(index: usize) -> String {
+    format!("column {} has a value and no name", index + 1)
+}
+
+fn not_utf_8(name: &str) -> String {
+    format!("column '{name}' is not UTF-8, which JSON needs{FROM_WINDOWS}")
 }
 
 /// Appends a part of `from`. Copying a block of fixed size and cutting it takes less time than a call of `memcpy`.

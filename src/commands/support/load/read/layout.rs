@@ -112,6 +112,13 @@ impl Sample {
 /// Returns the one separator that fits the first rows, if the comma does not.
 pub(crate) fn other_separator(begin: &[u8], comment: &[u8], has_header: bool) -> Option<u8> {
     let with_commas = Sample::of(begin, b',', comment);
+    if has_only_quoted_commas(begin) {
+        let fits = |it: &u8| Sample::of(begin, *it, comment).is_table(false);
+        let mut fitting = OTHER_SEPARATORS.into_iter().filter(fits);
+        if let (Some(separator), None) = (fitting.next(), fitting.next()) {
+            return Some(separator);
+        }
+    }
     // Without names, a comma in the first row is more likely the separator than a part of a field.
     let has_comma = with_commas.0.first().is_some_and(|row| row.fields > 1);
     if has_comma && !has_header {
@@ -129,6 +136,22 @@ pub(crate) fn other_separator(begin: &[u8], comment: &[u8], has_header: bool) ->
         }
     }
     None
+}
+
+/// Returns whether the first lines have commas, but only between pairs of quotes.
+fn has_only_quoted_commas(begin: &[u8]) -> bool {
+    let mut has_comma = false;
+    for line in begin.split(|byte| *byte == b'\n').take(SAMPLE_ROWS) {
+        let parts: Vec<&[u8]> = line.split(|byte| *byte == b'"').collect();
+        let is_quoted = |index: usize| index % 2 == 1 && index + 1 < parts.len();
+        for (index, _) in parts.iter().enumerate().filter(|(_, part)| part.contains(&b',')) {
+            if !is_quoted(index) {
+                return false;
+            }
+            has_comma = true;
+        }
+    }
+    has_comma
 }
 
 /// Returns a separator that fits all rows, and comes before the first comma of each. `|` is none: it joins

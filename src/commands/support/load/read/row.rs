@@ -1,6 +1,7 @@
 //! Finds the end of a table's row, and splits the row into fields.
 
 use super::scanner::Ends;
+use crate::support::input::unescape;
 
 /// Largest number of columns: each one takes memory, even if it is empty.
 const COLUMNS_MAX: usize = 16_384;
@@ -23,24 +24,37 @@ enum State {
 }
 
 /// Finds the end of a row: a line break outside of quotes.
-pub(super) struct RowEnds {
+pub(super) struct RowEnds<'a> {
     syntax: Syntax,
+    /// The part of the prefix of comments that is still to be compared; empty if that is decided.
+    comment: &'a [u8],
     state: State,
     is_one_line: bool,
 }
 
-impl RowEnds {
-    pub(super) fn new(syntax: Syntax) -> Self {
-        Self { syntax, state: State::FieldStart, is_one_line: false }
+impl<'a> RowEnds<'a> {
+    pub(super) fn new(syntax: Syntax, comment: &'a [u8]) -> Self {
+        Self { syntax, comment, state: State::FieldStart, is_one_line: false }
+    }
+
+    /// Compares the next bytes of the row with the prefix of comments. A comment has no quotes: it ends with its line.
+    fn detect_comment(&mut self, bytes: &[u8]) {
+        if bytes.starts_with(self.comment) {
+            (self.syntax.has_quotes, self.state) = (false, State::Plain);
+        }
+        self.comment = self.comment.strip_prefix(bytes).unwrap_or_default();
     }
 }
 
-impl Ends for RowEnds {
+impl Ends for RowEnds<'_> {
     fn is_one_line(&self) -> bool {
         self.is_one_line
     }
 
     fn scan(&mut self, bytes: &[u8]) -> (usize, bool) {
+        if !self.comment.is_empty() {
+            self.detect_comment(bytes);
+        }
         let Syntax { separator, has_quotes } = self.syntax;
         // Most rows have no quotes.
         if self.state != State::Quoted
@@ -70,6 +84,14 @@ pub(super) struct Fields {
     /// A comma follows each field, so a row without quotes is copied as a whole.
     bytes: Vec<u8>,
     ends: Vec<usize>,
+    /// Indexes of the fields that are null. Their text is empty.
+    nulls: Vec<usize>,
+}
+
+/// Returns whether a line is a row of CSV with a field in quotes.
+pub(crate) fn has_quoted_field(line: &[u8]) -> bool {
+    let has_quote = line.starts_with(b"\"") || memchr::memmem::find(line, b",\"").is_some();
+    has_quote && Fields::default().split(line, Syntax { separator: b',', has_quotes: true }).is_ok()
 }
 
 impl Fields {
@@ -93,6 +115,34 @@ impl Fields {
             return Err(format!("more than {COLUMNS_MAX} columns"));
         }
         Ok(())
+    }
+
+    /// Replaces the escapes in all fields. A field `\N` is null, as in the exports of SQL databases.
+    pub(super) fn unescape(&mut self) -> Result<(), String> {
+        self.nulls.clear();
+        if memchr::memchr(b'\\', &self.bytes).is_none() {
+            return Ok(());
+        }
+        let escaped = std::mem::take(self);
+        for (index, field) in escaped.iter().enumerate() {
+            if field == b"\\N" {
+                self.nulls.push(index);
+            } else {
+                let text = unescape(field).map_err(|why| format!("column {}: {why}", index + 1))?;
+                self.bytes.extend(text);
+            }
+            self.end();
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_nulls(&self) -> bool {
+        !self.nulls.is_empty()
+    }
+
+    /// Returns a field; `None` if it is null.
+    pub(super) fn non_null(&self, index: usize) -> Option<&[u8]> {
+        self.nulls.binary_search(&index).is_err().then(|| self.get(index))
     }
 
     fn unquote(&mut self, row: &[u8], separator: u8) -> Result<(), &'static str> {

@@ -16,6 +16,8 @@ pub struct Scanner {
     limit: usize,
     stops_at_limit: bool,
     keeps_raw: bool,
+    /// The last complete line ended with CR LF.
+    had_return: bool,
 }
 
 /// Finds the end of a piece.
@@ -78,7 +80,16 @@ impl Scanner {
         }
         let limit = RECORD_BYTES_MAX;
         let (raw, is_too_long, stops_at_limit) = (Vec::new(), false, false);
-        Ok(Self { input, place, raw, is_too_long, limit, stops_at_limit, keeps_raw: true })
+        Ok(Self {
+            input,
+            place,
+            raw,
+            is_too_long,
+            limit,
+            stops_at_limit,
+            keeps_raw: true,
+            had_return: false,
+        })
     }
 
     /// Ends the input at a piece that exceeds the limit. Searching for the end of the piece would
@@ -133,6 +144,9 @@ impl Scanner {
                 }
             }
             self.input.consume(taken);
+            if is_end {
+                self.had_return = self.raw.ends_with(b"\r\n");
+            }
             if is_end || (self.is_too_long && self.stops_at_limit) {
                 return Ok(true);
             }
@@ -186,8 +200,12 @@ impl Scanner {
             return self.raw.strip_suffix(&[terminator]).unwrap_or(&self.raw);
         }
         let ([0xef, 0xbb, 0xbf, line @ ..] | line) = self.raw.as_slice();
-        let ([content @ .., b'\r', b'\n'] | [content @ .., b'\n'] | content) = line;
-        content
+        match line {
+            [content @ .., b'\r', b'\n'] | [content @ .., b'\n'] => content,
+            // A shell's `$(cat FILE)` removes the last LF, and leaves its CR.
+            [content @ .., b'\r'] if self.had_return => content,
+            content => content,
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Applies the options that concern every record.
 
-use prkdb_types::headers::{TTL_MS, Ttl, TtlText};
+use prkdb_documents::envelope::ttl_header;
+use prkdb_types::headers::Ttl;
 
 use super::{Header, Record};
 
@@ -45,8 +46,8 @@ impl Shape {
         }
         if let Some(ttl) = self.ttl.filter(|_| record.value.is_some()) {
             // Added at the front: if the record has its own, the last one counts.
-            let text = TtlText::new(ttl).as_bytes().to_vec();
-            record.headers.insert(0, (TTL_MS.to_owned(), Some(text)));
+            record.headers.insert(0, ttl_header(ttl));
+            record.is_lasting = false;
         }
         record.partition = self.partition.or(record.partition);
         record.timestamp_ms = self.timestamp_ms.or(record.timestamp_ms);

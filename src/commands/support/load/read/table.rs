@@ -5,7 +5,7 @@ use std::io;
 use super::{
     InputPosition, Item, Reader, Record, Scanner, TimestampFormat,
     delimited::too_long,
-    header::Header,
+    header::{Header, Order},
     names::{alike, check_once, check_single, is_total},
     row::{Fields, RowEnds, Syntax},
 };
@@ -60,6 +60,10 @@ pub struct Dialect {
     pub is_csv: bool,
     /// An option names the separator, so a line `sep=` does not change it.
     pub is_separator_named: bool,
+    /// Fields have C escapes.
+    pub has_escapes: bool,
+    /// A row needs only the selected columns, and may have any number of others.
+    pub has_ragged_rows: bool,
 }
 
 /// Reader of a table.
@@ -73,6 +77,8 @@ pub struct Table {
     row_start: InputPosition,
     /// The first line that repeats the header row.
     repeated_line: Option<u64>,
+    /// The line of a header that has the columns in another order. The rows below it are rejected.
+    reordered_line: Option<u64>,
     header: Option<Header>,
     keys: Vec<usize>,
     value: Option<usize>,
@@ -109,6 +115,7 @@ impl Table {
             is_at_start: true,
             row_start: InputPosition::default(),
             repeated_line: None,
+            reordered_line: None,
             scanner,
             header: None,
             keys: Vec::new(),
@@ -136,7 +143,10 @@ impl Table {
     /// Lets the first row of a table without a header set the number of columns.
     #[must_use]
     pub fn with_further_columns(self, is_allowed: bool) -> Self {
-        Self { is_open: is_allowed && self.header.is_none(), ..self }
+        Self {
+            is_open: is_allowed && self.header.is_none() && !self.dialect.has_ragged_rows,
+            ..self
+        }
     }
 
     /// Continues at a later position of the same input.
@@ -188,6 +198,9 @@ impl Table {
                 self.columns
             ));
         }
+        if self.dialect.has_ragged_rows {
+            self.columns = needed;
+        }
         Ok(())
     }
 
@@ -196,7 +209,7 @@ impl Table {
         loop {
             self.row_start = self.scanner.place;
             let separator = self.options.separator;
-            let mut ends = RowEnds::new(self.syntax());
+            let mut ends = RowEnds::new(self.syntax(), &self.options.comment);
             if !self.scanner.next(&mut ends)? {
                 return Ok(false);
             }
@@ -215,8 +228,7 @@ impl Table {
                     }
                 }
                 _ if self.header.as_ref().is_some_and(|header| header.is_repeated_by(content)) => {
-                    self.repeated_line.get_or_insert(self.row_start.line + 1);
-                    self.skipped += 1;
+                    self.skip_header();
                 }
                 _ => {
                     self.is_at_start = false;
@@ -226,13 +238,20 @@ impl Table {
         }
     }
 
+    fn skip_header(&mut self) {
+        self.repeated_line.get_or_insert(self.row_start.line + 1);
+        self.reordered_line = None;
+        self.skipped += 1;
+    }
+
     fn syntax(&self) -> Syntax {
         let separator = self.options.separator;
         Syntax { separator, has_quotes: self.dialect.is_csv || separator != b'\t' }
     }
 
     fn read_fields(&mut self) -> Result<(), String> {
-        self.fields.split(self.scanner.content(b'\n'), self.syntax())
+        self.fields.split(self.scanner.content(b'\n'), self.syntax())?;
+        if self.dialect.has_escapes { self.fields.unescape() } else { Ok(()) }
     }
 
     /// Returns the line and the fields of the next row, for a caller that picks the columns itself.
@@ -245,47 +264,64 @@ impl Table {
         Ok(Some((line, self.fields.iter().collect())))
     }
 
-    fn parse(&mut self) -> Result<Record, String> {
+    /// Returns the record of the current row; `None` for the header of a joined file.
+    fn parse(&mut self) -> Result<Option<Record>, String> {
         if self.scanner.is_too_long {
             return Err(too_long());
         }
         self.read_fields()?;
+        match self.header.as_ref().and_then(|header| header.order_of(&self.fields)) {
+            Some(Order::Same) => return Ok(None),
+            Some(Order::Other) => self.reordered_line = Some(self.row_start.line + 1),
+            None => {}
+        }
+        if let Some(line) = self.reordered_line {
+            return Err(format!(
+                "the header in line {line} has the columns in another order; load each file separately"
+            ));
+        }
         let fields = &self.fields;
         if self.is_open && fields.count() >= self.columns {
             (self.columns, self.is_open) = (fields.count(), false);
         }
-        if fields.count() != self.columns {
+        let is_tolerated = self.dialect.has_ragged_rows && fields.count() > self.columns;
+        if fields.count() != self.columns && !is_tolerated {
             return Err(format!("{} columns, expected {}", fields.count(), self.columns));
         }
         let key = match self.keys.as_slice() {
             [] => None,
-            [only] => Some(fields.get(*only).to_vec()),
+            [only] => fields.non_null(*only).map(<[u8]>::to_vec),
             several => {
                 let parts: Vec<&[u8]> = several.iter().map(|index| fields.get(*index)).collect();
                 Some(parts.join(&*self.options.key_separator))
             }
         };
         let value = match (&self.value, &self.header) {
-            (Some(index), _) => fields.get(*index).to_vec(),
-            (None, Some(header)) => header.object(fields)?,
+            (Some(index), _) => fields.non_null(*index).map(<[u8]>::to_vec),
+            (None, Some(header)) => Some(header.object(fields)?),
             (None, None) => return Err("no column for the value".to_owned()),
         };
         let timestamp_ms = match (&self.timestamp, &self.options.timestamp_column) {
             (Some(index), Some((_, format))) => Some(format.read(fields.get(*index))?),
             _ => None,
         };
-        Ok(Record { key, value: Some(value), timestamp_ms, ..Record::default() })
+        Ok(Some(Record { key, value, timestamp_ms, ..Record::default() }))
     }
 }
 
 impl Reader for Table {
     fn next(&mut self) -> io::Result<Option<Item>> {
-        if !self.next_row()? {
-            return Ok(None);
-        }
+        let content = loop {
+            if !self.next_row()? {
+                return Ok(None);
+            }
+            match self.parse().transpose() {
+                Some(content) => break content,
+                None => self.skip_header(),
+            }
+        };
         let start = self.row_start;
         self.scanner.place.record += 1;
-        let content = self.parse();
         self.total_line =
             (content.is_ok() && is_total(self.fields.get(0))).then_some(start.line + 1);
         let raw = self.scanner.original();

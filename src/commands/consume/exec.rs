@@ -1,0 +1,261 @@
+//! `consume --exec`: runs a shell command for each record, and commits the record after the command has succeeded.
+
+use std::{
+    cell::RefCell,
+    ffi::OsStr,
+    io::{self, Write},
+    os::unix::ffi::OsStrExt as _,
+    pin::pin,
+    process::{Command, Stdio},
+    rc::Rc,
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use prkdb_client::{ConsumedRecord, ErrorCode};
+use prkdb_documents::failure::{Failure, Result, Stop};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    args::Args,
+    group,
+    print::Printer,
+    source::{Outages, PAUSE, Source, open},
+};
+use crate::support::{
+    output::{Format, Output, OutputOptions},
+    process_group::{self, ProcessGroup},
+    runtime::{Signals, runtime},
+    session::{self, Session},
+    stderr::Stderr,
+};
+
+/// Longest key that is passed in a variable.
+const KEY_BYTES_MAX: usize = 64 << 10;
+/// The exit codes with which a shell reports that it could not run a program.
+const NOT_RUN: [u8; 2] = [126, 127];
+
+/// Runs `consume --exec`.
+///
+/// # Errors
+/// 1 if a command fails, 2 if it cannot be run, 130 or 143 after a signal; otherwise as `consume`.
+pub(super) fn run(session: &mut Session, args: &Args, command: &OsStr) -> Result {
+    let input = Input::of(session, args)?;
+    let limit = args.count.into_iter().chain(session.output.take_limit()).min();
+    let runtime = runtime()?;
+    let ended = runtime.block_on(async {
+        let mut signals = Signals::new()?;
+        let (source, client, until) = tokio::select! {
+            opened = open(session, args) => opened?,
+            code = signals.next() => return Err(Stop::Quiet(code)),
+        };
+        let (outages, stderr) = (Outages::new(args, session.stderr), session.stderr);
+        let processes = ProcessGroup::start()?;
+        let mut handler =
+            Handler { args, command, input, source, processes, signals, outages, stderr };
+        let ended = Box::pin(handler.handle_all(limit.unwrap_or(u64::MAX))).await;
+        let Handler { source, processes, .. } = handler;
+        // Kill what is left of a failed command before another member can get its record.
+        if ended.is_ok() {
+            processes.release();
+        } else {
+            drop(processes);
+        }
+        let is_member = matches!(source, Source::Group(_));
+        let left = source.leave().await;
+        let is_at_end = ended?;
+        left?;
+        if is_at_end && is_member {
+            group::warn_of_unread(session, &client, args, &until).await;
+        }
+        Ok(())
+    });
+    runtime.shutdown_background();
+    ended
+}
+
+struct Handler<'a> {
+    args: &'a Args,
+    command: &'a OsStr,
+    input: Input,
+    source: Source,
+    processes: ProcessGroup,
+    signals: Signals,
+    outages: Outages,
+    stderr: Stderr,
+}
+
+impl Handler<'_> {
+    /// Handles at most `limit` records. Returns whether it has reached the end of the partitions.
+    async fn handle_all(&mut self, limit: u64) -> Result<bool> {
+        for _ in 0..limit {
+            let Some(record) = self.next_record().await? else {
+                // The offsets after the last record may have been removed, or belong to an aborted transaction.
+                self.commit().await?;
+                return Ok(true);
+            };
+            let signal = self.handle(&record).await?;
+            self.commit().await?;
+            if let Some(code) = signal.or_else(|| self.signals.next().now_or_never()) {
+                return Err(Stop::Quiet(code));
+            }
+        }
+        Ok(false)
+    }
+
+    async fn next_record(&mut self) -> Result<Option<ConsumedRecord>> {
+        loop {
+            let next = tokio::select! {
+                biased;
+                code = self.signals.next() => return Err(Stop::Quiet(code)),
+                next = self.source.next_record() => next.transpose(),
+            };
+            self.outages.report_trimmed(&self.source);
+            match next {
+                Ok(record) => {
+                    self.outages.resume();
+                    return Ok(record);
+                }
+                Err(error) if self.outages.is_patient(&self.source, &error) => sleep(PAUSE).await,
+                Err(error) => return Err(session::failure(&error).into()),
+            }
+        }
+    }
+
+    /// Runs the command for a record. Returns the exit code of a signal that arrived meanwhile.
+    async fn handle(&mut self, record: &ConsumedRecord) -> Result<Option<u8>> {
+        let (collection, partition) = (record.collection(), record.partition);
+        let place = format!("offset {} of {collection}/{partition}", record.offset);
+        let mut exited = pin!(process_group::wait(self.spawn(record)?));
+        let limit = self.args.processing_timeout();
+        let mut overdue = pin!(sleep(limit));
+        let mut signal = None;
+        let code = loop {
+            tokio::select! {
+                status = &mut exited => break process_group::exit_code(status?),
+                () = &mut overdue => {
+                    let limit = humantime::format_duration(limit);
+                    let message = format!("--exec: the command was killed after {limit} at {place}");
+                    return Err(Failure::command_failed(message).hint("raise --processing-timeout").into());
+                }
+                code = self.signals.next() => {
+                    if signal.replace(code).is_some() {
+                        return Err(Stop::Quiet(code));
+                    }
+                    self.stderr.notice("waiting for the running command; a second signal kills it");
+                }
+            }
+        };
+        if code == 0 {
+            return Ok(signal);
+        }
+        if NOT_RUN.contains(&code) {
+            let message =
+                format!("--exec: the command could not be run (exit code {code}) at {place}");
+            return Err(Failure::usage(message).hint("check its name and its permissions").into());
+        }
+        let message = format!("--exec: the command exited with code {code} at {place}");
+        let hint = match &self.args.group {
+            Some(group) if matches!(self.source, Source::Group(_)) => format!(
+                "the next run starts with this record; to skip it, run: prkdb reset-offset {group} \
+                 --topic {collection}:{partition} --to-offset {}",
+                record.offset + 1
+            ),
+            _ => "with --group, the next run would start with this record".to_owned(),
+        };
+        Err(Failure::command_failed(message).hint(hint).into())
+    }
+
+    fn spawn(&self, record: &ConsumedRecord) -> Result<std::process::Child> {
+        let input = self.input.of_record(self.args, record)?;
+        let mut command = Command::new("/bin/sh");
+        command.arg("-c").arg(self.command).stdin(Stdio::piped());
+        command.env_remove("PRKDB_RECORD_KEY").envs([
+            ("PRKDB_RECORD_COLLECTION", record.collection().to_owned()),
+            ("PRKDB_RECORD_PARTITION", record.partition.to_string()),
+            ("PRKDB_RECORD_OFFSET", record.offset.to_string()),
+            ("PRKDB_RECORD_TIMESTAMP", record.timestamp_ms.to_string()),
+            ("PRKDB_RECORD_DELIVERY", "1".to_owned()),
+        ]);
+        if let Some(key) =
+            record.key.as_ref().filter(|it| it.len() <= KEY_BYTES_MAX && !it.contains(&0))
+        {
+            command.env("PRKDB_RECORD_KEY", OsStr::from_bytes(key));
+        }
+        let failed = |error: io::Error| Failure::io("start the command of --exec", &error);
+        let mut child = self.processes.spawn(&mut command).map_err(failed)?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // The command need not read its input, so neither a full pipe nor a closed one may stop us.
+            let writing = std::thread::Builder::new().spawn(move || stdin.write_all(&input));
+            writing.map_err(failed)?;
+        }
+        Ok(child)
+    }
+
+    /// Commits the records so far. During an outage it retries, because the next command must not run before that.
+    async fn commit(&mut self) -> Result {
+        let Source::Group(member) = &mut self.source else { return Ok(()) };
+        let started = Instant::now();
+        loop {
+            let failure = match member.commit().await {
+                Ok(()) => return Ok(()),
+                Err(error) if error.code() == ErrorCode::NotOwner => {
+                    self.stderr.warning(
+                        "this member has lost a partition, so its last record may be handled again",
+                    );
+                    return Ok(());
+                }
+                Err(error) => session::failure(&error),
+            };
+            if !failure.is_transient() || started.elapsed() >= self.outages.patience {
+                return Err(failure.into());
+            }
+            tokio::select! {
+                () = sleep(PAUSE) => {}
+                code = self.signals.next() => return Err(Stop::Quiet(code)),
+            }
+        }
+    }
+}
+
+/// What a command reads: the value, or with these options the record as `consume` prints it.
+struct Input(Option<OutputOptions>);
+
+#[derive(Clone, Default)]
+struct Buffer(Rc<RefCell<Vec<u8>>>);
+
+impl Write for Buffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.borrow_mut().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Input {
+    fn of(session: &mut Session, args: &Args) -> Result<Self> {
+        // A format from the environment or a profile is meant for people, and must not change what a command reads.
+        if !session.is_format_named {
+            if args.format.is_none() {
+                return Ok(Self(None));
+            }
+            session.output.options.format = Format::Plain;
+        }
+        // Refuse wrong options before the first record.
+        Printer::begin(&mut session.output, &args.collection, args.format.clone())?;
+        let options = session.output.options.clone();
+        Ok(Self(Some(OutputOptions { has_headers: false, is_coloured: false, ..options })))
+    }
+
+    fn of_record(&self, args: &Args, record: &ConsumedRecord) -> Result<Bytes> {
+        let Some(options) = &self.0 else { return Ok(record.value.clone().unwrap_or_default()) };
+        let buffer = Buffer::default();
+        let mut output = Output::to(Box::new(buffer.clone()), options.clone());
+        let mut printer = Printer::begin(&mut output, &args.collection, args.format.clone())?;
+        printer.record(&mut output, record.partition, &record.view())?;
+        printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
+        Ok(buffer.0.take().into())
+    }
+}

@@ -1,0 +1,169 @@
+//! The consumer that `consume` reads from, and its outages.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use prkdb_client::{
+    Client, ClientError, ConsumedRecord, Consumer, ConsumerOptions, FetchedBatch, GroupConsumer,
+    StartAt,
+};
+use prkdb_documents::failure::Result;
+use tokio::time::Instant;
+
+use super::{args::Args, ends::ends, group, last};
+use crate::support::{
+    session::{self, RECONNECT_TIMEOUT, Session},
+    stderr::Stderr,
+};
+
+/// Pause between two attempts to reconnect.
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+
+/// Determines where partitions end, and opens the consumer. The deadline applies until then.
+pub(super) async fn open(
+    session: &Session,
+    args: &Args,
+) -> Result<(Source, Client, BTreeMap<u32, u64>)> {
+    let from = args.from.at(session, "--from")?;
+    let until = args.until.map(|until| until.at(session, "--until")).transpose()?;
+    let client = session.client().await?;
+    let until = ends(&client, args, (from, until), session.stderr).await?;
+    let start = from.start();
+    let mut partitions: BTreeMap<u32, StartAt> =
+        args.partitions.iter().map(|partition| (*partition, start)).collect();
+    if let Some(count) = args.last {
+        partitions.extend(
+            last::starts(&client, args, count).await.map_err(|error| session::failure(&error))?,
+        );
+    }
+    if let Some(name) = &args.group {
+        if !args.no_commit {
+            let member = group::join(&client, args, name, (from, until.clone())).await?;
+            return Ok((Source::Group(Box::new(member)), client, until));
+        }
+        partitions = group::starts(&client, args, name, from).await?;
+    }
+    let options = ConsumerOptions { start, partitions, until: until.clone() };
+    let unlimited = client.with_deadline(None);
+    let opening = Consumer::open(&unlimited, &args.collection, options);
+    let opened = match session.timeout {
+        None => opening.await,
+        Some(timeout) => tokio::time::timeout(timeout, opening)
+            .await
+            .map_err(|_| session.deadline_passed("consume"))?,
+    };
+    let mut consumer = opened.map_err(|error| session::failure(&error))?;
+    if args.partitions.is_empty() {
+        // With `--partition`, only those partitions are wanted.
+        consumer = consumer.with_added_partitions();
+    }
+    if args.skip_trimmed {
+        consumer = consumer.skip_trimmed();
+    }
+    Ok((Source::Alone(Box::new(consumer)), client, until))
+}
+
+/// Source of batches.
+pub(super) enum Source {
+    /// The requested partitions.
+    Alone(Box<Consumer>),
+    /// The partitions that the group assigns.
+    Group(Box<GroupConsumer>),
+}
+
+impl Source {
+    pub(super) async fn next_batch(
+        &mut self,
+    ) -> std::result::Result<Option<FetchedBatch>, ClientError> {
+        match self {
+            Self::Alone(consumer) => consumer.next_batch().await,
+            Self::Group(member) => member.next_batch().await,
+        }
+    }
+
+    pub(super) async fn next_record(
+        &mut self,
+    ) -> Option<std::result::Result<ConsumedRecord, ClientError>> {
+        match self {
+            Self::Alone(consumer) => consumer.next().await,
+            Self::Group(member) => member.next().await,
+        }
+    }
+
+    fn interrupted_since(&self) -> Option<Instant> {
+        match self {
+            Self::Alone(consumer) => consumer.interrupted_since(),
+            Self::Group(member) => member.interrupted_since(),
+        }
+    }
+
+    fn trimmed(&self) -> u64 {
+        match self {
+            Self::Alone(consumer) => consumer.trimmed(),
+            Self::Group(member) => member.trimmed(),
+        }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        match self {
+            Self::Alone(consumer) => consumer.is_connected(),
+            Self::Group(member) => member.is_connected(),
+        }
+    }
+
+    pub(super) async fn leave(self) -> Result {
+        let Self::Group(member) = self else { return Ok(()) };
+        Ok(member.leave().await.map_err(|error| session::failure(&error))?)
+    }
+}
+
+/// Reports interruptions and removed records, each once.
+pub(super) struct Outages {
+    /// Time to keep trying to reconnect.
+    pub(super) patience: Duration,
+    /// The interruption was reported.
+    is_interrupted: bool,
+    /// Number of removed records that was reported.
+    trimmed: u64,
+    stderr: Stderr,
+}
+
+impl Outages {
+    pub(super) fn new(args: &Args, stderr: Stderr) -> Self {
+        let patience = args.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT);
+        Self { patience, is_interrupted: false, trimmed: 0, stderr }
+    }
+
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.is_interrupted
+    }
+
+    /// Returns whether to wait for the server after an error; reports the first one.
+    pub(super) fn is_patient(&mut self, source: &Source, error: &ClientError) -> bool {
+        let is_over =
+            source.interrupted_since().is_none_or(|since| since.elapsed() >= self.patience);
+        if !error.is_retryable() || is_over {
+            return false;
+        }
+        if !self.is_interrupted {
+            self.is_interrupted = true;
+            let patience = humantime::format_duration(self.patience);
+            self.stderr.notice(&format!("{error}; looking for the node for up to {patience}"));
+        }
+        true
+    }
+
+    /// Reports that the node answers again after an interruption.
+    pub(super) fn resume(&mut self) {
+        if std::mem::take(&mut self.is_interrupted) {
+            self.stderr.notice("the node is back: continuing after the last record");
+        }
+    }
+
+    pub(super) fn report_trimmed(&mut self, source: &Source) {
+        let trimmed = source.trimmed();
+        if trimmed > self.trimmed {
+            let lost = trimmed - std::mem::replace(&mut self.trimmed, trimmed);
+            self.stderr.warning(&format!("{lost} records were removed before they were read"));
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! A lock as a key with a time to live. Every write is conditional, so a key of somebody else is never changed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prkdb_client::{Client, ClientError, Delete, ErrorCode, Get, Put, Value};
+use prkdb_documents::failure::{Failure, Result};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::support::session;
+
+/// Pause before a write is attempted again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The value of the key.
+#[derive(Serialize, Deserialize)]
+struct Holder {
+    host: String,
+    pid: u32,
+    /// Random, so that no two holders have the same value.
+    id: String,
+}
+
+/// The result of an attempt to take the lock.
+pub(super) enum Attempt {
+    /// The lock is taken, with this fencing token.
+    Taken(u64),
+    /// The lock is not free. The text says who holds it; `None` if the key has a value that is not a lock.
+    Held(Option<String>),
+}
+
+pub(super) struct Lease {
+    client: Client,
+    collection: String,
+    key: Bytes,
+    value: Bytes,
+    ttl: Duration,
+    /// The last known version of the key with our value.
+    version: Option<u64>,
+    /// When the last acknowledged write was first sent. The key cannot expire earlier than `ttl` after it.
+    renewed: Instant,
+}
+
+impl Lease {
+    /// Prepares a lease, without taking it.
+    ///
+    /// # Errors
+    /// Exit 13.
+    pub(super) fn new(
+        client: Client,
+        collection: String,
+        key: Vec<u8>,
+        ttl: Duration,
+    ) -> Result<Self> {
+        let mut id = [0; 16];
+        let drawn = getrandom::fill(&mut id);
+        drawn.map_err(|error| Failure::io("draw random numbers", &error.into()))?;
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let holder = Holder { host, pid: std::process::id(), id: hex::encode(id) };
+        let value = serde_json::to_vec(&holder).unwrap_or_default().into();
+        let (key, renewed) = (key.into(), Instant::now());
+        Ok(Self { client, collection, key, value, ttl, version: None, renewed })
+    }
+
+    /// Returns the time at which this percentage of the time to live has passed.
+    pub(super) fn after(&self, percent: u32) -> Instant {
+        self.renewed + self.ttl * percent / 100
+    }
+
+    /// Returns a client for one request. It gives up on a silent node early enough to try another one.
+    fn client(&self) -> Client {
+        self.client.with_deadline(Some(Instant::now() + self.ttl / 3))
+    }
+
+    async fn read(&self) -> std::result::Result<Option<Value>, ClientError> {
+        Ok(self.client().get(Get::new(self.collection.clone(), self.key.clone())).await?.value)
+    }
+
+    /// Writes our value if the key has the known version, or else no value. Returns whether that condition held.
+    async fn write(&mut self) -> std::result::Result<bool, ClientError> {
+        let put = Put::new(self.collection.clone(), self.key.clone(), self.value.clone());
+        let put = match self.version {
+            Some(version) => put.if_version(version),
+            None => put.if_absent(),
+        };
+        let sent = Instant::now();
+        match Box::pin(self.client().put(put.ttl(self.ttl))).await {
+            Ok(written) => {
+                (self.version, self.renewed) = (Some(written.offset), sent);
+                Ok(true)
+            }
+            Err(error) if error.code() == ErrorCode::VersionMismatch => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Takes the lock if it is free.
+    ///
+    /// Cancel safety: a write whose answer was lost is recognised by the next call.
+    pub(super) async fn try_take(&mut self) -> std::result::Result<Attempt, Failure> {
+        loop {
+            self.version = match self.read().await.map_err(|error| session::failure(&error))? {
+                Some(found) if found.value != self.value => {
+                    return Ok(Attempt::Held(holder(&found)));
+                }
+                found => found.map(|own| own.version),
+            };
+            let is_written = self.write().await.map_err(|error| session::failure(&error))?;
+            if let Some(version) = self.version.filter(|_| is_written) {
+                return Ok(Attempt::Taken(version));
+            }
+        }
+    }
+
+    /// Extends the time to live, and retries until that succeeds. Returns `false` if the lock is lost.
+    ///
+    /// Cancel safety: as [`Self::try_take`].
+    pub(super) async fn renew(&mut self) -> bool {
+        while !matches!(self.write().await, Ok(true)) {
+            // An attempt whose answer was lost may have changed the version.
+            match self.read().await {
+                Ok(Some(found)) if found.value == self.value => self.version = Some(found.version),
+                Ok(_) => return false,
+                Err(_) => {}
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        true
+    }
+
+    /// Deletes the key if it still has our value.
+    pub(super) async fn release(&mut self) -> std::result::Result<(), ClientError> {
+        loop {
+            if let Some(version) = self.version.take() {
+                let delete = Delete::new(self.collection.clone(), self.key.clone());
+                if Box::pin(self.client().delete(delete.if_version(version))).await.is_ok() {
+                    return Ok(());
+                }
+            }
+            match self.read().await? {
+                Some(found) if found.value == self.value => self.version = Some(found.version),
+                _ => return Ok(()),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Describes the holder of a lock.
+fn holder(found: &Value) -> Option<String> {
+    let Holder { host, pid, .. } = serde_json::from_slice(&found.value).ok()?;
+    Some(format!("process {pid} on {host}"))
+}

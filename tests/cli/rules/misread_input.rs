@@ -1,0 +1,69 @@
+//! Input that is probably being misread gets a warning or an error.
+
+use crate::{serve::Node, support::said};
+
+/// File name, content, options, exit code, stored keys and values, and a part of the message.
+type Case = (&'static str, &'static str, &'static str, i32, &'static str, &'static str);
+
+const NAMED: &str = "--key-column id --value-column city";
+const ESCAPED: &str = "1\tC:\\\\tmp\n2\ta\\tb\n3\t\\N\n";
+
+const CASES: &[Case] = &[
+    ("f.csv", "a,1\n# b,\"two\nb,2\nc,3\n", "--comment #", 0, "a=1 b=2 c=3", ""),
+    ("f.tsv", ESCAPED, "", 0, r"1=C:\\tmp 2=a\tb 3=\N", "have escapes"),
+    ("f.tsv", ESCAPED, "--escape c", 0, "1=C:\\tmp 2=a\tb", ""),
+    ("f.tsv", "1\tC:\\Users\n", "", 0, r"1=C:\Users", ""),
+    ("f.tsv", "id\tn\n1\t\\N\n", "--escape c --key-column id", 0, r#"1={"id":"1","n":null}"#, ""),
+    ("-", "1,\"Lee, Ann\"\n", "", 0, "1=\"Lee, Ann\"", "--format csv"),
+    ("-", "id,price\n1,2\n", "", 0, "1=2 id=price", "--format csv"),
+    ("-", "1,{\"a\":1,\"b\":[\"c\",\"d\"]}\n", "", 0, r#"1={"a":1,"b":["c","d"]}"#, ""),
+    (
+        "f.csv",
+        "id,city,name\n1,Oslo,A\nid,name,city\n2,B,Lima\n",
+        NAMED,
+        8,
+        "1=Oslo",
+        "another order",
+    ),
+    (
+        "f.csv",
+        "id,city\n1,Oslo\ncity,id\nLima,2\n\"ID\",\"City\"\n3,Rome\n",
+        "--key-column id --value-column city --on-error continue",
+        8,
+        "1=Oslo 3=Rome",
+        "2 records rejected",
+    ),
+    ("f.txt", "a,1\r\nb,2\r", "", 0, "a=1 b=2", ""),
+    ("f.csv", "1\t\"Lee, Ann\"\n2\t\"Bo, Li\"\n", "", 0, "1=Lee, Ann 2=Bo, Li", "split at"),
+    ("f.tsv", "a\t1\nb\t2\tnote\n", "--value-column 2", 8, "a=1", "3 columns, expected 2"),
+    ("f.tsv", "a\t1\tnote\nb\t2\nc\n", "--value-column 2 --ragged-rows", 8, "a=1 b=2", "1 columns"),
+    ("f.jsonl", "{\"key\":\"a\",\"op\":\"delete\"}\n", "--if-absent", 1, "", "deletes its key"),
+];
+
+#[test]
+fn input_is_read_as_meant_or_gets_a_message() {
+    let node = Node::start();
+    for (number, (name, content, options, code, stored, message)) in CASES.iter().enumerate() {
+        node.done(&format!("collection create c{number} --partitions 1"));
+        node.write(name, content);
+        let line = format!("batch-put -c c{number} {name} {options}");
+        let loaded = said(node.prepare(&line).write_stdin(*content));
+        let pair = |row: &serde_json::Value| {
+            format!("{}={}", row["key"].as_str().unwrap(), row["value"].as_str().unwrap())
+        };
+        let pairs: Vec<_> =
+            node.documents(&format!("scan -c c{number}")).iter().map(pair).collect();
+        let context = format!("{content:?} {options}: {}", loaded.stderr);
+        assert_eq!((loaded.code, pairs.join(" ").as_str()), (*code, *stored), "{context}");
+        assert!(loaded.stderr.contains(message), "{context}");
+        assert_eq!(loaded.stderr.is_empty(), message.is_empty(), "{context}");
+    }
+}
+
+#[test]
+fn seconds_with_a_fraction_are_a_timestamp() {
+    let node = Node::start();
+    node.write("f.csv", "at,v\n1575413122.764317,a\n1575413123.5,b\n");
+    node.done("produce c f.csv --create=1 --timestamp-column at");
+    assert_eq!(node.done("consume c --exit-at-end -f %T,"), "1575413122764,1575413123500,");
+}
