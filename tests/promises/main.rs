@@ -2,7 +2,7 @@
 //!
 //! A seed draws the settings of a collection and the steps. `PRKDB_SEEDS` sets how many seeds run, from `PRKDB_SEED` on.
 //! `PRKDB_JOBS` sets how many run at once, and `PRKDB_BIN` names another binary for the node. `PRKDB_PATIENCE` sets the
-//! seconds after which a reader that gets nothing fails.
+//! seconds after which a reader that gets nothing fails. In half of the seeds, most steps go through the command line or HTTP.
 
 #![expect(clippy::unwrap_used, reason = "a failed set-up should stop the test")]
 
@@ -16,6 +16,7 @@ mod operator;
 mod plan;
 mod readers;
 mod run;
+mod script;
 mod writes;
 
 use std::{
@@ -34,7 +35,7 @@ fn failures(seeds: Range<u64>) -> Vec<String> {
     let work = || {
         let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let own = own.take_while(|seed| seeds.contains(seed));
-        own.filter_map(|seed| run::seed(seed, None).err()).collect::<Vec<_>>()
+        own.filter_map(|seed| run::seed_with(seed, None, seed % 4 >= 2).err()).collect::<Vec<_>>()
     };
     thread::scope(|scope| {
         let jobs: Vec<_> = (0..number("PRKDB_JOBS", 8)).map(|_| scope.spawn(work)).collect();

@@ -7,6 +7,7 @@ use std::{
     fs,
     net::SocketAddr,
     path::PathBuf,
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -120,10 +121,18 @@ impl Node {
         assert_eq!(code, (!kills).then_some(0), "the exit code of the node");
     }
 
+    /// Prepares a command for this node. Its words are separated by spaces.
+    pub(crate) fn command(&self, line: &str) -> Command {
+        let mut command = command(&self.binary, self.home.path());
+        command
+            .args(["--timeout", "2m", "-s", &self.grpc.to_string()])
+            .args(line.split_whitespace());
+        command
+    }
+
     /// Runs a command, which must succeed.
     pub(crate) async fn must(&self, line: &str) {
-        let mut command = command(&self.binary, self.home.path());
-        command.args(["--timeout", "2m", "-s", &self.grpc.to_string()]).args(line.split(' '));
+        let mut command = self.command(line);
         let done = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
         assert!(done.status.success(), "{line}: {}", String::from_utf8_lossy(&done.stderr));
     }

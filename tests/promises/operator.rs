@@ -44,9 +44,10 @@ impl Run {
     }
 
     /// Returns the timestamp before which a part of all writes were made.
-    fn stamp_at(&self, percent: usize) -> i64 {
+    pub(crate) fn stamp_at(&self, percent: usize) -> i64 {
         let percent = i64::try_from(percent.min(100)).unwrap();
-        FIRST_STAMP + (self.node.stamps.now_ms() + 1 - FIRST_STAMP) * percent / 100
+        let stamp = FIRST_STAMP + (self.node.stamps.now_ms() + 1 - FIRST_STAMP) * percent / 100;
+        stamp.max(self.expected.model.searchable_from())
     }
 
     pub(crate) async fn alter(&mut self, asked: AlterCollectionRequest) {
@@ -197,7 +198,9 @@ impl Run {
     /// Replaces the node by its backup. That is a new cluster, in which only groups continue.
     pub(crate) async fn restore_node(&mut self) {
         self.expected = self.last_backup().await;
-        self.expected.readings.retain(|kind, _| matches!(kind, Kind::Group | Kind::Worker));
+        self.expected
+            .readings
+            .retain(|kind, _| matches!(kind, Kind::Group | Kind::Worker | Kind::Script));
         self.expected.model.pass_to(self.node.now);
         self.readers.clear();
         self.scan = None;

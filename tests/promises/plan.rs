@@ -10,7 +10,7 @@ use prkdb_testkit::Rng;
 const HOUR: u64 = 3_600_000;
 pub(crate) const DAY: u64 = 24 * HOUR;
 /// Time passes by whole hours, and every limit ends in half an hour. So the real time of a run decides nothing.
-const LIMITS: [u64; 3] = [HOUR + HOUR / 2, 2 * DAY + HOUR / 2, 90 * DAY + HOUR / 2];
+pub(crate) const LIMITS: [u64; 3] = [HOUR + HOUR / 2, 2 * DAY + HOUR / 2, 90 * DAY + HOUR / 2];
 const PAUSES: [u64; 5] = [HOUR, 2 * HOUR, 3 * DAY, 30 * DAY, 100 * DAY];
 const SIZES: [u64; 3] = [1500, 8000, 100_000];
 const VALUE_BYTES: [usize; 8] = [0, 1, 8, 8, 100, 1000, 20_000, 300_000];
@@ -33,6 +33,8 @@ pub(crate) enum Kind {
     /// A member of a group that commits its offsets together with its output.
     Worker,
     Kafka,
+    /// The group of `consume --group`, which only runs with a script have.
+    Script,
 }
 
 pub(crate) const KINDS: [Kind; 6] =

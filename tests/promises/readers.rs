@@ -65,7 +65,7 @@ impl Run {
         let (model, mut reader) = (&self.expected.model, Reader::default());
         let reading = match kind {
             // The node has their offsets.
-            Kind::Group | Kind::Worker => return reader,
+            Kind::Group | Kind::Worker | Kind::Script => return reader,
             Kind::Follower => model.reading(0),
             Kind::Kafka => model.reading(0).unordered(),
             Kind::Export => {
@@ -103,7 +103,7 @@ impl Run {
                 let watch = reader.token.iter().fold(Watch::new(name, ""), Watch::after);
                 Link::Watch(Box::new(client.watch(watch).await?))
             }
-            Kind::Group | Kind::Worker => {
+            Kind::Group | Kind::Worker | Kind::Script => {
                 let member = Consumer::builder().group(format!("{kind:?}")).topics([name]);
                 let member = member.instance_id("only").manual_commit().skip_trimmed();
                 Link::Member(Box::new(member.join(&client).await?), client)

@@ -21,6 +21,7 @@ use crate::{
     node::{BEGAN, Node},
     plan::{DAY, KINDS, Kind, Plan, Reset, Step},
     readers::Reader,
+    script::Script,
 };
 
 /// A collection with a partition in each data shard, which keeps only its newest batches. It shows when the node has
@@ -50,6 +51,8 @@ pub(crate) struct Run {
     pub(crate) backup: Option<Expected>,
     pub(crate) readers: BTreeMap<Kind, Reader>,
     pub(crate) scan: Option<SlowScan>,
+    /// The state of a run whose steps also go through the command line and HTTP.
+    pub(crate) script: Script,
     /// How long a promise may take to come true.
     pub(crate) patience: Duration,
 }
@@ -61,14 +64,28 @@ pub(crate) fn hold(reader: impl std::fmt::Debug, verdict: Verdict) {
 
 /// Runs a seed, on a node with a planted defect if one is named. A failure lists the steps that led to it.
 pub(crate) fn seed(seed: u64, bug: Option<&str>) -> Result<(), String> {
+    seed_with(seed, bug, false)
+}
+
+/// As [`seed`]. With `has_script`, most steps go through the command line or HTTP, and others are added between them.
+pub(crate) fn seed_with(seed: u64, bug: Option<&str>, has_script: bool) -> Result<(), String> {
     let Plan { create, steps } = Plan::of(seed);
     let mut done = format!("  {create:?}\n");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let all = Box::pin(async {
         let mut run = Run::begin(seed, create, bug).await;
+        if has_script {
+            run.begin_script().await;
+        }
         for step in steps {
             writeln!(done, "  after {}: {step:?}", run.node.stamps.now_ms()).unwrap();
-            Box::pin(run.step(step)).await;
+            if !(has_script && Box::pin(run.step_by_script(&step)).await) {
+                Box::pin(run.step(step)).await;
+            }
+            if has_script {
+                Box::pin(run.extra_step()).await;
+            }
+            done.extend(run.script.take_trace());
         }
         done.push_str("  all readers read to the end\n");
         Box::pin(run.end()).await;
@@ -129,6 +146,7 @@ impl Run {
             backup: None,
             readers: BTreeMap::new(),
             scan: None,
+            script: Script::new(seed),
             patience: Duration::from_secs(crate::number("PRKDB_PATIENCE", seconds)),
         };
         run.reset(Kind::Group, Reset::Earliest).await;
@@ -168,6 +186,9 @@ impl Run {
             if self.expected.readings.contains_key(&kind) {
                 self.read(kind, usize::MAX).await;
             }
+        }
+        if self.expected.readings.contains_key(&Kind::Script) {
+            self.consume_as_group(None).await;
         }
         if self.scan.is_some() {
             self.scan_on(usize::MAX).await;

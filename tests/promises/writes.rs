@@ -46,14 +46,14 @@ pub(crate) async fn send(
 }
 
 /// Returns the bounds of the size of a batch that the node encodes: a header, and some bytes around each record.
-fn size_of(records: &[Record]) -> RangeInclusive<u64> {
+pub(crate) fn size_of(records: &[Record]) -> RangeInclusive<u64> {
     let own = |it: &Record| it.id.1.len() + it.value.as_ref().map_or(0, |value| value.len());
     let least = 61 + records.iter().map(own).sum::<usize>() as u64;
     least..=least + 50 * records.len() as u64
 }
 
 impl Run {
-    fn record(&mut self, keys: Keys, stamp: i64, key: String) -> Record {
+    pub(crate) fn record(&mut self, keys: Keys, stamp: i64, key: String) -> Record {
         let is_deletion = self.rng.below(10) < keys.deletions && !key.is_empty();
         // A value compresses to about a tenth.
         let mut value = self.rng.bytes(keys.value_bytes.div_ceil(10));
@@ -61,7 +61,7 @@ impl Run {
         Record { id: (stamp, key), value: (!is_deletion).then(|| value.into()), ttl: keys.ttl }
     }
 
-    fn by_partition(&self, records: &[Record]) -> Batches {
+    pub(crate) fn by_partition(&self, records: &[Record]) -> Batches {
         let mut batches = BTreeMap::<u32, Vec<Record>>::new();
         for record in records {
             let partition = self.partitions.of(record.id.1.as_bytes());
@@ -99,6 +99,16 @@ impl Run {
         codec: Compression,
         has_keys: bool,
     ) {
+        let batches = self.draw_batches(keys, each, has_keys).await;
+        self.append(batches, codec).await;
+    }
+
+    pub(crate) async fn draw_batches(
+        &mut self,
+        keys: Keys,
+        each: usize,
+        has_keys: bool,
+    ) -> Batches {
         let names = (keys.first..)
             .take(keys.count)
             .map(|it| if has_keys { key(it) } else { String::new() });
@@ -110,7 +120,7 @@ impl Run {
             let all: Vec<u32> = (0..self.describe().await.len().try_into().unwrap()).collect();
             batches.iter_mut().for_each(|(partition, _)| *partition = self.rng.pick(&all));
         }
-        self.append(batches, codec).await;
+        batches
     }
 
     async fn append(&mut self, batches: Batches, codec: Compression) {

@@ -14,10 +14,13 @@ use std::{
 };
 
 pub use reading::{Reading, Seen};
-pub use table::Table;
+pub use table::{Live, Table};
 
 /// The broken promise, if there is one.
 pub type Verdict = Result<(), String>;
+
+/// The time to live of a value that never expires.
+pub const NEVER: u64 = u64::MAX;
 
 /// The settings that decide which records stay. Times are milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,7 +49,7 @@ pub struct Record {
     pub id: Id,
     /// `None` for a deletion.
     pub value: Option<Arc<[u8]>>,
-    /// Its own time to live.
+    /// Its own time to live, which may be [`NEVER`].
     pub ttl: Option<u64>,
 }
 
@@ -86,6 +89,8 @@ pub struct Model {
     batches: Vec<Batch>,
     /// The partitions that have been responsible for each key.
     homes: BTreeMap<String, BTreeSet<u32>>,
+    /// For each program that used its own clock: when it began, when it ended, and the timestamp that names its records.
+    aliases: BTreeMap<i64, (i64, i64)>,
 }
 
 impl Model {
@@ -122,7 +127,7 @@ impl Model {
             let stored = Stored {
                 value,
                 batch: self.batches.len(),
-                expires: ttl.map(|ttl| self.now + ttl),
+                expires: ttl.filter(|ttl| *ttl != NEVER).map(|ttl| self.now + ttl),
                 is_released: false,
                 is_obsolete: false,
                 is_truncated: false,
@@ -131,6 +136,35 @@ impl Model {
         }
         self.batches.push(Batch { partition, appended: self.now, bytes });
         self.release();
+    }
+
+    /// Adds acknowledged records of a partition, whose order and batches are unknown. Together they have `bytes`.
+    pub fn append_unbatched(
+        &mut self,
+        partition: u32,
+        bytes: RangeInclusive<u64>,
+        records: Vec<Record>,
+    ) {
+        self.append(partition, *bytes.start()..=*bytes.start(), records);
+        // Any of the records may be followed by all others.
+        self.append(partition, 0..=*bytes.end(), Vec::new());
+    }
+
+    /// Notes that a program took the timestamps of its records from its own clock. They are added with `stamp`.
+    pub fn alias(&mut self, times: RangeInclusive<i64>, stamp: i64) {
+        self.aliases.insert(*times.start(), (*times.end(), stamp));
+    }
+
+    /// Returns the first timestamp from which a search by time finds what the model expects. It passes over the records
+    /// of [`Model::alias`], whose real timestamps are old.
+    pub fn searchable_from(&self) -> i64 {
+        self.aliases.values().map(|(_, stamp)| stamp + 1).max().unwrap_or(0)
+    }
+
+    /// Returns the timestamp by which the model knows a record.
+    fn stamp_of(&self, real: i64) -> i64 {
+        let alias = self.aliases.range(..=real).next_back().map(|(_, alias)| *alias);
+        alias.filter(|(end, _)| real <= *end).map_or(real, |(_, stamp)| stamp)
     }
 
     /// Removes the records before a timestamp, of one partition or of all.

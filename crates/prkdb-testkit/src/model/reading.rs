@@ -58,7 +58,7 @@ impl Reading {
     /// # Errors
     /// The reader must not get this record, or not now.
     pub fn take(&mut self, model: &Model, seen: &Seen) -> Verdict {
-        let id @ (stamp, key) = &seen.id;
+        let id @ (stamp, key) = &(model.stamp_of(seen.id.0), seen.id.1.clone());
         let demand =
             |holds: bool, fault| if holds { Ok(()) } else { Err(format!("{id:?} {fault}")) };
         if seen.is_from_node {
@@ -70,7 +70,7 @@ impl Reading {
         demand(record.value.as_deref() == seen.value.as_deref(), "has another value")?;
         demand(self.covers(*stamp), "is outside of what the reader asked for")?;
         demand(!self.truncated.contains(id), "was truncated before the reader began")?;
-        if self.uncommitted.remove(id) {
+        if self.uncommitted.remove(&seen.id) {
             return Ok(());
         }
         demand(self.seen.insert(id.clone()), "comes twice")?;

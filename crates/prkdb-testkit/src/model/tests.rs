@@ -50,3 +50,11 @@ fn a_key_has_its_latest_value_until_that_expires() {
     model.pass_to(10);
     assert_eq!(reads.map(|it| model.check_key("k", it).is_ok()), [true, false, false, false]);
 }
+
+#[test]
+fn an_alias_names_only_the_records_of_its_time() {
+    let mut model = model(Rules::default());
+    model.alias(-20..=-10, 2);
+    let verdicts = [-21, -20, -10, -9].map(|real| read(&model, &[1, real, 3]).is_ok());
+    assert_eq!((verdicts, model.searchable_from()), ([false, true, true, false], 3));
+}
