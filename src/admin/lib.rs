@@ -130,6 +130,7 @@ fn metadata(context: &Context, names: &[String]) -> Result<v1::MetadataReply, Fa
         limits: Some(limits_message(node)),
         collections,
         version: VERSION.to_owned(),
+        last_recovery: node.last_loss(|_| true),
     })
 }
 

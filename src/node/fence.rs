@@ -222,7 +222,7 @@ impl Node {
     }
 
     /// Returns the number of the last fence under which some of these shards may have lost writes; 0 if none has.
-    pub(crate) fn last_loss(&self, is_meant: impl Fn(u32) -> bool) -> u64 {
+    pub fn last_loss(&self, is_meant: impl Fn(u32) -> bool) -> u64 {
         let fence = self.fencing().get();
         fence.forced.iter().filter(|it| is_meant(it.shard)).map(|it| it.number).max().unwrap_or(0)
     }

@@ -85,6 +85,9 @@ fn positions_and_versions_of_lost_writes_match_no_new_write() {
     cluster.kill(&[2]);
     cluster.append(0, "events", "lost\nlost\n");
     cluster.insist(0, "put k lost");
+    fs::write(cluster.home().join("keys.csv"), "a,1\nb 2\n").unwrap();
+    let load = "batch-put keys.csv --checkpoint load.json";
+    cluster.says(0, 8, load);
     let version = cluster.rows(0, "get k")[0]["version"].clone();
     cluster.kill(&[0, 1]);
     cluster.spawn(2, &[]);
@@ -100,6 +103,7 @@ fn positions_and_versions_of_lost_writes_match_no_new_write() {
     cluster.must(2, "collection alter events --retention 1d --yes");
     cluster.append(2, "events", "a\nb\nc\n");
     assert_eq!(cluster.consumed(2, "events --from 3"), "a,b,c,");
+    assert!(cluster.says(2, 7, &format!("{load} --resume")).contains("the cluster was recovered"));
     cluster.must(2, "put k new");
     let stale = cluster.line(2, &format!("put k stale --if-version {version}")).output().unwrap();
     assert!(!stale.status.success());

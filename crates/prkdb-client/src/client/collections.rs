@@ -171,11 +171,6 @@ impl Client {
     /// # Errors
     /// `NotFound` if a collection does not exist.
     pub async fn metadata(&self, collections: &[&str]) -> Result<wire::MetadataReply, ClientError> {
-        let attempts = self.attempts("metadata", Effect::None);
-        let message = wire::MetadataRequest {
-            collections: collections.iter().map(|name| String::from(*name)).collect(),
-        };
-        let call = |link: Arc<Link>, request| async move { link.admin().metadata(request).await };
-        Ok(pinned(&self.shared.call(attempts, message, call).await?))
+        Ok(pinned(&self.latest().metadata(collections).await?))
     }
 }

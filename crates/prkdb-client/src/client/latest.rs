@@ -111,6 +111,16 @@ impl Latest<'_> {
         self.0.shared.call(attempts, wire::ListUsersRequest { check_roles }, call).await.map(drop)
     }
 
+    /// As [`Client::metadata`].
+    pub async fn metadata(self, collections: &[&str]) -> Result<wire::MetadataReply, ClientError> {
+        let attempts = self.0.attempts("metadata", Effect::None);
+        let message = wire::MetadataRequest {
+            collections: collections.iter().map(|name| String::from(*name)).collect(),
+        };
+        let call = |link: Arc<Link>, request| async move { link.admin().metadata(request).await };
+        self.0.shared.call(attempts, message, call).await
+    }
+
     /// As [`Client::describe_collection`].
     pub async fn describe_collection(
         self,

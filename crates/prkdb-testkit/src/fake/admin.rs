@@ -67,6 +67,7 @@ impl admin_server::Admin for Fake {
             limits: Some(state.limits),
             collections: collections.collect::<Result<_, _>>()?,
             version: "0.1.0".to_owned(),
+            last_recovery: 0,
         }))
     }
 

@@ -53,6 +53,9 @@ pub(crate) struct State {
     pub target: Target,
     /// Options that determine how records are read and grouped into batches.
     pub args: Value,
+    /// The number of the cluster's last recovery when the load began. Earlier releases did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_recovery: Option<u64>,
 }
 
 /// Producer of a run.
@@ -149,6 +152,7 @@ impl State {
             rejects: Rejected::default(),
             target,
             args,
+            last_recovery: None,
         }
     }
 
@@ -167,6 +171,20 @@ impl State {
     /// Returns the position at which to continue.
     pub(crate) fn place(&self) -> InputPosition {
         InputPosition { offset: self.byte_offset, record: self.record, line: self.line }
+    }
+
+    /// Checks that no recovery has happened since the load began. A new load records the number of the last one.
+    ///
+    /// # Errors
+    /// 7.
+    pub(crate) fn check_recovery(&mut self, last_recovery: u64) -> Result {
+        if *self.last_recovery.get_or_insert(last_recovery) >= last_recovery {
+            return Ok(());
+        }
+        let message = "cannot resume: the cluster was recovered after a lost majority, and may have lost records that this load had stored";
+        let hint = "remove the checkpoint and load the whole file again; for events, first find the last stored record with \
+                    prkdb consume, and pass --skip";
+        Err(Failure::checkpoint_mismatch(message.to_owned()).hint(hint).into())
     }
 
     /// Checks that the input, the target and the options are the same.

@@ -82,6 +82,10 @@ pub(crate) async fn prepare(session: &Session, job: &Job<'_>) -> Result<Prepared
     let target =
         Target { partitions: count, ..target(&metadata, partitions.collection(), &options.cut) };
     let mut state = state(session, job, target)?;
+    if let Some(state) = &mut state {
+        let metadata = client.latest().metadata(&[&job.collection]).await.map_err(failed)?;
+        state.check_recovery(metadata.last_recovery)?;
+    }
     let mut writer = WriterOptions { purpose: purpose(job.kind), ..WriterOptions::default() };
     if let Some(state) = &state {
         options.stamps = Stamps::Fixed(state.producer.timestamp_ms);
