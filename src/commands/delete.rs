@@ -83,6 +83,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result {
     }
     if args.restore_point.is_set() && args.prefix.is_none() {
         return Err(Failure::usage("delete --restore-point: needs --prefix").into());
+    }
     if session.output.options.sort.is_some() && session.output.options.limit.is_some() {
         let failure =
             Failure::usage("delete --sort: --limit always selects the first keys in key order");

@@ -25,7 +25,7 @@ fn backup_during_writes_has_whole_commits_and_all_acknowledged_ones() {
     transfer(0);
     let revisions: Vec<_> = std::thread::scope(|scope| {
         scope.spawn(|| {
-            (1..i64::MAX).take_while(|_| !is_done.load(Ordering::Relaxed)).for_each(transfer)
+            (1..i64::MAX).take_while(|_| !is_done.load(Ordering::Relaxed)).for_each(transfer);
         });
         let back_up = |number: u8| {
             db.kv().put("last", vec![number]).wait()?;

@@ -69,7 +69,7 @@ impl Run {
                 (Condition::Absent, Outcome::Written)
                 | (Condition::None, Outcome::Missing)
                 | (Condition::Current(_), Outcome::Refused) => {
-                    hold(what, model.check_key(&key, None))
+                    hold(what, model.check_key(&key, None));
                 }
                 _ => panic!("a write has the wrong outcome: {what:?}"),
             }

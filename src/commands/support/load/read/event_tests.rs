@@ -51,6 +51,8 @@ fn an_envelope_has_key_value_headers_time_and_partition() {
             headers: vec![("a".into(), Some(b"1".to_vec())), ("a".into(), None)],
             timestamp_ms: Some(1_356_998_400_001),
             partition: Some(2),
+            is_printed: true,
+            is_lasting: false,
         }
     );
     let bytes = r#"{"key_b64":"AP8K","value_b64":"AA==","headers_b64":[["a","/w=="]],"timestamp":1356998400}"#;

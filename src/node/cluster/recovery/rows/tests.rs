@@ -144,7 +144,8 @@ fn the_offsets_of_groups_keep_their_name_if_the_catalogue_has_lost_it() {
         (one.put.compact, one.has_offsets) = (true, number == 3);
         one
     });
-    let agreement = agree(&Catalog::default(), &Vec::from_iter(partitions), &[0].into(), (20, 0));
+    let partitions: Vec<_> = partitions.collect();
+    let agreement = agree(&Catalog::default(), &partitions, &[0].into(), (20, 0));
     let row = &agreement.rows[0];
     assert_eq!((row.name.as_str(), row.settings), (groups::COLLECTION, groups::settings()));
     assert_eq!(agreement.changes, [""; 0]);
