@@ -20,6 +20,8 @@ pub(super) struct Header {
     row: Vec<u8>,
     /// Length of [`Fields::joined`] of the header row.
     length: usize,
+    /// The [`initial`] of each name.
+    initials: u64,
 }
 
 /// How the header of a joined file compares with the first header.
@@ -38,6 +40,7 @@ impl Header {
             ends: Vec::new(),
             row: row.to_vec(),
             length: fields.joined().len(),
+            initials: fields.iter().map(initial).fold(0, |all, one| all | one),
         };
         for name in fields.iter().map(str::from_utf8) {
             let name = name.map_err(|_| format!("a column's name is not UTF-8{FROM_WINDOWS}"))?;
@@ -73,6 +76,17 @@ impl Header {
         found.sort_unstable();
         names.sort_unstable();
         (found == names).then_some(Order::Other)
+    }
+
+    /// Returns whether a row has most of the names of the columns, as the header of a joined file with changed columns does.
+    pub(super) fn is_resembled_by(&self, fields: &Fields) -> bool {
+        let is_name = |field: &[u8]| {
+            initial(field) & self.initials != 0
+                && self.names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(field))
+        };
+        // Every row passes through here, so look at the others only if one of the first two fields is a name.
+        fields.iter().take(2).any(is_name)
+            && fields.iter().filter(|field| is_name(field)).count() > (self.names.len() / 2).max(1)
     }
 
     /// As [`Self::object`], for a row with null fields.
@@ -117,6 +131,11 @@ impl Header {
         object.extend_from_slice(if self.members.is_empty() { b"{}" } else { b"\"}" });
         Ok(object)
     }
+}
+
+/// Returns a bit for the first byte of a name, in any case; none for an empty name.
+fn initial(name: &[u8]) -> u64 {
+    name.first().map_or(0, |first| 1 << (first.to_ascii_lowercase() % 64))
 }
 
 fn unnamed(index: usize) -> String {

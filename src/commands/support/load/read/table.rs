@@ -79,6 +79,8 @@ pub struct Table {
     repeated_line: Option<u64>,
     /// The line of a header that has the columns in another order. The rows below it are rejected.
     reordered_line: Option<u64>,
+    /// The first line that has most names of the header row, and is not that row.
+    similar_line: Option<u64>,
     header: Option<Header>,
     keys: Vec<usize>,
     value: Option<usize>,
@@ -116,6 +118,7 @@ impl Table {
             row_start: InputPosition::default(),
             repeated_line: None,
             reordered_line: None,
+            similar_line: None,
             scanner,
             header: None,
             keys: Vec::new(),
@@ -273,6 +276,9 @@ impl Table {
         match self.header.as_ref().and_then(|header| header.order_of(&self.fields)) {
             Some(Order::Same) => return Ok(None),
             Some(Order::Other) => self.reordered_line = Some(self.row_start.line + 1),
+            None if self.header.as_ref().is_some_and(|it| it.is_resembled_by(&self.fields)) => {
+                self.similar_line.get_or_insert(self.row_start.line + 1);
+            }
             None => {}
         }
         if let Some(line) = self.reordered_line {
@@ -335,6 +341,10 @@ impl Reader for Table {
     fn doubts(&self) -> Vec<String> {
         let doubts = [
             (self.repeated_line, "repeats the header, as in joined files: such lines are skipped"),
+            (
+                self.similar_line,
+                "looks like the header of a joined file with other columns: load each file separately",
+            ),
             (self.total_line, "looks like a row of totals, and is taken for a record"),
         ];
         doubts
