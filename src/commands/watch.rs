@@ -6,7 +6,10 @@ use clap::builder::NonEmptyStringValueParser;
 use futures_util::FutureExt as _;
 use prkdb_client::{
     Watch, WatchStream,
-    latest::wire::{WatchEvent, watch_event::Type as EventType},
+    latest::{
+        next_event,
+        wire::{WatchEvent, watch_event::Type as EventType},
+    },
 };
 use prkdb_documents::{
     exit,
@@ -147,11 +150,11 @@ async fn print(
     while left > 0 && !(args.exit_at_end && stream.is_synced()) {
         // Lets signals through while events keep coming.
         tokio::task::coop::consume_budget().await;
-        let next = match stream.next_latest().now_or_never() {
+        let next = match next_event(stream).now_or_never() {
             Some(next) => next,
             None => {
                 rows.flush(&mut session.output)?;
-                stream.next_latest().await
+                next_event(stream).await
             }
         };
         let event = match (next, stream.interrupted_since()) {

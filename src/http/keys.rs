@@ -5,7 +5,9 @@ use hyper::{
     StatusCode,
     header::{ETAG, IF_NONE_MATCH},
 };
-use prkdb_client::{ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream};
+use prkdb_client::{
+    ClientError, Delete, ErrorCode, Get, Put, Scan, Watch, WatchStream, latest::next_event,
+};
 use prkdb_documents::{
     cell::TimeStyle, escape::escape_bytes, failure::Failure, keys, object::Object,
     records::preview, values,
@@ -167,11 +169,11 @@ fn range(call: &Call) -> Result<Scan> {
 
 async fn send_changes(mut changes: WatchStream, mut events: Events) -> Result<()> {
     loop {
-        let next = match changes.next_latest().now_or_never() {
+        let next = match next_event(&mut changes).now_or_never() {
             Some(next) => next,
             None => {
                 events.flush().await;
-                changes.next_latest().await
+                next_event(&mut changes).await
             }
         };
         let Some(change) = next? else {

@@ -50,7 +50,8 @@ def test_running_consumers_get_every_record_that_is_written_after_a_recovery(sta
     cluster.launch(3)
 
     def plan():
-        done = subprocess.run([PRKDB, "recover", "--lost=1,2", "--dry-run"], env=cluster.environment, capture_output=True, text=True)
+        command = [PRKDB, "recover", "--lost=1,2", "--dry-run"]
+        done = subprocess.run(command, env=cluster.environment, capture_output=True, text=True)
         return done.returncode == 0 and done.stderr
 
     cluster.prkdb(f"recover --lost=1,2 --confirm {until('the dry run succeeds', plan).split()[-1]}")

@@ -143,5 +143,7 @@ fn tests_sleep_only_in_wait_until() {
         .filter(|path| fs::read_to_string(path).unwrap().contains(sleep))
         .map(|path| shown(&path))
         .collect();
-    assert_eq!(sleepers, ["crates/prkdb-testkit/src/wait.rs"], "call wait_until instead");
+    // A stall is a fault with a fixed duration, and waits for nothing.
+    let allowed = ["crates/prkdb-testkit/src/stalls.rs", "crates/prkdb-testkit/src/wait.rs"];
+    assert_eq!(sleepers, allowed, "call wait_until instead");
 }

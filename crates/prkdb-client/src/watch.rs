@@ -151,9 +151,8 @@ impl WatchStream {
         Ok(self.next_latest().await?.map(pinned))
     }
 
-    /// As [`Self::next_or_progress`], with every field of the current protocol. It is not part of the stable API.
-    #[doc(hidden)]
-    pub async fn next_latest(&mut self) -> Result<Option<v1::WatchEvent>, ClientError> {
+    /// As [`Self::next_or_progress`], with every field of the current protocol.
+    pub(crate) async fn next_latest(&mut self) -> Result<Option<v1::WatchEvent>, ClientError> {
         poll_fn(|context| self.poll_step(context)).await
     }
 

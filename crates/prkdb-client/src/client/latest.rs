@@ -10,7 +10,7 @@ use prkdb_types::{CollectionChanges, ErrorCode, SettingsError, headers::Ttl};
 use prost::Message;
 
 use super::{Client, Listing, incomplete, partitions::check_layout};
-use crate::{Health, attempts::Effect, error::ClientError, link::Link};
+use crate::{Health, WatchStream, attempts::Effect, error::ClientError, link::Link};
 
 pub use prkdb_proto::v1 as wire;
 
@@ -24,6 +24,11 @@ impl Client {
     pub fn latest(&self) -> Latest<'_> {
         Latest(self)
     }
+}
+
+/// As [`WatchStream::next_or_progress`].
+pub async fn next_event(stream: &mut WatchStream) -> Result<Option<wire::WatchEvent>, ClientError> {
+    stream.next_latest().await
 }
 
 /// Converts a message to its pinned type by skipping the newer fields, as an older client does.
