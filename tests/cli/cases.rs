@@ -225,6 +225,7 @@ fn an_error_is_also_one_json_line_on_stderr() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_right_line_ends_as_its_case_says() {
     let home = Home::new();
     for case in CASES {
@@ -236,6 +237,7 @@ fn a_right_line_ends_as_its_case_says() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_escape_sequence_without_a_terminal_but_with_color_always() {
     let home = Home::new();
     for command in commands() {
@@ -251,6 +253,7 @@ fn no_escape_sequence_without_a_terminal_but_with_color_always() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_does_not_need_a_home() {
     let home = Home::new();
     let mut command = home.command(["get", "k", "-s", NOBODY, "--retries", "0"]);

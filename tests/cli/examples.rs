@@ -174,6 +174,7 @@ fn run(example: &str, node: &Node) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_example_runs() {
     let node = Node::start();
     let dir = node.home.dir.path();

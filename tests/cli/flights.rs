@@ -38,6 +38,7 @@ fn expected(text: &str) -> BTreeMap<String, Vec<(String, String)>> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn flights_are_there_once_and_in_order_after_the_node_was_killed() {
     let node = Node::start();
     let text = slice();

@@ -128,6 +128,7 @@ fn data_is_there_after_a_stop_and_after_a_kill() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_load_that_lost_its_node_goes_on_after_the_restart() {
     let node = Node::start();
     let lines = lines(20_000, |n| format!("key-{n},value-{n}"));

@@ -94,15 +94,15 @@ fn positions_and_versions_of_lost_writes_match_no_new_write() {
     cluster.must(2, &cluster.planned(2, "--lost 1,2"));
     cluster.await_ready(2);
 
-    assert_eq!(cluster.consumed(2, "events"), "old,");
-    // A retention that removes the old records must leave the offsets of the gap valid.
+    cluster.append(2, "events", "new\n");
+    assert_eq!(cluster.consumed(2, "events"), "old,new,");
+    assert_eq!(cluster.consumed(2, "events --from 3"), "new,");
+    // A retention keeps the newest batch. When it removes the old record, the offsets of the gap must stay valid.
     cluster.must(2, "collection alter events --retention 1s --yes");
     wait_until("the old record is removed", || {
         cluster.rows(2, "collection describe events")[0]["log_start"] != 0
     });
-    cluster.must(2, "collection alter events --retention 1d --yes");
-    cluster.append(2, "events", "a\nb\nc\n");
-    assert_eq!(cluster.consumed(2, "events --from 3"), "a,b,c,");
+    assert_eq!(cluster.consumed(2, "events --from 3"), "new,");
     assert!(cluster.says(2, 7, &format!("{load} --resume")).contains("the cluster was recovered"));
     cluster.must(2, "put k new");
     let stale = cluster.line(2, &format!("put k stale --if-version {version}")).output().unwrap();

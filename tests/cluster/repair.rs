@@ -15,22 +15,27 @@ use crate::{
 
 /// Starts three nodes with the marker in their logs.
 fn three(options: &[&'static str]) -> Cluster {
-    let mut cluster = Cluster::new(3).with(&["--segment-bytes", "1MiB"]).with(options);
-    cluster.start_again(&[0, 1, 2]);
+    with_marker(&[0, 1, 2], options)
+}
+
+fn with_marker(nodes: &[usize], options: &[&'static str]) -> Cluster {
+    let mut cluster = Cluster::new(nodes.len()).with(&["--segment-bytes", "1MiB"]).with(options);
+    cluster.start_again(nodes);
     cluster.write_marker();
     // Repairs need the level, and it is not raised while a node is down.
     let is_raised = |node| cluster.has_logged(node, r#"older releases cannot join","level":8"#);
-    wait_until("the cluster has its level", || (0..3).any(is_raised));
+    wait_until("the cluster has its level", || nodes.iter().copied().any(is_raised));
     cluster
 }
 
 /// Starts all nodes from a checkpoint: they then read the marker from their files, and only when it is asked for.
 fn restart_from_checkpoints(cluster: &mut Cluster) {
-    for node in 0..3 {
-        cluster.must(node, "snapshot create");
+    let all: Vec<usize> = (0..cluster.addresses.len()).collect();
+    for node in &all {
+        cluster.must(*node, "snapshot create");
     }
-    cluster.kill(&[0, 1, 2]);
-    cluster.start_again(&[0, 1, 2]);
+    cluster.kill(&all);
+    cluster.start_again(&all);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -64,13 +69,12 @@ async fn a_read_that_meets_damage_is_answered_by_another_replica() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_that_meets_damage_at_the_leader_is_answered_although_no_other_node_is_ready_to_lead()
  {
-    let mut cluster = three(&["--scrub-every", "0"]);
+    // Only in a cluster of two can every other node be drained.
+    let mut cluster = with_marker(&[0, 1], &["--scrub-every", "0"]);
     restart_from_checkpoints(&mut cluster);
-    let leader = cluster.leader_among(&[0, 1, 2]).await;
-    // Drained nodes report that they are not ready, as nodes do that have just started.
-    for step in [1, 2] {
-        cluster.must(leader, &format!("drain {}", (leader + step) % 3 + 1));
-    }
+    let leader = cluster.leader_among(&[0, 1]).await;
+    // A drained node reports that it is not ready, as a node does that has just started.
+    cluster.insist(leader, &format!("drain {}", 2 - leader));
     // For its plan, the leader asks every node for a report.
     cluster.must(leader, "rebalance --dry-run");
     cluster.damage(leader, 1);

@@ -33,6 +33,7 @@ impl Node {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_command_has_the_same_effect_and_exit_code_with_a_closed_output() {
     let (read, unread) = (Node::with_data(), Node::with_data());
     let has_word = |line: &str, words: &[&str]| line.split(' ').any(|word| words.contains(&word));

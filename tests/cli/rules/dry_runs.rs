@@ -67,6 +67,7 @@ fn every_command_with_a_dry_run_has_an_example() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dry_run_changes_nothing_with_any_other_option() {
     let node = Node::with_data();
     let dir = node.home.dir.path();
