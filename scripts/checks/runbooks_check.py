@@ -118,7 +118,7 @@ def full() -> None:
     small = cluster.nodes[2]
     small.dir.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=120m", "small", small.dir], check=True)
-    cluster.callback(subprocess.run, ["umount", "--lazy", small.dir])
+    cluster.callback(lambda: subprocess.run(["umount", "--lazy", small.dir]))
     with cluster:
         lines = "".join(random.Random(line).randbytes(5000).hex() + "\n" for line in range(1000))
         for _ in range(15):

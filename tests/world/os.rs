@@ -90,7 +90,7 @@ replace! {
     // The machine's files, such as its name, would make a run depend on it.
     fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> RawFd, |real| {
         // A node accepts writes after a full disk only when it has its spare file descriptors again.
-        let is_spare = unsafe { std::ffi::CStr::from_ptr(path) } == c"/dev/null";
+        let is_spare = unsafe { CStr::from_ptr(path) } == c"/dev/null";
         if is_spare { unsafe { real(path, flags, mode) } } else { fail(libc::ENOENT) }
     };
     fn sched_yield() -> c_int, |_| {
