@@ -58,6 +58,8 @@ struct Synced {
 pub(crate) struct Archived {
     bucket: Bucket,
     interval: Duration,
+    /// Nothing fails in this run, so no restore may warn.
+    is_calm: Cell<bool>,
     acknowledged: Cell<Lengths>,
     /// For each chain, when each link was first sent and when it was acknowledged, by a clock that is right.
     times_ms: RefCell<[Vec<(i64, i64)>; 2 * CHAINS]>,
@@ -146,9 +148,18 @@ impl Archived {
             backlog_bytes: chance::one_of(&[Some(64 << 10), Some(1 << 30)]),
         };
         log::note(&format!("an archive every {:?}, for {:?}", config.interval, config.window));
-        let (acknowledged, times_ms, synced, restored, drawn) = Default::default();
+        let (is_calm, acknowledged, times_ms, synced, restored, drawn) = Default::default();
         let interval = config.interval;
-        (Self { bucket, interval, acknowledged, times_ms, synced, restored, drawn }, config)
+        (
+            Self { bucket, interval, is_calm, acknowledged, times_ms, synced, restored, drawn },
+            config,
+        )
+    }
+
+    /// Turns the faults of the store off, and demands that no restore warns.
+    pub(crate) fn expect_no_warning(&self) {
+        self.bucket.set_odds(0);
+        self.is_calm.set(true);
     }
 
     /// Writes the chains of an era, moves and splits them, and asks for points. Returns when the run ends.
@@ -281,8 +292,18 @@ impl Archived {
     /// Checks that a restore to any moment has the state of that moment, or warns.
     async fn check_moments(&self, run: &Run, folder: &Folder, newest: &Page) {
         let delay_ms = i64::try_from((self.interval + DELAY_WITHOUT_WARNING).as_millis()).unwrap();
-        for at_ms in (newest.oldest.unwrap().clock_ms()..now_ms()).step_by(250) {
-            let found = folder.point_at(newest, at_ms, now_ms()).await.unwrap();
+        let sent_ms = self.times_ms.borrow().iter().flatten().map(|(ms, _)| *ms).min();
+        for at_ms in (sent_ms.unwrap_or(i64::MAX)..now_ms()).step_by(250) {
+            let found = match folder.point_at(newest, at_ms, now_ms()).await {
+                // The moment has left the window.
+                Err(error) if error.code == ErrorCode::ArchiveNotFound => continue,
+                found => found.unwrap(),
+            };
+            assert!(
+                found.doubts.is_empty() || !self.is_calm.get(),
+                "a warning without a fault: {found:?}"
+            );
+            run.count_up("warnings", usize::from(!found.doubts.is_empty()));
             let restored = self.restored.borrow();
             let known = restored.iter().find(|(point, ..)| point.page == found.point.page);
             let Some((point, era, lengths)) = known.filter(|_| found.doubts.is_empty()) else {
@@ -334,7 +355,7 @@ impl Archived {
             []
         );
         // If most clocks are wrong alike, nothing in the archive can show it.
-        if !run.hosts.has_set_clock() {
+        if 2 * run.hosts.wrong_clocks() < run.hosts.all().len() {
             self.check_moments(run, &folder, &newest).await;
         }
         let disk = restore(&folder, newest.newest.unwrap()).await;

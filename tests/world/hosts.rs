@@ -240,7 +240,12 @@ impl Hosts {
 
     /// Returns whether the clock of any host is wrong, or was.
     pub(crate) fn has_set_clock(&self) -> bool {
-        self.0.borrow().iter().any(|host| host.clock.ahead_ms.load(Ordering::Relaxed) != 0)
+        self.wrong_clocks() > 0
+    }
+
+    pub(crate) fn wrong_clocks(&self) -> usize {
+        let hosts = self.0.borrow();
+        hosts.iter().filter(|host| host.clock.ahead_ms.load(Ordering::Relaxed) != 0).count()
     }
 
     pub(crate) fn config(&self, number: u8) -> Config {

@@ -27,6 +27,7 @@ mod kafka_transactions;
 mod keys;
 mod ledger;
 mod log;
+mod mistakes;
 mod names;
 mod network;
 mod operator;
@@ -68,13 +69,16 @@ const RECOVERY: &str = "recovery-";
 /// The same two, for a cluster with an archive.
 const ARCHIVE: &str = "archive-";
 const ARCHIVE_RECOVERY: &str = "archive-recovery-";
+/// An archive, and the mistakes of an operator.
+const ARCHIVE_MISTAKES: &str = "archive-mistakes-";
 /// More kinds of clients, and an outage during which progress is checked.
 const WIDE: &str = "wide-";
 
 /// Returns the kind that a seed has in a run of all kinds.
 fn kind_of(seed: u64) -> &'static str {
-    const KINDS: [&str; 8] = [WIDE, FAULTS, WIDE, RECOVERY, WIDE, ARCHIVE, WIDE, ARCHIVE_RECOVERY];
-    KINDS[usize::try_from(seed % 8).unwrap()]
+    const KINDS: [&str; 9] =
+        [WIDE, FAULTS, WIDE, RECOVERY, WIDE, ARCHIVE, WIDE, ARCHIVE_RECOVERY, ARCHIVE_MISTAKES];
+    KINDS[usize::try_from(seed % 9).unwrap()]
 }
 
 fn print(text: &str) {
@@ -101,6 +105,7 @@ fn one_seed() {
         FAULTS => Story::Faults,
         RECOVERY => Story::Disaster,
         WIDE => Story::Wide,
+        "mistakes-" => Story::Mistakes,
         kind => panic!("no seed begins with {kind}"),
     };
     end(0, &run::run(seed.parse().unwrap(), story, name.starts_with(ARCHIVE)));
@@ -129,6 +134,11 @@ fn every_point_of_an_archive_is_a_state_of_the_cluster() {
 #[test]
 fn an_archive_goes_on_after_a_recovery() {
     assert_seeds_pass(ARCHIVE_RECOVERY, 1);
+}
+
+#[test]
+fn a_restore_to_a_time_has_the_state_of_that_time_or_warns_after_an_operators_mistakes() {
+    assert_seeds_pass(ARCHIVE_MISTAKES, 4);
 }
 
 fn assert_seeds_pass(kind: &str, count: u64) {

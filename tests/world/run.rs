@@ -18,7 +18,7 @@ use crate::{
     chance, disaster, disks, faults,
     hosts::Hosts,
     keys::Keys,
-    log, network,
+    log, mistakes, network,
     operator::{self, Operator},
     scenarios::Scenario,
     scheduler,
@@ -42,6 +42,8 @@ pub(crate) enum Story {
     Disaster,
     /// More kinds of clients, and an outage.
     Wide,
+    /// An archive, and the mistakes of an operator.
+    Mistakes,
     /// Fixed steps.
     Scenario(&'static Scenario),
 }
@@ -104,6 +106,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => &[3, 3, 3, 4, 5, 5, 7],
             Story::Disaster => &[3, 3, 3, 4, 5],
             Story::Wide => &[3, 3, 4, 5, 5, 6, 7],
+            Story::Mistakes => &[1, 1, 3],
             Story::Scenario(scenario) => &[scenario.nodes],
         };
         let hosts = Hosts::draw(counts, archive);
@@ -113,6 +116,7 @@ pub(crate) fn run(seed: u64, story: Story, has_archive: bool) -> String {
             Story::Faults => live(&run).boxed_local(),
             Story::Disaster => disaster::live(&run).boxed_local(),
             Story::Wide => wide::live(&run, seed).boxed_local(),
+            Story::Mistakes => mistakes::live(&run).boxed_local(),
             Story::Scenario(scenario) => scenario.live(&run).boxed_local(),
         };
         runtime.block_on(async {
