@@ -125,7 +125,7 @@ def full() -> None:
             cluster.run("produce clicks --create=1 --compression none", lines)
         begins(cluster, "disk_full")
         assert attempt(cluster, "drain 2").returncode == 7
-        cluster.run("collection drop clicks --yes")
+        cluster.run("collection drop clicks --confirm clicks")
         ends(cluster)
         cluster.nodes[1].kill()
         cluster.run("put without second")
