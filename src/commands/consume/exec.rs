@@ -3,10 +3,11 @@
 use std::{
     cell::RefCell,
     ffi::OsStr,
+    fs::File,
     io::{self, Write},
-    os::unix::ffi::OsStrExt as _,
+    os::unix::{ffi::OsStrExt as _, fs::FileExt as _},
     pin::pin,
-    process::{Command, Stdio},
+    process::Command,
     rc::Rc,
 };
 
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use prkdb_client::{ConsumedRecord, ErrorCode};
 use prkdb_documents::failure::{Failure, Result, Stop};
+use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -169,7 +171,7 @@ impl Handler<'_> {
     fn spawn(&self, record: &ConsumedRecord) -> Result<std::process::Child> {
         let input = self.input.of_record(self.args, record)?;
         let mut command = Command::new("/bin/sh");
-        command.arg("-c").arg(self.command).stdin(Stdio::piped());
+        command.arg("-c").arg(self.command);
         command.env_remove("PRKDB_RECORD_KEY").envs([
             ("PRKDB_RECORD_COLLECTION", record.collection().to_owned()),
             ("PRKDB_RECORD_PARTITION", record.partition.to_string()),
@@ -183,13 +185,8 @@ impl Handler<'_> {
             command.env("PRKDB_RECORD_KEY", OsStr::from_bytes(key));
         }
         let failed = |error: io::Error| Failure::io("start the command of --exec", &error);
-        let mut child = self.processes.spawn(&mut command).map_err(failed)?;
-        if let Some(mut stdin) = child.stdin.take() {
-            // The command need not read its input, so neither a full pipe nor a closed one may stop us.
-            let writing = std::thread::Builder::new().spawn(move || stdin.write_all(&input));
-            writing.map_err(failed)?;
-        }
-        Ok(child)
+        command.stdin(file_in_memory(&input).map_err(failed)?);
+        Ok(self.processes.spawn(&mut command).map_err(failed)?)
     }
 
     /// Commits the records so far. During an outage it retries, because the next command must not run before that.
@@ -258,4 +255,12 @@ impl Input {
         printer.end(&mut output, Stderr { is_quiet: true, ..Stderr::plain() })?;
         Ok(buffer.0.take().into())
     }
+}
+
+/// Returns a file with the whole input of a command. A pipe would end early if this process were killed while it writes, and
+/// the command would handle a part of the record.
+fn file_in_memory(content: &[u8]) -> io::Result<File> {
+    let file = File::from(memfd_create("record", MemfdFlags::CLOEXEC)?);
+    file.write_all_at(content, 0)?;
+    Ok(file)
 }
